@@ -1,7 +1,7 @@
-//! How fast interleavings are explored over real SQL text: N workers, M rows.
+//! Benchmarks exploration speed on real SQL text, with N workers and M rows.
 //!
-//! Prints the exact counts of each size once, with the rates of that run, and then lets criterion
-//! time repeated runs. `cargo bench -p rowlock-benches --bench explore`.
+//! Prints the exact counts and rates of one run per size, then times repeated runs with criterion.
+//! Run it with `cargo bench -p rowlock-benches --bench explore`.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,11 @@ use criterion::{BenchmarkId, Criterion, Throughput};
 use rowlock::Verdict;
 use rowlock_benches::queue;
 
-/// Workers and rows.
+/// The workload sizes, as pairs of workers and rows.
 const SIZES: [(usize, usize); 3] = [(3, 3), (4, 4), (5, 4)];
 
-/// Larger ones take too long to be repeated; their rates are printed only.
+/// The number of sizes that criterion times. Larger sizes are too slow to repeat, so only their
+/// rates are printed.
 const REPEATED: usize = 2;
 
 fn main() {
@@ -27,19 +28,26 @@ fn main() {
         group.throughput(Throughput::Elements(statements));
         let name = BenchmarkId::from_parameter(format!("{workers}x{rows}"));
         group.bench_function(name, |bencher| {
-            bencher.iter(|| queue(workers, rows).run().expect("it can be explored"));
+            bencher.iter(|| {
+                queue(workers, rows)
+                    .run()
+                    .expect("exploration should succeed")
+            });
         });
     }
     group.finish();
     criterion.final_summary();
 }
 
-/// Explores each size once and prints what it took; the statements executed.
+/// Explores each size once and prints its statistics. Returns the number of statements executed per
+/// size.
 fn counts() -> Vec<u64> {
     println!("size     states transitions statements  seconds   states/s statements/s");
     let explore = |(workers, rows): (usize, usize)| {
         let start = Instant::now();
-        let found = queue(workers, rows).run().expect("it can be explored");
+        let found = queue(workers, rows)
+            .run()
+            .expect("exploration should succeed");
         let seconds = start.elapsed().as_secs_f64();
         assert_eq!(found.verdict, Verdict::Holds);
         let counts = found.counts;

@@ -1,5 +1,5 @@
-//! How fast the explorer is by itself, on the toy database:
-//! `cargo run --release -p rowlock-sim --example explore_speed [WORKERS ROWS CRASHES SYMMETRY]`.
+//! Benchmarks the explorer alone, on the toy database: `cargo run --release -p rowlock-sim
+//! --example explore_speed [WORKERS ROWS CRASHES SYMMETRY]`.
 
 use std::ops::ControlFlow;
 
@@ -18,8 +18,8 @@ fn workers(n: usize, m: u8, crashes: u32) -> Explorer {
         .detect_crashes_immediately()
 }
 
-/// Seconds of processor time that this process has used, which other programs on a shared machine
-/// disturb less than the time on the wall; where the system does not say, the latter.
+/// Returns the CPU time of this process in seconds, which is less noisy than wall-clock time on a
+/// shared machine. Falls back to wall-clock time if CPU time is unavailable.
 fn cpu_seconds(since: std::time::Instant) -> f64 {
     let used = std::fs::read_to_string("/proc/self/schedstat").ok();
     let nanos = used.and_then(|text| text.split(' ').next()?.parse::<f64>().ok());
@@ -33,13 +33,16 @@ fn main() {
         .map(|arg| arg.parse().expect("a number"))
         .collect();
     if let [n, m, crashes, symmetry] = args[..] {
-        // One run, for a profiler.
+        // Run once, for profiling.
         let reductions = Reductions {
             symmetry: symmetry > 0,
             ..Reductions::NONE
         };
         let explorer = workers(n, m as u8, crashes as u32).reductions(reductions);
-        println!("{:?}", explorer.run().expect("it can be explored").counts);
+        println!(
+            "{:?}",
+            explorer.run().expect("the exploration should run").counts
+        );
         return;
     }
     println!("workers rows crashes    states transitions   ms  M states/s  M transitions/s");
@@ -51,13 +54,13 @@ fn main() {
             let found = workers(n, m, crashes)
                 .reductions(Reductions::NONE)
                 .run()
-                .expect("it can be explored");
+                .expect("the exploration should run");
             times.push(cpu_seconds(begin) - start);
             counts = Some(found.counts);
         }
         times.sort_by(f64::total_cmp);
         let time = times[times.len() / 2];
-        let counts = counts.expect("it ran");
+        let counts = counts.expect("at least one run was made");
         println!(
             "{n:7} {m:4} {crashes:7} {:9} {:11} {:6.1} {:9.2} {:9.2}",
             counts.states,
@@ -76,7 +79,7 @@ fn main() {
         };
         let found = workers(n, m, 0)
             .random(random, &mut |_| ControlFlow::Continue(()))
-            .expect("it can be run");
+            .expect("the executions should run");
         let time = cpu_seconds(begin) - start;
         println!(
             "random ({n},{m}): {:.2} M executions/s, {:.1} M statements/s, {} states",

@@ -1,9 +1,9 @@
-//! How fast the explorer is over real SQL text on the simulated PostgreSQL:
-//! `cargo run --release -p rowlock-sim --example explore_sql [WORKERS ROWS CRASHES]`.
+//! Benchmarks the explorer with real SQL on the simulated PostgreSQL: `cargo run --release -p
+//! rowlock-sim --example explore_sql [WORKERS ROWS CRASHES]`.
 //!
-//! With a fourth number it only runs that many executions at random, and with a fifth it counts states
-//! in them. What a statement costs is the difference between two such numbers, which leaves out what
-//! happens once: `valgrind --tool=callgrind target/release/examples/explore_sql 5 4 0 300`.
+//! A fourth argument runs only that many random executions, and a fifth also counts their states.
+//! To measure the cost per statement without one-time costs, subtract the results for two execution
+//! counts: `valgrind --tool=callgrind target/release/examples/explore_sql 5 4 0 300`.
 
 use std::ops::ControlFlow;
 
@@ -50,8 +50,8 @@ fn workers(n: usize, m: usize, crashes: usize) -> Explorer {
         .detect_crashes_immediately()
 }
 
-/// Seconds of processor time that this process has used, which other programs on a shared machine
-/// disturb less than the time on the wall; where the system does not say, the latter.
+/// Returns the CPU time of this process in seconds, which is less noisy than wall-clock time on a
+/// shared machine. Falls back to wall-clock time if CPU time is unavailable.
 fn cpu_seconds(since: std::time::Instant) -> f64 {
     let used = std::fs::read_to_string("/proc/self/schedstat").ok();
     let nanos = used.and_then(|text| text.split(' ').next()?.parse::<f64>().ok());
@@ -67,7 +67,7 @@ fn run_random(n: usize, m: usize, crashes: usize, executions: u64, coverage: boo
     };
     let found = workers(n, m, crashes)
         .random(random, &mut |_| ControlFlow::Continue(()))
-        .expect("it can be run");
+        .expect("the executions should run");
     found.counts.statements
 }
 
@@ -92,7 +92,9 @@ fn main() {
     let last = cases[cases.len() - 1];
     for (n, m, crashes) in cases {
         let start = cpu_seconds(begin);
-        let found = workers(n, m, crashes).run().expect("it can be explored");
+        let found = workers(n, m, crashes)
+            .run()
+            .expect("the exploration should run");
         let time = cpu_seconds(begin) - start;
         let counts = &found.counts;
         println!(

@@ -1,9 +1,11 @@
-//! Runs PostgreSQL's isolation suite on the simulator.
+//! Runs PostgreSQL's isolation test suite on the simulator. `DIRECTORY` must contain `specs` and
+//! `expected`.
 //!
-//! `isolation_suite DIRECTORY` prints the table in `docs/isolation-suite.md`: each spec at each default
-//! isolation level. `isolation_suite DIRECTORY --speed` runs it once at READ COMMITTED and prints how
-//! many permutations a second that were, and which specs took longest. `isolation_suite DIRECTORY
-//! [--verbose] SPEC...` prints the differences of these specs. The directory has `specs` and `expected`.
+//! - `isolation_suite DIRECTORY` prints the table in `docs/isolation-suite.md`, with each spec at
+//!   each default isolation level.
+//! - `isolation_suite DIRECTORY --speed` runs the suite once at READ COMMITTED, and prints the
+//!   permutations per second and the slowest specs.
+//! - `isolation_suite DIRECTORY [--verbose] SPEC...` prints the differences for the given specs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +20,7 @@ use rowlock::internals::sim::spec_harness::SimSpecHarness;
 
 const TIERS: &str = include_str!("../../sim/tests/isolation_suite/tiers.txt");
 
-/// A million rows.
+/// Specs that are slow because they use a million rows.
 const SLOW: &[&str] = &["multiple-row-versions"];
 
 const LEVELS: [Isolation; 3] = [
@@ -45,7 +47,7 @@ fn main() {
     }
 }
 
-/// A line of the list: tier, spec, and the numbers of the permutations.
+/// Returns the entries of the tier list: tier, spec name and permutation numbers.
 fn tier_entries() -> impl Iterator<Item = (&'static str, &'static str, Vec<usize>)> {
     let lines = TIERS.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| {
@@ -65,17 +67,17 @@ fn parse_ranges(text: &str) -> Vec<usize> {
     numbers
 }
 
-/// One run of a spec, by permutation.
+/// The results of running a spec, per permutation.
 struct SpecResults {
     runs: Vec<PermutationResult>,
-    /// Whether each is as one of the shipped outputs has it.
+    /// Whether each permutation matches one of the expected output files.
     equal: Vec<bool>,
     differences: Vec<Option<spec::Difference>>,
     elapsed: Duration,
 }
 
 impl SpecResults {
-    /// Why a permutation is not equal, if it is not.
+    /// Returns the reason why a permutation does not match, if it does not.
     fn reason(&self, at: usize) -> Option<String> {
         match (&self.runs[at].status, &self.differences[at]) {
             (PermutationStatus::Complete, None) => None,
@@ -164,7 +166,7 @@ fn speed(directory: &Path) {
     let complete: usize = times.iter().map(|(.., complete)| complete).sum();
     let rate = complete as f64 / elapsed.as_secs_f64();
     println!(
-        "{complete} permutations in {} ms: {rate:.0} a second, without {}",
+        "{complete} permutations in {} ms: {rate:.0} per second, without {}",
         elapsed.as_millis(),
         SLOW.join(", ")
     );
@@ -174,7 +176,7 @@ fn speed(directory: &Path) {
     }
 }
 
-/// Permutations by number, in ranges: `1-3,7`.
+/// Formats permutation numbers as ranges, such as `1-3,7`.
 fn format_ranges(numbers: &[usize]) -> String {
     let mut ranges: Vec<(usize, usize)> = Vec::new();
     for &number in numbers {

@@ -1,8 +1,9 @@
-//! What each reduction saves on scenario files, as the table in `docs/soundness.md`:
-//! `cargo run --release -p rowlock-sim --example reductions_table scenarios/*/*.toml`.
+//! Measures how much each reduction saves on scenario files and prints the table in
+//! `docs/soundness.md`: `cargo run --release -p rowlock-sim --example reductions_table
+//! scenarios/*/*.toml`.
 //!
-//! Every case is explored to the end, violations or not. The larger ones have a line each, and so have all cases
-//! of a database together. No reduction may lose an end or a violation.
+//! Every case is explored exhaustively, even after a violation. Each large case gets a row, as does
+//! the total for each database. No reduction may lose a final state or a violation.
 
 use std::collections::BTreeMap;
 
@@ -17,9 +18,9 @@ use rowlock::internals::scenarios::{Case, Scenario, Source};
 use rowlock::internals::sim::scenario::explorer;
 use rowlock::internals::sqlite::Sqlite;
 
-/// States from which on a case has a line of its own.
+/// The number of states from which a case gets its own row.
 const LARGE: u64 = 1_000;
-/// States after which a case is given up.
+/// The number of states at which a case is abandoned.
 const STATES_MAX: u64 = 100_000;
 
 const NONE: Reductions = Reductions::NONE;
@@ -48,7 +49,7 @@ const COLUMNS: [Reductions; 7] = [
     Reductions::ALL,
 ];
 
-/// States and transitions of all cases of a database.
+/// The state and transition counts summed over all cases of a database.
 #[derive(Default)]
 struct Total {
     cases: usize,
@@ -127,7 +128,9 @@ fn main() {
         println!("| **{database}: {} cases** | {cells} |", total.cases);
     }
     let given_up: usize = totals.values().map(|total| total.abandoned).sum();
-    println!("\n{given_up} cases have more than {STATES_MAX} states, or cannot be explored so.");
+    println!(
+        "\n{given_up} cases have more than {STATES_MAX} states or cannot be explored in this mode."
+    );
 }
 
 fn cells(found: impl Iterator<Item = (u64, u64)>) -> String {

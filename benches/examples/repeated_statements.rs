@@ -1,8 +1,9 @@
-//! What it saves to look up a statement that was run in an equal state of the server:
-//! `cargo run --release -p rowlock-sim --example repeated_statements [DATABASE WORKERS ROWS CRASHES LOCKS MEMORY]`.
+//! Measures the benefit of memoizing statements by server state: `cargo run --release -p
+//! rowlock-sim --example repeated_statements [DATABASE WORKERS ROWS CRASHES LOCKS MEMORY]`.
 //!
-//! Workers empty a table of jobs, with locks (`LOCKS` is 1) or without (0). `MEMORY` is 1 or 0. With arguments
-//! there is one exploration, for `valgrind --tool=callgrind`.
+//! Workers drain a job table, with locks (`LOCKS` is 1) or without (0). `MEMORY` turns memoization
+//! on (1) or off (0). With arguments, only one exploration runs, which suits
+//! `valgrind --tool=callgrind`.
 
 use std::ops::ControlFlow;
 
@@ -17,7 +18,7 @@ use rowlock::internals::sqlite::Sqlite;
 
 const NOW: i64 = 1_764_500_000_000_000;
 
-/// How a worker takes a job.
+/// The statements with which a worker claims and completes a job.
 #[derive(Clone, Copy)]
 struct Claim {
     begin: Option<&'static str>,
@@ -70,7 +71,7 @@ fn claim(database: &str, locks: bool) -> Claim {
     }
 }
 
-/// What is asked for.
+/// The parameters of one measurement.
 #[derive(Clone, Copy)]
 struct Case<'a> {
     database: &'a str,
@@ -109,10 +110,11 @@ fn explore(db: impl Engine, case: Case<'_>) {
             ..Reductions::ALL
         });
     let found = explorer.run_detailed(&mut |_| ControlFlow::Continue(()));
-    let found = found.expect("it can be explored");
+    let found = found.expect("the exploration runs");
     let counts = &found.exploration.counts;
     println!(
-        "{} ({},{},{}) {} locks, {} memory: {}, {} states, {} transitions, {} steps of the server, {} run",
+        "{} ({},{},{}) {} locks, {} memoization: {}, {} states, {} transitions, {} server \
+         steps, {} executed",
         case.database,
         case.workers,
         case.rows,
@@ -133,7 +135,7 @@ fn run(case: Case<'_>) {
         "mysql" => explore(MySql::new(Flavor::MYSQL), case),
         "mariadb" => explore(MySql::new(Flavor::MARIADB_10_11), case),
         "sqlite" => explore(Sqlite::new(NOW), case),
-        other => panic!("`{other}` is none of postgres, mysql, mariadb, sqlite"),
+        other => panic!("unknown database `{other}`; expected postgres, mysql, mariadb or sqlite"),
     }
 }
 

@@ -1,5 +1,6 @@
-//! How many statements a second the simulated PostgreSQL executes, without an explorer: the usual
-//! claim on four rows, undone after each, and the same inside a transaction with its commit.
+//! Measures the statements per second that the simulated PostgreSQL executes without an explorer.
+//! It runs a typical claim on four rows, undoing it each time, both in autocommit mode and in an
+//! explicit transaction.
 //!
 //! `cargo run --release -p rowlock-sim --example statement_rate`
 

@@ -1,15 +1,15 @@
-//! Workloads of the benchmarks in `benches/benches`.
+//! Workloads shared by the benchmarks.
 
 use rowlock::{Control, DbError, Explorer, Session, Worker};
 
-/// Takes the first job that is ready and not locked.
+/// Claims the first job that is ready and not locked.
 const CLAIM: &str = "UPDATE job SET state = 'running' WHERE id = (SELECT id FROM job WHERE state = \
                      'ready' ORDER BY id FOR UPDATE SKIP LOCKED LIMIT 1) RETURNING id";
-/// Finishes it.
+/// Marks a job as done.
 const FINISH: &str = "UPDATE job SET state = 'done' WHERE id = $1";
 
-/// `workers` identical workers empty a table of `rows` jobs: claim one, finish it, commit, until
-/// there is none.
+/// Builds a workload in which `workers` identical workers drain a table of `rows` jobs. Each worker
+/// claims a job, finishes it and commits, until none is left.
 pub fn queue(workers: usize, rows: usize) -> Explorer {
     let jobs: Vec<String> = (1..=rows).map(|id| format!("({id}, 'ready')")).collect();
     let setup = format!(
@@ -40,8 +40,8 @@ async fn work_once(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     Ok(Control::Again(()))
 }
 
-/// The four statements of [`rowlock::internals::explorer::toy`] as SQL text: a claim that locks, a mark, a commit, and
-/// the end of the work in a transaction of its own.
+/// Builds the workload of [`rowlock::sim::toy`] with real SQL: lock a job, mark it as running,
+/// commit, and finish it in a separate transaction.
 pub fn queue_sql(workers: usize, rows: usize) -> Explorer {
     let jobs: Vec<String> = (1..=rows).map(|id| format!("({id}, 'ready')")).collect();
     let setup = format!(
@@ -72,5 +72,5 @@ async fn four_statements(mut worker: Worker, (): ()) -> Result<Control<()>, DbEr
 /// Locks the first job that is ready and not locked.
 const LOCK: &str =
     "SELECT id FROM job WHERE state = 'ready' ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED";
-/// Marks it.
+/// Marks a job as running.
 const MARK: &str = "UPDATE job SET state = 'running' WHERE id = $1";

@@ -1,19 +1,17 @@
-//! The command line as typed. What it means is in [`crate::config`].
+//! The command-line syntax and `--help` texts. [`crate::config`] validates and interprets the
+//! arguments.
 
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand, ValueEnum};
 
-const EXIT_CODES: &str = "\
-Exit codes:
-  0  every expectation met; every replay as expected
-  1  a property violated unexpectedly, another expectation not met, or a replay that differs
-  2  wrong command line, scenario or schedule file
-  3  a limit was hit, nothing contended, or the simulator does not model what is used: the question
-     was not answered
-  4  environment: a server cannot be started, reached or used, or a file not written";
+const EXIT_CODES: &str = "Exit codes:\n  0  All verdicts and replays were as expected\n  1  An unexpected violation, \
+ another unmet expectation, or a replay mismatch\n  2  Invalid command line, scenario file \
+ or schedule file\n  3  Inconclusive: a limit was reached, no two processes conflicted, or \
+ the simulator does not\n     support a feature that was used\n  4  Environment error: a \
+ server could not be started, reached or used, or a file could not be\n     written";
 
-/// Finds the interleaving that breaks database locking code, and proves it on a real server.
+/// A model checker for database code: finds race conditions and replays them on a real server
 #[derive(Debug, Parser)]
 #[command(name = "rowlock", version, after_help = EXIT_CODES)]
 pub(crate) struct Args {
@@ -23,37 +21,37 @@ pub(crate) struct Args {
     pub(crate) command: Command,
 }
 
-/// Options of every command.
+/// Options shared by all commands.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Global {
-    /// When to use colour; `auto` also heeds NO_COLOR and CLICOLOR_FORCE
+    /// When to use color; `auto` also respects NO_COLOR and CLICOLOR_FORCE
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
     pub(crate) color: ColorMode,
-    /// Show every statement in full
+    /// Show all statements in full instead of abbreviating them
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
-    /// No progress line
+    /// Hide the progress line
     #[arg(short, long, global = true)]
     pub(crate) quiet: bool,
 }
 
-/// `--color`.
+/// The values of `--color`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ColorMode {
-    /// If it goes to a terminal.
+    /// Use color if the output is a terminal
     Auto,
-    /// Always.
+    /// Always use color
     Always,
-    /// Never.
+    /// Never use color
     Never,
 }
 
-/// `--format`.
+/// The values of `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text
     Human,
-    /// JSON lines.
+    /// One JSON object per line
     Json,
 }
 
@@ -72,7 +70,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Whether its exit code answers a question about all that was given.
+    /// Returns whether the command's exit code is a pass or fail result for all its inputs.
     pub(crate) fn is_pass_fail(&self) -> bool {
         match self {
             Command::Check(_)
@@ -85,57 +83,58 @@ impl Command {
     }
 }
 
-/// Measure on real servers
+/// Run benchmarks on real servers
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bench {
     Claims(BenchClaims),
 }
 
-/// Claim and settle rows as fast as it goes, in every form, beside the same work without claim logic
+/// Measure the claim and settle throughput of each claim strategy against a baseline
 ///
-/// Starts a throwaway server, with durability on, and drains the same number of rows in each
-/// configuration. The references do the same round trips and commits on rows that are dealt out
-/// beforehand.
+/// Starts a temporary server with durability enabled and drains the same number of rows in each
+/// configuration. The baselines perform the same round trips and commits without claim logic, on
+/// rows that are assigned to workers in advance.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchClaims {
-    /// postgres, mysql, mariadb, sqlite or all
+    /// Database to benchmark: postgres, mysql, mariadb, sqlite or all
     #[arg(long, value_name = "DATABASE", default_value = "postgres")]
     pub(crate) on: String,
-    /// Rows in each configuration
+    /// Number of rows to process in each configuration
     #[arg(long, value_name = "N", default_value_t = 2000)]
     pub(crate) rows: u32,
-    /// Workers (may be repeated)
+    /// Number of concurrent workers (repeatable)
     #[arg(long, value_name = "N", default_values_t = [1, 4])]
     pub(crate) workers: Vec<u32>,
-    /// Rows a claim (may be repeated)
+    /// Number of rows per claim (repeatable)
     #[arg(long, value_name = "N", default_values_t = [1, 10])]
     pub(crate) batch: Vec<u32>,
-    /// How long a handler works on a row (may be repeated)
+    /// Simulated processing time per row, such as 5ms (repeatable)
     #[arg(long, value_name = "DURATION", default_values_t = ["0ms".to_owned()])]
     pub(crate) handler: Vec<String>,
-    /// Runs of each configuration, one way after the other; the median is reported
+    /// Number of runs per configuration; strategies take turns, and the median is reported
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) repeat: u32,
-    /// A table for people, or JSON lines
+    /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "table")]
     pub(crate) format: BenchFormat,
-    /// Also writes a plot
+    /// Also write a plot of the results to this SVG file
     #[arg(long, value_name = "FILE")]
     pub(crate) svg: Option<PathBuf>,
 }
 
-/// `--format` of `bench`.
+/// The values of `--format` for `bench`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum BenchFormat {
-    /// Columns.
+    /// Human-readable table
     Table,
-    /// One JSON object a line.
+    /// One JSON object per line
     Json,
 }
 
-/// Explore every interleaving of scenarios and compare with the verdicts that the files expect
+/// Explore all interleavings of each scenario and compare the verdict with the expected one
 ///
-/// Pinned schedules are run on the simulator as well. Directories are searched for `*.toml` files.
+/// Also runs each scenario's pinned schedules on the simulator. Directories are searched for
+/// `*.toml` files.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -144,18 +143,20 @@ Examples:
   rowlock check job.toml --write-schedules out      then: rowlock replay out/... --on postgres
   rowlock check big.toml --random 100000 --seed 7")]
 pub(crate) struct Check {
-    /// Scenario files, isolation specs of PostgreSQL (`*.spec`), or directories
+    /// Scenario files, PostgreSQL isolation specs (`*.spec`), or directories
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) narrow: CaseFilter,
-    /// Only this database: sim:postgres, sim:mysql, sim:mariadb, sim:sqlite (may be repeated)
+    /// Check only this simulated database: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite
+    /// (repeatable)
     #[arg(long, value_name = "DATABASE")]
     pub(crate) on: Vec<String>,
     #[command(flatten)]
     pub(crate) limits: Limits,
-    /// What need not be explored twice: `all` (but `relative-times`), `none`, or some of `sleep-sets`,
-    /// `invisible-steps`, `symmetry`, `row-order`, `repeated-statements`, `relative-times`, with commas between them
+    /// State-space reductions to apply: `all` (everything except `relative-times`), `none`, or a
+    /// comma-separated list of `sleep-sets`, `invisible-steps`, `symmetry`, `row-order`,
+    /// `repeated-statements` and `relative-times`
     #[arg(
         long,
         value_name = "LIST",
@@ -163,16 +164,17 @@ pub(crate) struct Check {
         env = "ROWLOCK_REDUCE"
     )]
     pub(crate) reduce: String,
-    /// Seed of every random decision
+    /// Seed for all random decisions
     #[arg(long, value_name = "N", default_value_t = 1, env = "ROWLOCK_SEED")]
     pub(crate) seed: u64,
-    /// Run this many random schedules instead of exploring all of them
+    /// Run N random schedules instead of an exhaustive search
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) random: Option<u64>,
-    /// Do that with so many seeds, from --seed on; --jobs runs them at the same time
+    /// Repeat the random search with N consecutive seeds, starting at --seed; use --jobs to run
+    /// them in parallel
     #[arg(long, value_name = "N", requires = "random", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) seeds: Option<u16>,
-    /// Who goes on in a random schedule: uniform, pct (or pct:DEPTH), pos or urw
+    /// Scheduler for random schedules: uniform, pct (or pct:DEPTH), pos or urw
     #[arg(
         long,
         value_name = "STRATEGY",
@@ -180,84 +182,88 @@ pub(crate) struct Check {
         requires = "random"
     )]
     pub(crate) strategy: String,
-    /// Do not count the states that random schedules meet: that takes time, and tells how much was not seen
+    /// Skip the estimate of how much of the state space the random schedules covered (faster)
     #[arg(long, requires = "random")]
     pub(crate) no_coverage: bool,
-    /// Begin with what few delays reach (0 to 3), then explore everything
+    /// Search with delay bounds 0 to 3 first, then exhaustively
     #[arg(long, conflicts_with = "random")]
     pub(crate) anytime: bool,
-    /// Explore run by run, one for each order of what depends on each other, instead of state by state:
-    /// for small programs, and to judge the other search
+    /// Use stateless dynamic partial-order reduction (DPOR) instead of the stateful search; suited
+    /// to small programs and to cross-checking
     #[arg(long, conflicts_with_all = ["random", "anytime"])]
     pub(crate) run_by_run: bool,
-    /// Write down now and then how far the search is, and go on from there if the file exists; one
-    /// case only
+    /// Save search progress to this file periodically, and resume from it if it exists (single case
+    /// only)
     #[arg(long, value_name = "FILE", conflicts_with_all = ["random", "anytime", "run_by_run"])]
     pub(crate) checkpoint: Option<PathBuf>,
-    /// Time between two checkpoints
+    /// Interval between checkpoints
     #[arg(long, value_name = "DURATION", default_value = "30s")]
     pub(crate) checkpoint_every: String,
-    /// Explore so many cases at the same time; the output is the same
+    /// Number of cases to explore in parallel; does not affect the output
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) jobs: u16,
-    /// Ask every case for these as well: `serializable`, `no leak`, `no deadlock`, `can finish`, `no
-    /// starvation`, `no G1a` and so on, `anomalies`, `all`, with commas between them
+    /// Built-in checks to add to every case, as a comma-separated list: `serializable`, `no-leak`,
+    /// `no-deadlock`, `can-finish`, `no-starvation`, a single anomaly such as `no-G1a`, or the
+    /// groups `anomalies` and `all`
     #[arg(long, value_name = "LIST")]
     pub(crate) guarantee: Option<String>,
-    /// Write the schedule of each violation into this directory
+    /// Write each counterexample to a schedule file in this directory
     #[arg(long, value_name = "DIR")]
     pub(crate) write_schedules: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) report: Report,
 }
 
-/// Which cases of a scenario are meant.
+/// Options that select the cases of a scenario.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CaseFilter {
-    /// Only this isolation level, such as 'read committed' (may be repeated)
+    /// Select only this isolation level, such as 'read committed' (repeatable)
     #[arg(long, value_name = "LEVEL")]
     pub(crate) isolation: Vec<String>,
-    /// Only this variant; `` (empty) is the top level of the file (may be repeated)
+    /// Select only this variant; an empty name selects the top level of the file (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) variant: Vec<String>,
 }
 
-/// Resources of one exploration. Hitting a limit gives the verdict `incomplete`.
+/// Resource limits for each exploration. Reaching one results in the verdict `incomplete`.
 #[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Limits of each exploration")]
+#[command(next_help_heading = "Limits per exploration")]
 pub(crate) struct Limits {
-    /// Distinct states
+    /// Maximum number of distinct states
     #[arg(long, value_name = "N", env = "ROWLOCK_MAX_STATES")]
     pub(crate) max_states: Option<u64>,
-    /// Memory, such as 512M or 8G
+    /// Maximum memory use, such as 512M or 8G
     #[arg(long, value_name = "BYTES", env = "ROWLOCK_MAX_MEMORY")]
     pub(crate) max_memory: Option<String>,
-    /// Time, such as 500ms, 30s or 5min
+    /// Maximum wall-clock time, such as 500ms, 30s or 5min
     #[arg(long, value_name = "DURATION", env = "ROWLOCK_MAX_TIME")]
     pub(crate) max_time: Option<String>,
-    /// Events on one path
+    /// Maximum number of events on one path
     #[arg(long, value_name = "N", env = "ROWLOCK_MAX_DEPTH")]
     pub(crate) max_depth: Option<u32>,
 }
 
-/// How results are reported.
+/// Options that control how results are reported.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Report")]
 pub(crate) struct Report {
-    /// Output for people, or one JSON object a line
+    /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     pub(crate) format: Format,
-    /// Also report each step of the schedules that are shown
+    /// Also report every step of each reported schedule
     #[arg(long)]
     pub(crate) steps: bool,
 }
 
-/// Run a schedule, or the pinned schedules of a scenario, and compare the outcome of every step
+/// Run a schedule, or the pinned schedules of a scenario, and check the outcome of every step
 ///
-/// Each step must come out as the file says: same rows, same error code, blocked where it says so and
-/// behind whom. A live server must be one that rowlock started itself, or a database that is marked
-/// as disposable, because replays drop tables and end sessions:
-///   COMMENT ON DATABASE mydb IS 'rowlock: disposable'
+/// Each step must match the file: the same rows, the same error code, and blocking at the same
+/// points on the same sessions.
+///
+/// Replays drop tables and terminate sessions, so a live server must either be started by rowlock
+/// or have its database marked as disposable:
+///
+/// COMMENT ON DATABASE mydb IS 'rowlock: disposable'
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -266,24 +272,25 @@ Examples:
   rowlock replay job.schedule --on sim
   ROWLOCK_ON=postgres://me:secret@db/scratch rowlock replay job.schedule")]
 pub(crate) struct Replay {
-    /// Schedule files, scenario files, or directories with scenarios
+    /// Schedule files, scenario files, or directories of scenarios
     #[arg(required = true, value_name = "FILE")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) target: Target,
     #[command(flatten)]
     pub(crate) narrow: CaseFilter,
-    /// Only pinned schedules with this name (may be repeated)
+    /// Run only pinned schedules with this name (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) pinned: Vec<String>,
-    /// Runs of one schedule where the server may take another branch than the schedule
+    /// Maximum number of tries per schedule when the server nondeterministically produces another
+    /// permitted outcome
     #[arg(long, value_name = "N", default_value_t = 200, env = "ROWLOCK_TRIES")]
     pub(crate) tries: u32,
     #[command(flatten)]
     pub(crate) report: Report,
 }
 
-/// Run schedules on the simulator and on a live server side by side and show the first difference
+/// Run schedules on both the simulator and a live server, and show the first difference
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -293,12 +300,14 @@ pub(crate) struct Mirror {
     pub(crate) replay: Replay,
 }
 
-/// Run isolation specs of PostgreSQL as they are, and print what its isolation tester prints
+/// Run unmodified PostgreSQL isolation specs and print the output in isolationtester's format
 ///
-/// With `--expected`, compare instead with the outputs in a directory (`NAME.out`, `NAME_0.out` to
-/// `NAME_9.out`); the exit code is 0 only if every permutation is equal. With `--against`, compare with
-/// what another server prints in the same run; where a server leaves the order open, a permutation is
-/// equal if one of several runs there printed the same.
+/// With `--expected`, compares the output with the files in a directory (`NAME.out`, and
+/// `NAME_0.out` to `NAME_9.out`) instead of printing it. The exit code is 0 only if every
+/// permutation matches.
+///
+/// With `--against`, compares the output with that of another server. Where that server is
+/// nondeterministic, a permutation matches if any of several runs produces the same output.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -307,61 +316,61 @@ Examples:
   rowlock spec specs --on sim --against postgres --isolation 'repeatable read'
   rowlock spec specs/nowait.spec --on postgres --isolation serializable --permutations 1-3")]
 pub(crate) struct Spec {
-    /// Spec files, or directories with them
+    /// Spec files, or directories that contain them
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) target: Target,
-    /// The sessions' default isolation level, such as 'repeatable read'
+    /// Default isolation level of the sessions, such as 'repeatable read'
     #[arg(long, value_name = "LEVEL")]
     pub(crate) isolation: Option<String>,
-    /// Compare with the outputs in this directory
+    /// Compare with the expected output files in this directory
     #[arg(long, value_name = "DIR", conflicts_with = "against")]
     pub(crate) expected: Option<PathBuf>,
-    /// Compare with this server (as for `--on`)
+    /// Compare with the output of this server (same values as `--on`)
     #[arg(long, value_name = "SERVER")]
     pub(crate) against: Option<String>,
-    /// How often a file is run there while something differs
+    /// Maximum number of times to run a spec on the `--against` server while outputs differ
     #[arg(long, value_name = "N", default_value_t = 3, requires = "against")]
     pub(crate) tries: u32,
-    /// Only permutations with these numbers, such as 7 or 3-5 (may be repeated)
+    /// Run only these permutations, by number or range, such as 7 or 3-5 (repeatable)
     #[arg(long, value_name = "A-B")]
     pub(crate) permutations: Vec<String>,
-    /// Output for people, or one JSON object a permutation
+    /// Output format; JSON has one object per permutation
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     pub(crate) format: Format,
 }
 
-/// Run tests of MySQL and MariaDB (mysqltest scripts) and compare with the results beside them
+/// Run MySQL and MariaDB mysqltest scripts and compare their output with the result files
 ///
-/// A script's result is NAME.result in the same folder, or in `r` beside its folder `t`. Options in
-/// NAME-master.opt are given to a throwaway server. `./provision mysql-tests mariadb-tests` fetches
-/// the tests.
+/// The result file of a script is NAME.result, either in the same directory or, for a script in
+/// `t`, in the sibling directory `r`. Options in NAME-master.opt are passed to a temporary server.
+/// Run `./provision mysql-tests mariadb-tests` to fetch the test suites.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   rowlock mysqltest mysql-test/suite/innodb/t/iodku.test --on mysql
   rowlock mysqltest mysql-test/main/locking_clause.test --on mariadb:10.11 --print")]
 pub(crate) struct Mysqltest {
-    /// Scripts
+    /// mysqltest scripts to run
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) target: Target,
-    /// The top of the test tree, for files that scripts include; found by itself where there is one
+    /// Root of the test tree, used to resolve included files; detected automatically if possible
     #[arg(long, value_name = "DIR")]
     pub(crate) root: Option<PathBuf>,
-    /// Print what the scripts print, and compare nothing
+    /// Print the output of the scripts instead of comparing it
     #[arg(long)]
     pub(crate) print: bool,
 }
 
-/// Where schedules are run.
+/// Options that select the server to run on.
 #[derive(Clone, clap::Args)]
 pub(crate) struct Target {
-    /// postgres, mysql, mariadb (also mariadb:11.8) or sqlite (a throwaway server; for postgres the
-    /// server of ROWLOCK_POSTGRES_URL, if that is set), sim (the simulator), or the URL of a
-    /// disposable database
+    /// Where to run: sim (the simulator); postgres, mysql, mariadb (or a version, such as
+    /// mariadb:11.8) or sqlite (a temporary real server; postgres uses ROWLOCK_POSTGRES_URL if it
+    /// is set); or the URL of a disposable database
     #[arg(
         long,
         value_name = "SERVER",
@@ -369,7 +378,7 @@ pub(crate) struct Target {
         hide_env_values = true
     )]
     pub(crate) on: String,
-    /// Used for `--on postgres` instead of a throwaway server
+    /// Existing server to use for `--on postgres` instead of starting a temporary one
     #[arg(
         long,
         value_name = "URL",
@@ -379,35 +388,36 @@ pub(crate) struct Target {
     pub(crate) postgres_url: Option<String>,
 }
 
-/// URLs have passwords.
+/// Omits all fields, because URLs can contain passwords.
 impl std::fmt::Debug for Target {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Target").finish_non_exhaustive()
     }
 }
 
-/// Draw schedules as one lane a session, or the processes and properties of scenarios
+/// Show schedules as timelines with one column per session, or the processes and properties of
+/// scenarios
 #[derive(Debug, clap::Args)]
 pub(crate) struct Show {
-    /// Schedule or scenario file
+    /// Schedule or scenario files
     #[arg(required = true, value_name = "FILE")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) narrow: CaseFilter,
-    /// Only pinned schedules with this name (may be repeated)
+    /// Show only pinned schedules with this name (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) pinned: Vec<String>,
 }
 
-/// List the servers on which schedules can be replayed here
+/// List the database servers available for replays on this machine
 #[derive(Debug, clap::Args)]
 pub(crate) struct Servers {
-    /// Also start each of them, and say its version
+    /// Also start each server and print its version
     #[arg(long)]
     pub(crate) start: bool,
 }
 
-/// List the cases of scenarios and what is expected of them
+/// List the cases of scenarios and their expected verdicts
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
     /// Scenario files or directories

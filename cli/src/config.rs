@@ -1,4 +1,5 @@
-//! The command line as meant: names resolved, units converted, defaults filled in.
+//! Validated command configuration. Converts parsed arguments by resolving names, converting units
+//! and applying defaults.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use rowlock::run::Checkpoint;
 use crate::args;
 use crate::exit::Failure;
 
-/// What `rowlock check` is to do.
+/// The configuration of `rowlock check`.
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
     pub(crate) paths: Vec<PathBuf>,
@@ -21,11 +22,11 @@ pub(crate) struct Check {
     pub(crate) limits: Limits,
     pub(crate) reductions: Reductions,
     pub(crate) seed: u64,
-    /// With how many seeds each case is run, if it is named by them.
+    /// The number of seeds to run each case with. If set, each result is labeled with its seed.
     pub(crate) seeds: Option<u16>,
     pub(crate) random: Option<u64>,
     pub(crate) strategy: Strategy,
-    /// Whether the states that random schedules meet are counted.
+    /// Whether to count the distinct states that random schedules visit.
     pub(crate) coverage: bool,
     pub(crate) guarantees: Vec<Guarantee>,
     pub(crate) iterative: bool,
@@ -40,7 +41,7 @@ fn parse_checkpoint(file: Option<PathBuf>, every: &str) -> Result<Option<Checkpo
     let Some(file) = file else { return Ok(None) };
     let invalid = || {
         Failure::Usage(format!(
-            "--checkpoint-every {every}: expected 500ms, 30s or 5min"
+            "--checkpoint-every {every}: expected a duration such as 500ms, 30s or 5min"
         ))
     };
     let every = Duration::from_millis(parse_milliseconds(every).ok_or_else(invalid)?);
@@ -51,7 +52,7 @@ fn parse_checkpoint(file: Option<PathBuf>, every: &str) -> Result<Option<Checkpo
 }
 
 impl Check {
-    /// Resolves the arguments.
+    /// Validates and converts the parsed arguments.
     pub(crate) fn from_args(args: args::Check) -> Result<Check, Failure> {
         let mut filter = CaseFilter::from_args(&args.narrow)?;
         filter.databases = args
@@ -81,7 +82,7 @@ impl Check {
     }
 }
 
-/// Which cases are meant; an empty list stands for all.
+/// Selects cases by database, isolation level and variant. An empty list matches everything.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CaseFilter {
     pub(crate) databases: Vec<Dialect>,
@@ -90,7 +91,7 @@ pub(crate) struct CaseFilter {
 }
 
 impl CaseFilter {
-    /// Resolves the arguments; every database.
+    /// Builds a filter from the parsed arguments. The filter matches every database.
     pub(crate) fn from_args(args: &args::CaseFilter) -> Result<CaseFilter, Failure> {
         let isolations = args
             .isolation
@@ -105,7 +106,7 @@ impl CaseFilter {
         })
     }
 
-    /// Whether a case is meant.
+    /// Returns whether a case matches the filter.
     pub(crate) fn includes(&self, variant: &str, database: Dialect, isolation: Isolation) -> bool {
         fn any<T: PartialEq>(list: &[T], item: &T) -> bool {
             list.is_empty() || list.contains(item)
@@ -116,17 +117,17 @@ impl CaseFilter {
     }
 }
 
-/// Where schedules are run.
+/// The backend that schedules run on.
 #[derive(Clone, Debug)]
 pub(crate) enum Target {
-    /// On the simulator, each on the database that it is for.
+    /// The simulator for the database that each schedule targets.
     Simulator,
-    /// On a live server.
+    /// A live server.
     Live(Live),
 }
 
 impl Target {
-    /// Resolves `--on`. No message repeats a URL: it may hold a password.
+    /// Resolves `--on`. Error messages never include a URL, because it may contain a password.
     pub(crate) fn from_args(args: &args::Target) -> Result<Target, Failure> {
         if args.on == "sim" || args.on.strip_prefix("sim:").is_some_and(is_database) {
             return Ok(Target::Simulator);
@@ -139,7 +140,10 @@ impl Target {
         if let (Some(_), Ok(live)) = (url, &live)
             && live.dialect() != Dialect::Postgres
         {
-            let message = format!("ROWLOCK_POSTGRES_URL: a URL of {}", live.dialect());
+            let message = format!(
+                "ROWLOCK_POSTGRES_URL: expected a PostgreSQL URL, found a {} URL",
+                live.dialect()
+            );
             return Err(Failure::Usage(message));
         }
         live.map(Target::Live).map_err(|e| {
@@ -157,7 +161,7 @@ fn is_database(name: &str) -> bool {
     name.parse::<Dialect>().is_ok()
 }
 
-/// What `rowlock replay` and `rowlock mirror` are to do.
+/// The configuration of `rowlock replay` and `rowlock mirror`.
 #[derive(Clone, Debug)]
 pub(crate) struct Replay {
     pub(crate) paths: Vec<PathBuf>,
@@ -169,7 +173,7 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
-    /// Resolves the arguments.
+    /// Validates and converts the parsed arguments.
     pub(crate) fn from_args(args: args::Replay) -> Result<Replay, Failure> {
         let target = Target::from_args(&args.target)?;
         let mut filter = CaseFilter::from_args(&args.narrow)?;
@@ -187,7 +191,7 @@ impl Replay {
     }
 }
 
-/// What `rowlock spec` is to do.
+/// The configuration of `rowlock spec`.
 #[derive(Clone, Debug)]
 pub(crate) struct Spec {
     pub(crate) paths: Vec<PathBuf>,
@@ -196,15 +200,15 @@ pub(crate) struct Spec {
     pub(crate) expected: Option<PathBuf>,
     /// The server to compare with.
     pub(crate) against: Option<Target>,
-    /// How often to run a file there.
+    /// The maximum number of times to run a file on that server.
     pub(crate) tries: u32,
-    /// Permutations by number from 1; an empty list stands for all.
+    /// The permutations to run, numbered from 1. An empty list selects all of them.
     pub(crate) permutations: Vec<std::ops::RangeInclusive<usize>>,
     pub(crate) format: args::Format,
 }
 
 impl Spec {
-    /// Resolves the arguments.
+    /// Validates and converts the parsed arguments.
     pub(crate) fn from_args(args: args::Spec) -> Result<Spec, Failure> {
         let level = |level: &String| level.to_lowercase().parse();
         let isolation = args.isolation.as_ref().map(level).transpose();
@@ -229,18 +233,18 @@ impl Spec {
     }
 }
 
-/// `7` or `3-5`.
+/// Parses a number such as `7` or a range such as `3-5`.
 fn parse_range(text: &str) -> Result<std::ops::RangeInclusive<usize>, Failure> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.trim().parse(), last.trim().parse()) {
         (Ok(first), Ok(last)) if 1 <= first && first <= last => Ok(first..=last),
         _ => Err(Failure::Usage(format!(
-            "--permutations {text}: expected a number from 1 or a range, such as 7 or 3-5"
+            "--permutations {text}: expected a positive number or a range, such as 7 or 3-5"
         ))),
     }
 }
 
-/// `sim:postgres` as a database.
+/// Parses a simulated target such as `sim:postgres`.
 fn parse_simulated(on: &str) -> Result<Dialect, Failure> {
     let Some(name) = on.strip_prefix("sim:") else {
         return Err(Failure::Usage(format!(
@@ -252,7 +256,7 @@ fn parse_simulated(on: &str) -> Result<Dialect, Failure> {
         .map_err(|e| Failure::Usage(format!("--on {on}: {e}")))
 }
 
-/// `uniform`, `pct`, `pct:5`, `pos` or `urw`.
+/// Parses a strategy name: `uniform`, `pct`, `pct:5`, `pos` or `urw`.
 fn parse_strategy(name: &str) -> Result<Strategy, Failure> {
     let invalid = || {
         Failure::Usage(format!(
@@ -275,7 +279,7 @@ fn parse_strategy(name: &str) -> Result<Strategy, Failure> {
     })
 }
 
-/// `all`, `none`, or a list.
+/// Parses `all`, `none` or a comma-separated list of reductions.
 fn parse_reductions(list: &str) -> Result<Reductions, Failure> {
     let mut on = Reductions::NONE;
     for name in list.split(',').filter(|_| list != "none") {
@@ -294,9 +298,9 @@ fn parse_reductions(list: &str) -> Result<Reductions, Failure> {
             "relative-times" => on.relative_times = true,
             other => {
                 return Err(Failure::Usage(format!(
-                    "--reduce {list}: `{other}` is none of all, none, sleep-sets, \
-                     invisible-steps, symmetry, row-order, repeated-statements, \
-                     relative-times"
+                    "--reduce {list}: unknown reduction `{other}`; expected all, none, \
+                     sleep-sets, invisible-steps, symmetry, row-order, repeated-statements \
+                     or relative-times"
                 )));
             }
         }
@@ -304,19 +308,24 @@ fn parse_reductions(list: &str) -> Result<Reductions, Failure> {
     Ok(on)
 }
 
-/// The limits, with the defaults of [`Limits`] where nothing is said.
+/// Parses the search limits, using the defaults of [`Limits`] for those not given.
 fn parse_limits(args: &args::Limits) -> Result<Limits, Failure> {
     let mut limits = Limits::default();
     if let Some(states) = args.max_states {
         limits.states = states;
     }
     if let Some(memory) = &args.max_memory {
-        limits.memory_bytes = parse_bytes(memory)
-            .ok_or_else(|| Failure::Usage(format!("--max-memory {memory}: expected 512M or 8G")))?;
+        limits.memory_bytes = parse_bytes(memory).ok_or_else(|| {
+            Failure::Usage(format!(
+                "--max-memory {memory}: expected a size such as 512M or 8G"
+            ))
+        })?;
     }
     if let Some(time) = &args.max_time {
         limits.time_ms = parse_milliseconds(time).ok_or_else(|| {
-            Failure::Usage(format!("--max-time {time}: expected 500ms, 30s or 5min"))
+            Failure::Usage(format!(
+                "--max-time {time}: expected a duration such as 500ms, 30s or 5min"
+            ))
         })?;
     }
     if let Some(depth) = args.max_depth {
@@ -325,7 +334,7 @@ fn parse_limits(args: &args::Limits) -> Result<Limits, Failure> {
     Ok(limits)
 }
 
-/// `8G`, `512M`, `64K` or plain bytes; powers of 1024.
+/// Parses a size such as `8G`, `512M`, `64K` or a plain number of bytes. Units are powers of 1024.
 fn parse_bytes(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit: u64 = match text[digits.len()..].to_ascii_uppercase().as_str() {
@@ -338,7 +347,7 @@ fn parse_bytes(text: &str) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(unit)
 }
 
-/// `500ms`, `30s`, `5min`, `1h`.
+/// Parses a duration such as `500ms`, `30s`, `5min` or `1h` into milliseconds.
 fn parse_milliseconds(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit: u64 = match &text[digits.len()..] {

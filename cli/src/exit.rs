@@ -1,28 +1,30 @@
-//! Exit codes, and what leads to them.
+//! Exit codes of the command-line tool, and the errors that map to them.
 
 use std::fmt;
 use std::process::ExitCode;
 
 use rowlock::internals::reports::Diagnostic;
 
-/// How a command ended. The numbers are documented in `rowlock --help` and in the README.
+/// The exit status of a command. The numeric codes are documented in `rowlock --help` and in the
+/// README.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exit {
-    /// Every expectation was met; every replay confirmed.
+    /// Every expectation was met and every replay was confirmed.
     Passed = 0,
-    /// A property is violated or another expectation is not met; a replay differs.
+    /// A property was violated, another expectation was not met, or a replay diverged.
     Failed = 1,
-    /// The command line or a file is wrong.
+    /// The command line or an input file is invalid.
     Usage = 2,
-    /// The question was not answered: a limit was hit, or nothing contended.
+    /// The result is inconclusive: a limit was reached, or no two processes conflicted.
     Inconclusive = 3,
-    /// A server cannot be reached, started or used.
+    /// A server could not be reached, started or used.
     Environment = 4,
 }
 
 impl Exit {
-    /// The exit of two parts of a run: the one that says more. A wrong file or a missing server
-    /// outweighs what was found with the rest, and a violation outweighs an open question.
+    /// Combines two statuses by returning the more severe. Invalid input and an unavailable server
+    /// take precedence over any finding, and a violation takes precedence over an inconclusive
+    /// result.
     pub(crate) fn combine(self, other: Exit) -> Exit {
         const BY_SEVERITY: [Exit; 5] = [
             Exit::Usage,
@@ -35,34 +37,34 @@ impl Exit {
         most_severe.unwrap_or(self)
     }
 
-    /// For the operating system.
+    /// Returns the process exit code.
     pub(crate) fn code(self) -> ExitCode {
         ExitCode::from(self.number())
     }
 
-    /// For the summary.
+    /// Returns the numeric code, as shown in the summary.
     pub(crate) fn number(self) -> u8 {
         self as u8
     }
 }
 
-/// Why a command could not do its work.
+/// An error that prevents a command from completing.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The command line makes no sense.
+    /// The command line is invalid.
     Usage(String),
-    /// Files are wrong; every problem that was found in them.
+    /// Input files are invalid. Holds every diagnostic found in them.
     Files(Vec<Diagnostic>),
     /// A server cannot be used.
     Environment(String),
     /// Writing a file failed.
     Io(String),
-    /// Nobody reads standard output any more, which is no failure.
+    /// Standard output was closed by its reader. The command stops and exits successfully.
     BrokenPipe,
 }
 
 impl Failure {
-    /// The exit that belongs to it.
+    /// Returns the exit status for this error.
     pub(crate) fn exit(&self) -> Exit {
         match self {
             Failure::Usage(_) | Failure::Files(_) => Exit::Usage,
@@ -78,13 +80,13 @@ impl fmt::Display for Failure {
             Failure::Usage(message) | Failure::Environment(message) | Failure::Io(message) => {
                 f.write_str(message)
             }
-            Failure::Files(problems) => write!(f, "{} problems in files", problems.len()),
-            Failure::BrokenPipe => f.write_str("nobody reads the output"),
+            Failure::Files(problems) => write!(f, "{} errors in input files", problems.len()),
+            Failure::BrokenPipe => f.write_str("standard output was closed"),
         }
     }
 }
 
-/// An error of standard output.
+/// Converts an error from writing to standard output.
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Failure {
         if error.kind() == std::io::ErrorKind::BrokenPipe {

@@ -1,4 +1,4 @@
-//! Where schedules are run: opens stages on the simulator and on live servers.
+//! Creates the harnesses that run schedules, on the simulator or on a live server.
 
 use rowlock::internals::engine::pooler::Pooler;
 use rowlock::internals::model::{DbError, Dialect};
@@ -13,10 +13,10 @@ use crate::config::{CaseFilter, Target};
 use crate::exit::Failure;
 use crate::output::Output;
 
-/// The databases that are simulated.
+/// The databases that have a simulator.
 const SIMULATED: &[Dialect] = &Dialect::ALL;
 
-/// An empty database of MySQL 9.7 or MariaDB 10.11, with their usual settings.
+/// Returns an empty simulated MySQL 9.7 or MariaDB 10.11 database with default settings.
 pub(crate) fn simulated_mysql(dialect: Dialect) -> MySql {
     match dialect {
         Dialect::MariaDb => rowlock::mariadb(),
@@ -24,7 +24,8 @@ pub(crate) fn simulated_mysql(dialect: Dialect) -> MySql {
     }
 }
 
-/// Leaves out what is not simulated, and says so; a database that was asked for by name stays.
+/// Restricts the filter to simulated databases and reports those skipped. Does nothing if the user
+/// selected databases explicitly.
 pub(crate) fn restrict_to_simulated(
     filter: &mut CaseFilter,
     databases: impl Iterator<Item = Dialect>,
@@ -41,11 +42,14 @@ pub(crate) fn restrict_to_simulated(
     skipped.sort_unstable();
     skipped.dedup();
     if !skipped.is_empty() {
-        output.error_line(&format!("left out, not simulated: {}", skipped.join(", ")));
+        output.error_line(&format!(
+            "skipped because there is no simulator: {}",
+            skipped.join(", ")
+        ));
     }
 }
 
-/// A stage on the simulator; `None` for a database that is not simulated.
+/// Returns a simulator harness, or `None` if the database has no simulator.
 pub(crate) fn simulated(dialect: Dialect) -> Option<Box<dyn Harness>> {
     match dialect {
         Dialect::Postgres => Some(Box::new(SimHarness::new("simulated PostgreSQL 15", || {
@@ -64,10 +68,10 @@ pub(crate) fn simulated(dialect: Dialect) -> Option<Box<dyn Harness>> {
     }
 }
 
-/// A stage on a simulated MySQL or MariaDB that was started with these options.
+/// Returns a harness for a simulated MySQL or MariaDB server started with `options`.
 ///
 /// # Errors
-/// An option that would matter and is not modelled.
+/// Fails if an option affects behavior and is not supported.
 pub(crate) fn simulated_with(
     dialect: Dialect,
     options: &[String],
@@ -77,19 +81,20 @@ pub(crate) fn simulated_with(
     let version = format!("simulated {dialect}");
     let fresh = move || {
         let server = simulated_mysql(dialect).started_with(&options);
-        server.expect("the options were tried")
+        server.expect("the options were validated above")
     };
     Ok(Box::new(SimHarness::new(version, fresh)))
 }
 
-/// The stage of a run, opened when it is first needed and used for all of its schedules.
+/// The harnesses of one command. Each is opened on first use and reused for all schedules of its
+/// database.
 pub(crate) struct HarnessCache<'a> {
     target: &'a Target,
     open: Vec<(Dialect, Box<dyn Harness>)>,
 }
 
 impl HarnessCache<'_> {
-    /// No stage is open yet.
+    /// Creates an empty cache.
     pub(crate) fn new(target: &Target) -> HarnessCache<'_> {
         HarnessCache {
             target,
@@ -97,11 +102,11 @@ impl HarnessCache<'_> {
         }
     }
 
-    /// The stage for schedules of a database.
+    /// Returns the harness for `dialect`, opening it if necessary.
     ///
     /// # Errors
-    /// The server does not start, cannot be reached or may not be used, or the database is not
-    /// simulated.
+    /// Fails if the server does not start, is unreachable or must not be used, or if the database
+    /// has no simulator.
     pub(crate) fn get_or_open(&mut self, dialect: Dialect) -> Result<&mut dyn Harness, Failure> {
         let at = match self.open.iter().position(|(open, _)| *open == dialect) {
             Some(at) => at,
@@ -116,8 +121,9 @@ impl HarnessCache<'_> {
 
     fn start(&self, dialect: Dialect) -> Result<Box<dyn Harness>, Failure> {
         match self.target {
-            Target::Simulator => simulated(dialect)
-                .ok_or_else(|| Failure::Environment(format!("{dialect} is not simulated"))),
+            Target::Simulator => simulated(dialect).ok_or_else(|| {
+                Failure::Environment(format!("there is no simulator for {dialect}"))
+            }),
             Target::Live(target) => match LiveHarness::open(target) {
                 Ok(harness) => Ok(Box::new(harness)),
                 Err(error) => Err(Failure::Environment(error.message)),

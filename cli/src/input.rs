@@ -1,4 +1,4 @@
-//! Finds and reads the files that the command line names.
+//! Finds, reads and parses the input files named on the command line.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,11 +12,12 @@ use rowlock::internals::scenarios::{FileError, Scenario, Source};
 
 use crate::exit::Failure;
 
-/// Reads every scenario that `paths` name: files as they are, directories searched for `*.toml` and
-/// `*.spec`. Isolation specs say no level: they are read with `levels`, or with the server's default.
+/// Reads the scenarios in `paths`. Directories are searched for `*.toml` and `*.spec` files.
+/// Isolation specs do not state an isolation level, so they use `levels`, or the server's default
+/// if it is empty.
 ///
 /// # Errors
-/// Every problem of every file; nothing is run if one of them is wrong.
+/// Returns the diagnostics of all invalid files. Nothing runs if any file is invalid.
 pub(crate) fn load_scenarios(
     paths: &[PathBuf],
     levels: &[Isolation],
@@ -33,8 +34,8 @@ pub(crate) fn load_scenarios(
         match read_source(&file).map(|source| read(&file, source)) {
             Ok(Ok(scenario)) => scenarios.push(scenario),
             Ok(Err(error)) if is_schedule(&error.source) => {
-                let message =
-                    "a schedule, not a scenario: `rowlock replay` runs it, `rowlock show` draws it";
+                let message = "this file is a schedule, not a scenario; use `rowlock replay` to run \
+                     it or `rowlock show` to display it";
                 problems.push(Diagnostic::file(
                     error.source.path.to_string(),
                     message.to_owned(),
@@ -51,10 +52,10 @@ pub(crate) fn load_scenarios(
     }
 }
 
-/// Reads every isolation spec that `paths` name.
+/// Reads the isolation specs in `paths`.
 ///
 /// # Errors
-/// Every problem of every file; nothing is run if one of them is wrong.
+/// Returns the diagnostics of all invalid files. Nothing runs if any file is invalid.
 pub(crate) fn load_specs(paths: &[PathBuf]) -> Result<Vec<(Source, Spec)>, Failure> {
     let mut problems = Vec::new();
     let mut specs = Vec::new();
@@ -74,19 +75,19 @@ pub(crate) fn load_specs(paths: &[PathBuf]) -> Result<Vec<(Source, Spec)>, Failu
     }
 }
 
-/// A file with schedules.
+/// A parsed file that contains schedules.
 #[derive(Debug)]
 pub(crate) enum InputFile {
-    /// A scenario, for its pinned schedules.
+    /// A scenario, which may contain pinned schedules.
     Scenario(Box<Scenario>),
-    /// A schedule file, with its path.
+    /// A schedule file and its path.
     Schedule(String, Box<ScheduleFile>),
 }
 
-/// Reads every scenario and schedule that `paths` name; directories are searched for both.
+/// Reads the scenarios and schedule files in `paths`. Directories are searched for both.
 ///
 /// # Errors
-/// Every problem of every file; nothing is run if one of them is wrong.
+/// Returns the diagnostics of all invalid files. Nothing runs if any file is invalid.
 pub(crate) fn load_schedules(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {
     let mut problems = Vec::new();
     let mut loaded = Vec::new();
@@ -104,8 +105,8 @@ pub(crate) fn load_schedules(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failur
     }
 }
 
-/// A schedule says that it is one in its first line; anything else is a scenario, unless its name
-/// says otherwise.
+/// Returns whether a file is a schedule, judging by its first line or its extension. Any other file
+/// is a scenario.
 fn is_schedule(source: &Source) -> bool {
     source.text.starts_with("rowlock schedule") || source.path.ends_with(".schedule")
 }
@@ -119,7 +120,8 @@ fn load(source: Source) -> Result<InputFile, FileError> {
     Ok(InputFile::Scenario(Box::new(Scenario::parse(source)?)))
 }
 
-/// The files that `paths` name; of a directory those with one of `extensions`, sorted.
+/// Expands `paths` into files. A directory contributes its files with one of `extensions`, in
+/// sorted order.
 fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, Failure> {
     let mut out = Vec::new();
     for path in paths {
@@ -130,7 +132,10 @@ fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, 
         let before = out.len();
         collect_files(path, extensions, &mut out).map_err(|e| unreadable(path, &e))?;
         if out.len() == before {
-            let message = format!("no file *.{} in here", extensions.join(" or *."));
+            let message = format!(
+                "no *.{} files found in this directory",
+                extensions.join(" or *.")
+            );
             let none = Diagnostic::file(path.display().to_string(), message);
             return Err(Failure::Files(vec![none]));
         }
@@ -138,8 +143,7 @@ fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, 
     Ok(out)
 }
 
-/// Adds the files in a directory and below it. Manifests of cargo are none; hidden directories
-/// and `target` are passed over.
+/// Recursively collects matching files. Skips `Cargo.toml`, hidden directories and `target`.
 fn collect_files(
     directory: &Path,
     extensions: &[&str],
@@ -181,7 +185,7 @@ fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::Files(vec![problem])
 }
 
-/// Every problem of a file with its place.
+/// Converts each problem in a file into a diagnostic with its location.
 pub(crate) fn diagnostics(error: &FileError) -> Vec<Diagnostic> {
     let problems = error.problems.iter();
     problems

@@ -1,15 +1,15 @@
-//! Ctrl-C in a long search. The first one ends the search, which then says how far it was; the
-//! second one ends the program.
+//! Ctrl-C handling for long searches. The first Ctrl-C stops the search, which reports its
+//! progress; the second terminates the process.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-/// What a shell reports of a program that Ctrl-C ended.
+/// The conventional exit code of a process terminated by Ctrl-C (128 + SIGINT).
 const SIGINT_EXIT_CODE: i32 = 130;
 
 static REQUESTED: AtomicBool = AtomicBool::new(false);
 
-/// Listens from now on. Without a listener Ctrl-C ends the program, as ever.
+/// Installs the Ctrl-C handler. Without it, Ctrl-C terminates the process as usual.
 pub(crate) fn install_handler() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
@@ -27,7 +27,7 @@ pub(crate) fn install_handler() {
     });
 }
 
-/// Whether somebody asked for the end.
+/// Returns whether the user has pressed Ctrl-C.
 pub(crate) fn is_requested() -> bool {
     REQUESTED.load(Ordering::Relaxed)
 }

@@ -1,4 +1,4 @@
-//! The command `rowlock`.
+//! The entry point of the `rowlock` command-line tool.
 
 use std::process::ExitCode;
 
@@ -20,7 +20,7 @@ fn main() -> ExitCode {
     let has_verdict = args.command.is_pass_fail();
     match run(args, &output) {
         Ok(exit) => exit.code(),
-        // Who reads the first lines of a list has what they want; of a check they don't know the end.
+        // A truncated listing is harmless, but a truncated check has no known result.
         Err(exit::Failure::BrokenPipe) if has_verdict => exit::Exit::Inconclusive.code(),
         Err(failure) => {
             output.report_failure(&failure);
@@ -29,7 +29,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Carries out one command.
+/// Runs one subcommand.
 fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, exit::Failure> {
     match args.command {
         args::Command::Check(args) => command::check::run(config::Check::from_args(args)?, output),

@@ -1,4 +1,4 @@
-//! Standard output and error: width, colour, broken pipes.
+//! Terminal output: width and color detection, broken pipes, and the progress line.
 
 use std::cell::Cell;
 use std::io::{self, IsTerminal, Write};
@@ -15,22 +15,22 @@ use rowlock::internals::explorer::Progress;
 use crate::args::{ColorMode, Global};
 use crate::exit::Failure;
 
-/// The width used where there is no terminal to ask.
+/// The output width when standard output is not a terminal.
 const WIDTH_WITHOUT_TERMINAL: usize = 100;
 
-/// Where results go, and in which manner.
+/// Writes to standard output and standard error with the configured formatting.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
-    /// For results on standard output.
+    /// The rendering options for standard output.
     pub(crate) render_options: RenderOptions,
     /// Whether a progress line may be drawn.
     pub(crate) show_progress: bool,
-    /// Colour on standard error.
+    /// Whether to use color on standard error.
     color_errors: bool,
 }
 
 impl Output {
-    /// Looks at the terminal and the environment once.
+    /// Detects the terminal width and color support.
     pub(crate) fn new(global: &Global) -> Output {
         let color_output = use_color(global.color, || AutoStream::choice(&io::stdout()));
         let width = terminal_size::terminal_size_of(io::stdout()).map(|(w, _)| usize::from(w.0));
@@ -49,7 +49,7 @@ impl Output {
         }
     }
 
-    /// Writes text as it is, and lets the reader see it at once.
+    /// Writes text verbatim to standard output and flushes it.
     pub(crate) fn write(&self, text: &str) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
         stdout.write_all(text.as_bytes())?;
@@ -62,7 +62,7 @@ impl Output {
         self.write(&format!("{text}\n"))
     }
 
-    /// Says on standard error why a command could not do its work.
+    /// Reports a command failure on standard error.
     pub(crate) fn report_failure(&self, failure: &Failure) {
         match failure {
             Failure::BrokenPipe => {}
@@ -82,7 +82,7 @@ impl Output {
         }
     }
 
-    /// A line on standard error. If that is closed, nobody can be told.
+    /// Writes a line to standard error. Write errors are ignored, because they cannot be reported.
     pub(crate) fn error_line(&self, text: &str) {
         let _ = writeln!(io::stderr().lock(), "{text}");
     }
@@ -96,10 +96,11 @@ fn use_color(color: ColorMode, auto: impl FnOnce() -> ColorChoice) -> bool {
     }
 }
 
-/// Drawn anew at most so often.
+/// The minimum interval between redraws of the progress line.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A line on standard error that says how far a long search is. Silent where nobody would see it.
+/// A progress line on standard error for long searches. Disabled by `--quiet` or if standard error
+/// is not a terminal.
 #[derive(Debug)]
 pub(crate) struct ProgressLine {
     bar: Option<ProgressBar>,
@@ -107,12 +108,12 @@ pub(crate) struct ProgressLine {
 }
 
 impl ProgressLine {
-    /// A line for the case `name`.
+    /// Creates a progress line for the case `name`.
     pub(crate) fn new(output: &Output, name: &str) -> ProgressLine {
         let bar = output.show_progress.then(|| {
             let bar = ProgressBar::new_spinner();
             bar.set_prefix(name.to_owned());
-            // The template is a constant of this program.
+            // The template is constant, so parsing should not fail.
             if let Ok(style) = ProgressStyle::with_template("{spinner} {prefix}  {msg}") {
                 bar.set_style(style);
             }
@@ -124,7 +125,7 @@ impl ProgressLine {
         }
     }
 
-    /// No line: several searches run at the same time.
+    /// Creates a disabled progress line, for searches that run in parallel.
     pub(crate) fn silent() -> ProgressLine {
         ProgressLine {
             bar: None,
@@ -132,7 +133,7 @@ impl ProgressLine {
         }
     }
 
-    /// Shows how far the search is.
+    /// Redraws the line with the current progress.
     pub(crate) fn update(&self, progress: &Progress, elapsed: Duration) {
         let Some(bar) = &self.bar else { return };
         if elapsed.saturating_sub(self.last_drawn.get()) < REDRAW_INTERVAL {

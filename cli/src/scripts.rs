@@ -1,4 +1,5 @@
-//! The schedules that a command is to run: schedule files, and pinned schedules of scenarios.
+//! Collects the schedules that a command runs, from schedule files and from the pinned schedules of
+//! scenarios.
 
 use rowlock::internals::model::ErrorClass;
 use rowlock::internals::reports::{Case as Named, Diagnostic};
@@ -10,19 +11,19 @@ use crate::config::CaseFilter;
 use crate::exit::Failure;
 use crate::input::InputFile;
 
-/// One of them.
+/// A schedule selected for replay.
 pub(crate) struct ReplayItem<'a> {
-    /// What it belongs to.
+    /// The case that the schedule belongs to.
     pub(crate) case: Named,
     /// The name of the pinned schedule, or `schedule`.
     pub(crate) name: String,
-    /// What is run.
+    /// The schedule to run.
     pub(crate) script: ReplaySource<'a>,
-    /// The scenario, for places in it.
+    /// The enclosing scenario and case, used to locate errors.
     scenario: Option<(&'a Scenario, &'a Case)>,
 }
 
-/// The name that reports use for a case.
+/// Returns the identifier that reports use for a case.
 pub(crate) fn report_case(scenario: &Scenario, case: &Case) -> Named {
     Named {
         file: scenario.source.path.to_string(),
@@ -34,7 +35,7 @@ pub(crate) fn report_case(scenario: &Scenario, case: &Case) -> Named {
     }
 }
 
-/// The schedules that are meant.
+/// Returns the schedules that match the filter and `names`.
 pub(crate) fn select_items<'a>(
     loaded: &'a [InputFile],
     filter: &CaseFilter,
@@ -72,7 +73,7 @@ pub(crate) fn select_items<'a>(
     items
 }
 
-/// The pinned schedules of a case, those with one of `names` if there are any.
+/// Returns the pinned schedules of a case, restricted to `names` unless it is empty.
 pub(crate) fn pinned_items<'a>(
     scenario: &'a Scenario,
     case: &'a Case,
@@ -90,18 +91,18 @@ pub(crate) fn pinned_items<'a>(
         .collect()
 }
 
-/// Why a schedule could not be run.
+/// The reason that a schedule could not be run.
 pub(crate) enum ReplayFailure {
-    /// The server cannot be used any more.
+    /// The server is unusable.
     Fatal(Failure),
-    /// The simulator does not model something.
+    /// The schedule uses an unsupported feature.
     Unsupported(Diagnostic),
-    /// The file is wrong.
+    /// The file is invalid.
     Invalid(Diagnostic),
 }
 
 impl ReplayItem<'_> {
-    /// What to say about an error, at its place in the file as far as that is known.
+    /// Classifies a replay error and locates it in the file where possible.
     pub(crate) fn classify_error(&self, error: ReplayError) -> ReplayFailure {
         let title = format!("{}: {error}", self.name);
         let mut diagnostic = Diagnostic::file(self.case.file.clone(), title);

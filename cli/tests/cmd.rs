@@ -1,5 +1,5 @@
-//! The command line: what is printed, where, and the exit code. `TRYCMD=overwrite cargo test -p
-//! rowlock --test cmd` rewrites the expected output; read the difference.
+//! Tests the command's output and exit codes. `TRYCMD=overwrite cargo test -p rowlock --test cmd`
+//! rewrites the expected output; review the diff afterwards.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -69,7 +69,7 @@ fn a_finding_in_an_isolation_spec_can_be_replayed() {
     assert!(replayed.status.success(), "{replayed:?}");
 }
 
-/// The exit code of a command whose output nobody reads.
+/// Returns the exit code of a command whose standard output is a closed pipe.
 fn exit_code_with_closed_stdout(command: &str) -> Option<i32> {
     let mut child = Command::new(env!("CARGO_BIN_EXE_rowlock"))
         .args([command, "."])
@@ -77,9 +77,9 @@ fn exit_code_with_closed_stdout(command: &str) -> Option<i32> {
         .stdout(std::process::Stdio::piped())
         .spawn()
         .expect("the command runs");
-    // Closed before anything can have been written that fits no buffer.
+    // Close the pipe before the command can have written more than fits in a buffer.
     drop(child.stdout.take());
-    child.wait().expect("it ends").code()
+    child.wait().expect("the command exits").code()
 }
 
 #[test]
@@ -92,10 +92,10 @@ fn closed_stdout_is_neither_an_error_nor_a_pass() {
     );
 }
 
-/// An empty directory for one test.
+/// Creates an empty scratch directory for a test.
 fn scratch(name: &str) -> PathBuf {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    // It may be there from an earlier run.
+    // An earlier run may have left the directory behind.
     let _ = std::fs::remove_dir_all(&directory);
     std::fs::create_dir_all(&directory).expect("a directory for the test");
     directory

@@ -1,7 +1,8 @@
-//! The command against live servers: what the simulator finds, the server shows.
+//! Runs the command against live servers and checks that they reproduce the simulator's
+//! counterexamples.
 //!
-//! Where a server is not installed its tests are ignored, by name; with `ROWLOCK_REQUIRE_LIVE=1`
-//! they fail instead.
+//! The tests for a server that is not installed are listed as ignored. With
+//! `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
 
 #[path = "live/plans.rs"]
 mod plans;
@@ -29,10 +30,11 @@ const TESTS: [Test; 3] = [
     ("plans_of_claims_are_the_servers", plans),
 ];
 
-/// Longer ones, run by name.
+/// Long-running tests, which run only when requested by name.
 const DEEP: [Test; 1] = [("plans_of_many_claims", many_plans)];
 
-/// The databases on which all that is found is shown, and their names in commands and files.
+/// The databases on which every counterexample is replayed, with their names in commands and file
+/// names.
 const DATABASES: [(Dialect, &str); 4] = [
     (Dialect::Postgres, "postgres"),
     (Dialect::MySql, "mysql"),
@@ -71,7 +73,7 @@ fn root() -> PathBuf {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
     manifest
         .parent()
-        .expect("the workspace is above")
+        .expect("the crate is inside the workspace")
         .to_owned()
 }
 
@@ -83,7 +85,7 @@ fn rowlock(arguments: &[impl AsRef<OsStr>]) -> Output {
         .expect("the command runs")
 }
 
-/// Fails with everything that the command said unless it ended with `code`.
+/// Fails with the full output of the command unless it exited with `code`.
 fn expect_exit(output: &Output, code: i32) -> TestResult {
     if output.status.code() == Some(code) {
         return Ok(());
@@ -111,14 +113,14 @@ fn rejects_non_disposable_database() -> TestResult {
     Ok(())
 }
 
-/// Every violation that `check` finds in the corpus shows on the server as well, step by step.
+/// Every violation that `check` finds in the corpus is reproduced on the server, step by step.
 fn replay_confirms_violations(database: &str) -> TestResult {
     let suffix = format!("-{database}-");
     let mut replay = vec!["replay".to_owned(), "--on".to_owned(), database.to_owned()];
     for entry in std::fs::read_dir(schedules())? {
         let path = entry?.path().display().to_string();
         let file = path.rsplit('/').next().unwrap_or(&path);
-        // Only PostgreSQL can be stopped between two row locks.
+        // Only PostgreSQL can be paused between two row locks.
         let stops = std::fs::read_to_string(&path)?.contains("\ngranularity: row\n");
         if file.contains(&suffix) && (!stops || database == "postgres") {
             replay.push(path);
@@ -130,12 +132,13 @@ fn replay_confirms_violations(database: &str) -> TestResult {
     expect_exit(&rowlock(&replay), 0)
 }
 
-/// The schedules of all that `check` finds, in a folder: made once.
+/// Returns a directory with the schedules of all violations that `check` finds. It is generated
+/// once.
 fn schedules() -> &'static Path {
     static MADE: OnceLock<PathBuf> = OnceLock::new();
     MADE.get_or_init(|| {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("schedules");
-        // It may be there from an earlier run.
+        // An earlier run may have left the directory behind.
         let _ = std::fs::remove_dir_all(&directory);
         let target = directory.display().to_string();
         let checked = rowlock(&["check", "scenarios", "--write-schedules", &target]);

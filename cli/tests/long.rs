@@ -1,12 +1,12 @@
-//! Long searches: killed in the middle, resumed, and with the same result; cases at the same time,
-//! with the same bytes; limits; and one verdict in every way to explore.
+//! Tests of long searches: resuming after a kill gives the same result, parallel cases give
+//! identical output, limits are respected, and all search modes agree on the verdict.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A folder of this test.
+/// Creates an empty scratch directory for a test.
 fn scratch_dir(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = fs::remove_dir_all(&path);
@@ -20,14 +20,14 @@ fn rowlock(arguments: &[&str]) -> Command {
     command
 }
 
-/// Standard output and the exit code.
+/// Runs the command and returns its standard output and exit code.
 fn run(arguments: &[&str]) -> (String, Option<i32>) {
-    let output = rowlock(arguments).output().expect("it runs");
+    let output = rowlock(arguments).output().expect("the command runs");
     let text = String::from_utf8(output.stdout).expect("text");
     (text, output.status.code())
 }
 
-/// What is said of each case, which must be as its file expects.
+/// Returns the JSON record of each case. Every case must have the verdict that its file expects.
 fn cases(arguments: &[&str]) -> Vec<serde_json::Value> {
     let (text, code) = run(&[arguments, &["--format", "json"]].concat());
     assert_eq!(code, Some(0), "{arguments:?}\n{text}");
@@ -39,7 +39,7 @@ fn cases(arguments: &[&str]) -> Vec<serde_json::Value> {
         .collect()
 }
 
-/// Four workers that meet at each statement: a few thousand states.
+/// Four workers that contend at every statement, which gives a few thousand states.
 const SCENARIO: &str = "
 title = 'workers that count'
 databases = ['postgres']
@@ -64,10 +64,10 @@ name = 'all ran'
 sql = '''SELECT 1 FROM job WHERE runs <> 8'''
 ";
 
-/// Ends the child as `kill -9` does.
+/// Kills the child process, like `kill -9`.
 fn kill(child: &mut Child) {
-    child.kill().expect("it can be killed");
-    child.wait().expect("it is gone");
+    child.kill().expect("the child can be killed");
+    child.wait().expect("the child exits");
 }
 
 #[test]
@@ -99,10 +99,7 @@ fn killed_search_resumes_with_the_same_result() {
     let plain: Vec<&str> = strings.iter().map(String::as_str).collect();
     let expected = run(&plain);
     assert_eq!(expected.1, Some(0), "{}", expected.0);
-    assert!(
-        !whole.exists(),
-        "a checkpoint of a question that is answered"
-    );
+    assert!(!whole.exists(), "a completed search left a checkpoint");
 
     let strings = of(&interrupted);
     let plain: Vec<&str> = strings.iter().map(String::as_str).collect();
@@ -112,9 +109,9 @@ fn killed_search_resumes_with_the_same_result() {
         let mut child = rowlock(&plain)
             .stdout(Stdio::null())
             .spawn()
-            .expect("it runs");
+            .expect("the command runs");
         let since = Instant::now();
-        // Until it has written something new.
+        // Wait until the checkpoint has grown.
         let length = || fs::metadata(&interrupted).map_or(0, |m| m.len());
         while length() <= last && child.try_wait().expect("a child").is_none() {
             assert!(since.elapsed() < Duration::from_secs(120), "no checkpoint");
@@ -127,12 +124,12 @@ fn killed_search_resumes_with_the_same_result() {
         kills += 1;
         last = length();
     }
-    assert!(kills > 0, "it was done before it could be killed");
+    assert!(kills > 0, "the search finished before it could be killed");
     let bytes = fs::read(&interrupted).expect("a checkpoint is left");
     assert_eq!(run(&plain), expected);
     assert!(!interrupted.exists());
 
-    // Of another question, and damaged.
+    // A checkpoint of a different check and a truncated checkpoint are both rejected.
     fs::write(&interrupted, &bytes).expect("written");
     let mut others = plain.clone();
     others.extend(["--guarantee", "no leak"]);
@@ -206,7 +203,8 @@ fn parallel_seeds_match_individual_runs() {
     assert_ne!(together[0]["found"], together[1]["found"]);
 }
 
-/// Each of these cases once had a wrong verdict in some way to explore, or stands next to one that had.
+/// Regression cases: each one had a wrong verdict in some search mode, or is a close variant of
+/// such a case.
 #[test]
 fn every_search_mode_gives_the_expected_verdict() {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/ways");
@@ -220,7 +218,7 @@ fn every_search_mode_gives_the_expected_verdict() {
             assert_eq!(found["events"], case["events"], "{mode}: {case}");
         }
     }
-    // And stopped after a few states, to go on from a checkpoint.
+    // Also stop after a few states and resume from the checkpoint.
     let checkpoint = scratch_dir("ways").join("checkpoint");
     for case in &all {
         let of = |key: &str| case[key].as_str().expect("text");

@@ -1,9 +1,11 @@
-//! Tests of MySQL and MariaDB themselves on the simulator: what they print is what their authors shipped.
+//! Runs tests from the MySQL and MariaDB test suites on the simulator and compares the output with
+//! the upstream result files.
 //!
-//! The trees are not part of this project. They are fetched when the tests run (`./provision mysql-tests
-//! mariadb-tests`). Where that fails, the tests are ignored, by name and with the reason; with
-//! `ROWLOCK_REQUIRE_LIVE=1` they fail instead. `mysqltest/simulated.txt` says which files come out equal,
-//! and why the others do not: that is checked as well.
+//! The test trees are not part of this project. They are fetched when the tests run
+//! (`./provision mysql-tests mariadb-tests`). If that fails, the tests are listed as ignored, with
+//! the reason; with `ROWLOCK_REQUIRE_LIVE=1` they fail instead. `mysqltest/simulated.txt` lists the
+//! files whose output matches, and the reason why each of the others differs. The reasons are
+//! checked too.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,11 +20,12 @@ use rowlock::internals::sim::harness::SimHarness;
 
 const FILES: &str = include_str!("mysqltest/simulated.txt");
 
-/// A file of a test tree, and what is expected of it.
+/// A test file and its expected outcome.
 struct File {
     tree: &'static str,
     path: &'static str,
-    /// Why its output is not the shipped one: parts of what is said of it, with ` | ` between them.
+    /// Why the output differs from the upstream result: substrings of the reported difference,
+    /// separated by ` | `.
     reason: Option<&'static str>,
 }
 
@@ -57,12 +60,12 @@ fn main() {
         let root = root.and_then(|(_, root)| root.clone());
         let is_missing = root.is_none();
         let trial = Trial::test(format!("{}/{}", file.tree, file.path), move || {
-            let root = root.ok_or("its tree cannot be fetched: see ./provision")?;
+            let root = root.ok_or("the test tree cannot be fetched: see ./provision")?;
             check(&file, &root)
         });
         trials.push(match is_missing && !required {
             true => trial
-                .with_kind("its tree cannot be fetched: see ./provision")
+                .with_kind("the test tree cannot be fetched: see ./provision")
                 .with_ignored_flag(true),
             false => trial,
         });
@@ -70,7 +73,7 @@ fn main() {
     libtest_mimic::run(&arguments, trials).exit();
 }
 
-/// The top of a test tree; fetched if it is not there.
+/// Returns the root of a test tree, fetching the tree if necessary.
 fn fetch(tree: &str) -> Option<PathBuf> {
     let name = format!("{tree}-tests");
     if server::test_tree(&name).is_none() {
@@ -95,13 +98,14 @@ fn check(file: &File, root: &Path) -> Result<(), Failed> {
     }
 }
 
-/// Where a file is left, how much of its output is the shipped one is part of the reason.
+/// Returns whether `reason` describes `difference`. For a file that stops early, the reason must
+/// state how much of the output matches.
 fn matches_reason(difference: &str, reason: &str) -> bool {
     reason.split(" | ").all(|part| difference.contains(part))
         && (!difference.starts_with("equal as far as") || reason.starts_with("equal as far as"))
 }
 
-/// In what the output differs from the shipped one, or why it ends early.
+/// Returns how the output differs from the upstream result, or why it ends early.
 fn difference(file: &File, root: &Path) -> Result<Option<String>, Failed> {
     let script = root.join(file.path);
     if !script.is_file() {
@@ -116,19 +120,19 @@ fn difference(file: &File, root: &Path) -> Result<Option<String>, Failed> {
     if let Err(error) = fresh() {
         return Ok(Some(error.to_string()));
     }
-    // One sequence of random numbers is as good as another: what they decide is not printed.
+    // Any random sequence will do, because the output does not depend on it.
     let fresh = move || {
         fresh()
-            .expect("the options were tried")
+            .expect("the options were validated above")
             .with_random_numbers(1)
     };
     let mut harness = SimHarness::new(format!("simulated {}", flavor.dialect()), fresh);
     let run = mysqltest::run(&mut harness, &script, root);
-    let result = mysqltest::result_file(&script).ok_or("there is no result")?;
+    let result = mysqltest::result_file(&script).ok_or("the result file is missing")?;
     let expected = std::fs::read(result)?;
     let expected = String::from_utf8_lossy(&expected);
     if let Some(error) = run.error {
-        // What was printed until then is compared.
+        // Compare the output up to the error.
         let printed = run.output.lines().count();
         let begin: Vec<&str> = expected.lines().take(printed).collect();
         let difference = mysqltest::first_difference(&begin.join("\n"), &run.output);

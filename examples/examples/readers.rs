@@ -1,7 +1,7 @@
-//! How many transactions a reader costs, at SERIALIZABLE and at REPEATABLE READ: the workload of
-//! `scenarios/skew/c15-read-only-anomaly.toml`, a withdrawal, a deposit and a reader, in every order
-//! of their statements on the simulated PostgreSQL. Counts the orders in which a transaction is
-//! refused, by whose it is.
+//! Measures how often a read-only transaction causes serialization failures, at SERIALIZABLE and at
+//! REPEATABLE READ. Runs the workload of `scenarios/skew/c15-read-only-anomaly.toml` (a withdrawal,
+//! a deposit and a reader) in every interleaving on simulated PostgreSQL, and counts the
+//! interleavings in which a writer or the reader is aborted.
 //!
 //! ```text
 //! cargo run -p rowlock --example readers
@@ -18,7 +18,7 @@ use rowlock::{ErrorClass, Isolation};
 const SETUP: &str = "CREATE TABLE account (name text PRIMARY KEY, n int NOT NULL);
 INSERT INTO account VALUES ('checking', 0), ('savings', 0);";
 
-/// The statements of each process; the writers come first.
+/// The statements of each process. The writers come first.
 const STEPS: [&[&str]; 3] = [
     &[
         "BEGIN",
@@ -40,7 +40,7 @@ const STEPS: [&[&str]; 3] = [
 
 const READER: usize = 2;
 
-/// What happens in all orders.
+/// Totals over all interleavings.
 #[derive(Default)]
 struct Count {
     orders: u32,
@@ -49,7 +49,7 @@ struct Count {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("reader at         orders  a writer refused  the reader refused");
+    println!("reader at         orders  a writer aborted  the reader aborted");
     for level in [Isolation::RepeatableRead, Isolation::Serializable] {
         let mut harness = SimHarness::new("simulated PostgreSQL 15", Postgres::default);
         let mut count = Count::default();
@@ -72,10 +72,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What is done with an order: the process of each statement.
+/// A callback that receives an interleaving, given as the process index of each statement.
 type Visit<'a> = dyn FnMut(&[usize]) -> Result<(), Box<dyn Error>> + 'a;
 
-/// All orders in which the statements of the processes can follow each other.
+/// Calls `visit` for every interleaving of the processes' statements.
 fn for_each_order(
     done: [usize; 3],
     order: &mut Vec<usize>,
@@ -99,8 +99,8 @@ fn for_each_order(
     }
 }
 
-/// Runs one order. Says of each process whether it was refused; a refused one sends nothing more.
-/// Nobody waits: the writers write different rows.
+/// Runs one interleaving and returns, for each process, whether it was aborted. An aborted process
+/// sends no further statements. No statement blocks, because the writers update different rows.
 fn run(
     harness: &mut dyn Harness,
     reader: Isolation,
@@ -127,7 +127,7 @@ fn run(
     Ok(aborted)
 }
 
-/// Sends a statement; says whether it was refused for the sake of serializability.
+/// Sends a statement and returns whether it failed with a serialization error.
 fn send(harness: &mut dyn Harness, session: SessionId, sql: &str) -> Result<bool, Box<dyn Error>> {
     let statement = Statement {
         sql: sql.into(),
@@ -142,6 +142,6 @@ fn send(harness: &mut dyn Harness, session: SessionId, sql: &str) -> Result<bool
             Ok(true)
         }
         Some(StatementResult::Exec(Err(error))) => Err(error.to_string().into()),
-        _ => Err(format!("{sql}: no answer").into()),
+        _ => Err(format!("{sql}: no response").into()),
     }
 }

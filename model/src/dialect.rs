@@ -1,11 +1,11 @@
-//! Which database speaks, and at which isolation level.
+//! Database products and transaction isolation levels.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A database product whose behaviour is simulated and replayed.
+/// A database product that Rowlock can simulate and replay schedules on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Dialect {
@@ -20,7 +20,7 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// Every dialect, in the order in which reports list them.
+    /// All dialects, in report order.
     pub const ALL: [Dialect; 4] = [
         Dialect::Postgres,
         Dialect::MySql,
@@ -28,7 +28,7 @@ impl Dialect {
         Dialect::Sqlite,
     ];
 
-    /// The name used in files and on the command line.
+    /// Returns the name used in files and on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Dialect::Postgres => "postgres",
@@ -45,7 +45,7 @@ impl fmt::Display for Dialect {
     }
 }
 
-/// The name of a dialect or of an isolation level is not known.
+/// The error returned when parsing an unknown dialect or isolation level.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown {what} `{name}`; expected one of: {expected}")]
 pub struct UnknownName {
@@ -69,7 +69,7 @@ impl FromStr for Dialect {
     }
 }
 
-/// The four levels of SQL-92; what each of them means is the engine's matter.
+/// A SQL-92 isolation level. Its exact semantics depend on the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Isolation {
     /// `READ UNCOMMITTED`.
@@ -87,7 +87,7 @@ pub enum Isolation {
 }
 
 impl Isolation {
-    /// Every level, weakest first.
+    /// All levels, weakest first.
     pub const ALL: [Isolation; 4] = [
         Isolation::ReadUncommitted,
         Isolation::ReadCommitted,
@@ -95,7 +95,7 @@ impl Isolation {
         Isolation::Serializable,
     ];
 
-    /// The name used in files, lower case, as servers print it.
+    /// Returns the lowercase name, as used in files and printed by servers.
     pub fn name(self) -> &'static str {
         match self {
             Isolation::ReadUncommitted => "read uncommitted",

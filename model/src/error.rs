@@ -1,41 +1,46 @@
-//! What a server says when it refuses.
+//! Database errors and their portable classification.
 
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// What the caller does next. Named by consequence, so that one retry loop serves every server.
+/// A portable error category. Errors are grouped by how the caller should react, so that one retry
+/// loop works for every server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum ErrorClass {
-    /// The transaction lost against another one; run all of it again (40001, 1020, SQLite 517).
+    /// The transaction conflicted with another one. Retry the whole transaction (40001, 1020,
+    /// SQLite 517).
     Serialization,
-    /// Chosen as the victim of a deadlock; run the transaction again (40P01, 1213, 3058).
+    /// The transaction was chosen as a deadlock victim. Retry the whole transaction (40P01, 1213,
+    /// 3058).
     Deadlock,
-    /// The lock was not to be had in time (`NOWAIT`, lock timeouts, `SQLITE_BUSY`); caller's choice.
+    /// A lock was not available in time (`NOWAIT`, lock timeouts, `SQLITE_BUSY`). Whether to retry
+    /// is up to the caller.
     Contention,
-    /// A unique key exists already (23505, 1062, SQLite 1555 and 2067).
+    /// A unique constraint was violated (23505, 1062, SQLite 1555 and 2067).
     Unique,
-    /// A foreign key, not-null, check or exclusion constraint refused (other 23xxx).
+    /// A foreign key, not-null, check or exclusion constraint was violated (other 23xxx codes).
     Constraint,
-    /// The statement was cancelled or timed out (57014, 1317, 3024).
+    /// The statement was canceled or timed out (57014, 1317, 3024).
     Cancelled,
-    /// The transaction failed earlier; only `ROLLBACK` helps, and the first error decides (25P02).
+    /// The transaction has already failed and must be rolled back. The earlier error determines
+    /// whether to retry (25P02).
     TransactionAborted,
-    /// The connection is gone. If a statement was in flight, whether it took effect is not known.
+    /// The connection was lost. A statement in flight may or may not have taken effect.
     ConnectionLost,
-    /// The statement itself is wrong: syntax, unknown names, types, values.
+    /// The statement is invalid: bad syntax, an unknown name, or a wrong type or value.
     Invalid,
-    /// The simulator does not model this statement. Never sent by a real server.
+    /// The simulator does not support the statement. A real server never returns this.
     Unsupported,
-    /// Anything else.
+    /// Any other error.
     Other,
 }
 
 impl ErrorClass {
-    /// Every class with the name that scenario files use.
+    /// All classes, with their names in scenario files.
     pub const NAMED: [(&'static str, ErrorClass); 11] = [
         ("serialization", ErrorClass::Serialization),
         ("deadlock", ErrorClass::Deadlock),
@@ -50,7 +55,7 @@ impl ErrorClass {
         ("other", ErrorClass::Other),
     ];
 
-    /// The name that scenario files use.
+    /// Returns the name used in scenario files.
     pub fn name(self) -> &'static str {
         Self::NAMED
             .iter()
@@ -58,7 +63,7 @@ impl ErrorClass {
             .map_or("other", |(name, _)| name)
     }
 
-    /// The class of a PostgreSQL SQLSTATE (manual, appendix A).
+    /// Classifies a PostgreSQL SQLSTATE (PostgreSQL manual, appendix A).
     pub fn from_sqlstate(code: &str) -> ErrorClass {
         match code {
             "40001" => ErrorClass::Serialization,
@@ -79,11 +84,12 @@ impl ErrorClass {
 }
 
 impl ErrorClass {
-    /// The class of an error number of MySQL or MariaDB, with its SQLSTATE where the number has no
-    /// class of its own (MySQL manual, "Server Error Message Reference"; MariaDB's "Error Codes").
+    /// Classifies a MySQL or MariaDB error number, falling back to its SQLSTATE (MySQL manual,
+    /// "Server Error Message Reference"; MariaDB's "Error Codes").
     pub fn from_errno(number: u16, sqlstate: &str) -> ErrorClass {
         match number {
-            // ER_CHECKREAD: under snapshot isolation, a row changed since the transaction's view.
+            // ER_CHECKREAD: under snapshot isolation, a row changed after the transaction's read
+            // view was created.
             1020 => ErrorClass::Serialization,
             1213 | 3058 => ErrorClass::Deadlock,
             1205 | 3572 => ErrorClass::Contention,
@@ -100,10 +106,10 @@ impl ErrorClass {
         }
     }
 
-    /// The class of an extended result code of SQLite (its documentation, "Result Codes").
+    /// Classifies a SQLite extended result code (SQLite documentation, "Result and Error Codes").
     pub fn from_sqlite_code(code: u32) -> ErrorClass {
         match code {
-            // SQLITE_BUSY_SNAPSHOT: the transaction reads an old state and cannot write.
+            // SQLITE_BUSY_SNAPSHOT: the transaction reads a stale snapshot and cannot write.
             517 => ErrorClass::Serialization,
             1555 | 2067 => ErrorClass::Unique,
             _ => match code & 0xff {
@@ -123,35 +129,37 @@ impl fmt::Display for ErrorClass {
     }
 }
 
-/// An error as the server sent it, with the class that decides what to do.
+/// An error as reported by the server, with its portable [`ErrorClass`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct DbError {
-    /// What the caller does next.
+    /// The error's category, which indicates how to react.
     pub class: ErrorClass,
-    /// SQLSTATE, MySQL error number, or SQLite extended result code, as text: `40001`, `1213`, `517`.
+    /// The SQLSTATE, MySQL error number or SQLite extended result code, as text: `40001`, `1213`,
+    /// `517`.
     pub code: Arc<str>,
-    /// The server's message, without severity.
+    /// The server's message, without the severity.
     pub message: Arc<str>,
     /// The server's DETAIL, if any.
     pub detail: Option<Arc<str>>,
-    /// The constraint that refused, if the server names one.
+    /// The violated constraint, if the server names one.
     pub constraint: Option<Arc<str>>,
-    /// Byte offset in the statement text that the error points at, if known.
+    /// The byte offset of the error in the statement text, if known.
     pub position: Option<usize>,
-    /// The SQLSTATE of an error of MySQL or MariaDB, whose `code` is a number: five ASCII characters. Not kept in
-    /// files. (In place, because errors are results of many functions and should stay small.)
+    /// The five-character SQLSTATE of a MySQL or MariaDB error, whose `code` is a number. Not
+    /// serialized. It is stored inline because many functions return this type, which should stay
+    /// small.
     #[serde(skip)]
     pub state: Option<[u8; 5]>,
 }
 
 impl DbError {
-    /// An error of PostgreSQL; its class follows from the SQLSTATE.
+    /// Creates a PostgreSQL error, deriving its class from the SQLSTATE.
     pub fn postgres(code: &str, message: impl Into<Arc<str>>) -> DbError {
         DbError::new(ErrorClass::from_sqlstate(code), code, message)
     }
 
-    /// An error with everything optional left out.
+    /// Creates an error with no optional fields set.
     pub fn new(class: ErrorClass, code: &str, message: impl Into<Arc<str>>) -> DbError {
         DbError {
             class,
@@ -164,12 +172,13 @@ impl DbError {
         }
     }
 
-    /// The connection is gone, and with it the knowledge whether the statement took effect.
+    /// Creates a connection-lost error. A statement in flight may or may not have taken effect.
     pub fn connection_lost(message: impl Into<Arc<str>>) -> DbError {
         DbError::new(ErrorClass::ConnectionLost, "08006", message)
     }
 
-    /// The simulator does not model `what`, found at byte `position` of the statement.
+    /// Creates an error for a feature that the simulator does not support, found at byte `position`
+    /// of the statement.
     pub fn unsupported(what: impl fmt::Display, position: Option<usize>) -> DbError {
         let mut error = DbError::new(
             ErrorClass::Unsupported,
@@ -180,7 +189,7 @@ impl DbError {
         error
     }
 
-    /// The SQLSTATE, which is `HY000` where a server has none for an error.
+    /// Returns the SQLSTATE, or `HY000` if the error has none.
     pub fn sqlstate(&self) -> &str {
         let sent = self.state.as_ref();
         match sent.and_then(|state| std::str::from_utf8(state).ok()) {
@@ -190,28 +199,28 @@ impl DbError {
         }
     }
 
-    /// The same error with the SQLSTATE that comes with its number.
+    /// Sets the SQLSTATE that accompanies a MySQL or MariaDB error number.
     #[must_use]
     pub fn with_sqlstate(mut self, state: &str) -> DbError {
         self.state = state.as_bytes().try_into().ok();
         self
     }
 
-    /// The same error pointing at byte `position`.
+    /// Sets the byte offset of the error in the statement text.
     #[must_use]
     pub fn at(mut self, position: usize) -> DbError {
         self.position = Some(position);
         self
     }
 
-    /// The same error with a DETAIL.
+    /// Sets the DETAIL field.
     #[must_use]
     pub fn with_detail(mut self, detail: impl Into<Arc<str>>) -> DbError {
         self.detail = Some(detail.into());
         self
     }
 
-    /// The same error naming a constraint.
+    /// Sets the name of the violated constraint.
     #[must_use]
     pub fn with_constraint(mut self, constraint: impl Into<Arc<str>>) -> DbError {
         self.constraint = Some(constraint.into());

@@ -1,45 +1,45 @@
-//! What can be asked of every program without describing it: guarantees that need no query.
+//! Built-in checks that apply to any program and need no user-written query.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Something that every run has to keep, whatever the program is about.
+/// A built-in property that every run must satisfy, regardless of the application.
 ///
-/// The anomalies are those of Adya, Liskov and O'Neil, "Generalized isolation level definitions"
-/// (ICDE 2000); each is a cycle of dependencies between committed transactions, or a read of what
-/// should not be read.
+/// The anomalies are from Adya, Liskov and O'Neil, "Generalized Isolation Level Definitions" (ICDE
+/// 2000). Each is either a dependency cycle among committed transactions or a read of data that
+/// should not be visible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Guarantee {
-    /// Some serial order of the committed transactions gives the same answers and the same rows at
-    /// the end.
+    /// Some serial order of the committed transactions produces the same results and the same final
+    /// rows.
     Serializable,
-    /// No cycle of writes only.
+    /// No dirty writes: no cycle of write-write dependencies.
     NoG0,
-    /// Nobody who commits has read what a transaction wrote that was rolled back.
+    /// No aborted reads: no committed transaction has read a write that was rolled back.
     NoG1a,
-    /// Nobody who commits has read a version that its writer replaced itself.
+    /// No intermediate reads: no committed transaction has read a version that its writer later
+    /// overwrote.
     NoG1b,
-    /// No cycle of writes and reads of what was written.
+    /// No circular information flow: no cycle of write-write and write-read dependencies.
     NoG1c,
-    /// No cycle with exactly one read of what another transaction then replaced (lost update, read
-    /// skew).
+    /// No cycle with exactly one read-write anti-dependency (lost update, read skew).
     NoGSingle,
-    /// No cycle with several such reads of rows (write skew).
+    /// No cycle with several anti-dependencies on rows (write skew).
     NoG2Item,
-    /// No cycle with such reads, those of conditions included (phantoms).
+    /// No cycle with anti-dependencies, including those on predicates (phantoms).
     NoG2,
-    /// Who is done holds no open transaction and no lock of its session.
+    /// A finished process has no open transaction and holds no session-level lock.
     NoLeak,
-    /// No statement is ended to break a deadlock.
+    /// No statement is aborted to break a deadlock.
     NoDeadlock,
-    /// From every state there is a way to the end of all processes.
+    /// From every reachable state, all processes can still finish.
     CanFinish,
-    /// Nobody is kept from committing for ever while others commit again and again.
+    /// No process is prevented from committing forever while others keep committing.
     NoStarvation,
 }
 
 impl Guarantee {
-    /// Every one.
+    /// All guarantees.
     pub const ALL: [Guarantee; 12] = [
         Guarantee::Serializable,
         Guarantee::NoG0,
@@ -55,7 +55,7 @@ impl Guarantee {
         Guarantee::NoStarvation,
     ];
 
-    /// The anomalies.
+    /// The guarantees that rule out Adya's anomalies.
     pub const ANOMALIES: [Guarantee; 7] = [
         Guarantee::NoG0,
         Guarantee::NoG1a,
@@ -66,7 +66,7 @@ impl Guarantee {
         Guarantee::NoG2,
     ];
 
-    /// The name of the property.
+    /// Returns the guarantee's name, as shown in verdicts.
     pub const fn name(self) -> &'static str {
         match self {
             Guarantee::Serializable => "serializable",
@@ -84,11 +84,11 @@ impl Guarantee {
         }
     }
 
-    /// The guarantees that a list asks for: names with commas between them, `anomalies` for those
-    /// of Adya, `all`. A hyphen may stand for the blank in a name.
+    /// Parses a comma-separated list of guarantee names. `anomalies` expands to Adya's anomalies
+    /// and `all` to every guarantee. Spaces in a name can be written as hyphens.
     ///
     /// # Errors
-    /// What is no such name.
+    /// Returns a message naming the first unknown guarantee.
     pub fn parse_list(text: &str) -> Result<Vec<Guarantee>, String> {
         let mut found = Vec::new();
         for name in text
@@ -126,7 +126,8 @@ impl FromStr for Guarantee {
         found.ok_or_else(|| {
             let names = Guarantee::ALL.map(Guarantee::name).join(", ");
             format!(
-                "`{text}` is no guarantee; there are: {names}, and the groups anomalies and all"
+                "unknown guarantee `{text}`; expected one of: {names}, or the groups \
+                 anomalies and all"
             )
         })
     }

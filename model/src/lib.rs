@@ -1,12 +1,16 @@
-//! The vocabulary of Rowlock and the code under test.
+//! Core types shared by all Rowlock crates and by the code under test.
 //!
-//! Everything here is free of I/O, clocks and async runtimes: the same types and the same claim
-//! and guard code are used by the simulator (`rowlock-sim`) and by live servers (`rowlock-real`).
+//! This crate performs no I/O, reads no clock and needs no async runtime, so the same types work
+//! with the simulator (`rowlock-sim`) and with live servers (`rowlock-real`).
 //!
-//! * [`Session`] and [`Host`] are *the seam*: one open connection, and the process around it.
-//! * [`Value`], [`Reply`] and [`DbError`] are what goes through it.
-//! * [`claim`], [`guard`], [`retry`] and [`paths`] are code that services run and the explorer checks.
-//! * [`schedule`] names every choice that an explorer can make, [`verdict`] what it concludes.
+//! * [`Session`] and [`Host`] abstract the database: a `Session` is one open connection, and a
+//!   `Host` is the runtime of the process that opens it.
+//! * [`Value`], [`QueryResult`] and [`DbError`] are the arguments, results and errors of
+//!   statements.
+//! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
+//!   check.
+//!
+//! The job queue, advisory-lock guard and retry code built on these traits is in `rowlock_claims`.
 
 pub mod dialect;
 pub mod error;

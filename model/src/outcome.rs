@@ -1,4 +1,4 @@
-//! The outcome of a step in one line, as scenario and schedule files write it.
+//! The one-line outcome of a step, as written in scenario and schedule files.
 
 use std::fmt;
 
@@ -6,30 +6,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DbError, QueryResult};
 
-/// What became of one step, reduced to what files compare.
+/// The outcome of one step. Its `Display` form is the text that scenario and schedule files
+/// compare.
 ///
-/// | text | meaning |
+/// | Text | Meaning |
 /// | --- | --- |
-/// | `ok` | done; the statement neither returns nor counts rows |
-/// | `3 affected` | rows changed |
-/// | `0 rows`, `1 row (1, x)`, `2 rows (1) (2)` | rows returned, in order |
-/// | `error 23505` | refused with this code |
-/// | `waits` | blocked |
-/// | `pauses` | before a row lock, in row granularity |
+/// | `ok` | completed without returning or counting rows |
+/// | `3 affected` | the number of rows changed |
+/// | `0 rows`, `1 row (1, x)`, `2 rows (1) (2)` | the rows returned, in order |
+/// | `error 23505` | failed with this code |
+/// | `waits` | blocked on a lock |
+/// | `pauses` | yielded before taking a row lock, at row granularity |
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Completed.
+    /// The statement completed.
     Done(QueryResult),
-    /// Refused.
+    /// The statement failed.
     Failed(DbError),
-    /// Blocked, behind these sessions (their labels, sorted; empty if not known).
+    /// The statement is blocked by these sessions (sorted labels; empty if unknown).
     Waits(Vec<String>),
-    /// It pauses before it locks this row (`job (0,2)`: table and place; empty if not known).
+    /// The statement yielded before locking this row, given as table and position, such as
+    /// `job (0,2)` (empty if unknown).
     Pauses(String),
 }
 
 impl Outcome {
-    /// From what a session returned.
+    /// Converts the result of a statement into an outcome.
     pub fn from_result(result: &Result<QueryResult, DbError>) -> Outcome {
         match result {
             Ok(reply) => Outcome::Done(reply.clone()),
@@ -38,7 +40,7 @@ impl Outcome {
     }
 }
 
-/// Whether a command tag counts the rows that it changed.
+/// Returns whether a command with this tag reports the number of rows that it changed.
 fn counts_rows(tag: &str) -> bool {
     matches!(tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "REPLACE")
 }

@@ -1,4 +1,5 @@
-//! Choices and schedules: what an explorer decided, in an order.
+//! Choices and schedules. A choice is one nondeterministic decision of the explorer, and a schedule
+//! is a sequence of choices that reproduces a run.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,53 +8,55 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Outcome, Value};
 
-/// A process by its position in the exploration.
+/// Identifies a process by its index in the exploration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProcessId(pub u8);
 
-/// A session by its position in the world: sessions are numbered in the order of connecting.
+/// Identifies a session. Sessions are numbered in the order in which they connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SessionId(pub u8);
 
 impl SessionId {
-    /// What a session's number is hashed with. A hasher that knows it can give sessions other
-    /// numbers, and so see that two states differ in nothing but the numbers of their sessions.
+    /// A tag that is combined with a session number when hashing it. A hasher that recognizes the
+    /// tag can renumber sessions, and so detect states that differ only in their session numbers.
     pub const HASH_MARK: u128 = 0x5e55_1040_c3a1_9f27_7b0d_e6f2_84c9_3b00;
 }
 
-/// Hashes the number with [`SessionId::HASH_MARK`], in one word of 128 bits.
+/// Hashes the number together with [`SessionId::HASH_MARK`] as a single 128-bit word.
 impl std::hash::Hash for SessionId {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         state.write_u128(SessionId::HASH_MARK | u128::from(self.0));
     }
 }
 
-/// A request that a process waits for: one per pending await, numbered within the process.
+/// Identifies a request that a process is waiting for. There is one per pending await, numbered
+/// within the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestId(pub u32);
 
-/// How a connection is lost while a statement is on its way.
+/// The fate of a statement that is in flight when its connection is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Loss {
-    /// The statement never arrived.
+    /// The statement never reached the server.
     NotArrived,
-    /// The statement took effect, but its reply did not come back.
+    /// The statement took effect, but its response was lost.
     ReplyLost,
-    /// The statement has arrived and will run, but the client is told of the loss first.
+    /// The statement reached the server and will run, but only after the client has seen the
+    /// connection error.
     StillRunning,
 }
 
-/// Where one statement may give way to another.
+/// The points at which a statement can be preempted by another one.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum Granularity {
-    /// Only where it waits.
+    /// Only when it blocks.
     #[default]
     Statement,
-    /// Also before it locks a row that it does not hold yet: it *pauses* there.
+    /// Also before it locks a row that it does not already hold. The statement *pauses* there.
     Row,
 }
 
@@ -73,73 +76,77 @@ impl std::str::FromStr for Granularity {
         match text {
             "statement" => Ok(Granularity::Statement),
             "row" => Ok(Granularity::Row),
-            _ => Err(format!("`{text}` is not `statement` or `row`")),
+            _ => Err(format!(
+                "invalid granularity `{text}`; expected `statement` or `row`"
+            )),
         }
     }
 }
 
-/// One decision of the explorer. Between two decisions everything is determined.
+/// One nondeterministic decision of the explorer. Execution between two choices is deterministic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Choice {
-    /// The pending request of a process is carried out: its statement is sent, its sleep ends.
+    /// Performs a process's pending request, such as sending a statement or ending a sleep.
     Step(ProcessId, RequestId),
-    /// A session whose lock was granted goes on. Where the server leaves open which of several
-    /// waiters comes first, there are several of these to choose from.
+    /// Resumes a session whose lock was granted. If the server does not define the wake-up order of
+    /// several waiters, each is a separate choice.
     Resume(SessionId),
-    /// A statement that pauses before a row lock takes it and goes on, to its next pause or its end
+    /// Continues a statement that paused before a row lock, until its next pause or its end
     /// ([`Granularity::Row`]).
     Continue(SessionId),
-    /// A pooler gives the transaction that a session begins this server connection, from 0.
+    /// The pooler assigns a session's new transaction to the server connection with this zero-based
+    /// index.
     Route(SessionId, u8),
-    /// The deadlock check of a waiting session runs, finds a cycle and ends its statement.
+    /// A waiting session runs its deadlock check, finds a cycle and aborts its statement.
     Deadlock(SessionId),
-    /// A timer of the server (lock timeout, statement timeout, idle timeout) fires in a session.
+    /// A server timeout (lock, statement or idle timeout) fires in a session.
     Expire(SessionId),
-    /// The process dies. Its sessions stay in the server until it notices.
+    /// The process crashes. Its sessions remain on the server until the server detects the
+    /// disconnect.
     Crash(ProcessId),
-    /// The server notices that the client of a session is gone, and ends the session.
+    /// The server detects that a session's client has disconnected, and terminates the session.
     Notice(SessionId),
-    /// The server ends a session (administrator command, failover).
+    /// The server terminates a session, as on an administrator command or a failover.
     Kill(SessionId),
-    /// The connection is lost while the pending statement of a process is on its way.
+    /// The connection is lost while a process's pending statement is in flight.
     Lose(ProcessId, RequestId, Loss),
-    /// A statement whose client was told of a loss ([`Loss::StillRunning`]) runs now.
+    /// Runs a statement whose client has already seen a connection error ([`Loss::StillRunning`]).
     Late(SessionId),
-    /// The clocks move forward by this many microseconds.
+    /// All clocks advance by this many microseconds.
     Advance(i64),
-    /// The task that waits for a request is cancelled at its await.
+    /// The task that is waiting for a request is canceled at its await.
     Cancel(ProcessId, RequestId),
 }
 
-/// One event of a schedule: the choice, and what a person needs to read it.
+/// One entry in a schedule: a choice, with the details needed to display it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The decision.
+    /// The choice that was made.
     pub choice: Choice,
-    /// The label of the process or session that acts (`worker-1`, `worker-1/2` for its second
-    /// session); empty for the clock.
+    /// The label of the acting process or session, such as `worker-1`, or `worker-1/2` for its
+    /// second session. Empty for clock events.
     pub actor: Arc<str>,
     /// The name of the step, if the process names its steps.
     pub step: Option<Arc<str>>,
     /// The statement that was sent, with its arguments.
     pub statement: Option<Statement>,
-    /// What became of it at once.
+    /// The immediate outcome of the step.
     pub outcome: Option<Outcome>,
 }
 
-/// A statement as it is sent.
+/// A statement as sent to the server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Statement {
-    /// The text.
+    /// The SQL text.
     pub sql: Arc<str>,
-    /// The arguments.
+    /// The bound arguments.
     pub args: Vec<Value>,
-    /// Sent as a script (no arguments, any number of statements in one message).
+    /// Whether it was sent as a batch: any number of statements in one message, without arguments.
     pub batch: bool,
 }
 
-/// A sequence of events from the initial state.
+/// A sequence of events, starting from the initial state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
     /// The events, in order.

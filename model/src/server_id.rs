@@ -5,19 +5,21 @@
 use crate::schedule::Event;
 use crate::{Outcome, Value};
 
-/// What a server numbers by itself, so that the same thing has another number on another server.
+/// A kind of ID that the server assigns, and that therefore differs between servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ServerIdKind {
-    /// A session: `pg_backend_pid()`, `CONNECTION_ID()`.
+    /// A session ID, from `pg_backend_pid()` or `CONNECTION_ID()`.
     Process,
-    /// A transaction: `pg_current_xact_id()`.
+    /// A transaction ID, from `pg_current_xact_id()`.
     Transaction,
 }
 
-/// The last six bytes of each identifier that the simulator makes, as text: `rowloc` in ASCII.
+/// The node field (last six bytes) of every UUID that the simulator generates, in hex. It spells
+/// `rowloc` in ASCII.
 pub const UUID_NODE: &str = "726f776c6f63";
 
-/// The numbers among the arguments and replies of a schedule that `numbered` knows, ascending.
+/// Returns the IDs in the arguments and results of `events` that `numbered` recognizes, in
+/// ascending order.
 pub fn collect_server_ids<'a>(
     events: impl IntoIterator<Item = &'a Event>,
     numbered: impl Fn(i64) -> Option<ServerIdKind>,

@@ -1,4 +1,5 @@
-//! The seam: one open connection, and the process around it.
+//! The [`Session`] and [`Host`] traits, through which code under test reaches the database and its
+//! runtime, and the result types of statements.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -8,45 +9,46 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DbError, Dialect, Value};
 
-/// A column of a reply.
+/// A column of a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Column {
-    /// Its name as the server gives it.
+    /// The column name, as reported by the server.
     pub name: Arc<str>,
-    /// Its type as the server names it, lower case (`int4`, `text`, `timestamptz`, `bigint`).
+    /// The server's name for the column type, in lowercase (`int4`, `text`, `timestamptz`,
+    /// `bigint`).
     pub type_name: Arc<str>,
 }
 
-/// A row of a reply, one value a column.
+/// A row of a query result, with one value per column.
 pub type Row = Arc<[Value]>;
 
-/// A notice or warning that came with a reply.
+/// A notice or warning that the server sent with a result.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Notice {
-    /// `NOTICE`, `WARNING`, ...
+    /// The severity, such as `NOTICE` or `WARNING`.
     pub severity: Arc<str>,
-    /// The text.
+    /// The message text.
     pub message: Arc<str>,
 }
 
-/// What one statement answered.
+/// The result of one statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct QueryResult {
-    /// The columns; empty for a statement that returns no rows at all.
+    /// The result columns. Empty if the statement has no result set.
     pub columns: Arc<[Column]>,
-    /// The rows, in the order in which they came.
+    /// The rows, in the order received.
     pub rows: Arc<[Row]>,
-    /// Rows affected, as the server counts them; 0 where it counts nothing.
+    /// The number of affected rows as the server counts them, or 0 if it reports none.
     pub affected: u64,
-    /// The command tag without its numbers: `SELECT`, `UPDATE`, `COMMIT`. A `COMMIT` that was
-    /// answered with the tag `ROLLBACK` did not commit.
+    /// The command tag without its counts, such as `SELECT`, `UPDATE` or `COMMIT`. A `COMMIT` that
+    /// returns the tag `ROLLBACK` did not commit.
     pub tag: Arc<str>,
-    /// Notices that came before the end of the statement.
+    /// The notices received while the statement ran.
     pub notices: Arc<[Notice]>,
 }
 
 impl QueryResult {
-    /// A reply with a command tag and nothing else.
+    /// Creates a result that has only a command tag.
     pub fn tag(tag: &str) -> QueryResult {
         QueryResult {
             tag: tag.into(),
@@ -54,8 +56,8 @@ impl QueryResult {
         }
     }
 
-    /// The reply to a request that was answered several times, as a `CALL` is: this one came last, and the
-    /// rows are those of the last answer that has some.
+    /// Merges the results of a multi-result statement such as `CALL`. `self` is the final result
+    /// and `before` holds the earlier ones. The merged result has the rows of the last result set.
     #[must_use]
     pub fn merge_preceding(self, before: Vec<QueryResult>) -> QueryResult {
         let rows = before.into_iter().rev().find(|r| !r.columns.is_empty());
@@ -69,116 +71,118 @@ impl QueryResult {
         }
     }
 
-    /// The value in the first row and the named column.
+    /// Returns the value of the named column in the first row.
     pub fn first(&self, column: &str) -> Option<&Value> {
         let index = self.columns.iter().position(|c| &*c.name == column)?;
         self.rows.first()?.get(index)
     }
 
-    /// The value in the first row and first column.
+    /// Returns the value of the first column in the first row.
     pub fn scalar(&self) -> Option<&Value> {
         self.rows.first()?.first()
     }
 }
 
-/// Whether a session is inside a transaction.
+/// The transaction state of a session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TransactionStatus {
     /// No transaction is open.
     #[default]
     Idle,
-    /// Inside a transaction.
+    /// A transaction is open.
     InTransaction,
-    /// Inside a transaction that has failed and accepts only its end.
+    /// The open transaction has failed and accepts only a statement that ends it.
     Failed,
 }
 
-/// What a script sent as one message answered.
+/// The result of a multi-statement batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BatchResult {
-    /// One reply for each statement that was completed.
+    /// The result of each statement that completed.
     pub replies: Vec<QueryResult>,
-    /// The error that ended the script, if one did.
+    /// The error that stopped the batch, if any.
     pub error: Option<DbError>,
-    /// The session's transaction status afterwards.
+    /// The session's transaction status after the batch.
     pub status: TransactionStatus,
 }
 
-/// One open connection.
+/// An open database connection.
 ///
-/// Dropping a future returned by [`exec`](Session::exec) or [`batch`](Session::batch) cancels
-/// nothing: the statement goes on in the server, the session stays busy until it ends, and a later
-/// call waits for that first.
+/// Dropping a future returned by [`execute`](Session::execute) or
+/// [`batch_execute`](Session::batch_execute) does not cancel the statement. It keeps running on the
+/// server, and the next call on the session waits for it to finish.
 pub trait Session: Send {
-    /// Which database this is.
+    /// Returns the database product that the session is connected to.
     fn dialect(&self) -> Dialect;
 
-    /// Sends one statement with its arguments and waits for the reply. Placeholders are those of
-    /// the server (`$1` for PostgreSQL, `?` for the others).
+    /// Executes one statement with its arguments and returns the result. Placeholders use the
+    /// server's syntax: `$1` for PostgreSQL and `?` for the others.
     ///
     /// # Errors
-    /// What the server answered, or [`crate::ErrorClass::ConnectionLost`].
+    /// Returns the server's error, or an error of class [`crate::ErrorClass::ConnectionLost`].
     fn execute(
         &mut self,
         sql: &str,
         args: &[Value],
     ) -> impl Future<Output = Result<QueryResult, DbError>> + Send;
 
-    /// Sends a script of any number of statements as one message, without arguments, and waits for
-    /// all results up to the first error.
+    /// Executes any number of statements, sent as one message without arguments, and returns their
+    /// results up to the first error.
     ///
     /// # Errors
-    /// Only the loss of the connection; an error of a statement is part of the [`Batch`].
+    /// Fails only if the connection is lost. A statement error is returned in the [`BatchResult`].
     fn batch_execute(
         &mut self,
         sql: &str,
     ) -> impl Future<Output = Result<BatchResult, DbError>> + Send;
 
-    /// Closes the connection and waits until that is sent. Dropping a session closes it as well.
+    /// Closes the connection and waits until the close has been sent. Dropping a session also
+    /// closes it.
     ///
     /// # Errors
-    /// The connection was gone already.
+    /// Fails if the connection was already lost.
     fn close(self) -> impl Future<Output = Result<(), DbError>> + Send;
 }
 
-/// A task spawned on a [`Host`].
+/// A handle to a task spawned on a [`Host`].
 pub trait Task<T>: Send {
-    /// Waits for the task's end; `None` if it was aborted.
+    /// Waits for the task to finish. Returns `None` if it was aborted.
     fn join(self) -> impl Future<Output = Option<T>> + Send;
 
-    /// Cancels the task at the await where it stands.
+    /// Cancels the task at its current await point.
     fn abort(&self);
 }
 
-/// The time ran out before the future was ready.
+/// The error returned when [`Host::timeout`] expires before its future completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-#[error("the time ran out")]
+#[error("the operation timed out")]
 pub struct Elapsed;
 
-/// The process around the sessions: its clock, its tasks, its randomness.
+/// The runtime of one process: it opens connections and provides the clock, tasks and random
+/// numbers.
 ///
-/// In the simulator all of it is state of the world and a choice of the explorer; live it is tokio
-/// and the machine's clock.
+/// In the simulator, all of these are part of the explored state and controlled by the explorer.
+/// With a live server, they are provided by tokio and the system clock.
 pub trait Host: Clone + Send + Sync + 'static {
-    /// The sessions of this host.
+    /// The type of connection that this host opens.
     type Session: Session + 'static;
-    /// The tasks of this host.
+    /// The type of handle that `spawn` returns.
     type Task<T: Send + 'static>: Task<T>;
 
-    /// Opens a connection to the database that this host was configured with.
+    /// Opens a connection to the database that this host is configured for.
     ///
     /// # Errors
-    /// The server refused or could not be reached.
+    /// Fails if the server rejects the connection or is unreachable.
     fn connect(&self) -> impl Future<Output = Result<Self::Session, DbError>> + Send;
 
-    /// The host's clock: microseconds since 1970-01-01 00:00:00 UTC. It may differ from the
-    /// server's clock, and it may step.
+    /// Returns the host's time in microseconds since 1970-01-01 00:00:00 UTC. This clock may differ
+    /// from the server's, and it may jump.
     fn now_micros(&self) -> i64;
 
-    /// Waits for `duration` on the host's clock.
+    /// Sleeps for `duration` on the host's clock.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
 
-    /// Waits for `future`, at most for `duration`; the future is dropped when the time runs out.
+    /// Waits for `future` for at most `duration`. The future is dropped on timeout.
     fn timeout<F: Future + Send>(
         &self,
         duration: Duration,
@@ -187,26 +191,27 @@ pub trait Host: Clone + Send + Sync + 'static {
     where
         F::Output: Send;
 
-    /// Starts a task of this process. Tasks of one process share memory and die with it.
+    /// Spawns a task in this process. The tasks of a process share memory and end when it crashes.
     fn spawn<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> Self::Task<T>;
 
-    /// A random number, for jitter.
+    /// Returns a random number, intended for jitter.
     fn random(&self) -> u64;
 
-    /// The name of the process: stable, unique among the processes that use one database.
+    /// Returns the name of the process, which is stable and unique among the processes that use the
+    /// same database.
     fn process_name(&self) -> Arc<str>;
 
-    /// Names the next request of the calling task, for schedules, monitors and reports. Without
-    /// effect on what is run; live hosts may use it for logs.
+    /// Names the calling task's next request for schedules, monitors and reports. This does not
+    /// affect execution. A live host may log the name.
     fn name_step(&self, name: &str) {
         let _ = name;
     }
 
-    /// Tells monitors that something happened inside the process (`holds 7`, `sent mail`), without
-    /// a request. Live hosts may use it for logs.
+    /// Emits an application event (`holds 7`, `sent mail`) to monitors, without making a request. A
+    /// live host may log the event.
     fn emit(&self, name: &str, values: &[Value]) {
         let _ = (name, values);
     }

@@ -1,4 +1,4 @@
-//! SQL values as they cross the seam.
+//! SQL values, as passed to and returned from a session.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -7,24 +7,25 @@ use std::sync::Arc;
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 
-/// One SQL value. The declared type of a column is told apart by [`crate::Column::type_name`]; a
-/// value carries only what is needed to compare and print it.
+/// A SQL value. It carries only the data needed to compare and print it; the declared type of a
+/// column is in [`crate::Column::type_name`].
 ///
-/// Equality and hashing are structural (`Null == Null`, floats by bits): they decide whether two
-/// replies are the same reply, not what SQL's `=` says.
+/// Equality and hashing are structural (`Null == Null`, and floats compare by their bits). They
+/// decide whether two results are identical, and do not implement SQL's `=`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Value {
     /// SQL `NULL`.
     Null,
     /// `boolean`.
     Bool(bool),
-    /// Any integer type; 64 bits are enough for every server's widest signed integer.
+    /// Any integer type. 64 bits cover the widest signed integer of every server.
     Int(i64),
     /// `real`, `double precision`.
     Float(f64),
     /// `numeric`, `decimal`.
     Decimal(Decimal),
-    /// Any character type; also what has no type of its own here (`uuid`, `json`, `void` as "").
+    /// Any character type. Also used for types without a variant, such as `uuid`, `json` and `void`
+    /// (the empty string).
     Text(Arc<str>),
     /// `bytea`, `blob`.
     Bytes(Arc<[u8]>),
@@ -50,11 +51,11 @@ pub enum Value {
 }
 
 impl Value {
-    /// Instants are hashed in one word of 128 bits that begins with this, so that a hasher may take
-    /// them relative to another one.
+    /// The upper half of the 128-bit word that a timestamp is hashed as. A hasher that recognizes
+    /// it can hash timestamps relative to a reference time.
     pub const TIMESTAMP_HASH_MARK: u128 = 0x71c3_9e5d_0b84_a62f << 64;
 
-    /// Whether this is a point in time that is not infinite, or an array with one.
+    /// Returns whether this is a finite timestamp, or an array that contains one.
     pub fn has_finite_timestamp(&self) -> bool {
         match self {
             Value::Timestamp(t) | Value::TimestampTz(t) => *t != i64::MAX && *t != i64::MIN,
@@ -63,17 +64,17 @@ impl Value {
         }
     }
 
-    /// Text from anything string-like.
+    /// Creates a text value.
     pub fn text(s: impl Into<Arc<str>>) -> Value {
         Value::Text(s.into())
     }
 
-    /// Whether this is SQL `NULL`.
+    /// Returns whether this is SQL `NULL`.
     pub fn is_null(&self) -> bool {
         matches!(self, Value::Null)
     }
 
-    /// The integer, if it is one.
+    /// Returns the value if it is an integer.
     pub fn as_int(&self) -> Option<i64> {
         match self {
             Value::Int(i) => Some(*i),
@@ -81,7 +82,7 @@ impl Value {
         }
     }
 
-    /// The text, if it is one.
+    /// Returns the value if it is text.
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Value::Text(s) => Some(s),
@@ -89,7 +90,7 @@ impl Value {
         }
     }
 
-    /// The boolean, if it is one.
+    /// Returns the value if it is a boolean.
     pub fn as_bool(&self) -> Option<bool> {
         match self {
             Value::Bool(b) => Some(*b),
@@ -105,7 +106,7 @@ impl PartialEq for Value {
             (Value::Bool(a), Value::Bool(b)) => a == b,
             (Value::Int(a), Value::Int(b)) => a == b,
             (Value::Float(a), Value::Float(b)) => a.to_bits() == b.to_bits(),
-            // 1.0 and 1.00 are different replies: the scale is visible to the client.
+            // 1.0 and 1.00 are different results, because the client can see the scale.
             (Value::Decimal(a), Value::Decimal(b)) => a.scale() == b.scale() && a == b,
             (Value::Text(a), Value::Text(b)) => a == b,
             (Value::Bytes(a), Value::Bytes(b)) => a == b,
@@ -162,8 +163,8 @@ impl Hash for Value {
     }
 }
 
-/// Prints as `psql` prints with `DateStyle = ISO` and `TimeZone = UTC`, except that `NULL` is
-/// spelled out and booleans are words.
+/// Formats the value as `psql` does with `DateStyle = ISO` and `TimeZone = UTC`, except that
+/// `NULL`, `true` and `false` are spelled out.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -238,10 +239,10 @@ impl<T: Into<Value>> From<Option<T>> for Value {
 
 /// Calendar arithmetic on the proleptic Gregorian calendar, UTC only.
 pub mod civil {
-    /// Microseconds in a day.
+    /// Microseconds per day.
     pub const DAY_MICROS: i64 = 86_400_000_000;
 
-    /// Days since 1970-01-01 of a civil date (Howard Hinnant's `days_from_civil`).
+    /// Converts a calendar date to days since 1970-01-01 (Howard Hinnant's `days_from_civil`).
     pub fn days(year: i64, month: u32, day: u32) -> i64 {
         let y = if month <= 2 { year - 1 } else { year };
         let era = y.div_euclid(400);
@@ -252,7 +253,7 @@ pub mod civil {
         era * 146_097 + doe - 719_468
     }
 
-    /// Year, month and day of a day number; the inverse of [`days`].
+    /// Converts days since 1970-01-01 to year, month and day. The inverse of [`days`].
     pub fn from_days(days: i64) -> (i64, u32, u32) {
         let z = days + 719_468;
         let era = z.div_euclid(146_097);
@@ -266,13 +267,13 @@ pub mod civil {
         (year, month, day)
     }
 
-    /// `2026-11-30`.
+    /// Formats days since 1970-01-01 as a date, such as `2026-11-30`.
     pub fn date(day_number: i64) -> String {
         let (y, m, d) = from_days(day_number);
         format!("{y:04}-{m:02}-{d:02}")
     }
 
-    /// `12:30:00` or `12:30:00.25`.
+    /// Formats microseconds as a time, such as `12:30:00` or `12:30:00.25`.
     pub fn time(micros: i64) -> String {
         let seconds = micros.div_euclid(1_000_000);
         let fraction = micros.rem_euclid(1_000_000);
@@ -288,13 +289,14 @@ pub mod civil {
         format!("{text}.{}", format!("{fraction:06}").trim_end_matches('0'))
     }
 
-    /// `2026-11-30 12:30:00.25`.
+    /// Formats microseconds since 1970-01-01 as a timestamp, such as `2026-11-30 12:30:00.25`.
     pub fn timestamp(micros: i64) -> String {
         let day = micros.div_euclid(DAY_MICROS);
         format!("{} {}", date(day), time(micros.rem_euclid(DAY_MICROS)))
     }
 
-    /// As `psql` prints with `IntervalStyle = postgres`: `1 mon 2 days 00:00:03`.
+    /// Formats an interval as `psql` does with `IntervalStyle = postgres`, such as
+    /// `1 mon 2 days 00:00:03`.
     pub fn interval(months: i32, days: i32, micros: i64) -> String {
         let plural = |n: i32, unit: &str| format!("{n} {unit}{}", if n == 1 { "" } else { "s" });
         let mut parts = Vec::new();

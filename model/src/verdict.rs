@@ -1,4 +1,4 @@
-//! What an exploration concludes.
+//! The result of an exploration: its verdict, counterexample, bounds and statistics.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,35 +8,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::schedule::Schedule;
 
-/// How many faults of each kind an exploration may inject. Bounds are part of the question: a
-/// verdict holds *within* them.
+/// The fault budget and iteration limit of an exploration. Bounds are part of the specification: a
+/// verdict applies only *within* them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Bounds {
-    /// Processes that may crash.
+    /// The maximum number of process crashes.
     pub crashes: u32,
-    /// Sessions that the server may end.
+    /// The maximum number of sessions that the server terminates.
     pub kills: u32,
-    /// Connections that may be lost with a statement on its way.
+    /// The maximum number of connections lost with a statement in flight.
     pub losses: u32,
-    /// Times that the clock may move to the next relevant instant.
+    /// The maximum number of times that the clock advances to the next relevant time.
     pub clock: u32,
-    /// Tasks that may be cancelled.
+    /// The maximum number of task cancellations.
     pub cancels: u32,
-    /// Times that each process may run its steps (retries and polling rounds included); 0 = no bound.
+    /// The maximum number of times that each process runs its steps, including retries and polling
+    /// rounds. 0 means unbounded.
     pub rounds: u32,
 }
 
-/// Resources that an exploration may use. Hitting one gives [`Verdict::Incomplete`].
+/// Resource limits of an exploration. Reaching one results in [`Verdict::Incomplete`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Distinct states.
+    /// The maximum number of distinct states.
     pub states: u64,
-    /// Bytes of memory, estimated.
+    /// The maximum estimated memory use, in bytes.
     pub memory_bytes: u64,
-    /// Milliseconds of wall-clock time; 0 = no limit.
+    /// The maximum wall-clock time, in milliseconds. 0 means unlimited.
     pub time_ms: u64,
-    /// Events on one path.
+    /// The maximum number of events on one path.
     pub depth: u32,
 }
 
@@ -51,54 +52,55 @@ impl Default for Limits {
     }
 }
 
-/// A property that does not hold, with a schedule that shows it.
+/// A violated property and its counterexample.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     /// The name of the property.
     pub property: String,
-    /// What was seen, in one or two lines: the offending rows, the count, the panic message.
+    /// A description in one or two lines, such as the offending rows, a count or a panic message.
     pub detail: String,
-    /// A shortest schedule, as minimal as the explorer could make it.
+    /// The counterexample, minimized as far as the explorer could.
     pub schedule: Schedule,
-    /// Which events of the schedule (by index, ascending) make up the violation: those that a
-    /// monitor counted, or those that wrote an offending row. Reports mark them. Empty if not known.
+    /// The ascending indexes of the events that constitute the violation: those that a monitor
+    /// counted, or those that wrote an offending row. Reports highlight them. Empty if unknown.
     #[serde(default)]
     pub matters: Vec<usize>,
 }
 
-/// Counts of one exploration. They are exact and the same on every run.
+/// Statistics of an exploration. They are exact and identical on every run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Distinct states.
+    /// The number of distinct states.
     pub states: u64,
-    /// Transitions between them.
+    /// The number of transitions between states.
     pub transitions: u64,
-    /// Statements that were executed by the simulated database.
+    /// The number of statements that the simulated database executed.
     pub statements: u64,
-    /// States in which nothing is left to do.
+    /// The number of states with no successor.
     pub terminal_states: u64,
-    /// Times that a future of an actor was polled anew (distinct histories).
+    /// The number of times that an actor's future was actually polled, once per distinct history.
     pub polls: u64,
-    /// Random mode: schedules run.
+    /// The number of schedules run in random mode.
     pub executions: u64,
-    /// Transitions in which a statement began to wait for another session.
+    /// The number of transitions in which a statement blocked on another session.
     pub waits: u64,
-    /// How many interleavings the states stand for, if everything was explored and nothing left out.
+    /// The number of interleavings that the states represent. Only available if the search was
+    /// complete and nothing was pruned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interleavings: Option<Interleavings>,
-    /// Cover marks hit, with how often.
+    /// The number of hits for each coverage mark.
     pub marks: BTreeMap<String, u64>,
 }
 
-/// How many interleavings an exploration covered.
+/// The number of interleavings that an exploration covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Interleavings {
-    /// So many.
+    /// Exactly this many.
     Exactly(u128),
     /// More than 2^128.
     Beyond,
-    /// Infinitely many: states repeat.
+    /// Infinitely many, because the state graph has a cycle.
     Endless,
 }
 
@@ -123,28 +125,29 @@ impl fmt::Display for Interleavings {
     }
 }
 
-/// The conclusion.
+/// The conclusion of an exploration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
     /// Every property holds on every interleaving within the bounds.
     Holds,
-    /// Some property does not hold.
+    /// A property is violated.
     Violated(Box<Violation>),
-    /// Nothing ever contended, or a `sometimes` never happened: the question was empty.
+    /// Inconclusive: no two processes conflicted, or a `sometimes` condition never occurred. Holds
+    /// the reason.
     Vacuous(String),
-    /// A limit was hit before the end; which one.
+    /// Inconclusive: a resource limit was reached before the search finished. Names the limit.
     Incomplete(String),
-    /// The simulator does not model something that was used, so nothing is known.
+    /// Inconclusive: the program uses a feature that the simulator does not support.
     Unsupported(Box<Unsupported>),
 }
 
-/// What the simulator does not model, and where it was used.
+/// A feature that the simulator does not support, and where it was used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unsupported {
-    /// What, in words.
+    /// A description of the feature.
     pub what: String,
-    /// The statement, if it is one.
+    /// The statement that used it, if any.
     pub sql: Option<Arc<str>>,
     /// The byte offset in the statement.
     pub position: Option<usize>,
@@ -173,13 +176,13 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Everything that one exploration reports.
+/// The complete result of an exploration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exploration {
-    /// The conclusion.
+    /// The verdict.
     pub verdict: Verdict,
-    /// The bounds that it holds within.
+    /// The bounds within which the verdict applies.
     pub bounds: Bounds,
-    /// What it took.
+    /// The search statistics.
     pub counts: Counts,
 }

@@ -1,4 +1,4 @@
-//! Private directories.
+//! Private temporary directories, and cleanup of directories that are left incomplete.
 
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A directory that only this user can enter, removed when dropped.
+/// A temporary directory that only the current user can access. It is removed on drop.
 #[derive(Debug)]
 pub(crate) struct PrivateDirectory(PathBuf);
 
 impl PrivateDirectory {
-    /// Creates one with a short path, as socket names must be.
+    /// Creates a directory whose path is short enough to hold a Unix socket.
     pub(crate) fn create(kind: &str) -> io::Result<PrivateDirectory> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let mut parent = std::env::temp_dir();
-        // The name of a Unix socket has room for about 100 bytes.
+        // Unix socket paths are limited to about 100 bytes.
         if parent.as_os_str().len() > 50 {
             parent = PathBuf::from("/tmp");
         }
@@ -26,14 +26,15 @@ impl PrivateDirectory {
             std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
             match builder.create(&path) {
                 Ok(()) => return Ok(PrivateDirectory(path)),
-                // Left by a process of the same number, or somebody else's: never used.
+                // Never reuse a directory: it is left over from an earlier process with this PID,
+                // or belongs to another user.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Where it is.
+    /// Returns the path of the directory.
     pub(crate) fn path(&self) -> &Path {
         &self.0
     }
@@ -45,20 +46,20 @@ impl Drop for PrivateDirectory {
     }
 }
 
-/// Watches over a directory that is being filled: unless it is [`finished`](Self::finished), it is removed, also
-/// when this process is killed meanwhile.
+/// Guards a directory while it is being populated. The directory is removed unless
+/// [`keep`](Self::keep) is called, even if this process is killed.
 #[derive(Debug)]
 pub(crate) struct CleanupGuard(Child);
 
-/// Removes "$1" if standard input ends before a line came. In a process group of its own, so that
-/// Ctrl-C in a terminal does not reach it.
+/// A shell script that removes `$1` if standard input closes before a line is read. It runs in its
+/// own process group, so that Ctrl-C in a terminal does not reach it.
 const CLEANUP_SCRIPT: &str = r#"
 trap '' INT HUP TERM
 read -r _ || rm -rf "$1"
 "#;
 
 impl CleanupGuard {
-    /// Begins to watch.
+    /// Starts guarding `directory`.
     pub(crate) fn new(directory: &Path) -> io::Result<CleanupGuard> {
         let mut shell = Command::new("/bin/sh");
         shell
@@ -71,7 +72,7 @@ impl CleanupGuard {
         shell.spawn().map(CleanupGuard)
     }
 
-    /// The directory stays.
+    /// Disarms the guard and keeps the directory.
     pub(crate) fn keep(mut self) -> io::Result<()> {
         self.0
             .stdin

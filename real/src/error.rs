@@ -1,46 +1,43 @@
-//! Errors of the driver as errors of the model. Nothing here may repeat a URL or a password.
+//! Converts driver errors into `DbError`. No message may contain a URL or a password.
 
 use std::io;
 
 use rowlock_model::{DbError, ErrorClass};
 
-/// A connection URL that cannot be used. It never repeats the URL, which may hold a password.
+/// An unusable connection URL. The message never includes the URL, which may contain a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UrlError {
-    /// Not understood.
-    #[error(
-        "the connection URL cannot be understood; expected scheme://user:password@host:port/database"
-    )]
+    /// The URL could not be parsed.
+    #[error("invalid connection URL; expected scheme://user:password@host:port/database")]
     Malformed,
-    /// TLS was asked for.
+    /// The URL requires TLS.
     #[error(
-        "the connection URL asks for TLS, which is not supported; use a local server or a tunnel"
+        "the connection URL requires TLS, which is not supported; use a local server or a \
+         tunnel"
     )]
     Tls,
 }
 
-/// A failure below the protocol.
+/// Converts an I/O error into a lost connection.
 pub(crate) fn from_io(failure: io::Error) -> DbError {
     DbError::connection_lost(failure.to_string())
 }
 
-/// What sqlx reports when the server itself said nothing. Its configuration errors may quote what
-/// was configured, so only their kind is passed on.
+/// Converts an sqlx error that did not come from the server. Configuration errors may quote the
+/// configuration, so only their kind is reported.
 pub(crate) fn from_sqlx(failure: &sqlx::Error) -> DbError {
     match failure {
         sqlx::Error::Io(cause) => DbError::connection_lost(cause.to_string()),
         sqlx::Error::Protocol(_) => {
-            DbError::connection_lost("the driver lost step with the server")
+            DbError::connection_lost("the driver lost protocol synchronization with the server")
         }
         sqlx::Error::WorkerCrashed | sqlx::Error::PoolClosed => {
-            DbError::connection_lost("the driver's worker is gone")
+            DbError::connection_lost("the driver's background worker has stopped")
         }
-        sqlx::Error::Configuration(_) => DbError::new(
-            ErrorClass::Other,
-            "08001",
-            "the connection options are wrong",
-        ),
+        sqlx::Error::Configuration(_) => {
+            DbError::new(ErrorClass::Other, "08001", "invalid connection options")
+        }
         sqlx::Error::Tls(_) => DbError::new(ErrorClass::Other, "08001", "TLS is not supported"),
         sqlx::Error::Encode(cause) => DbError::new(ErrorClass::Invalid, "22023", cause.to_string()),
         other => DbError::new(ErrorClass::Other, "driver", other.to_string()),

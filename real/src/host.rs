@@ -1,4 +1,4 @@
-//! The process around live sessions: tokio and the machine's clock.
+//! The `Host` implementation for live sessions, backed by tokio and the system clock.
 
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -10,7 +10,7 @@ use rowlock_model::{DbError, Elapsed, Host, Task};
 use crate::session::LiveSession;
 use crate::target::Connector;
 
-/// [`Host`] on tokio. Its tasks run on the runtime in whose context they are spawned.
+/// A [`Host`] that runs on tokio. Tasks run on the runtime from which they are spawned.
 #[derive(Clone, Debug)]
 pub struct LiveHost {
     connector: Arc<Connector>,
@@ -18,7 +18,7 @@ pub struct LiveHost {
 }
 
 impl LiveHost {
-    /// A process called `name` that connects to what `connector` names.
+    /// Creates a host for a process called `name`, whose sessions are opened through `connector`.
     pub fn new(name: impl Into<Arc<str>>, connector: impl Into<Connector>) -> LiveHost {
         LiveHost {
             connector: Arc::new(connector.into()),
@@ -65,7 +65,7 @@ impl Host for LiveHost {
     }
 
     fn random(&self) -> u64 {
-        // Each of these is keyed anew by the standard library.
+        // The standard library gives each `RandomState` a different key.
         RandomState::new().build_hasher().finish()
     }
 
@@ -74,13 +74,15 @@ impl Host for LiveHost {
     }
 }
 
-/// A task on tokio. Dropping it lets the task go on.
+/// A handle to a tokio task. Dropping it detaches the task.
 #[derive(Debug)]
 pub struct LiveTask<T>(tokio::task::JoinHandle<T>);
 
 impl<T: Send + 'static> Task<T> for LiveTask<T> {
+    /// Waits for the task and returns its output, or `None` if it was aborted.
+    ///
     /// # Panics
-    /// With the panic of the task, if it panicked.
+    /// Resumes the task's panic if it panicked.
     async fn join(self) -> Option<T> {
         match self.0.await {
             Ok(value) => Some(value),

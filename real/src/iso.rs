@@ -1,8 +1,9 @@
-//! Dates and times as servers print them.
+//! Parses dates and times in the ISO formats that servers print.
 
 use rowlock_model::value::civil;
 
-/// `2026-11-30`; with `BC` or more than four digits of the year as PostgreSQL prints it.
+/// Parses a date such as `2026-11-30` into days since 1970-01-01. Accepts PostgreSQL's `BC` suffix
+/// and years of more than four digits.
 pub(crate) fn date(text: &str) -> Option<i32> {
     match text {
         "infinity" => return Some(i32::MAX),
@@ -25,7 +26,8 @@ pub(crate) fn date(text: &str) -> Option<i32> {
     i32::try_from(civil::days(year, month, day)).ok()
 }
 
-/// `12:30:00.25`; hours may exceed 23 in intervals.
+/// Parses a time such as `12:30:00.25` into microseconds. Hours may exceed 23, as they do in
+/// intervals.
 pub(crate) fn time(text: &str) -> Option<i64> {
     let mut parts = text.splitn(3, ':');
     let hours: i64 = parts.next()?.parse().ok()?;
@@ -37,7 +39,7 @@ pub(crate) fn time(text: &str) -> Option<i64> {
     Some(((hours * 60 + minutes) * 60 + seconds) * 1_000_000 + micros)
 }
 
-/// The same with a sign.
+/// Parses a time with an optional sign into microseconds.
 pub(crate) fn signed_time(text: &str) -> Option<i64> {
     let micros = time(text.trim_start_matches(['+', '-']))?;
     Some(if text.starts_with('-') {
@@ -47,7 +49,7 @@ pub(crate) fn signed_time(text: &str) -> Option<i64> {
     })
 }
 
-/// `2026-11-30 12:30:00`.
+/// Parses a timestamp such as `2026-11-30 12:30:00` into microseconds since 1970-01-01.
 pub(crate) fn timestamp(text: &str) -> Option<i64> {
     match text {
         "infinity" => return Some(i64::MAX),
@@ -65,7 +67,8 @@ pub(crate) fn timestamp(text: &str) -> Option<i64> {
         .checked_add(time(clock)?)
 }
 
-/// `2026-11-30 12:30:00+00`, `...+05:30`, `...-00:25:21`.
+/// Parses a timestamp with a UTC offset, such as `2026-11-30 12:30:00+00`, `...+05:30` or
+/// `...-00:25:21`.
 pub(crate) fn timestamp_with_zone(text: &str) -> Option<i64> {
     if text.ends_with("infinity") {
         return timestamp(text);

@@ -1,12 +1,14 @@
-//! Live servers: sessions over sqlx, throwaway servers, and a stage on which schedules are run.
+//! Drivers for live database servers: sessions over sqlx, temporary servers, and harnesses that run
+//! schedules on them.
 //!
-//! * [`RealSession`] and [`RealHost`] are the seam of `rowlock-model` on a real server and tokio.
-//! * [`server`] starts servers that are gone when dropped.
-//! * [`LiveBench`] runs PostgreSQL's isolation specs.
-//! * [`RealStage`] runs schedules: it knows, by asking the server, which session is blocked.
+//! * [`LiveSession`] and [`LiveHost`] implement the `Session` and `Host` traits of `rowlock-model`
+//!   on a live server and tokio.
+//! * [`server`] starts temporary servers that are removed on drop.
+//! * [`LiveSpecHarness`] runs PostgreSQL's isolation specs.
+//! * [`LiveHarness`] runs schedules, querying the server to find out which sessions are blocked.
 //!
-//! Nothing here runs against a database that is not ours or not marked as disposable (see
-//! [`Target`]), and no message repeats a password.
+//! The harnesses only use databases that this crate created or that are marked as disposable (see
+//! [`Target`]). No error message contains a password.
 
 mod directory;
 mod error;

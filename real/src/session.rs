@@ -1,7 +1,8 @@
-//! A live session: a task that owns the connection, and a channel to it.
+//! Live sessions. Each consists of a task that owns the connection and a channel that sends it
+//! commands.
 //!
-//! The task is why a dropped future cancels nothing: the statement was handed over, the task goes
-//! on with it, and the next request waits in the channel.
+//! Because the task runs the statement, dropping a future does not cancel it. The statement
+//! continues, and the next request waits in the channel.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -15,19 +16,19 @@ use crate::postgres::PostgresConn;
 use crate::sqlite::SqliteConn;
 use crate::tap::Endpoint;
 
-/// A connection that does one thing after another.
+/// A database connection that handles one request at a time.
 pub(crate) trait DriverConnection: Send + 'static {
-    /// Which database this is.
+    /// Returns the dialect of the database.
     fn dialect(&self) -> Dialect;
 
-    /// See [`Session::exec`].
+    /// See [`Session::execute`].
     fn execute(
         &mut self,
         sql: &str,
         args: &[Value],
     ) -> impl Future<Output = Result<QueryResult, DbError>> + Send;
 
-    /// See [`Session::batch`].
+    /// See [`Session::batch_execute`].
     fn batch_execute(
         &mut self,
         sql: &str,
@@ -37,22 +38,22 @@ pub(crate) trait DriverConnection: Send + 'static {
     fn close(self) -> impl Future<Output = Result<(), DbError>> + Send;
 }
 
-/// How long a server may take to accept a connection.
+/// The maximum time to wait for a server to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits for a connection to be opened, but not for ever.
+/// Awaits a connection attempt, failing after `CONNECT_TIMEOUT`.
 pub(crate) async fn with_connect_timeout<T>(
     opening: impl Future<Output = Result<T, DbError>>,
 ) -> Result<T, DbError> {
     match tokio::time::timeout(CONNECT_TIMEOUT, opening).await {
         Ok(result) => result,
         Err(_) => Err(DbError::connection_lost(
-            "the server did not accept the connection in time",
+            "timed out connecting to the server",
         )),
     }
 }
 
-/// Shows where a target is, without its options: they hold the password.
+/// Formats a target for `Debug`, omitting its options because they contain the password.
 pub(crate) fn debug_target(
     f: &mut std::fmt::Formatter<'_>,
     name: &str,
@@ -75,10 +76,10 @@ enum Command {
     Close(oneshot::Sender<Result<(), DbError>>),
 }
 
-/// An answer that is on its way. Dropping it cancels nothing.
+/// The receiver for the result of a statement in flight. Dropping it does not cancel the statement.
 pub(crate) type Pending<T> = oneshot::Receiver<Result<T, DbError>>;
 
-/// One open connection to a live server.
+/// An open connection to a live server.
 #[derive(Debug)]
 pub struct LiveSession {
     dialect: Dialect,
@@ -115,7 +116,7 @@ impl LiveSession {
         }
     }
 
-    /// A session that has ended.
+    /// Returns a session that is already closed.
     pub(crate) fn closed(dialect: Dialect) -> LiveSession {
         LiveSession {
             dialect,
@@ -125,28 +126,28 @@ impl LiveSession {
         }
     }
 
-    /// The number by which the server knows this session: the process id of its backend
-    /// (PostgreSQL), the connection id (MySQL, MariaDB), 0 (SQLite).
+    /// Returns the server's ID for this session: the backend process ID on PostgreSQL, the
+    /// connection ID on MySQL and MariaDB, and 0 on SQLite.
     pub fn backend(&self) -> i64 {
         self.backend
     }
 
-    /// The server's name and version.
+    /// Returns the server's name and version.
     pub fn version(&self) -> &str {
         &self.version
     }
 
-    /// Hands over a statement; it is sent as soon as the session is idle.
+    /// Queues a statement, which is sent as soon as the session is idle.
     pub(crate) fn start_exec(&self, sql: &str, args: &[Value]) -> Pending<QueryResult> {
         let (sender, pending) = oneshot::channel();
-        // If the task is gone, the answer's sender is dropped, and the receiver tells.
+        // If the task has exited, the sender is dropped and the receiver reports the error.
         let _ = self
             .commands
             .send(Command::Exec(sql.into(), args.into(), sender));
         pending
     }
 
-    /// Hands over a script; it is sent as soon as the session is idle.
+    /// Queues a batch, which is sent as soon as the session is idle.
     pub(crate) fn start_batch(&self, sql: &str) -> Pending<BatchResult> {
         let (sender, pending) = oneshot::channel();
         let _ = self.commands.send(Command::Batch(sql.into(), sender));
@@ -154,10 +155,10 @@ impl LiveSession {
     }
 }
 
-/// The task that owns a connection.
+/// Runs the task that owns a connection.
 async fn serve(mut connection: impl DriverConnection, mut queue: mpsc::UnboundedReceiver<Command>) {
     while let Some(command) = queue.recv().await {
-        // Nobody may listen for an answer any more; the statement was run all the same.
+        // Ignore send errors: the caller may have stopped waiting, but the statement still runs.
         match command {
             Command::Exec(sql, args, sender) => {
                 let _ = sender.send(connection.execute(&sql, &args).await);
@@ -175,7 +176,7 @@ async fn serve(mut connection: impl DriverConnection, mut queue: mpsc::Unbounded
 }
 
 pub(crate) fn session_closed_error() -> DbError {
-    DbError::connection_lost("the session has ended")
+    DbError::connection_lost("the session is closed")
 }
 
 impl Session for LiveSession {

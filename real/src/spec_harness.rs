@@ -1,7 +1,8 @@
-//! A live PostgreSQL as a [`Bench`] for isolation specs.
+//! Implements [`SpecHarness`] on a live PostgreSQL server, for running isolation specs.
 //!
-//! Requests go out through sqlx; what the server answers is read from the record of its messages
-//! ([`crate::tap`]), as text and as it comes, so that notices are told before the reply they precede.
+//! Requests are sent through sqlx. Responses are read as text from the recorded protocol messages
+//! ([`crate::tap`]) in arrival order, so that notices are reported before the result that they
+//! precede.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,20 +20,20 @@ use crate::postgres::{PostgresConn, RawConn, message};
 use crate::server::PostgresServer;
 use crate::target::Target;
 
-/// How long a query may run that nobody under test blocks.
+/// The maximum run time of a query that is not blocked by another session of the spec.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How often the server is asked who is blocked.
+/// The interval at which the server is polled for blocked sessions.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What the suite's own driver sets for the database.
+/// The settings that PostgreSQL's own test driver applies.
 const SETTINGS: &str = "SET DateStyle = 'Postgres, MDY'; SET TimeZone = 'America/Los_Angeles'; \
     SET IntervalStyle = 'postgres_verbose'; SET bytea_output = 'hex'; RESET extra_float_digits";
 
-/// A bench on a live server. Everything that it started is gone when dropped.
+/// A spec harness for a live server. Everything that it started is stopped on drop.
 #[derive(Debug)]
 pub struct LiveSpecHarness {
-    // Before the runtime: sessions and servers go first.
+    // Declared before the runtime, so that sessions and servers are dropped first.
     connections: Vec<ConnectionState>,
     watcher: Option<PostgresConn>,
     harness: PostgresHarness,
@@ -40,7 +41,7 @@ pub struct LiveSpecHarness {
     runtime: Runtime,
 }
 
-/// A connection.
+/// A connection and the results received on it.
 #[derive(Debug)]
 struct ConnectionState {
     link: RawConn,
@@ -53,10 +54,11 @@ struct ConnectionState {
 }
 
 impl LiveSpecHarness {
-    /// A bench on a throwaway server, or on a database that is marked as disposable.
+    /// Opens a harness on a temporary server, or on a database that is marked as disposable.
     ///
     /// # Errors
-    /// It is not a PostgreSQL, does not start or cannot be reached, or the database is not marked.
+    /// Fails if the target is not PostgreSQL, the server does not start or is unreachable, or the
+    /// database is not marked as disposable.
     pub fn open(
         target: &Target,
         isolation: Option<Isolation>,
@@ -72,7 +74,7 @@ impl LiveSpecHarness {
                 runtime.block_on(PostgresHarness::on_url(target, timeouts))?
             }
             Target::MySql(..) | Target::MySqlUrl(..) | Target::Sqlite(_) => {
-                return Err(harness_error("isolation specs run on PostgreSQL only"));
+                return Err(harness_error("isolation specs require PostgreSQL"));
             }
         };
         Ok(LiveSpecHarness {
@@ -84,10 +86,11 @@ impl LiveSpecHarness {
         })
     }
 
-    /// Reads what the server has sent to a connection.
+    /// Processes the messages that the server has sent on a connection.
     fn read(&mut self, connection: ConnectionIndex) -> Result<(), HarnessError> {
         let state = &mut self.connections[connection];
-        // Before the messages: a connection that has ended sends no more of them.
+        // Check this before taking the messages, so that none can arrive after the connection is
+        // seen as closed.
         let ended = state.link.ended();
         for message in state.link.take() {
             state.handle_message(&message);
@@ -112,7 +115,7 @@ impl LiveSpecHarness {
             pids.join(",")
         );
         let Some(watcher) = &mut self.watcher else {
-            return Err(harness_error("the bench is not open"));
+            return Err(harness_error("the harness is not open"));
         };
         let reply = self
             .runtime
@@ -121,7 +124,7 @@ impl LiveSpecHarness {
                 &sql,
                 &[],
             ))
-            .map_err(with_context("cannot ask the server who is blocked"))?;
+            .map_err(with_context("cannot query the server for blocked sessions"))?;
         Ok(reply.scalar().and_then(|v| v.as_bool()).unwrap_or(false))
     }
 }
@@ -142,7 +145,7 @@ impl ConnectionState {
             }
             message::TextMessage::Complete => self.results.tables.extend(self.columns.take()),
             message::TextMessage::Error { severity, message } => {
-                // Rows that came before the error are not shown.
+                // Rows received before the error are not printed.
                 self.columns = None;
                 self.results.error = Some(ErrorReport {
                     severity,
@@ -225,7 +228,7 @@ impl SpecHarness for LiveSpecHarness {
                 return Ok(QueryStatus::Finished);
             }
             if !until_done && self.is_blocked(connection)? {
-                // It may have been answered since it was looked at.
+                // The query may have completed since the last read.
                 self.read(connection)?;
                 return Ok(match self.connections[connection].done {
                     true => QueryStatus::Finished,
@@ -235,7 +238,7 @@ impl SpecHarness for LiveSpecHarness {
             if Instant::now() > deadline {
                 let seconds = TIMEOUT.as_secs();
                 return Ok(QueryStatus::Stuck(format!(
-                    "was not answered within {seconds} s"
+                    "did not complete within {seconds} s"
                 )));
             }
         }
@@ -244,7 +247,7 @@ impl SpecHarness for LiveSpecHarness {
     fn results(&mut self, connection: ConnectionIndex) -> Result<Results, HarnessError> {
         let state = &mut self.connections[connection];
         if !(state.busy && state.done) {
-            return Err(harness_error("there is no answer"));
+            return Err(harness_error("no result is available"));
         }
         state.busy = false;
         Ok(std::mem::take(&mut state.results))

@@ -1,4 +1,4 @@
-//! Sessions on SQLite, embedded.
+//! Live sessions on an embedded SQLite database, using `sqlx`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::error;
 use crate::session::DriverConnection;
 use crate::statement::{self, TransactionTracker, command_tag};
 
-/// How SQLite makes changes atomic; a property of the file.
+/// SQLite's journal mode, which is a property of the database file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Journal {
     /// A rollback journal (`journal_mode = DELETE`), the default: readers block the writer's commit.
@@ -30,7 +30,7 @@ pub enum Journal {
     Wal,
 }
 
-/// Which file to open.
+/// The database file to open, and its connection options.
 #[derive(Clone, Debug)]
 pub struct SqliteTarget {
     file: PathBuf,
@@ -39,8 +39,8 @@ pub struct SqliteTarget {
 }
 
 impl SqliteTarget {
-    /// A file, created if missing, with a busy timeout of 0 as in the C interface, and with commits that
-    /// are on disk when they are answered.
+    /// Creates a target for `file`, which is created if it is missing. The busy timeout is 0, as in
+    /// the C interface, and commits are durable when they return.
     pub fn file(file: impl AsRef<Path>) -> SqliteTarget {
         SqliteTarget {
             file: file.as_ref().to_owned(),
@@ -49,21 +49,21 @@ impl SqliteTarget {
         }
     }
 
-    /// The same for a file that does not outlive the machine's next crash: nothing waits for the disk.
+    /// Disables syncing to disk, for a file that need not survive a system crash.
     #[must_use]
     pub fn throwaway(mut self) -> SqliteTarget {
         self.synchronous = SqliteSynchronous::Off;
         self
     }
 
-    /// The same with a busy timeout.
+    /// Sets the busy timeout.
     #[must_use]
     pub fn with_busy_timeout(mut self, busy_timeout: Duration) -> SqliteTarget {
         self.busy_timeout = busy_timeout;
         self
     }
 
-    /// Opens the file.
+    /// Opens a connection to the file.
     pub(crate) async fn connect(&self) -> Result<SqliteConn, DbError> {
         let options = self.options();
         let mut connection = SqliteConnection::connect_with(&options)
@@ -89,7 +89,7 @@ impl SqliteTarget {
         })
     }
 
-    /// Sets the journal mode of the file, which all later connections find.
+    /// Sets the journal mode of the file for all later connections.
     pub(crate) async fn set_journal(&self, journal: Journal) -> Result<(), DbError> {
         let mode = match journal {
             Journal::Rollback => SqliteJournalMode::Delete,
@@ -110,27 +110,27 @@ impl SqliteTarget {
             .filename(&self.file)
             .create_if_missing(true)
             .busy_timeout(self.busy_timeout)
-            // SQLite's own default; sqlx would switch them on.
+            // This is SQLite's default; sqlx would enable foreign keys.
             .foreign_keys(false)
             .synchronous(self.synchronous)
-            // A statement that is kept keeps the columns that it had when the schema was another one.
+            // A cached statement would keep its old columns after a schema change.
             .statement_cache_capacity(0)
             .disable_statement_logging()
     }
 }
 
-/// One open connection.
+/// An open SQLite connection.
 #[derive(Debug)]
 pub(crate) struct SqliteConn {
     connection: SqliteConnection,
-    /// Set by SQLite whenever it rolls back, which some errors make it do by itself.
+    /// Set by the rollback hook. Some errors make SQLite roll back automatically.
     rolled_back: Arc<AtomicBool>,
     transaction: TransactionTracker,
     version: String,
 }
 
 impl SqliteConn {
-    /// `SQLite 3.46.0`.
+    /// Returns the version, such as `SQLite 3.46.0`.
     pub(crate) fn version(&self) -> String {
         format!("SQLite {}", self.version)
     }
@@ -154,8 +154,8 @@ impl SqliteConn {
     async fn run(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         let tag = command_tag(sql, Dialect::Sqlite);
         if sql.contains('*') {
-            // SQLite learns that others changed the schema when it runs a statement, and the columns of the
-            // next one are asked for before that.
+            // SQLite notices another connection's schema change only when it executes a statement,
+            // but the columns are fetched before execution.
             let look = AssertSqlSafe("SELECT 1 FROM sqlite_schema LIMIT 0".to_owned());
             let _ = (&mut self.connection).execute(look).await;
         }
@@ -184,7 +184,8 @@ impl SqliteConn {
         self.transaction
             .record_statement(sql, result.is_ok(), rolled_back);
         result.map_err(|failure| convert_error(&failure))?;
-        // The count of SQLite is that of the last change, whenever that was.
+        // SQLite reports the row count of the most recent write, even if that was an earlier
+        // statement.
         let changes = matches!(&*tag, "INSERT" | "UPDATE" | "DELETE" | "REPLACE");
         Ok(QueryResult {
             columns,
@@ -203,7 +204,7 @@ fn bind(arguments: &mut SqliteArguments, value: &Value) -> Result<(), DbError> {
         Value::Int(i) => arguments.add(*i),
         Value::Float(x) => arguments.add(*x),
         Value::Bytes(bytes) => arguments.add(bytes.to_vec()),
-        // SQLite has no such types; text in ISO form is what its own functions read.
+        // SQLite lacks these types. Its own functions expect ISO 8601 text.
         Value::Text(_)
         | Value::Decimal(_)
         | Value::Date(_)
@@ -221,7 +222,7 @@ fn bind(arguments: &mut SqliteArguments, value: &Value) -> Result<(), DbError> {
     added.map_err(|cause| DbError::new(ErrorClass::Invalid, "20", cause.to_string()))
 }
 
-/// A row by the storage class of each value.
+/// Decodes a row according to the storage class of each value.
 fn decode(row: &SqliteRow) -> Result<Row, sqlx::Error> {
     (0..row.len())
         .map(|i| {

@@ -1,5 +1,6 @@
-//! What SQLite and MySQL do not tell: what a statement is, and, for SQLite, where statements end
-//! and whether a transaction is open. Only words outside of quotes and comments count.
+//! Derives from SQL text the information that SQLite and MySQL do not report: the command tag and,
+//! for SQLite, statement boundaries and transaction status. Only words outside quotes and comments
+//! are considered.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use rowlock_model::{Dialect, TransactionStatus};
 use rowlock_scenarios::sql_text;
 
-/// The words, semicolons and parentheses of a text.
+/// Iterates over the words, semicolons and parentheses in `sql`.
 fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = (Range<usize>, &str)> {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -33,7 +34,7 @@ fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = (Range<usize>, &s
     })
 }
 
-/// The statements of a script for SQLite, without those that are empty. The body of a trigger ends at `END`.
+/// Splits an SQLite script into non-empty statements. A trigger body extends to its `END`.
 pub(crate) fn split(sql: &str) -> Vec<&str> {
     let mut statements = Vec::new();
     let mut start = 0;
@@ -66,7 +67,7 @@ pub(crate) fn split(sql: &str) -> Vec<&str> {
     statements
 }
 
-/// The first words of a statement in capitals.
+/// Returns the first `n` tokens of a statement in uppercase.
 fn leading_words(sql: &str, dialect: Dialect, n: usize) -> Vec<String> {
     tokens(sql, dialect)
         .take(n)
@@ -74,7 +75,7 @@ fn leading_words(sql: &str, dialect: Dialect, n: usize) -> Vec<String> {
         .collect()
 }
 
-/// The command tag that other servers would send.
+/// Returns the command tag that PostgreSQL would send for the statement.
 pub(crate) fn command_tag(sql: &str, dialect: Dialect) -> Arc<str> {
     let first = leading_words(sql, dialect, 4);
     let Some(verb) = first.first() else {
@@ -82,7 +83,7 @@ pub(crate) fn command_tag(sql: &str, dialect: Dialect) -> Arc<str> {
     };
     match verb.as_str() {
         "END" => "COMMIT".into(),
-        // As PostgreSQL calls it.
+        // PostgreSQL's name for this command.
         "START" if first.get(1).is_some_and(|word| word == "TRANSACTION") => {
             "START TRANSACTION".into()
         }
@@ -103,7 +104,7 @@ pub(crate) fn command_tag(sql: &str, dialect: Dialect) -> Arc<str> {
     }
 }
 
-/// What follows the common table expressions: the first verb outside of parentheses.
+/// Returns the main command of a `WITH` statement: the first command keyword outside parentheses.
 fn verb_after_with(sql: &str, dialect: Dialect) -> &'static str {
     let mut depth = 0i32;
     for (_, token) in tokens(sql, dialect) {
@@ -123,16 +124,16 @@ fn verb_after_with(sql: &str, dialect: Dialect) -> &'static str {
     "SELECT"
 }
 
-/// Whether a transaction is open, followed from the statements that succeeded.
+/// Tracks whether a transaction is open, based on the statements that succeeded.
 #[derive(Debug, Default)]
 pub(crate) struct TransactionTracker {
     begun: bool,
-    /// Open savepoints; the outermost opens a transaction if there is none.
+    /// The open savepoints. The outermost one starts a transaction if none is open.
     savepoints: Vec<String>,
 }
 
 impl TransactionTracker {
-    /// The present status; SQLite has no failed transactions.
+    /// Returns the current status. SQLite has no aborted transaction state.
     pub(crate) fn status(&self) -> TransactionStatus {
         match self.begun || !self.savepoints.is_empty() {
             true => TransactionStatus::InTransaction,
@@ -140,7 +141,8 @@ impl TransactionTracker {
         }
     }
 
-    /// Takes note of a statement. `rolled_back`: SQLite rolled everything back meanwhile.
+    /// Updates the state after a statement. `rolled_back` indicates that SQLite rolled back the
+    /// whole transaction while running it.
     pub(crate) fn record_statement(&mut self, sql: &str, succeeded: bool, rolled_back: bool) {
         let words = leading_words(sql, Dialect::Sqlite, 4);
         let word = |i: usize| words.get(i).map_or("", String::as_str);

@@ -1,10 +1,10 @@
-//! Reads along what a server sends.
+//! A proxy that records the messages that a server sends.
 //!
-//! sqlx hides things that replies need: PostgreSQL's command tags, notices, transaction status and
-//! the columns of an empty result; MySQL's status flags and columns. All of them are on the wire. So
-//! sqlx is let connect to a socket of ours, whose bytes go to the server and back unchanged, and
-//! the server's messages are recorded on the way. Only the first that the client sends, in which it
-//! says how it wants to be served, may be changed: sqlx leaves no choice there.
+//! sqlx hides information that results need: PostgreSQL's command tags, notices, transaction status
+//! and the columns of an empty result, and MySQL's status flags and columns. All of it is on the
+//! wire. sqlx therefore connects to a local socket that relays bytes unchanged in both directions
+//! and records the server's messages. Only the client's first message, which holds the connection
+//! options, may be modified, because sqlx does not make them configurable.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,31 +15,31 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::Notify;
 
-/// Where a server listens.
+/// The address at which a server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Endpoint {
-    /// A socket file.
+    /// A Unix domain socket.
     Socket(PathBuf),
-    /// Host and port.
+    /// A TCP host and port.
     Tcp(String, u16),
 }
 
-/// How a server's stream of bytes is cut into messages.
+/// Splits a server's byte stream into protocol messages.
 pub(crate) trait Framing: Default + Send + 'static {
-    /// One message.
+    /// The type of a message.
     type Message: Clone + Send + 'static;
 
-    /// Adds bytes as they came.
+    /// Appends received bytes.
     fn push(&mut self, bytes: &[u8]);
 
-    /// Takes the next complete message.
+    /// Removes and returns the next complete message.
     fn next(&mut self) -> Option<Self::Message>;
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// The record of one connection.
+/// The recorded server messages of one connection.
 #[derive(Debug)]
 pub(crate) struct Tap<M> {
     state: Mutex<State<M>>,
@@ -53,8 +53,8 @@ struct State<M> {
 }
 
 impl<M: Clone + Send + 'static> Tap<M> {
-    /// Connects to a server and waits for one client on a socket at `path`, which must be in a
-    /// directory that nobody else can enter. `greet` may change what the client sends first.
+    /// Connects to a server and listens for one client on a socket at `path`, which must be in a
+    /// directory that other users cannot access. `greet` may modify the client's first message.
     pub(crate) async fn open<F: Framing<Message = M>>(
         endpoint: &Endpoint,
         path: &Path,
@@ -80,21 +80,20 @@ impl<M: Clone + Send + 'static> Tap<M> {
         Ok(tap)
     }
 
-    /// Forgets all messages up to the last that `ends` an answer. What came after it without being
-    /// asked for (the reason for which the server ended the session) stays.
+    /// Discards all messages up to and including the last one that `ends` a response. Later
+    /// unsolicited messages, such as the reason for terminating the session, are kept.
     pub(crate) fn discard_through(&self, ends: impl Fn(&M) -> bool) {
         let messages = &mut self.lock().messages;
         let consumed = messages.iter().rposition(ends).map_or(0, |last| last + 1);
         messages.drain(..consumed);
     }
 
-    /// Takes all messages recorded so far.
+    /// Removes and returns all recorded messages.
     pub(crate) fn take(&self) -> Vec<M> {
         std::mem::take(&mut self.lock().messages)
     }
 
-    /// Waits until the last message is one that `ends` an answer, or the server has ended the
-    /// connection.
+    /// Waits until the last message `ends` a response or the server has closed the connection.
     pub(crate) async fn wait_for_response(&self, ends: impl Fn(&M) -> bool) {
         loop {
             let changed = self.changed.notified();
@@ -108,7 +107,7 @@ impl<M: Clone + Send + 'static> Tap<M> {
         }
     }
 
-    /// Waits, at most for `time`, for more messages; returns at once if there are any.
+    /// Waits up to `time` for a message. Returns immediately if one is already recorded.
     pub(crate) async fn changed(&self, time: Duration) {
         let changed = self.changed.notified();
         {
@@ -120,23 +119,23 @@ impl<M: Clone + Send + 'static> Tap<M> {
         let _ = tokio::time::timeout(time, changed).await;
     }
 
-    /// The messages recorded so far.
+    /// Returns a copy of the recorded messages.
     pub(crate) fn messages(&self) -> Vec<M> {
         self.lock().messages.clone()
     }
 
-    /// Whether there is such a message among those recorded.
+    /// Returns whether any recorded message satisfies `predicate`.
     pub(crate) fn has(&self, predicate: impl Fn(&M) -> bool) -> bool {
         self.lock().messages.iter().any(predicate)
     }
 
-    /// Whether the server has closed the connection.
+    /// Returns whether the server has closed the connection.
     pub(crate) fn is_closed(&self) -> bool {
         self.lock().ended
     }
 
     fn lock(&self) -> MutexGuard<'_, State<M>> {
-        self.state.lock().expect("no panic while locked")
+        self.state.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -156,7 +155,7 @@ async fn relay<F: Framing>(
                 greet(&mut first[..length]);
                 let _ = to_server.write_all(&first[..length]).await;
             }
-            // A client that is gone is seen by the server as the end of the connection.
+            // When the client disconnects, close the connection to the server too.
             let _ = tokio::io::copy(&mut from_client, &mut to_server).await;
             let _ = to_server.shutdown().await;
         };
@@ -165,7 +164,8 @@ async fn relay<F: Framing>(
             let mut buffer = vec![0; 16 * 1024];
             while let Ok(length @ 1..) = from_server.read(&mut buffer).await {
                 let bytes = &buffer[..length];
-                // Recorded first: who sees a message through the client finds it in the record.
+                // Record before forwarding, so that every message that the client sees is already
+                // recorded.
                 framing.push(bytes);
                 tap.lock()
                     .messages

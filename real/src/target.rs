@@ -1,4 +1,4 @@
-//! What a run may be pointed at.
+//! The live servers and databases that a run can target, and how to connect to them.
 
 use std::str::FromStr;
 
@@ -11,55 +11,57 @@ use crate::server::Flavor;
 use crate::session::LiveSession;
 use crate::sqlite::{Journal, SqliteTarget};
 
-/// A server to run on, as `--on` names it.
+/// A server to run on, as specified by `--on`.
 ///
-/// * `postgres`: a throwaway server from installed binaries;
-/// * `mysql`, `mariadb`: the same of these; `mariadb:11.8` asks for a version;
-/// * `sqlite`, `sqlite:wal`: a temporary file with a rollback journal or a write-ahead log;
-/// * `postgres://...`, `mysql://...`, `mariadb://...`: a database that somebody marked as disposable, see [`Target::DISPOSABLE`].
+/// * `postgres`: a throwaway server started from installed binaries.
+/// * `mysql`, `mariadb`: likewise; `mariadb:11.8` selects a version.
+/// * `sqlite`, `sqlite:wal`: a temporary file with a rollback journal or a write-ahead log.
+/// * `postgres://...`, `mysql://...`, `mariadb://...`: an existing database that is marked as
+///   disposable; see [`Target::DISPOSABLE`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Target {
     /// A throwaway PostgreSQL server.
     Postgres,
-    /// A throwaway MySQL or MariaDB server, of a version if one is named.
+    /// A throwaway MySQL or MariaDB server, optionally of a specific version.
     MySql(Flavor, Option<String>),
     /// A temporary SQLite file.
     Sqlite(Journal),
-    /// A PostgreSQL database that is there already.
+    /// An existing PostgreSQL database.
     PostgresUrl(Box<PostgresTarget>),
-    /// A database that is there already, on a server that must be of this kind.
+    /// An existing database on a server that must be of the given dialect.
     MySqlUrl(Box<MySqlTarget>, Dialect),
 }
 
-/// A target that is not understood. It repeats names, but never URLs.
+/// The error for an invalid target. It may quote server names, but never URLs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TargetError {
-    /// Not a name of a server.
+    /// The name is not that of a known server.
     #[error(
         "unknown server `{0}`; expected postgres, mysql, mariadb, mysql:VERSION, mariadb:VERSION, \
          sqlite, sqlite:wal, or a URL (postgres://..., mysql://..., mariadb://...)"
     )]
     Unknown(String),
-    /// A URL of a server that is not supported here.
+    /// The URL scheme is not supported.
     #[error(
         "URLs of the scheme `{0}` are not supported; expected postgres://..., mysql://... or \
          mariadb://..."
     )]
     Scheme(String),
-    /// A URL that cannot be used.
+    /// The URL is invalid.
     #[error(transparent)]
     Url(#[from] UrlError),
 }
 
 impl Target {
-    /// What the comment of a database says that may be emptied and whose sessions may be killed:
-    /// `COMMENT ON DATABASE scratch IS 'rowlock: disposable'`. A database whose name ends with
-    /// `_rowlock` needs no comment; on MySQL, where databases have none, only the name can tell.
+    /// The database comment that allows Rowlock to empty a database and terminate its sessions:
+    /// `COMMENT ON DATABASE scratch IS 'rowlock:
+    /// disposable'`. A database whose name ends with `_rowlock` needs no comment. MySQL has no
+    /// database comments, so only the name can be used there.
     pub const DISPOSABLE: &'static str = "rowlock: disposable";
 
-    /// Which database this is.
+    /// Returns the dialect of the target.
     pub fn dialect(&self) -> Dialect {
         match self {
             Target::Postgres | Target::PostgresUrl(_) => Dialect::Postgres,
@@ -106,30 +108,30 @@ impl FromStr for Target {
                 Dialect::MariaDb,
             )),
             Some((scheme, _)) => Err(TargetError::Scheme(scheme.to_owned())),
-            // Something with `@` may be a URL without its scheme, and hold a password.
+            // Text containing `@` may be a URL without a scheme, and may contain a password.
             None if text.contains('@') => Err(UrlError::Malformed.into()),
             None => Err(TargetError::Unknown(text.to_owned())),
         }
     }
 }
 
-/// How to open a session.
+/// The parameters for opening a session on a live database.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Connector {
-    /// On PostgreSQL.
+    /// Connects to PostgreSQL.
     Postgres(Box<PostgresTarget>),
-    /// On an SQLite file.
+    /// Opens an SQLite file.
     Sqlite(SqliteTarget),
-    /// On MySQL or MariaDB.
+    /// Connects to MySQL or MariaDB.
     MySql(Box<MySqlTarget>),
 }
 
 impl Connector {
-    /// Opens a session, with a name that the server shows where it has room for one.
+    /// Opens a session. `application_name` is passed to servers that support it.
     ///
     /// # Errors
-    /// The server refused or could not be reached.
+    /// Fails if the server is unreachable or rejects the connection.
     pub async fn connect(&self, application_name: Option<&str>) -> Result<LiveSession, DbError> {
         match self {
             Connector::Postgres(target) => {
@@ -139,7 +141,7 @@ impl Connector {
                 };
                 Ok(LiveSession::from_postgres(link.with_statement_cache()))
             }
-            // The protocol has no name for a connection.
+            // The MySQL protocol has no connection name.
             Connector::MySql(target) => Ok(LiveSession::from_mysql(target.connect().await?)),
             Connector::Sqlite(target) => Ok(LiveSession::from_sqlite(target.connect().await?)),
         }

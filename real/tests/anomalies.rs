@@ -1,7 +1,7 @@
-//! The matrix of isolation anomalies, observed anew: every cell on the server that it was observed on.
+//! Verifies every cell of the isolation anomaly matrix on the server from which it was recorded.
 //!
-//! Levels of a server that is not installed are ignored, by name and with the reason; with
-//! `ROWLOCK_REQUIRE_LIVE=1` they fail instead. MariaDB 11.8 is never required.
+//! The isolation levels of a server that is not installed are listed as ignored, with the reason.
+//! With `ROWLOCK_REQUIRE_LIVE=1` they fail instead. MariaDB 11.8 is never required.
 
 #[path = "live/needs.rs"]
 mod needs;
@@ -15,12 +15,12 @@ use rowlock_real::server::{Flavor, Installed, installed};
 use rowlock_real::{Journal, LiveHarness, Target};
 use rowlock_scenarios::anomaly::{self, Anomaly, Cell};
 
-/// Stages that no test uses at present, by the server that they are on.
+/// The idle harnesses, each with the name of its server.
 type HarnessPool = Arc<Mutex<Vec<(String, LiveHarness)>>>;
 
 fn read(name: &str) -> String {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sim/tests/anomalies");
-    std::fs::read_to_string(folder.join(name)).expect("the anomalies can be read")
+    std::fs::read_to_string(folder.join(name)).expect("the anomaly file is readable")
 }
 
 fn main() {
@@ -60,12 +60,12 @@ fn main() {
         }
     });
     let conclusion = libtest_mimic::run(&arguments, trials.collect());
-    // Servers end before the process does.
+    // Stop the servers before the process exits.
     drop(harnesses);
     conclusion.exit();
 }
 
-/// Why a level is not required here.
+/// Returns the reason to skip a level whose server is optional and not installed.
 fn skip_reason(engine: &str, version: &str, found: &[Installed]) -> Option<String> {
     let wanted = format!("MariaDB {}", release(version));
     let is_newer = engine == "MariaDB" && !wanted.ends_with("10.11");
@@ -75,14 +75,14 @@ fn skip_reason(engine: &str, version: &str, found: &[Installed]) -> Option<Strin
     (is_newer && !is_there).then(|| format!("{wanted} is not installed: ./provision mariadb-11.8"))
 }
 
-/// `10.11` of `10.11.19`.
+/// Returns the release series of a version: `10.11` for `10.11.19`.
 fn release(version: &str) -> &str {
     version
         .rsplit_once('.')
         .map_or(version, |(release, _)| release)
 }
 
-/// The server of a level, and a name for it.
+/// Returns the target for an isolation level, and a name for it.
 fn target(engine: &str, version: &str, level: &str) -> (Target, String) {
     match engine {
         "MySQL" => (Target::MySql(Flavor::MySql, None), engine.to_owned()),
@@ -109,7 +109,7 @@ fn observe(
     cells: &[Cell],
 ) -> Result<(), Failed> {
     let idle = {
-        let mut harnesses = harnesses.lock().expect("no panic while locked");
+        let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
         let at = harnesses.iter().position(|(n, _)| n == name);
         at.map(|at| harnesses.remove(at).1)
     };
@@ -131,7 +131,7 @@ fn observe(
             differences.push(format!("{}: {difference}", cell.anomaly));
         }
     }
-    let mut harnesses = harnesses.lock().expect("no panic while locked");
+    let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
     harnesses.push((name.to_owned(), harness));
     match differences.is_empty() {
         true => Ok(()),

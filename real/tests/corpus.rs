@@ -1,7 +1,7 @@
-//! Every pinned schedule of the corpus on a live server: each step must come out as the scenario
-//! says, with the same sessions waiting for the same others.
+//! Replays every pinned schedule of the corpus on a live server. Each step must have the outcome
+//! that the scenario specifies, with the same blocked sessions and blockers.
 //!
-//! Schedules for a server that is not installed are ignored, by name and with the reason; with
+//! The schedules for a server that is not installed are listed as ignored, with the reason. With
 //! `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
 
 #[path = "live/needs.rs"]
@@ -21,11 +21,11 @@ use rowlock_scenarios::replay::{Conclusion, Replay, ReplaySource, StepVerdict, r
 use rowlock_scenarios::scenario::{Case, Scenario};
 use rowlock_scenarios::source::Source;
 
-/// How often a schedule is tried where the server may take another branch.
+/// The number of attempts for a schedule on which the server may choose another permitted outcome.
 const ATTEMPTS: usize = 20;
 
-/// Stages that no test uses at present. Each is a server of its own: what one schedule does must
-/// not show in another's snapshots.
+/// The idle harnesses. Each has its own server, so that one schedule cannot affect the snapshots of
+/// another.
 type HarnessPool = Arc<Mutex<Vec<(Dialect, LiveHarness)>>>;
 
 fn main() {
@@ -57,7 +57,7 @@ fn main() {
     }
     assert!(!trials.is_empty(), "the corpus has pinned schedules");
     let conclusion = libtest_mimic::run(&arguments, trials);
-    // Servers end before the process does.
+    // Stop the servers before the process exits.
     drop(harnesses);
     conclusion.exit();
 }
@@ -68,7 +68,7 @@ fn title(file: &str, case: &Case, index: usize) -> String {
     parts.join("::")
 }
 
-/// The scenario files below a folder, in order.
+/// Returns the sorted paths of all scenario files under a directory.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
@@ -85,7 +85,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 
 fn confirm(harnesses: &HarnessPool, case: &Case, index: usize) -> Result<(), Failed> {
     let idle = {
-        let mut harnesses = harnesses.lock().expect("no panic while locked");
+        let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
         let at = harnesses.iter().position(|(d, _)| *d == case.database);
         at.map(|at| harnesses.remove(at).1)
     };
@@ -108,7 +108,7 @@ fn confirm(harnesses: &HarnessPool, case: &Case, index: usize) -> Result<(), Fai
             break;
         }
     }
-    let mut harnesses = harnesses.lock().expect("no panic while locked");
+    let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
     harnesses.push((case.database, harness));
     match last {
         Some(run) if run.conclusion == Conclusion::Confirmed => Ok(()),
@@ -117,7 +117,7 @@ fn confirm(harnesses: &HarnessPool, case: &Case, index: usize) -> Result<(), Fai
     }
 }
 
-/// The server on which schedules of a database were observed.
+/// Returns the server on which the schedules of a database were recorded.
 fn target(database: Dialect) -> Target {
     match database {
         Dialect::Postgres => Target::Postgres,
@@ -127,7 +127,7 @@ fn target(database: Dialect) -> Target {
     }
 }
 
-/// What happened, step by step.
+/// Formats the replay step by step.
 fn report(run: &Replay) -> String {
     let mut text = format!("{}: {:?}\n", run.server, run.conclusion);
     for step in &run.steps {
@@ -153,7 +153,7 @@ fn report(run: &Replay) -> String {
                 actual: got,
             } => {
                 text.push_str(&format!(
-                    "    other branch: expected {expected}, got {got}\n"
+                    "    another permitted outcome: expected {expected}, got {got}\n"
                 ));
             }
         }

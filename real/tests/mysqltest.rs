@@ -1,8 +1,9 @@
-//! Tests of MySQL and MariaDB themselves on live servers: what they print is what their authors shipped.
+//! Runs tests from the MySQL and MariaDB test suites on live servers and compares the output with
+//! the upstream result files.
 //!
-//! The trees are not part of this project. They are fetched when the tests run (`./provision mysql-tests
-//! mariadb-tests`). Where that fails, or the server is not installed, the tests are ignored, by name
-//! and with the reason; with `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
+//! The test trees are not part of this project. They are fetched when the tests run
+//! (`./provision mysql-tests mariadb-tests`). If that fails or the server is not installed, the
+//! tests are listed as ignored, with the reason. With `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
 
 #[path = "live/needs.rs"]
 mod needs;
@@ -19,7 +20,7 @@ use rowlock_scenarios::mysqltest;
 
 const EQUAL: &str = include_str!("mysqltest/equal.txt");
 
-/// Stages without special options that no test uses at present.
+/// The idle harnesses whose servers have no special options.
 type HarnessPool = Arc<Mutex<Vec<(Flavor, LiveHarness)>>>;
 
 fn main() {
@@ -44,23 +45,23 @@ fn main() {
         let is_missing = root.is_none();
         let (harnesses, name) = (Arc::clone(&harnesses), file.to_owned());
         let trial = Trial::test(format!("{tree}/{file}"), move || {
-            let root = root.ok_or("its tree cannot be fetched: see ./provision")?;
+            let root = root.ok_or("the test tree cannot be fetched: see ./provision")?;
             run_test_file(&harnesses, flavor, &root, &name)
         });
         trials.push(match is_missing && !required {
             true => trial
-                .with_kind("its tree cannot be fetched: see ./provision")
+                .with_kind("the test tree cannot be fetched: see ./provision")
                 .with_ignored_flag(true),
             false => needs(trial, flavor.dialect(), &found),
         });
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
-    // Servers end before the process does.
+    // Stop the servers before the process exits.
     drop(harnesses);
     conclusion.exit();
 }
 
-/// The top of a test tree; fetched if it is not there.
+/// Returns the root of a test tree, fetching the tree if necessary.
 fn fetch(tree: &str) -> Option<PathBuf> {
     let name = format!("{tree}-tests");
     if server::test_tree(&name).is_none() {
@@ -83,7 +84,7 @@ fn run_test_file(
     let options = mysqltest::server_options(&script);
     let version = (flavor == Flavor::MariaDb).then_some("10.11");
     let idle = {
-        let mut harnesses = harnesses.lock().expect("no panic while locked");
+        let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
         let at = harnesses
             .iter()
             .position(|(f, _)| *f == flavor && options.is_empty());
@@ -98,10 +99,10 @@ fn run_test_file(
     };
     let run = mysqltest::run(&mut harness, &script, root);
     if options.is_empty() && run.error.is_none() {
-        let mut harnesses = harnesses.lock().expect("no panic while locked");
+        let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
         harnesses.push((flavor, harness));
     }
-    let result = mysqltest::result_file(&script).ok_or("there is no result")?;
+    let result = mysqltest::result_file(&script).ok_or("the result file is missing")?;
     let expected = std::fs::read(result)?;
     let expected = String::from_utf8_lossy(&expected);
     if let Some(error) = run.error {

@@ -1,29 +1,29 @@
-//! An error at a place in a file, in the look of rustc.
+//! Error messages that point into a source file, in the style of rustc.
 
 use std::ops::Range;
 
 use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
 
-/// What is wrong, and where.
+/// An error message with an optional source location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
-    /// The file as the user named it.
+    /// The file path, as the user gave it.
     pub path: String,
-    /// The whole text of the file; empty if it is not to be shown.
+    /// The full text of the file. Empty if no excerpt should be shown.
     pub source: String,
-    /// One sentence without a full stop.
+    /// The message: one sentence without a final period.
     pub title: String,
-    /// The bytes of `source` that are meant, if any are.
+    /// The byte range of `source` to point at, if any.
     pub span: Option<Range<usize>>,
-    /// What to say at that place.
+    /// The label shown at the span.
     pub label: String,
-    /// What helps.
+    /// A suggestion for fixing the error.
     pub help: Option<String>,
 }
 
 impl Diagnostic {
-    /// An error that concerns a file as a whole.
+    /// Creates an error about a whole file, with no span.
     pub fn file(path: impl Into<String>, title: impl Into<String>) -> Diagnostic {
         Diagnostic {
             path: path.into(),
@@ -35,7 +35,7 @@ impl Diagnostic {
         }
     }
 
-    /// Draws it, without a newline at the end.
+    /// Renders the diagnostic, without a trailing newline.
     pub fn render(&self, color: bool, width: usize) -> String {
         let mut report = vec![self.primary()];
         if let Some(help) = &self.help {
@@ -70,7 +70,7 @@ impl Diagnostic {
         )
     }
 
-    /// A span inside of the text, on character boundaries, whatever it was before.
+    /// Clamps a span to the source text and to character boundaries.
     fn clamp(&self, span: &Range<usize>) -> Range<usize> {
         let floor = |at: usize| {
             let at = at.min(self.source.len());

@@ -1,81 +1,82 @@
-//! What reports draw of one event, whatever it comes from: a schedule that the explorer found, one
-//! that was read from a file, or a replay on a server.
+//! The display form of an event. It is the same for schedules found by the explorer, read from a
+//! file or replayed on a server.
 
 use rowlock_model::Outcome;
 use rowlock_model::schedule::{Choice, Event, Loss, Statement};
 
 use crate::shorten::one_line;
 
-/// One event.
+/// An event prepared for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// The label of the session or process; empty for the clock.
+    /// The label of the session or process. Empty for clock events.
     pub actor: String,
-    /// What kind of event it is.
+    /// The kind of event.
     pub kind: EventKind,
     /// The name of the step, if it has one.
     pub step: Option<String>,
-    /// What was sent.
+    /// The statement that was sent, if any.
     pub statement: Option<Statement>,
-    /// What became of it.
+    /// The outcome of the event, if any.
     pub outcome: Option<OutcomeText>,
 }
 
-/// The kinds of events, as choices name them.
+/// The kind of an event. Except for `Observe`, each corresponds to a kind of choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// A process goes on.
+    /// A process performs its next request.
     Step,
-    /// A session goes on whose lock was granted.
+    /// A session resumes after its lock was granted.
     Resume,
-    /// A statement goes on that paused before a row lock.
+    /// A statement continues after pausing before a row lock.
     Continue,
-    /// A pooler gives a transaction this server connection, from 0.
+    /// The pooler assigns a transaction to the server connection with this zero-based index.
     Route(u8),
-    /// A session is the victim of a deadlock.
+    /// A session is chosen as a deadlock victim.
     Deadlock,
-    /// A timer of the server fires.
+    /// A server timeout fires.
     Expire,
-    /// A statement runs after its client was told of a loss.
+    /// A statement runs after its client has seen a connection error.
     Late,
-    /// A task is cancelled.
+    /// A task is canceled.
     Cancel,
-    /// A process dies.
+    /// A process crashes.
     Crash,
-    /// The server notices that a client is gone.
+    /// The server detects that a client has disconnected.
     Notice,
-    /// The server ends a session.
+    /// The server terminates a session.
     Kill,
-    /// A connection is lost over a statement.
+    /// A connection is lost with a statement in flight.
     Lose(Loss),
-    /// The clocks move by so many microseconds.
+    /// The clocks advance by this many microseconds.
     Advance(i64),
-    /// A query is run outside the sessions.
+    /// A query runs outside the sessions under test.
     Observe,
 }
 
-/// An outcome in words, and how it is meant.
+/// The display text of an outcome, with its category.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutcomeText {
-    /// The words: `1 affected`, `waits for worker-1`.
+    /// The text, such as `1 affected` or `waits for worker-1`.
     pub text: String,
-    /// How it is meant.
+    /// The category, which determines the style.
     pub tone: Tone,
 }
 
-/// How an outcome is meant.
+/// The category of an outcome, for styling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
-    /// Done.
+    /// The step completed.
     Done,
-    /// Refused, or lost.
+    /// The step failed, or its connection was lost.
     Failed,
-    /// Blocked.
+    /// The step is blocked or paused.
     Waits,
 }
 
 impl OutcomeText {
-    /// The outcome as files write it, with the server's message and the blockers.
+    /// Formats an outcome as in schedule files, adding the server's error message or the blocking
+    /// sessions.
     pub fn from_outcome(outcome: &Outcome) -> OutcomeText {
         let (text, tone) = match outcome {
             Outcome::Done(_) => (one_line(&outcome.to_string()), Tone::Done),
@@ -96,7 +97,7 @@ impl OutcomeText {
 }
 
 impl EventKind {
-    /// The kind of a choice.
+    /// Returns the event kind of a choice.
     pub fn from_choice(choice: &Choice) -> EventKind {
         match *choice {
             Choice::Step(..) => EventKind::Step,
@@ -115,7 +116,7 @@ impl EventKind {
         }
     }
 
-    /// Its name in machine-readable reports.
+    /// Returns the kind's name in machine-readable reports.
     pub fn name(self) -> &'static str {
         match self {
             EventKind::Step => "step",
@@ -137,7 +138,7 @@ impl EventKind {
 }
 
 impl Frame {
-    /// What is drawn of an event.
+    /// Creates the frame for an event.
     pub fn from_event(event: &Event) -> Frame {
         Frame {
             actor: event.actor.to_string(),
@@ -151,7 +152,7 @@ impl Frame {
         }
     }
 
-    /// What is drawn of a schedule.
+    /// Creates the frames for a schedule's events.
     pub fn from_events(events: &[Event]) -> Vec<Frame> {
         events.iter().map(Frame::from_event).collect()
     }

@@ -1,6 +1,6 @@
-//! Results as JSON lines: one object a line, each with `"schema": 1` and a `"type"`. Within one
-//! schema number keys are only added. Nothing here depends on the time that anything took, so equal
-//! results give equal bytes.
+//! Results as JSON lines, one object per line. Every object has `"schema": 1` and a `"type"`.
+//! Within a schema version, keys are only ever added. The output contains no timings, so equal
+//! results produce identical bytes.
 
 use rowlock_model::schedule::{Choice, Event, Statement};
 use rowlock_model::verdict::{Bounds, Interleavings, Verdict};
@@ -10,12 +10,12 @@ use serde::Serialize;
 use crate::frame::Frame;
 use crate::terminal::{Case, CaseResult, Tally};
 
-/// The number in every object.
+/// The schema version written in every object.
 pub const SCHEMA: u32 = 1;
 
-/// Serialises one object as one line without its newline.
+/// Serializes an object as one line, without a trailing newline.
 pub(crate) fn line(object: &impl Serialize) -> String {
-    // Strings, numbers, lists and maps with text keys always serialise.
+    // Serializing strings, numbers, lists and maps with string keys cannot fail.
     serde_json::to_string(object).unwrap_or_default()
 }
 
@@ -46,7 +46,7 @@ struct CaseObject<'a> {
     counts: Option<CountsObject>,
 }
 
-/// The keys that name a case.
+/// The keys that identify a case.
 #[derive(Serialize)]
 pub(crate) struct CaseKeys<'a> {
     file: &'a str,
@@ -82,7 +82,7 @@ struct CountsObject {
     interleavings: Option<String>,
 }
 
-/// The number of interleavings: all digits, `infinite`, or `more than 2^128`.
+/// Formats the number of interleavings as a decimal number, `infinite` or `more than 2^128`.
 fn interleavings(count: Interleavings) -> String {
     match count {
         Interleavings::Exactly(count) => count.to_string(),
@@ -91,7 +91,7 @@ fn interleavings(count: Interleavings) -> String {
     }
 }
 
-/// The object of one case (`"type": "case"`).
+/// Renders the result of one case (`"type": "case"`).
 pub fn case(result: &CaseResult) -> String {
     let exploration = result.exploration.as_ref();
     let violation = match exploration.map(|e| &e.verdict) {
@@ -161,8 +161,8 @@ struct StepObject<'a> {
     matters: bool,
 }
 
-/// The objects of a schedule's events (`"type": "step"`), one a line, each line with its newline.
-/// `schedule` says which schedule of the case this is: `violation`, or the name of a pinned one.
+/// Renders the events of a schedule (`"type": "step"`), one per newline-terminated line. `schedule`
+/// identifies the schedule within the case: `violation`, or the name of a pinned schedule.
 pub fn steps(case: Option<&Case>, schedule: &str, events: &[Event], matters: &[usize]) -> String {
     let mut out = String::new();
     for (index, event) in events.iter().enumerate() {
@@ -218,7 +218,8 @@ fn step<'a>(
     }
 }
 
-/// JSON's own type where it has one, otherwise the text that `psql` would print.
+/// Converts a SQL value to JSON. Null, booleans and integers use JSON's types; other values become
+/// the text that `psql` would print.
 pub fn value(value: &Value) -> serde_json::Value {
     match value {
         Value::Null => serde_json::Value::Null,
@@ -242,7 +243,7 @@ struct SummaryObject {
     exit_code: u8,
 }
 
-/// The last object (`"type": "summary"`).
+/// Renders the final object of a check (`"type": "summary"`).
 pub fn summary(tally: &Tally, exit_code: u8) -> String {
     line(&SummaryObject {
         schema: SCHEMA,
@@ -267,8 +268,8 @@ struct ReplaySummaryObject {
     exit_code: u8,
 }
 
-/// The last object of replays and mirrors (`"type": "summary"`): `same` schedules were confirmed,
-/// or the same on both.
+/// Renders the final object of a replay or mirror run (`"type": "summary"`). `same` is the number
+/// of schedules that were confirmed, or that behaved identically on both targets.
 pub fn replay_summary(schedules: u64, same: u64, exit_code: u8) -> String {
     line(&ReplaySummaryObject {
         schema: SCHEMA,
@@ -301,8 +302,8 @@ struct DifferenceObject<'a> {
     got: Option<&'a str>,
 }
 
-/// The object of one permutation of an isolation spec (`"type": "permutation"`). `equal` is there
-/// only if something was expected.
+/// Renders the result of one permutation of an isolation spec (`"type": "permutation"`). `equal` is
+/// present only if there was expected output.
 pub fn spec_permutation(
     spec: &str,
     permutation: usize,
@@ -336,7 +337,7 @@ struct SpecSummaryObject {
     exit_code: u8,
 }
 
-/// The last object of `rowlock spec` (`"type": "summary"`).
+/// Renders the final object of `rowlock spec` (`"type": "summary"`).
 pub fn spec_summary(permutations: u64, right: u64, exit_code: u8) -> String {
     line(&SpecSummaryObject {
         schema: SCHEMA,
@@ -355,7 +356,7 @@ struct StartObject<'a> {
     seed: u64,
 }
 
-/// The first object of a run (`"type": "start"`): the program's version and the seed.
+/// Renders the first object of a run (`"type": "start"`), with the program version and the seed.
 pub fn start(version: &str, seed: u64) -> String {
     line(&StartObject {
         schema: SCHEMA,

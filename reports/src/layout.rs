@@ -1,13 +1,13 @@
-//! Widths as a terminal counts them, and numbers as people read them.
+//! Helpers for terminal display widths and for formatting numbers and durations.
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// The columns that `text` takes on a terminal.
+/// Returns the display width of `text`, in terminal columns.
 pub fn width(text: &str) -> usize {
     text.width()
 }
 
-/// `text` cut to at most `limit` columns, with `…` as its last column if anything was cut.
+/// Truncates `text` to at most `limit` columns, ending with `…` if anything was removed.
 pub fn truncate(text: &str, limit: usize) -> String {
     if width(text) <= limit {
         return text.to_owned();
@@ -29,12 +29,12 @@ pub fn truncate(text: &str, limit: usize) -> String {
     out
 }
 
-/// Spaces that fill `text` up to `columns`.
+/// Returns the spaces that pad `text` to `columns` columns.
 pub fn padding(text: &str, columns: usize) -> String {
     " ".repeat(columns.saturating_sub(width(text)))
 }
 
-/// `1234567` as `1,234,567`.
+/// Formats a number with thousands separators, such as `1,234,567`.
 pub fn with_separators(n: u64) -> String {
     let digits = n.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
@@ -47,7 +47,7 @@ pub fn with_separators(n: u64) -> String {
     out
 }
 
-/// `1 state`, `2 states`.
+/// Formats a count with a pluralized noun, such as `1 state` or `2 states`.
 pub fn pluralize(n: u64, noun: &str) -> String {
     format!(
         "{} {noun}{}",
@@ -56,7 +56,7 @@ pub fn pluralize(n: u64, noun: &str) -> String {
     )
 }
 
-/// Microseconds as a duration: `30s`, `1.5s`, `250ms`, `7us`.
+/// Formats microseconds as a duration, such as `30s`, `1.5s`, `250ms` or `7us`.
 pub fn duration(micros: i64) -> String {
     let (unit, per_unit) = match micros.unsigned_abs() {
         0 => return "0s".to_owned(),
@@ -82,7 +82,7 @@ mod tests {
     fn cuts_by_columns_not_by_characters() {
         assert_eq!(truncate("abcdef", 6), "abcdef");
         assert_eq!(truncate("abcdefg", 6), "abcde…");
-        // Each of these takes two columns.
+        // Each of these characters is two columns wide.
         assert_eq!(truncate("行行行行", 6), "行行…");
         assert_eq!(truncate("abc", 0), "");
     }

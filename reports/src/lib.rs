@@ -1,12 +1,12 @@
-//! Reports: pure functions from results to text.
+//! Renders Rowlock's results as text and JSON.
 //!
-//! Nothing here reads files, clocks or the environment; the caller says how wide the terminal is
-//! and whether colour is wanted. What can be seen:
+//! All functions are pure: they do not read files, clocks or the environment. The caller supplies
+//! the terminal width and whether to use color.
 //!
-//! * [`lanes`]: a schedule as one column a session, time downwards.
-//! * [`terminal`]: results of an exploration for a person.
-//! * [`json`]: the same results as JSON lines, equal bytes for equal results.
-//! * [`diagnose`]: an error at a place in a file, in the look of rustc.
+//! * [`lanes`]: a schedule as a timeline with one column per session.
+//! * [`terminal`]: exploration results for people.
+//! * [`json`]: the same results as deterministic JSON lines.
+//! * [`diagnose`]: rustc-style errors that point into a file.
 
 pub mod diagnose;
 pub mod frame;

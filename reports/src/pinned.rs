@@ -1,4 +1,4 @@
-//! Pinned schedules as frames, with the outcomes that the file expects.
+//! Converts pinned schedules to frames, showing the outcomes that the scenario file expects.
 
 use rowlock_model::schedule::Statement;
 use rowlock_scenarios::pinned::{Expected, Pinned, PinnedAction, SessionRef, session_label};
@@ -6,7 +6,7 @@ use rowlock_scenarios::scenario::{Step, StepAction};
 
 use crate::frame::{EventKind, Frame, OutcomeText, Tone};
 
-/// The events of a pinned schedule, each followed by the waiters that it lets go on.
+/// Returns the frames of a pinned schedule. Each event is followed by the waiters that it unblocks.
 pub fn frames(pinned: &Pinned) -> Vec<Frame> {
     let mut frames = Vec::new();
     for event in &pinned.events {
@@ -89,7 +89,8 @@ fn empty_frame(actor: String, kind: EventKind) -> Frame {
     }
 }
 
-/// What a step sends, with bindings as the file has them; also what it does by itself, in words.
+/// Returns the statement that a step sends, with bindings as written in the file. An application
+/// step is shown as its description in parentheses.
 fn statement(step: &Step) -> Option<Statement> {
     let (sql, batch) = match &step.action {
         StepAction::Sql(bound) => (bound.text.text.clone(), false),

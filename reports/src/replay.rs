@@ -1,4 +1,4 @@
-//! Replays: what was expected of each step, and what came.
+//! Reports for `replay` and `mirror`, which compare the expected and actual outcome of each step.
 
 use rowlock_model::schedule::Event;
 use rowlock_model::{ErrorClass, Outcome};
@@ -14,34 +14,36 @@ use crate::style::paint;
 use crate::terminal::{Case, Columns, RenderOptions};
 use crate::timeline::Timeline;
 
-/// A schedule that was run.
+/// The result of replaying one schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplayReport {
     /// The case that the schedule belongs to.
     pub case: Case,
     /// The name of the pinned schedule, or `schedule`.
     pub schedule: String,
-    /// The run; the last one if there were several.
+    /// The replay. If there were several tries, this is the last one.
     pub replay: Replay,
-    /// How often it was run, because the server took another branch.
+    /// The number of tries. A replay is repeated when the server produces another permitted
+    /// outcome.
     pub tries: u32,
 }
 
-/// What a replay comes to.
+/// The overall result of a replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Summary {
-    /// Every step and the end as expected.
+    /// Every step and the final state matched.
     Confirmed,
-    /// Every step as expected, but not the end.
+    /// Every step matched, but the final state did not.
     Refuted,
-    /// A step is not as expected.
+    /// A step did not match.
     Differs,
-    /// The server went another way where it is free to choose, each time.
+    /// In every try, the server made a different choice at a point where its behavior is
+    /// nondeterministic.
     OtherBranch,
 }
 
 impl Summary {
-    /// The word that reports use.
+    /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
             Summary::Confirmed => "confirmed",
@@ -53,7 +55,7 @@ impl Summary {
 }
 
 impl ReplayReport {
-    /// The step at which the run left the schedule.
+    /// Returns the step at which the run diverged from the schedule, with its index.
     fn diverged(&self) -> Option<(usize, &Step)> {
         match self.replay.conclusion {
             Conclusion::DivergedAt(at) => Some((at, self.replay.steps.get(at)?)),
@@ -61,7 +63,7 @@ impl ReplayReport {
         }
     }
 
-    /// What it comes to.
+    /// Returns the overall result.
     pub fn summary(&self) -> Summary {
         match (&self.replay.conclusion, self.diverged()) {
             (Conclusion::Confirmed, _) => Summary::Confirmed,
@@ -73,7 +75,7 @@ impl ReplayReport {
         }
     }
 
-    /// Whether the run ended at something that the simulator does not model.
+    /// Returns whether the run stopped at a feature that the simulator does not support.
     pub fn is_unsupported(&self) -> bool {
         let Some((_, step)) = self.diverged() else {
             return false;
@@ -84,7 +86,7 @@ impl ReplayReport {
         })
     }
 
-    /// What was expected and what came, at the step or query that is not as expected.
+    /// Returns the expected and actual outcome of the first step or final query that did not match.
     fn difference(&self) -> Option<(&str, &str)> {
         if let Some((_, step)) = self.diverged() {
             return match &step.verdict {
@@ -104,7 +106,7 @@ impl ReplayReport {
     }
 }
 
-/// One line: what was run, where, and what it comes to.
+/// Renders a one-line summary with the case, the target and the result.
 pub fn line(report: &ReplayReport, columns: Columns, options: &RenderOptions) -> String {
     let summary = report.summary();
     let palette = &options.palette;
@@ -136,12 +138,12 @@ pub fn line(report: &ReplayReport, columns: Columns, options: &RenderOptions) ->
     line
 }
 
-/// The last line: how many schedules there were, and how many of them are as they should be.
+/// Renders the final line, with the total number of schedules and the number that passed.
 pub fn summary(all: u64, good: u64, word: &str) -> String {
     format!("\n{}, {good} {word}", pluralize(all, "schedule"))
 }
 
-/// The run as lanes, with what was expected where something else came.
+/// Renders the replay as a timeline, annotating mismatches with the expected outcome.
 pub fn timeline(report: &ReplayReport, options: &RenderOptions) -> String {
     let events = events(&report.replay);
     let frames = Frame::from_events(&events);
@@ -164,7 +166,7 @@ pub fn timeline(report: &ReplayReport, options: &RenderOptions) -> String {
     out
 }
 
-/// Every event of a run, in order.
+/// Returns all events of a replay, in order.
 fn events(replay: &Replay) -> Vec<Event> {
     let steps = replay.steps.iter();
     steps.flat_map(|step| step.events.iter().cloned()).collect()
@@ -188,7 +190,7 @@ struct ReplayObject<'a> {
     got: Option<&'a str>,
 }
 
-/// The object of one replay (`"type": "replay"`).
+/// Renders one replay as JSON (`"type": "replay"`).
 pub fn json(report: &ReplayReport) -> String {
     let difference = report.difference();
     json::line(&ReplayObject {
@@ -205,24 +207,24 @@ pub fn json(report: &ReplayReport) -> String {
     })
 }
 
-/// The objects of its steps (`"type": "step"`), each line with its newline.
+/// Renders the steps of a replay as JSON (`"type": "step"`), one per newline-terminated line.
 pub fn json_steps(report: &ReplayReport) -> String {
     let events = events(&report.replay);
     json::steps(Some(&report.case), &report.schedule, &events, &[])
 }
 
-/// A schedule on the simulator and on a server.
+/// The result of running one schedule on both the simulator and a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MirrorReport {
     /// The case that the schedule belongs to.
     pub case: Case,
     /// The name of the pinned schedule, or `schedule`.
     pub schedule: String,
-    /// Both runs.
+    /// The two runs and their comparison.
     pub mirror: Mirror,
 }
 
-/// One line: what was run, and whether both agree.
+/// Renders a one-line summary with the case and whether the two runs agree.
 pub fn mirror_line(report: &MirrorReport, columns: Columns, options: &RenderOptions) -> String {
     let palette = &options.palette;
     let (word, style, what) = match &report.mirror.difference {
@@ -256,7 +258,8 @@ pub fn mirror_line(report: &MirrorReport, columns: Columns, options: &RenderOpti
     )
 }
 
-/// Both runs up to the first difference, which is shown below the lanes of the server.
+/// Renders the server's timeline up to the first difference, followed by the two differing
+/// outcomes.
 pub fn mirror_timeline(report: &MirrorReport, options: &RenderOptions) -> String {
     let Some(difference) = &report.mirror.difference else {
         return String::new();
@@ -301,7 +304,7 @@ struct MirrorObject<'a> {
     got: Option<[&'a str; 2]>,
 }
 
-/// The object of one mirrored schedule (`"type": "mirror"`).
+/// Renders one mirrored schedule as JSON (`"type": "mirror"`).
 pub fn mirror_json(report: &MirrorReport) -> String {
     let mirror = &report.mirror;
     let difference = mirror.difference.as_ref();

@@ -1,12 +1,12 @@
-//! Shortens a statement to a given width, keeping what tells statements apart: the verb, the table
-//! and the condition. For people only; the statement itself is shown in full elsewhere.
+//! Abbreviates SQL statements for display, keeping the parts that distinguish them: the verb, the
+//! table and the predicate. Reports list the full statement separately.
 
 use crate::layout::{truncate, width};
 
-/// `sql` on one line, at most `limit` columns wide.
+/// Abbreviates `sql` to one line of at most `limit` columns.
 ///
-/// Parts are left out in the order in which a reader misses them least: bodies of CTEs and
-/// sub-selects, select and RETURNING lists, SET and VALUES lists; then the end is cut off.
+/// The least informative parts are elided first: CTE and subquery bodies, then `SELECT` and
+/// `RETURNING` lists, then `SET` and `VALUES` lists. If that is not enough, the end is truncated.
 pub fn shorten(sql: &str, limit: usize) -> String {
     let mut text = one_line(sql);
     let steps: [fn(&str) -> String; 4] = [
@@ -24,8 +24,8 @@ pub fn shorten(sql: &str, limit: usize) -> String {
     truncate(&text, limit)
 }
 
-/// `sql` with every run of blanks (outside of quotes) as one space, without comments at line ends
-/// and without a final semicolon.
+/// Formats `sql` on one line. Collapses whitespace outside quotes, and removes `--` comments and a
+/// trailing semicolon.
 pub fn one_line(sql: &str) -> String {
     let mut out = String::with_capacity(sql.len());
     let mut quote = None;
@@ -63,7 +63,7 @@ pub fn one_line(sql: &str) -> String {
     out
 }
 
-/// A word, a quoted text, a parenthesis or another character, with its place in the line.
+/// The byte range and parenthesis depth of a word, quoted string, parenthesis or other character.
 #[derive(Clone, Copy, PartialEq)]
 struct Token {
     start: usize,
@@ -71,7 +71,7 @@ struct Token {
     depth: usize,
 }
 
-/// Tokens of a line; a parenthesis has the depth of the text around it.
+/// Splits a line into tokens. A parenthesis has the depth of the text outside it.
 fn tokens(text: &str) -> Vec<Token> {
     let bytes = text.as_bytes();
     let mut out = Vec::new();
@@ -114,7 +114,8 @@ fn tokens(text: &str) -> Vec<Token> {
     out
 }
 
-/// Bytes of other scripts count as words, so that no character is ever cut in two.
+/// Returns whether a byte is part of a word. Non-ASCII bytes are, so that multibyte characters are
+/// never split.
 fn is_word(b: u8) -> bool {
     b.is_ascii_alphanumeric() || b == b'_' || b >= 0x80
 }
@@ -124,12 +125,12 @@ fn is_keyword(text: &str, token: Token, words: &[&str]) -> bool {
     words.iter().any(|w| w.eq_ignore_ascii_case(word))
 }
 
-/// Replaces the byte ranges, which ascend and do not overlap, by `…`.
+/// Replaces each byte range with `…`. The ranges must be sorted and disjoint.
 fn replace(text: &str, ranges: &[(usize, usize)]) -> String {
     let mut out = String::new();
     let mut from = 0;
     for &(start, end) in ranges {
-        // Not worth it: a short list says more than the room that is gained.
+        // Eliding a short list would save too little space to be worthwhile.
         if end <= start + 5 {
             continue;
         }
@@ -141,7 +142,7 @@ fn replace(text: &str, ranges: &[(usize, usize)]) -> String {
     out
 }
 
-/// Leaves out what stands between parentheses of the outermost level, if `which` says so.
+/// Elides the contents of each top-level pair of parentheses whose first token satisfies `which`.
 fn fold_parentheses(text: &str, which: impl Fn(Option<Token>) -> bool) -> String {
     let tokens = tokens(text);
     let mut ranges = Vec::new();
@@ -172,7 +173,7 @@ fn without_parentheses(text: &str) -> String {
     fold_parentheses(text, |_| true)
 }
 
-/// Leaves out what follows one of `heads` up to the next clause.
+/// Elides the text between each keyword in `heads` and the next clause.
 fn without_clause(text: &str, heads: &[&str]) -> String {
     const CLAUSES: [&str; 16] = [
         "SELECT",

@@ -1,29 +1,30 @@
-//! Colours by meaning.
+//! The color palette of terminal reports.
 
 use anstyle::{AnsiColor, Color, Style};
 
-/// The style of each kind of text. [`Palette::plain`] leaves every text as it is.
+/// The style for each kind of text. [`Palette::plain`] applies no styling.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Palette {
-    /// As it should be.
+    /// Success and expected results.
     pub good: Style,
-    /// A violation, a refusal, a difference.
+    /// Violations, errors and mismatches.
     pub bad: Style,
-    /// Waiting, incomplete, vacuous.
+    /// Waits and inconclusive verdicts.
     pub warn: Style,
-    /// What a reader may skip.
+    /// Secondary details.
     pub dim: Style,
     /// Titles and names.
     pub strong: Style,
 }
 
 impl Palette {
-    /// No escape sequences at all.
+    /// Returns a palette that emits no escape sequences.
     pub fn plain() -> Palette {
         Palette::default()
     }
 
-    /// The terminal's own sixteen colours, so that light and dark themes both work.
+    /// Returns a palette that uses the terminal's 16 ANSI colors, which suit both light and dark
+    /// themes.
     pub fn colored() -> Palette {
         let color = |c: AnsiColor| Style::new().fg_color(Some(Color::Ansi(c)));
         Palette {
@@ -36,7 +37,7 @@ impl Palette {
     }
 }
 
-/// `text` in `style`, reset afterwards; unchanged if the style is plain.
+/// Wraps `text` in the escape sequences for `style`. A plain style leaves it unchanged.
 pub fn paint(style: Style, text: &str) -> String {
     if style.is_plain() || text.is_empty() {
         return text.to_owned();

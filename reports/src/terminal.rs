@@ -1,4 +1,4 @@
-//! Results for a person.
+//! Human-readable reports of exploration results.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::layout::{padding, pluralize, width};
 use crate::style::{Palette, paint};
 use crate::timeline::Timeline;
 
-/// What was examined: one variant of a scenario on one database at one level.
+/// One unit of checking: a scenario variant on one database at one isolation level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Case {
-    /// The file as the user named it.
+    /// The file path, as the user gave it.
     pub file: String,
     /// The scenario's title.
     pub title: String,
@@ -25,12 +25,12 @@ pub struct Case {
     pub database: Dialect,
     /// The isolation level.
     pub isolation: Isolation,
-    /// The seed of its random schedules, where it is run with several.
+    /// The seed of the case's random schedules, if it is run with several seeds.
     pub seed: Option<u64>,
 }
 
 impl Case {
-    /// `file (variant)`, or `file (variant) seed 7`.
+    /// Returns the display name, such as `file (variant)` or `file (variant) seed 7`.
     pub fn name(&self) -> String {
         let name = match &self.variant {
             Some(variant) => format!("{} ({variant})", self.file),
@@ -42,46 +42,47 @@ impl Case {
         }
     }
 
-    /// `postgres/read committed`, as files write it.
+    /// Returns the database and isolation level as scenario files write them, such as
+    /// `postgres/read committed`.
     pub fn target(&self) -> String {
         format!("{}/{}", self.database, self.isolation)
     }
 }
 
-/// What became of one case.
+/// The result of checking one case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CaseResult {
     /// The case.
     pub case: Case,
-    /// What the file expects, in its own words: `violated: one owner`.
+    /// The verdict that the file expects, such as `violated: one owner`.
     pub expected: String,
-    /// What was found, in the same words.
+    /// The actual verdict, in the same format.
     pub found: String,
-    /// Whether `found` is what was expected.
+    /// Whether the actual verdict matches the expected one.
     pub as_expected: bool,
-    /// The exploration; `None` if the simulator does not model what the case uses.
+    /// The exploration, or `None` if the case uses a feature that the simulator does not support.
     pub exploration: Option<Exploration>,
-    /// Why there is no exploration, in one line.
+    /// A one-line explanation of why there is no exploration.
     pub reason: Option<String>,
-    /// What to know beside the verdict, one sentence each.
+    /// Additional remarks on the verdict, one sentence each.
     pub notes: Vec<String>,
-    /// Where the schedule of the violation was written.
+    /// The file that the counterexample was written to, if any.
     pub schedule_file: Option<String>,
-    /// Wall-clock time. For people only: it is not part of the JSON.
+    /// The wall-clock time taken. Not included in JSON output.
     pub elapsed: Duration,
 }
 
-/// Widths of the columns that name a case, so that lines of one run stand below each other.
+/// The widths of the columns that identify a case, used to align the lines of one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Columns {
-    /// Of [`Case::name`].
+    /// The width of [`Case::name`].
     pub name: usize,
-    /// Of [`Case::target`].
+    /// The width of [`Case::target`].
     pub target: usize,
 }
 
 impl Columns {
-    /// Wide enough for all of `cases`.
+    /// Returns widths that fit all of `cases`.
     pub fn fitting<'a>(cases: impl IntoIterator<Item = &'a Case>) -> Columns {
         cases
             .into_iter()
@@ -92,19 +93,19 @@ impl Columns {
     }
 }
 
-/// How much to say, and how.
+/// Options for rendering terminal reports.
 #[derive(Clone, Copy, Debug)]
 pub struct RenderOptions {
-    /// Columns of the terminal.
+    /// The terminal width, in columns.
     pub width: usize,
-    /// Colours.
+    /// The colors to use.
     pub palette: Palette,
-    /// Everything in full.
+    /// Whether to show all statements and outcomes in full.
     pub verbose: bool,
 }
 
-/// One line: whether as expected, where, on what, what was found and what it took; and one more for each
-/// note.
+/// Renders the result line of a case (status, name, target, verdict and statistics), followed by
+/// one line per note.
 pub fn case_line(result: &CaseResult, columns: Columns, options: &RenderOptions) -> String {
     let palette = &options.palette;
     let (word, style) = if result.as_expected {
@@ -139,7 +140,8 @@ pub fn case_line(result: &CaseResult, columns: Columns, options: &RenderOptions)
     line
 }
 
-/// `412 states, 1,377 statements, 6 events, 0.04 s`.
+/// Formats the statistics of an exploration, such as `412 states, 1,377 statements, 6 events, 0.04
+/// s`.
 fn statistics(exploration: &Exploration, elapsed: Duration) -> String {
     let counts = &exploration.counts;
     let mut parts = Vec::new();
@@ -160,7 +162,7 @@ fn statistics(exploration: &Exploration, elapsed: Duration) -> String {
     parts.join(", ")
 }
 
-/// The bounds that are not zero: `1 crash, 3 clock moves`; `no faults` if all are.
+/// Formats the nonzero bounds, such as `1 crash, 3 clock advances`, or `no faults` if all are zero.
 pub fn bounds(bounds: &Bounds) -> String {
     let plural = |n: u32, one: &str, many: &str| match n {
         0 => None,
@@ -169,11 +171,11 @@ pub fn bounds(bounds: &Bounds) -> String {
     };
     let parts: Vec<String> = [
         plural(bounds.crashes, "crash", "crashes"),
-        plural(bounds.kills, "killed session", "killed sessions"),
+        plural(bounds.kills, "terminated session", "terminated sessions"),
         plural(bounds.losses, "lost connection", "lost connections"),
-        plural(bounds.clock, "clock move", "clock moves"),
-        plural(bounds.cancels, "cancelled task", "cancelled tasks"),
-        plural(bounds.rounds, "round a process", "rounds a process"),
+        plural(bounds.clock, "clock advance", "clock advances"),
+        plural(bounds.cancels, "canceled task", "canceled tasks"),
+        plural(bounds.rounds, "round per process", "rounds per process"),
     ]
     .into_iter()
     .flatten()
@@ -185,8 +187,8 @@ pub fn bounds(bounds: &Bounds) -> String {
     }
 }
 
-/// A violation in full: what was examined, the property, what was seen, the lanes, and the line
-/// that replays it.
+/// Renders a violation in full: the case, the property, its details, the counterexample's timeline
+/// and the command that replays it.
 pub fn violation(
     title: &str,
     target: &str,
@@ -218,11 +220,11 @@ pub fn violation(
     out
 }
 
-/// The events to mark, and what the mark says: those that make up the violation, or, where that is
-/// not known, those that changed rows.
+/// Returns the events to highlight and the legend for them. These are the events that constitute
+/// the violation or, if those are unknown, the ones that changed rows.
 fn highlighted_events(violation: &Violation) -> (Vec<usize>, &'static str) {
     if !violation.matters.is_empty() {
-        return (violation.matters.clone(), "makes up the violation");
+        return (violation.matters.clone(), "part of the violation");
     }
     let changed = |event: &Event| match &event.outcome {
         Some(Outcome::Done(reply)) => {
@@ -237,7 +239,7 @@ fn highlighted_events(violation: &Violation) -> (Vec<usize>, &'static str) {
     (marked.collect(), "changed rows")
 }
 
-/// The lanes of a schedule.
+/// Renders a schedule as a timeline.
 pub fn timeline(schedule: &Schedule, highlighted: &[usize], options: &RenderOptions) -> String {
     let frames = Frame::from_events(&schedule.events);
     let mut timeline = Timeline::new(&frames, options.width);
@@ -247,26 +249,26 @@ pub fn timeline(schedule: &Schedule, highlighted: &[usize], options: &RenderOpti
     timeline.render()
 }
 
-/// How many cases there were, and how many of each kind.
+/// The totals of a run, by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Cases explored.
+    /// The number of cases explored.
     pub cases: u64,
-    /// Of these, as expected.
+    /// The number of cases with the expected verdict.
     pub as_expected: u64,
-    /// Violated, expected or not.
+    /// The number of cases with a violation, expected or not.
     pub violated: u64,
-    /// Held within their bounds.
+    /// The number of cases whose properties hold within their bounds.
     pub holds: u64,
-    /// Incomplete, vacuous or unsupported.
+    /// The number of inconclusive cases: incomplete, vacuous or unsupported.
     pub inconclusive: u64,
-    /// Pinned schedules run.
+    /// The number of pinned schedules run.
     pub pinned: u64,
-    /// Of these, with every outcome as pinned.
+    /// The number of pinned schedules in which every outcome matched.
     pub pinned_same: u64,
 }
 
-/// The last line of a run.
+/// Renders the final summary line of a run.
 pub fn summary(tally: &Tally, elapsed: Duration, options: &RenderOptions) -> String {
     let palette = &options.palette;
     let all_met = tally.cases == tally.as_expected && tally.pinned == tally.pinned_same;
@@ -278,7 +280,7 @@ pub fn summary(tally: &Tally, elapsed: Duration, options: &RenderOptions) -> Str
     );
     let mut line = paint(style, &head);
     line.push_str(&format!(
-        " ({} hold, {} violated, {} open)",
+        " ({} hold, {} violated, {} inconclusive)",
         tally.holds, tally.violated, tally.inconclusive
     ));
     if tally.pinned > 0 {
@@ -419,7 +421,7 @@ mod tests {
             clock: 3,
             ..Bounds::default()
         };
-        assert_eq!(bounds(&some), "1 crash, 3 clock moves");
+        assert_eq!(bounds(&some), "1 crash, 3 clock advances");
         let tally = Tally {
             cases: 3,
             as_expected: 2,
@@ -429,6 +431,10 @@ mod tests {
             pinned: 1,
             pinned_same: 1,
         };
-        expect!["3 cases, 2 as expected (2 hold, 1 violated, 0 open); 1 pinned schedule, 1 as pinned; 2.0 s"].assert_eq(&summary(&tally, Duration::from_secs(2), &render_options()));
+        expect![
+            "3 cases, 2 as expected (2 hold, 1 violated, 0 inconclusive); 1 pinned schedule, 1 \
+         as pinned; 2.0 s"
+        ]
+        .assert_eq(&summary(&tally, Duration::from_secs(2), &render_options()));
     }
 }

@@ -1,4 +1,4 @@
-//! Simulated databases by name.
+//! Constructors for the simulated databases.
 
 use rowlock_engine::database::BoxedEngine;
 #[cfg(feature = "postgres")]
@@ -13,34 +13,35 @@ use rowlock_postgres::Postgres;
 #[cfg(feature = "sqlite")]
 use rowlock_sqlite::Sqlite;
 
-/// An empty database on a simulated PostgreSQL server.
+/// Returns an empty database on a simulated PostgreSQL server.
 #[cfg(feature = "postgres")]
 pub fn postgres() -> Postgres {
     Postgres::default()
 }
 
-/// The same behind a pooler in transaction mode (PgBouncer) with so many server connections: which
-/// of them a transaction gets is open.
+/// Returns a simulated PostgreSQL database behind a transaction-mode pooler, such as PgBouncer,
+/// with `connections` server connections. The connection that a transaction receives is
+/// nondeterministic.
 #[cfg(feature = "postgres")]
 pub fn pooled_postgres(connections: u8) -> Pooler<Postgres> {
     Pooler::new(Postgres::default(), connections)
 }
 
-/// An empty database on a simulated MySQL 9.7. [`InnoDb::with_found_rows`] makes its clients count matched
-/// rows, as those of many drivers do.
+/// Returns an empty database on a simulated MySQL 9.7 server. Use [`MySql::with_found_rows`] to
+/// report matched rather than changed rows, as many drivers do.
 #[cfg(feature = "mysql")]
 pub fn mysql() -> MySql {
     MySql::new(Flavor::MYSQL)
 }
 
-/// An empty database on a simulated MariaDB 10.11.
+/// Returns an empty database on a simulated MariaDB 10.11 server.
 #[cfg(feature = "mysql")]
 pub fn mariadb() -> MySql {
     MySql::new(Flavor::MARIADB_10_11)
 }
 
-/// An empty file on simulated SQLite, with a rollback journal (`PRAGMA journal_mode = wal` in the
-/// set-up makes that a write-ahead log).
+/// Returns an empty simulated SQLite database that uses a rollback journal. Run
+/// `PRAGMA journal_mode = wal` in the setup to use a write-ahead log instead.
 #[cfg(feature = "sqlite")]
 pub fn sqlite() -> Sqlite {
     Sqlite::default()

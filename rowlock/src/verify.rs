@@ -1,4 +1,5 @@
-//! Explorations inside of tests: a failure shows the schedule and says how to replay it.
+//! Assertions for running explorations in `cargo test`. A failure prints the counterexample and the
+//! commands that replay it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,32 +12,35 @@ use rowlock_reports::{Palette, RenderOptions, terminal};
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
 
-/// Names a schedule file: the test that wrote it follows that schedule instead of exploring.
+/// The environment variable that names a schedule file. The test that wrote the file replays it
+/// instead of exploring.
 const REPLAY_VARIABLE: &str = "ROWLOCK_REPLAY";
 
-/// Columns of the lanes in a panic message.
+/// The width of the timeline in a panic message, in characters.
 const WIDTH: usize = 100;
 
-/// What a test says about an exploration.
+/// Test assertions on an exploration.
 pub trait Verify: Sized {
-    /// Explores, and fails the test unless every property holds on every interleaving within the
-    /// bounds. Returns what the exploration took.
+    /// Explores all interleavings within the bounds and asserts that every property holds. Returns
+    /// the exploration and its statistics.
     ///
-    /// With `ROWLOCK_REPLAY=FILE` in the environment, where FILE is the schedule that an earlier
-    /// failure of this test wrote, the code under test is run along that schedule only.
+    /// If `ROWLOCK_REPLAY=FILE` is set and `FILE` is a schedule saved by an earlier failure of this
+    /// test, only that schedule is run.
     ///
     /// # Panics
-    /// A property is violated: the text shows the schedule, one lane a session, and ends with the
-    /// lines that replay it. Also if nothing contended or a limit was hit, because then nothing is
-    /// known, and if the exploration cannot be carried out.
+    /// Panics if a property is violated. The message shows the counterexample, with one column per
+    /// session, and ends with the commands that replay it. Also panics if the result is
+    /// inconclusive (no two processes conflicted, or a limit was reached) or if the exploration
+    /// fails to run.
     #[track_caller]
     fn assert_holds(self) -> Exploration;
 
-    /// Explores, and fails the test unless the property `name` is violated. For code that is known
-    /// to be wrong, so that the test tells when it is not any more.
+    /// Explores and asserts that the property `name` is violated. Use this for code with a known
+    /// bug, so that the test fails once the bug is fixed.
     ///
     /// # Panics
-    /// The property holds, another one is violated, or nothing is known.
+    /// Panics if the property holds, a different property is violated, or the result is
+    /// inconclusive.
     #[track_caller]
     fn assert_violated(self, name: &str) -> Violation;
 }
@@ -50,14 +54,14 @@ impl Verify for Explorer {
         }
         let exploration = match self.run() {
             Ok(exploration) => exploration,
-            Err(error) => panic!("the exploration cannot be carried out: {error}"),
+            Err(error) => panic!("could not run the exploration: {error}"),
         };
         match &exploration.verdict {
             Verdict::Holds => exploration,
             Verdict::Violated(violation) => {
                 panic!("{}", metadata.failure_message(violation, &test))
             }
-            other => panic!("nothing is known: {other}"),
+            other => panic!("the result is inconclusive: {other}"),
         }
     }
 
@@ -67,12 +71,12 @@ impl Verify for Explorer {
                 Verdict::Violated(violation) if violation.property == name => *violation,
                 other => panic!("expected `violated: {name}`, found `{other}`"),
             },
-            Err(error) => panic!("the exploration cannot be carried out: {error}"),
+            Err(error) => panic!("could not run the exploration: {error}"),
         }
     }
 }
 
-/// The name of the running test, which the test harness gives to its thread.
+/// The name of the running test, taken from the thread name that the test harness sets.
 struct TestName(String);
 
 impl TestName {
@@ -81,7 +85,7 @@ impl TestName {
         TestName(thread.name().unwrap_or("main").to_owned())
     }
 
-    /// As the name of a file.
+    /// Returns the name of the test's schedule file.
     fn file_name(&self) -> String {
         let safe = |c: char| {
             if c.is_ascii_alphanumeric() || c == '_' {
@@ -95,7 +99,7 @@ impl TestName {
     }
 }
 
-/// What a schedule file needs beyond the schedule; taken before the exploration consumes it.
+/// The metadata of a schedule file, captured before the exploration consumes the explorer.
 struct ScheduleMetadata {
     file: ScheduleFile,
 }
@@ -139,7 +143,7 @@ impl ScheduleMetadata {
         }
     }
 
-    /// The text of the failure. Writes the schedule file that it names.
+    /// Saves the schedule file and returns the panic message, which refers to it.
     fn failure_message(mut self, violation: &Violation, test: &TestName) -> String {
         self.file.property = violation.property.as_str().into();
         self.file.detail = violation.detail.as_str().into();
@@ -149,12 +153,12 @@ impl ScheduleMetadata {
         let path = schedule_directory().join(test.file_name());
         let replay = match write(&path, &self.file.to_string()) {
             Ok(()) => format!(
-                "{REPLAY_VARIABLE}={path} cargo test {test}\n\
-                 on a server: rowlock replay {path} --on postgres",
+                "{REPLAY_VARIABLE}={path} cargo test {test}\non a server: rowlock replay \
+                 {path} --on postgres",
                 path = path.display(),
                 test = test.0,
             ),
-            Err(error) => format!("the schedule was not written: {}: {error}", path.display()),
+            Err(error) => format!("could not save the schedule to {}: {error}", path.display()),
         };
         let target = self.file.database.to_string();
         let text = terminal::violation(&test.0, &target, violation, &replay, &render_options());
@@ -177,8 +181,8 @@ fn write(path: &Path, text: &str) -> std::io::Result<()> {
     fs::write(path, text)
 }
 
-/// `target/rowlock`, beside the profile that the test was built in; the temporary directory for
-/// programs that are not in a target directory.
+/// Returns `target/rowlock`, or a temporary directory if the test binary is not in a Cargo target
+/// directory.
 fn schedule_directory() -> PathBuf {
     let program = std::env::current_exe().unwrap_or_default();
     let target = program
@@ -191,7 +195,7 @@ fn schedule_directory() -> PathBuf {
     }
 }
 
-/// The schedule to follow, if the environment names one that is of this test.
+/// Returns the schedule to replay, if the environment names one that this test wrote.
 fn replay_file(test: &TestName) -> Option<ScheduleFile> {
     let path = std::env::var(REPLAY_VARIABLE).ok()?;
     let text = match fs::read_to_string(&path) {
@@ -204,16 +208,16 @@ fn replay_file(test: &TestName) -> Option<ScheduleFile> {
     }
 }
 
-/// Runs the code under test along a schedule.
+/// Runs the code under test along a single schedule.
 fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
     let bounds = explorer.fault_bounds().clone();
     let replayed = match explorer.replay(&file.schedule) {
         Ok(replayed) => replayed,
-        Err(error) => panic!("the code takes another way than the schedule: {error}"),
+        Err(error) => panic!("the run diverged from the schedule: {error}"),
     };
     let Some((property, detail)) = replayed.violation else {
         let lanes = terminal::timeline(&replayed.schedule, &[], &render_options());
-        println!("{lanes}\nthe schedule violates no property any more");
+        println!("{lanes}\nthe schedule no longer violates any property");
         return Exploration {
             verdict: Verdict::Incomplete("only one schedule was run".to_owned()),
             bounds,

@@ -1,4 +1,4 @@
-//! The library as a user's test sees it: the example of the README, its failure text, and the
+//! Tests the library as a user would use it: the README example, its failure message, and the
 //! replay of the schedule that the failure writes.
 
 use std::panic::catch_unwind;
@@ -8,7 +8,7 @@ use rowlock::{DbError, Explorer, Session, Verify};
 
 const README: &str = include_str!("../../README.md");
 
-/// The example of the README.
+/// The example from the README.
 async fn claim(session: &mut impl Session) -> Result<(), DbError> {
     let found = session
         .execute("SELECT id FROM job WHERE state = 'ready' LIMIT 1", &[])
@@ -25,7 +25,7 @@ async fn claim(session: &mut impl Session) -> Result<(), DbError> {
     Ok(())
 }
 
-/// The repair: look and lock at once, inside of one transaction.
+/// The fixed version: selects and locks the row in one statement, inside a transaction.
 async fn claim_locked(session: &mut impl Session) -> Result<(), DbError> {
     session.execute("BEGIN", &[]).await?;
     let look = "SELECT id FROM job WHERE state = 'ready' LIMIT 1 FOR UPDATE SKIP LOCKED";
@@ -55,14 +55,16 @@ fn broken() -> Explorer {
         .count(2)
 }
 
-/// The text of the panic that `run` ends with.
+/// Returns the message of the panic that `run` raises.
 fn panic_text(run: impl FnOnce() + std::panic::UnwindSafe) -> String {
-    let panic = catch_unwind(run).expect_err("it panics");
-    let text = panic.downcast::<String>().expect("with a text");
+    let panic = catch_unwind(run).expect_err("the closure should panic");
+    let text = panic
+        .downcast::<String>()
+        .expect("the panic payload is a string");
     *text
 }
 
-/// The failure is the one that the README shows.
+/// The failure message matches the one in the README.
 #[test]
 fn no_job_runs_twice() {
     let text = panic_text(|| {
@@ -73,7 +75,7 @@ fn no_job_runs_twice() {
         .nth(1)
         .and_then(|rest| rest.split("```").next())
         .expect("the README shows a failure");
-    // Where the schedule is written depends on the machine.
+    // The path of the schedule file depends on the machine.
     let timeline = text.split("replay it:").next().unwrap_or_default().trim();
     let readme_timeline = shown.split("replay it:").next().unwrap_or_default().trim();
     assert_eq!(timeline, readme_timeline, "the failure is:\n{text}");
@@ -108,18 +110,19 @@ fn assert_violated_checks_the_invariant_name() {
     );
 }
 
-/// The test `follows` is run again by itself, once along the schedule that it wrote.
+/// Runs the ignored test `only_when_called` in a child process twice: first to write a schedule,
+/// then to replay it.
 #[test]
 fn written_schedule_is_replayed() {
     const NAME: &str = "only_when_called";
     let run = |replay: Option<&Path>| {
-        let program = std::env::current_exe().expect("this test has a path");
+        let program = std::env::current_exe().expect("the test executable has a path");
         let mut command = std::process::Command::new(program);
         command.args([NAME, "--exact", "--ignored", "--nocapture"]);
         if let Some(file) = replay {
             command.env("ROWLOCK_REPLAY", file);
         }
-        let output = command.output().expect("it runs");
+        let output = command.output().expect("the test executable runs");
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         (output.status.success(), text)
     };
@@ -135,17 +138,18 @@ fn written_schedule_is_replayed() {
     assert!(text.contains("violated: a job runs once"), "{text}");
     assert!(
         !text.contains("ROWLOCK_REPLAY="),
-        "it was explored again: {text}"
+        "explored again instead of replayed: {text}"
     );
 }
 
 #[test]
-#[ignore = "fails on purpose; run by a_written_schedule_is_followed"]
+#[ignore = "fails on purpose; run in a child process by another test"]
 fn only_when_called() {
     broken().assert_holds();
 }
 
-/// A flag that says who has the lock, set by whoever changes the row: right as long as changed rows are counted.
+/// A lock implemented as a flag column, acquired by the client that changes the row. It is correct
+/// only if the client counts changed rows, not matched rows.
 fn flag(db: impl rowlock::Engine) -> Explorer {
     Explorer::new(db)
         .setup(

@@ -1,5 +1,5 @@
-//! A process of steps as code over the seam: the same [`Script`] runs in the simulator and on a
-//! live server.
+//! Runs a scripted process through the `Session` and `Host` traits, so that the same [`Script`]
+//! runs in the simulator and on a live server.
 
 use std::time::Duration;
 
@@ -9,29 +9,29 @@ use rowlock_model::{Host, Session, Value};
 use crate::expr::EvalError;
 use crate::script::{Action, ActionResult, PropertyEvent, Script, ScriptState};
 
-/// The name of the [`Host::note`] that tells a property of an event: its values are those of
-/// [`Told::values`].
+/// The name under which property events are passed to [`Host::emit`]. The values are those of
+/// [`PropertyEvent::values`].
 pub const EVENT_NOTE: &str = "event";
 
-/// Whether a process goes on.
+/// The status of a process after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Progress {
-    /// There is more to do.
+    /// The process has more steps to run.
     Again,
-    /// The process is done and keeps its sessions open.
+    /// The process has finished and keeps its sessions open.
     Ended,
-    /// The process is done and closes its sessions.
+    /// The process has finished and closes its sessions.
     Stopped,
 }
 
-/// Carries out the next step of a process: at most one request to the host or the server.
+/// Runs the next step of a process, making at most one request to the host or the server.
 ///
-/// `sessions` are those of the process; one that is `None` is opened when it is needed. Steps are
-/// named to the host, and properties are told of events through [`Host::note`] under
-/// [`EVENT_NOTE`]. Called again with the state that it left, it carries out the step after that.
+/// `sessions` holds the sessions of the process; an entry that is `None` is opened on first use.
+/// Step names are reported to the host, and property events are emitted through [`Host::emit`]
+/// under [`EVENT_NOTE`]. Call it again with the same `state` to run the following step.
 ///
 /// # Errors
-/// An expression of the scenario has no value.
+/// Fails if an expression in the scenario cannot be evaluated.
 pub async fn step<H: Host>(
     script: &Script,
     host: &H,
@@ -58,8 +58,8 @@ pub async fn step<H: Host>(
         }
         Action::Send(_) if session.is_none() => connect(host, session).await,
         Action::Send(statement) if next.cancel => {
-            // A timeout that may fire at any time: when, is a choice of the explorer. The statement
-            // goes on in the server, and the session is usable once it is answered there.
+            // The explorer chooses when this timeout fires. The statement keeps running on the
+            // server, and the session becomes usable again once it completes.
             let sent = send(session, &statement);
             let result = host.timeout(Duration::ZERO, sent).await;
             result.unwrap_or(ActionResult::Cancelled)
@@ -84,10 +84,10 @@ pub async fn step<H: Host>(
     Ok(Progress::Again)
 }
 
-/// Runs a process to its end.
+/// Runs a process to completion.
 ///
 /// # Errors
-/// An expression of the scenario has no value.
+/// Fails if an expression in the scenario cannot be evaluated.
 pub async fn run<H: Host>(
     script: &Script,
     host: &H,
@@ -104,7 +104,7 @@ pub async fn run<H: Host>(
 
 async fn send<S: Session>(session: &mut Option<S>, statement: &Statement) -> ActionResult {
     let Some(session) = session else {
-        unreachable!("a session is opened before it is used");
+        unreachable!("the session should be opened before use");
     };
     if statement.batch {
         ActionResult::Batch(session.batch_execute(&statement.sql).await)
@@ -118,7 +118,7 @@ async fn connect<H: Host>(host: &H, session: &mut Option<H::Session>) -> ActionR
     ActionResult::Connected(connected.map(|opened| *session = Some(opened)))
 }
 
-/// Closes a session if there is one. That it was gone already is no news.
+/// Closes the session if it is open, ignoring the error if the connection is already lost.
 async fn close<S: Session>(session: &mut Option<S>) {
     if let Some(open) = session.take() {
         let _ = open.close().await;
@@ -126,8 +126,8 @@ async fn close<S: Session>(session: &mut Option<S>) {
 }
 
 impl PropertyEvent {
-    /// As values for [`Host::note`]: the property's index, whether it ends something, whether it has
-    /// a value that it is counted for, that value, and the arguments of the query.
+    /// Encodes the event for [`Host::emit`]: the property index, whether the event ends a critical
+    /// section, whether it has a `per` value, that value, and the query arguments.
     pub fn values(&self) -> Vec<Value> {
         let mut values = vec![
             Value::Int(self.property as i64),
@@ -139,7 +139,8 @@ impl PropertyEvent {
         values
     }
 
-    /// The inverse of [`values`](Self::values); `None` if they are not such values.
+    /// Decodes the output of [`values`](Self::values). Returns `None` if the values have a
+    /// different form.
     pub fn from_values(values: &[Value]) -> Option<PropertyEvent> {
         let [
             Value::Int(property),

@@ -1,8 +1,8 @@
-//! Isolation anomalies: scripts of two or three sessions, and what each comes to on a server at an
-//! isolation level.
+//! Isolation anomaly tests: scripts for two or three sessions, and the outcome of each per server
+//! and isolation level.
 //!
-//! The scripts and the observed matrix stand beside the simulator's tests
-//! (`sim/tests/anomalies`); the same code runs them on every [`Stage`].
+//! The scripts and the matrix of observed outcomes are kept with the simulator's tests. The same
+//! code runs them on any [`Harness`].
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -13,50 +13,53 @@ use serde::Deserialize;
 
 use crate::harness::{Completion, Harness, HarnessError, StatementResult};
 
-/// A script with what tells the anomaly from its absence.
+/// An anomaly script and the observations that reveal whether the anomaly occurred.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Anomaly {
-    /// Its short name: `G0`, `P4`, ...
+    /// The short name, such as `G0` or `P4`.
     pub name: String,
-    /// What it is, in words.
+    /// A human-readable description.
     pub title: String,
-    /// The initial state.
+    /// The SQL that creates the initial state.
     pub setup: String,
-    /// One statement a line: `T1: select * from test`.
+    /// The script, with one statement per line: `T1: select * from test`.
     pub script: String,
-    /// What is compared: `4` (the rows of line 4), `5 count` (its count or error), `T1 commits`,
-    /// `final` (the table at the end).
+    /// The observations to compare: `4` (the rows of line 4), `5 count` (the affected row count or
+    /// error of line 5), `T1 commits`, or `final` (the table contents at the end).
     pub shows: Vec<String>,
 }
 
-/// Under which conditions a script is run.
+/// The isolation level and session settings that a script runs with.
 #[derive(Clone, Debug, Default)]
 pub struct SessionSettings {
-    /// The isolation level of the sessions; `None` for the server's default.
+    /// The isolation level of the sessions, or `None` for the server's default.
     pub isolation: Option<Isolation>,
-    /// Run in each session at its begin.
+    /// SQL to run at the start of each session.
     pub connect: Option<String>,
-    /// What stands for `begin`; empty for `begin` itself.
+    /// The replacement for `begin`, or empty to send it unchanged.
     pub begin: String,
-    /// Whether the database knows `for update`; SQLite does not, and its scripts go without.
+    /// Whether to strip `for update` from statements, because SQLite does not support it.
     pub has_no_for_update: bool,
-    /// SQLite's busy timeout, set by `connect`, on a live server: a statement that ends with error 5
-    /// only after that time was waiting, and is sent again when somebody else has done something.
+    /// SQLite's busy timeout on a live server, as set by `connect`. A statement that fails with
+    /// `SQLITE_BUSY` (5) only after this time counts as blocked, and is resent after another
+    /// session makes progress.
     pub busy_timeout: Option<Duration>,
-    /// Of those whom [`busy_timeout`](Self::busy_timeout) sends again, the one that began to wait
-    /// last goes first. SQLite's waiters look now and then, so their order is open.
+    /// Whether the most recently blocked statement is resent first after a
+    /// [`busy_timeout`](Self::busy_timeout). SQLite's waiters poll, so their wake-up order is
+    /// unspecified.
     pub latest_first: bool,
 }
 
-/// A cell of the matrix: what is compared.
+/// The outcome of one script run, as recorded in the matrix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observed {
-    /// Errors as `T2:1213`, or `-`.
+    /// The errors, formatted like `T2:1213`, or `-` if there were none.
     pub errors: String,
-    /// Who waited, in order, or `-`.
+    /// The sessions that blocked, in order, or `-` if none did.
     pub blocked: String,
-    /// What [`Anomaly::shows`] names, in its order; `-` for what did not come to pass.
+    /// The values of the observations in [`Anomaly::shows`], in order. `-` marks one that did not
+    /// occur.
     pub shows: Vec<String>,
 }
 
@@ -66,27 +69,27 @@ struct File {
     anomaly: Vec<Anomaly>,
 }
 
-/// Reads a file of anomalies.
+/// Parses a TOML file of anomalies.
 ///
 /// # Errors
-/// It is not of the form.
+/// Fails if the file is malformed.
 pub fn parse(text: &str) -> Result<Vec<Anomaly>, String> {
     toml::from_str::<File>(text)
         .map(|file| file.anomaly)
         .map_err(|error| error.to_string())
 }
 
-/// What came of a line.
+/// The result of a script line, or `None` if it has not completed.
 type LineResult = Option<Result<QueryResult, DbError>>;
 
 struct SessionState {
     name: String,
     id: SessionId,
-    /// Lines to be sent.
+    /// The lines waiting to be sent.
     queue: VecDeque<usize>,
-    /// The line on its way, and since when.
+    /// The line in flight and the time it was sent.
     in_flight: Option<(usize, Instant)>,
-    /// A line that SQLite's busy handler gave up on.
+    /// A line to resend because SQLite's busy handler timed out.
     retry: Option<usize>,
     failed: bool,
 }
@@ -97,16 +100,16 @@ struct Runner<'a> {
     lines: Vec<(usize, String)>,
     actors: Vec<SessionState>,
     results: Vec<LineResult>,
-    /// The lines that waited.
+    /// For each line, whether it blocked.
     waited: Vec<bool>,
     blocked: Vec<String>,
     errors: Vec<String>,
 }
 
-/// Runs the script on a stage.
+/// Runs the script of an anomaly on a harness.
 ///
 /// # Errors
-/// The stage failed.
+/// Fails if the harness fails.
 pub fn run(
     harness: &mut dyn Harness,
     anomaly: &Anomaly,
@@ -117,7 +120,7 @@ pub fn run(
     let mut lines = Vec::new();
     for line in anomaly.script.lines() {
         let (name, sql) = line.split_once(": ").ok_or_else(|| HarnessError {
-            message: format!("{}: `{line}` names no session", anomaly.name),
+            message: format!("{}: `{line}` has no session prefix", anomaly.name),
         })?;
         let actor = names.iter().position(|n| *n == name).unwrap_or_else(|| {
             names.push(name);
@@ -156,7 +159,7 @@ pub fn run(
 }
 
 impl SessionSettings {
-    /// A line of a script as it is sent under these conditions.
+    /// Rewrites a script line for these settings.
     pub fn adapt(&self, sql: &str) -> String {
         match sql {
             "begin" if !self.begin.is_empty() => self.begin.clone(),
@@ -180,7 +183,7 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// A statement that waits for nobody.
+    /// Executes a statement that is not expected to block.
     fn execute_now(
         &mut self,
         actor: usize,
@@ -197,11 +200,11 @@ impl Runner<'_> {
             }
         }
         own.ok_or_else(|| HarnessError {
-            message: format!("`{sql}` has no answer"),
+            message: format!("`{sql}` returned no result"),
         })
     }
 
-    /// Sends whatever can be sent, until everybody waits or has nothing to say.
+    /// Sends queued lines until every session is blocked or has nothing left to send.
     fn advance(&mut self) -> Result<(), HarnessError> {
         let mut retried: Vec<usize> = Vec::new();
         loop {
@@ -219,7 +222,8 @@ impl Runner<'_> {
                 }
                 continue;
             }
-            // Those whom SQLite's busy handler gave up on: once each time that others went on.
+            // Retry statements that hit SQLite's busy timeout, once each time another session makes
+            // progress.
             let waits = self.actors.iter().enumerate();
             let waits = waits
                 .filter_map(|(i, a)| Some((a.retry?, i)))
@@ -240,10 +244,10 @@ impl Runner<'_> {
         }
     }
 
-    /// A line of a session that has failed: it says nothing, and rolls back where it would commit.
+    /// Skips a line of a failed session, except that `commit` becomes `rollback`.
     fn skip_line(&mut self, actor: usize, line: usize) -> Result<(), HarnessError> {
         if self.lines[line].1 == "commit" {
-            // An error would be that nothing is left to roll back.
+            // An error here only means that there is no transaction to roll back.
             let _ = self.execute_now(actor, "rollback")?;
         }
         Ok(())
@@ -251,7 +255,7 @@ impl Runner<'_> {
 
     fn send(&mut self, actor: usize, line: usize) -> Result<(), HarnessError> {
         let sql = self.lines[line].1.clone();
-        // Where the server leaves it open who of several waiters goes on first.
+        // Choose which waiter resumes first, where the server leaves the order unspecified.
         let waiting = self
             .actors
             .iter()
@@ -336,7 +340,7 @@ impl Runner<'_> {
         self.results.get(number.checked_sub(1)?)?.as_ref()
     }
 
-    /// Whether the last line of a session, its COMMIT, succeeded.
+    /// Returns `yes` if the session's last line, its `COMMIT`, succeeded, and `no` otherwise.
     fn commits(&self, name: &str) -> &'static str {
         let last = self
             .lines
@@ -372,28 +376,28 @@ fn rows(reply: &QueryResult) -> String {
     format!("[{}]", rows.collect::<Vec<_>>().join(", "))
 }
 
-/// A row of the matrix, as observed.
+/// One entry of the matrix of observed outcomes.
 #[derive(Clone, Debug)]
 pub struct Cell {
-    /// `MySQL`, `MariaDB`, `SQLite`.
+    /// The engine: `MySQL`, `MariaDB` or `SQLite`.
     pub engine: String,
-    /// Its version.
+    /// The engine version.
     pub version: String,
-    /// The level, with what else was set.
+    /// The isolation level and any additional settings.
     pub level: String,
     /// The name of the anomaly.
     pub anomaly: String,
     /// `allowed`, `prevented`, `prevented-by-blocking` or `prevented-by-error`.
     pub outcome: String,
-    /// What was seen; `*` in [`Observed::shows`] is not compared.
+    /// The recorded outcome. A `*` in [`Observed::shows`] matches anything.
     pub observed: Observed,
 }
 
 impl Cell {
-    /// Reads a matrix: tab-separated, with a head line.
+    /// Parses a tab-separated matrix with a header line.
     ///
     /// # Errors
-    /// A line has not eight columns.
+    /// Fails if a line does not have eight columns.
     pub fn parse(text: &str) -> Result<Vec<Cell>, String> {
         let mut cells = Vec::new();
         for (number, line) in text.lines().enumerate().skip(1) {
@@ -409,7 +413,7 @@ impl Cell {
                 shows,
             ] = columns[..]
             else {
-                return Err(format!("line {}: not eight columns", number + 1));
+                return Err(format!("line {}: expected eight columns", number + 1));
             };
             cells.push(Cell {
                 engine: engine.to_owned(),
@@ -427,10 +431,10 @@ impl Cell {
         Ok(cells)
     }
 
-    /// The conditions that the level stands for.
+    /// Returns the session settings that the `level` column describes.
     ///
     /// # Errors
-    /// The level is not understood.
+    /// Fails if the level is not recognized.
     pub fn settings(&self) -> Result<SessionSettings, String> {
         let unknown = || format!("unknown level `{}`", self.level);
         if let Some((_, begin)) = self.level.split_once('/') {
@@ -462,7 +466,7 @@ impl Cell {
         })
     }
 
-    /// How a run differs from what was observed; nothing if it does not.
+    /// Describes how `actual` differs from the recorded outcome, or returns `None` if they match.
     pub fn difference(&self, actual: &Observed) -> Option<String> {
         let expected = &self.observed;
         let shows = expected.shows.len() == actual.shows.len()

@@ -1,4 +1,5 @@
-//! `:name` in the SQL of a step becomes an argument of the statement.
+//! Rewrites the `:name` bindings in a step's SQL into the placeholders and arguments of the target
+//! database.
 
 use std::sync::Arc;
 
@@ -8,21 +9,22 @@ use crate::expr::Name;
 use crate::source::{Problem, Text};
 use crate::sql_text::{follows_word, skip_quoted_or_comment};
 
-/// A statement with its arguments still to be looked up.
+/// A statement with placeholders, whose argument values are looked up at run time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BoundStatement {
-    /// The statement as the file has it.
+    /// The statement as written in the file.
     pub text: Text,
-    /// The statement as it is sent, with the placeholders of the database.
+    /// The statement as sent, with the database's placeholder syntax.
     pub sql: Arc<str>,
     /// The arguments, in the order of the placeholders.
     pub args: Vec<Name>,
-    /// For each placeholder in `sql`: its bytes there, and the bytes of the binding in the file's text.
+    /// For each placeholder, its byte range in `sql` and the byte range of its binding in the
+    /// source text.
     edits: Vec<(std::ops::Range<usize>, std::ops::Range<usize>)>,
 }
 
 impl BoundStatement {
-    /// A statement that is sent as it is written.
+    /// Creates a statement that is sent exactly as written.
     pub(crate) fn verbatim(text: Text) -> BoundStatement {
         BoundStatement {
             sql: text.text.clone(),
@@ -32,8 +34,8 @@ impl BoundStatement {
         }
     }
 
-    /// Where byte `offset` of the statement as sent stands in the file; a placeholder stands where
-    /// its binding does.
+    /// Maps a byte offset in the sent statement to a span in the file. A placeholder maps to its
+    /// binding.
     pub fn locate(&self, offset: usize) -> std::ops::Range<usize> {
         let mut original = offset;
         for (sent, written) in &self.edits {
@@ -55,11 +57,11 @@ impl BoundStatement {
     }
 }
 
-/// Gives a name (`look`, and `id` if there is a second part) its meaning, or says in words why there
-/// is no such name.
+/// Resolves a name with an optional second part, such as `look.id`, or returns a message that
+/// explains why it is unknown.
 pub(crate) type Resolve<'a> = dyn FnMut(&str, Option<&str>) -> Result<Name, String> + 'a;
 
-/// Replaces the bindings of a statement.
+/// Replaces the bindings in a statement with placeholders.
 pub(crate) fn bind(
     text: &Text,
     dialect: Dialect,
@@ -81,7 +83,7 @@ pub(crate) fn bind(
             problems.push(
                 Problem::new(
                     text.locate(at..at + length),
-                    format!("a placeholder of {dialect} without an argument"),
+                    format!("this {dialect} placeholder has no argument"),
                 )
                 .help("bind a value with `:name`"),
             );
@@ -109,7 +111,8 @@ pub(crate) fn bind(
     }
 }
 
-/// The bindings that a text has, as byte ranges; for texts that may have none.
+/// Returns the byte ranges of the bindings in `source`. Used to reject bindings where none are
+/// allowed.
 pub(crate) fn find_bindings(source: &str, dialect: Dialect) -> Vec<std::ops::Range<usize>> {
     let mut found = Vec::new();
     let mut at = 0;
@@ -129,8 +132,8 @@ pub(crate) fn find_bindings(source: &str, dialect: Dialect) -> Vec<std::ops::Ran
     found
 }
 
-/// Writes a placeholder. PostgreSQL numbers them, so a name that occurs twice is one argument (and
-/// has one type); elsewhere each occurrence is an argument of its own.
+/// Appends a placeholder. PostgreSQL numbers its placeholders, so a repeated name is a single
+/// argument with a single type. In other dialects each occurrence is a separate argument.
 fn push_placeholder(name: Name, dialect: Dialect, sql: &mut String, args: &mut Vec<Name>) {
     if dialect != Dialect::Postgres {
         args.push(name);
@@ -150,8 +153,8 @@ struct Binding<'a> {
     end: usize,
 }
 
-/// `:name` or `:name.name` at byte `at`. Not after another colon (a cast), a word, `)` or `]` (an
-/// array slice), and not `:=`.
+/// Parses `:name` or `:name.name` at byte `at`. Does not match `:=`, or a colon that follows
+/// another colon (a cast), a word, `)` or `]` (an array slice).
 fn parse_binding(source: &str, at: usize) -> Option<Binding<'_>> {
     let rest = source[at..].strip_prefix(':')?;
     if follows_word(source, at) || source[..at].ends_with([':', ')', ']']) {
@@ -174,7 +177,7 @@ fn word(s: &str) -> Option<&str> {
         .then(|| &s[..length])
 }
 
-/// The length of a placeholder of the database's own at byte `at`.
+/// Returns the length of the database's native placeholder at byte `at`, if there is one.
 fn native_placeholder_len(source: &str, at: usize, dialect: Dialect) -> Option<usize> {
     let rest = &source[at..];
     let follows = |accept: fn(char) -> bool| {
@@ -203,7 +206,8 @@ mod tests {
         }
     }
 
-    /// Names resolve to variables numbered by their length, so that tests can tell them apart.
+    /// Binds `sql`, resolving each name to a variable numbered by its length so that tests can
+    /// distinguish them.
     fn bound(sql: &str, dialect: Dialect) -> (String, Vec<usize>, Vec<Problem>) {
         let mut problems = Vec::new();
         let mut resolve = |first: &str, second: Option<&str>| match first {

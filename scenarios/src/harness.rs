@@ -1,5 +1,5 @@
-//! A database with sessions that somebody else schedules: the small interface over which
-//! schedules, pinned schedules and `.spec` files are run, simulated and live alike.
+//! The `Harness` trait: a database whose sessions are driven step by step by the caller. Schedules
+//! and test scripts run through this interface on both the simulator and live servers.
 
 use std::time::Duration;
 
@@ -7,65 +7,68 @@ use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult};
 
-/// The stage itself failed (server unreachable, not disposable, lost): not an answer of a session.
+/// A failure of the harness itself, as opposed to an error returned by a statement. For example,
+/// the server is unreachable or is not disposable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct HarnessError {
-    /// What happened, for a person; never with a password or a URL that has one.
+    /// A human-readable message. It never contains a password or a URL that includes one.
     pub message: String,
 }
 
-/// The answer to a [`Statement`].
+/// The result of a [`Statement`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StatementResult {
-    /// To a single statement.
+    /// The result of a single statement.
     Exec(Result<QueryResult, DbError>),
-    /// To a script; `Err` only when the connection is gone.
+    /// The result of a batch. It is `Err` only if the connection was lost.
     Batch(Result<BatchResult, DbError>),
 }
 
-/// A session came to rest with an answer.
+/// A completed statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Completion {
-    /// The session.
+    /// The session that ran the statement.
     pub session: SessionId,
-    /// What it answered.
+    /// The result of the statement.
     pub result: StatementResult,
 }
 
-/// A session is blocked.
+/// A blocked session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Blocked {
     /// The session.
     pub session: SessionId,
-    /// The sessions of this stage that it waits for, ascending (PostgreSQL: `pg_blocking_pids`).
+    /// The sessions of this harness that block it, in ascending order (`pg_blocking_pids` in
+    /// PostgreSQL).
     pub blockers: Vec<SessionId>,
-    /// What it waits on, in words; for people only, never compared.
+    /// A human-readable description of the object that it waits for. Never compared.
     pub object: String,
 }
 
-/// A session pauses before a row lock ([`Granularity::Row`](rowlock_model::schedule::Granularity)).
+/// A session that is paused before a row lock
+/// ([`Granularity::Row`](rowlock_model::schedule::Granularity)).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Paused {
     /// The session.
     pub session: SessionId,
-    /// The row that it will lock next: `job (0,2)`; empty if the stage does not know.
+    /// The row that it will lock next, such as `job (0,2)`, or empty if unknown.
     pub before: String,
 }
 
-/// One of several ways in which a server may go on, as a simulated stage took it.
+/// A nondeterministic choice that a simulated harness made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// Which way, from 0: the one that a stage takes by itself.
+    /// The zero-based index of the chosen alternative. 0 is the default.
     pub taken: u16,
-    /// How many there were.
+    /// The number of alternatives.
     pub alternatives: u16,
 }
 
-/// What a stage has to know to let statements pause, before the first one is sent.
+/// The information that a harness needs in advance to pause statements before row locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PausePlan {
-    /// The tables before whose rows statements pause in this schedule, as far as it says.
+    /// The tables whose rows the schedule pauses at, as far as it names them.
     pub tables: Vec<String>,
     /// The statements that pause.
     pub statements: Vec<PausingStatement>,
@@ -74,177 +77,184 @@ pub struct PausePlan {
 /// A statement that pauses before row locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PausingStatement {
-    /// Its text as it is sent.
+    /// The statement text, as sent.
     pub sql: String,
     /// The tables whose rows it locks.
     pub tables: Vec<String>,
 }
 
-/// A server with scheduled sessions. Sessions are numbered from 0 in the order of connecting.
+/// A server whose sessions are scheduled by the caller. Sessions are numbered from 0 in connection
+/// order.
 ///
-/// Errors of a live stage end a run; they are never mistaken for answers.
+/// A harness error aborts the run and is never confused with a statement's result.
 pub trait Harness {
-    /// Which database this is.
+    /// Returns the dialect of the database.
     fn dialect(&self) -> Dialect;
 
-    /// The server's name and version, for reports (`PostgreSQL 15.18`, `simulated PostgreSQL 15`).
+    /// Returns the server's name and version for reports, such as `PostgreSQL 15.18` or
+    /// `simulated PostgreSQL 15`.
     fn version(&mut self) -> Result<String, HarnessError>;
 
-    /// Closes every session, gives a fresh, empty database, and runs the set-up scripts in it, each
-    /// sent as one message.
+    /// Closes every session, creates an empty database and runs each setup script in it as one
+    /// batch.
     fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError>;
 
-    /// Opens a session. Its label is for messages and for `application_name`.
+    /// Opens a session. `label` is used in messages and as the `application_name`.
     fn connect(
         &mut self,
         label: &str,
         isolation: Option<Isolation>,
     ) -> Result<SessionId, HarnessError>;
 
-    /// Sends a statement to an idle session and returns at once.
+    /// Sends a statement on an idle session without waiting for its result.
     fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError>;
 
-    /// Waits until every session is idle, gone or blocked, and returns the answers that came since
-    /// the last call. `first` names the session that a schedule wants to go on first where the
-    /// server leaves the order open; a live stage ignores it, see [`go_first`](Self::go_first).
+    /// Waits until every session is idle, closed or blocked, and returns the statements completed
+    /// since the last call. `first` names the session to resume first where the server leaves the
+    /// order unspecified. A live harness ignores it; see [`prioritize`](Self::prioritize).
     fn settle(&mut self, first: Option<SessionId>) -> Result<Vec<Completion>, HarnessError>;
 
-    /// What the server told besides the last answer of a session, as a line (`mysql_info`: `Rows
-    /// matched: 1  Changed: 1  Warnings: 0`); empty if nothing, `None` where the stage does not know.
+    /// Returns the info string of a session's last result (`mysql_info`), such as
+    /// `Rows matched: 1  Changed: 1  Warnings: 0`. It is empty if the server sent none, and `None`
+    /// if the harness cannot provide it.
     fn info(&self, session: SessionId) -> Option<String> {
         let _ = session;
         None
     }
 
-    /// The sessions that are blocked now, ascending.
+    /// Returns the sessions that are currently blocked, in ascending order.
     fn blocked(&mut self) -> Result<Vec<Blocked>, HarnessError>;
 
-    /// A deadlock exists: lets the deadlock check of `victim` be the one that fires, and settles. A
-    /// live stage arranges for it beforehand as far as the server allows (PostgreSQL: per-session
-    /// `deadlock_timeout`), see [`Stage::plan_victims`].
+    /// Resolves an existing deadlock by firing the deadlock check of `victim`, then settles. A live
+    /// harness arranges this in advance as far as the server allows, with a per-session
+    /// `deadlock_timeout` in PostgreSQL; see [`Harness::plan_victims`].
     fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, HarnessError>;
 
-    /// Tells before the first statement which sessions will be deadlock victims in this schedule.
+    /// Declares which sessions will be deadlock victims. Must be called before the first statement.
     fn plan_victims(&mut self, victims: &[SessionId]) -> Result<(), HarnessError>;
 
-    /// Where the server leaves open what happens next, a simulated stage takes these ways, one after
-    /// the other from the next [`reset`](Self::reset) on, and the first way after the last of them. A
-    /// live stage has no say in that.
+    /// Sets the alternatives that a simulated harness takes at successive nondeterministic choices,
+    /// starting from the next [`reset`](Self::reset). After the list is exhausted, it takes the
+    /// first alternative. A live harness ignores this.
     fn set_decisions(&mut self, choices: &[u16]) {
         let _ = choices;
     }
 
-    /// The decisions since the last reset. A live stage knows of none.
+    /// Returns the decisions made since the last reset. A live harness returns none.
     fn decisions(&self) -> Vec<Decision> {
         Vec::new()
     }
 
-    /// What a number in a reply of this stage stands for, if the server gave it by itself. Only a
-    /// simulated stage knows: its numbers are such that data hardly has them by chance.
+    /// Returns the kind of server-assigned ID that `number` is, if it is one. Only a simulated
+    /// harness can determine this; it uses IDs that are unlikely to occur in data.
     fn server_id_kind(&self, number: i64) -> Option<ServerIdKind> {
         let _ = number;
         None
     }
 
-    /// From now on statements pause before they lock a row that their transaction does not hold yet.
-    /// After [`reset`](Self::reset) and before the first statement; ends with the next reset.
+    /// Makes statements pause before they lock a row that their transaction does not hold yet. Must
+    /// be called after [`reset`](Self::reset) and before the first statement, and lasts until the
+    /// next reset.
     ///
     /// # Errors
-    /// This server cannot be made to do so; says why.
+    /// Fails if this server cannot pause statements.
     fn pause_at(&mut self, plan: &PausePlan) -> Result<(), HarnessError> {
         let _ = plan;
         Err(HarnessError {
-            message: "statements cannot be made to pause between row locks here".to_owned(),
+            message: "this server cannot pause statements between row locks".to_owned(),
         })
     }
 
-    /// Who pauses now, ascending.
+    /// Returns the sessions that are currently paused, in ascending order.
     ///
     /// # Errors
-    /// The server cannot be asked.
+    /// Fails if the server cannot be queried.
     fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
         Ok(Vec::new())
     }
 
-    /// Lets a session that pauses go on, to its next pause or its end; [`settle`](Self::settle) waits
-    /// for that.
+    /// Resumes a paused session until its next pause or the end of its statement. Use
+    /// [`settle`](Self::settle) to wait for that.
     ///
     /// # Errors
-    /// It does not pause.
+    /// Fails if the session is not paused.
     fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
         Err(HarnessError {
-            message: format!("session {} does not pause", session.0),
+            message: format!("session {} is not paused", session.0),
         })
     }
 
-    /// These sessions wait, and do not go on when they can, until they are left out of a later call or
-    /// the stage is [reset](Self::reset): a server takes its time to wake a waiter, and others may be
-    /// faster. The stage of a server whose waiters cannot be held back ignores it.
+    /// Keeps these blocked sessions from resuming until a later call omits them or the harness is
+    /// [reset](Self::reset). This reproduces a slow wake-up, during which other sessions can
+    /// overtake a waiter. Ignored for servers whose waiters cannot be held back.
     ///
     /// # Errors
-    /// They should be held back but cannot be.
+    /// Fails if holding back waiters is supported but does not succeed.
     fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
         let _ = sessions;
         Ok(())
     }
 
-    /// Before something is done that may let several go on: until the next [`settle`](Self::settle) has
-    /// seen this session come to rest, the others that wait stay where they are. A simulated stage
-    /// chooses in `settle`, and the stage of a server whose waiters cannot be held back ignores it.
+    /// Holds back all other waiters until the next [`settle`](Self::settle) finds `session` idle or
+    /// blocked. Call this before an action that may unblock several sessions. A simulated harness
+    /// chooses in `settle` instead, and servers whose waiters cannot be held back ignore it.
     ///
     /// # Errors
-    /// The others should be held back but cannot be.
+    /// Fails if holding back waiters is supported but does not succeed.
     fn prioritize(&mut self, session: SessionId) -> Result<(), HarnessError> {
         let _ = session;
         Ok(())
     }
 
-    /// Sessions that are opened from now on go through a pooler in transaction mode with so many
-    /// server connections; 0: to the server itself. After [`reset`](Self::reset), which ends it, and
-    /// before the first session.
+    /// Routes sessions opened from now on through a transaction-mode pooler with `size` server
+    /// connections, or directly to the server if `size` is 0. Must be called after
+    /// [`reset`](Self::reset), which clears the setting, and before the first session is opened.
     ///
     /// # Errors
-    /// There is no pooler for this server.
+    /// Fails if no pooler is available for this server.
     fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
         match size {
             0 => Ok(()),
             _ => Err(HarnessError {
-                message: format!("there is no pooler for {} here", self.dialect()),
+                message: format!("no pooler is available for {}", self.dialect()),
             }),
         }
     }
 
-    /// Sessions that are opened from now on count the rows that an `UPDATE` matches, or those that it
-    /// changes: `CLIENT_FOUND_ROWS` of MySQL and MariaDB. Other servers always count matched rows, and
-    /// their stages ignore it.
+    /// Sets whether `UPDATE` reports matched rather than changed rows in sessions opened from now
+    /// on (`CLIENT_FOUND_ROWS` in MySQL and MariaDB). Other servers always report matched rows and
+    /// ignore this.
     fn count_found_rows(&mut self, found_rows: bool) {
         let _ = found_rows;
     }
 
-    /// The pooler gives a session that waits for one this server connection, from 0;
-    /// [`settle`](Self::settle) waits for what comes of it.
+    /// Has the pooler assign the server connection with zero-based index `backend` to a waiting
+    /// session. Use [`settle`](Self::settle) to wait for the result.
     ///
     /// # Errors
-    /// It does not wait for one, or that connection is not free.
+    /// Fails if the session is not waiting for a server connection, or if that connection is in
+    /// use.
     fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
         Err(HarnessError {
             message: format!(
-                "session {} waits for no server connection (nor for {})",
+                "session {} is not waiting for a server connection, so it cannot be routed \
+                 to connection {}",
                 session.0,
                 backend + 1
             ),
         })
     }
 
-    /// The client of a session goes away without a word; what it sent goes on.
+    /// Disconnects a session's client without notifying the server. A statement in flight keeps
+    /// running.
     fn drop_client(&mut self, session: SessionId) -> Result<(), HarnessError>;
 
-    /// The server ends the session (`pg_terminate_backend`, `KILL`, closing the file).
+    /// Terminates the session on the server, by `pg_terminate_backend`, `KILL` or closing the file.
     fn terminate(&mut self, session: SessionId) -> Result<(), HarnessError>;
 
-    /// Time passes on the server. A live stage really waits.
+    /// Advances the server's clock. A live harness sleeps in real time.
     fn advance(&mut self, by: Duration) -> Result<(), HarnessError>;
 
-    /// Runs a query outside the scheduled sessions, on the committed state.
+    /// Runs a query on the committed state, outside the scheduled sessions.
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError>;
 }

@@ -1,4 +1,5 @@
-//! Scenario and schedule files, and the stage on which they are run.
+//! Parsers for scenario and schedule files, and the `Harness` abstraction that replays them on the
+//! simulator or a live server.
 //!
 //! The formats are described in `docs/scenario.md` and `docs/schedule.md`.
 

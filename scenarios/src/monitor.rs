@@ -1,7 +1,7 @@
-//! Properties over events: counts that join the explored state.
+//! Monitors for event properties, whose counters are part of the explored state.
 //!
-//! A process tells a property of an event ([`Told`]); the monitor counts it. Counts stop one above
-//! what the property can tell apart, so that loops converge.
+//! A process emits a [`PropertyEvent`] and the monitor counts it. Counters saturate just above the
+//! property's threshold, so that loops reach a finite number of states.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use rowlock_model::{Row, Value};
 use crate::scenario::{Case, EventTest, Test, When};
 use crate::script::PropertyEvent;
 
-/// Watches the events of one property.
+/// Checks one event property.
 #[derive(Clone, Debug)]
 pub struct EventMonitor {
     name: Arc<str>,
@@ -20,28 +20,29 @@ pub struct EventMonitor {
     labels: Arc<[Arc<str>]>,
 }
 
-/// What an [`EventMonitor`] remembers. Equal for runs that the property cannot tell apart.
+/// The state of an [`EventMonitor`]. It is equal for runs that the property cannot distinguish.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EventState {
-    /// Counts by value (null if the property does not say `per`), in a fixed order of the values.
+    /// The event count per `per` value (null if the property has no `per`), in canonical order.
     counts: Vec<(Value, u32)>,
-    /// Processes that are inside, ascending; for properties with an end.
+    /// The processes in the critical section, in ascending order. Used only by properties with an
+    /// `until` event.
     inside: Vec<usize>,
 }
 
-/// What a monitor says.
+/// The result of passing an event to a monitor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MonitorResult {
-    /// Nothing special.
+    /// Nothing to report.
     Ok,
-    /// What should happen at least once in the exploration has happened.
+    /// The event of a `sometimes` property occurred.
     Happened,
-    /// The property does not hold; what was seen, in one line.
+    /// The property is violated. Holds a one-line description.
     Violated(String),
 }
 
 impl EventMonitor {
-    /// The monitors of all properties of a case that are about events, in their order.
+    /// Creates a monitor for each event property of a case, in declaration order.
     pub fn for_case(case: &Case) -> Vec<EventMonitor> {
         let labels: Arc<[Arc<str>]> = case.processes.iter().map(|p| p.label.clone()).collect();
         let of_property = |(index, property): (usize, &crate::scenario::Property)| {
@@ -60,39 +61,40 @@ impl EventMonitor {
         properties.filter_map(of_property).collect()
     }
 
-    /// The name of the property.
+    /// Returns the name of the property.
     pub fn name(&self) -> &Arc<str> {
         &self.name
     }
 
-    /// Index of the property in its case.
+    /// Returns the index of the property in its case.
     pub fn property(&self) -> usize {
         self.property
     }
 
-    /// When the property is asked.
+    /// Returns when the property is evaluated.
     pub fn when(&self) -> When {
         self.when
     }
 
-    /// The query to run on the committed state before [`see`](Self::see), with [`Told::args`].
+    /// Returns the query to run on the committed state, with [`PropertyEvent::args`], before
+    /// calling [`observe`](Self::observe).
     pub fn query(&self) -> Option<&str> {
         self.test.query.as_ref().map(|query| &*query.sql)
     }
 
-    /// Whether what it remembers and says is the same when processes of one group are exchanged. (A
-    /// message may name one; whoever cares for that has looked at names.)
+    /// Returns whether the monitor's state and results are invariant under permuting the processes
+    /// of a group. Violation messages may still name a process.
     pub fn is_symmetric(&self) -> bool {
         !self.test.has_end
     }
 
-    /// What it remembers before the first event.
+    /// Returns the initial state.
     pub fn start(&self) -> EventState {
         EventState::default()
     }
 
-    /// Takes note of what process `process` (its index in the case) told this property. `rows` are
-    /// those of the property's query, if it has one: no row, no event.
+    /// Records an event from the process with index `process`. `rows` is the result of the
+    /// property's query, if it has one; the event is ignored if that result is empty.
     pub fn observe(
         &self,
         state: &mut EventState,
@@ -132,13 +134,13 @@ impl EventMonitor {
         })
     }
 
-    /// A process has ended or crashed: it is no longer inside of anything.
+    /// Removes a process from the critical section, for example because it finished or crashed.
     pub fn leave(&self, state: &mut EventState, process: usize) -> MonitorResult {
         state.inside.retain(|inside| *inside != process);
         MonitorResult::Ok
     }
 
-    /// The end of a complete run.
+    /// Checks the final counts at the end of a complete run.
     pub fn at_end(&self, state: &EventState) -> MonitorResult {
         if self.when != When::AtEnd {
             return MonitorResult::Ok;
@@ -147,7 +149,7 @@ impl EventMonitor {
         let least = self.test.at_least.unwrap_or(0);
         if state.counts.is_empty() && least > 0 {
             return MonitorResult::Violated(format!(
-                "never happened, at least {least} times expected"
+                "never happened, expected at least {least} times"
             ));
         }
         for (value, count) in &state.counts {
@@ -156,7 +158,7 @@ impl EventMonitor {
             }
             if *count < least {
                 return MonitorResult::Violated(format!(
-                    "happened {}{}, at least {least} times expected",
+                    "happened {}{}, expected at least {least} times",
                     times(*count),
                     value_suffix(value)
                 ));
@@ -175,12 +177,12 @@ impl EventMonitor {
         }
         let inside: Vec<&str> = state.inside.iter().map(|p| self.label(*p)).collect();
         MonitorResult::Violated(format!(
-            "{} are inside at once, at most {most} may be",
+            "{} are in the critical section at the same time, but the limit is {most}",
             inside.join(" and ")
         ))
     }
 
-    /// The first count that makes no further difference.
+    /// Returns the count at which the counter saturates.
     fn saturation_limit(&self) -> u32 {
         let most = self.test.at_most.map_or(0, |most| most + 1);
         most.max(self.test.at_least.unwrap_or(0))
@@ -188,7 +190,7 @@ impl EventMonitor {
 
     fn too_many(&self, value: &Value, count: u32, most: u32) -> String {
         format!(
-            "happened {}{}, at most {} expected",
+            "happened {}{}, expected at most {}",
             times(count),
             value_suffix(value),
             times(most)
@@ -201,7 +203,8 @@ impl EventMonitor {
 }
 
 impl EventState {
-    /// The count of a value. Values stand in the order of their debug form: any fixed order serves.
+    /// Returns the counter for `value`, inserting it if needed. Entries are sorted by their `Debug`
+    /// form, since any fixed order is canonical.
     fn count(&mut self, value: &Value) -> &mut u32 {
         let key = |value: &Value| format!("{value:?}");
         let wanted = key(value);
@@ -216,7 +219,7 @@ impl EventState {
 
 fn times(n: u32) -> String {
     match n {
-        0 => "not at all".into(),
+        0 => "0 times".into(),
         1 => "once".into(),
         2 => "twice".into(),
         n => format!("{n} times"),

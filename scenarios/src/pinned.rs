@@ -1,4 +1,4 @@
-//! Pinned schedules: what happens in which order, and what is expected of each event.
+//! Pinned schedules: a fixed order of events, with the expected outcome of each.
 
 use std::fmt;
 use std::ops::Range;
@@ -11,127 +11,129 @@ use rowlock_model::{Isolation, Outcome};
 use crate::scenario::{Process, parse_duration};
 use crate::source::{Problem, Text};
 
-/// A pinned schedule with the outcomes that its file gives for one database and level.
+/// A pinned schedule, with the outcomes that its file specifies for one database and isolation
+/// level.
 #[derive(Clone, Debug)]
 pub struct Pinned {
-    /// Its name.
+    /// The name of the schedule.
     pub name: Arc<str>,
-    /// Where its name stands in the file.
+    /// The location of the name in the file.
     pub span: Range<usize>,
-    /// The default level of the sessions.
+    /// The default isolation level of the sessions.
     pub isolation: Isolation,
     /// Whether statements pause before row locks.
     pub granularity: Granularity,
-    /// The processes that take part, with their sessions in the order of connecting: those of the
-    /// case, or the schedule's own. Always steps, never actors.
+    /// The participating processes, in connection order. They are either the case's processes or
+    /// the schedule's own, and always consist of steps rather than actors.
     pub processes: Vec<Process>,
     /// The events, in order.
     pub events: Vec<PinnedEvent>,
-    /// Queries at the end.
+    /// The queries to run at the end.
     pub finals: Vec<Final>,
-    /// Queries that its tokens name.
+    /// The observer queries that tokens can refer to.
     pub observers: Vec<Observer>,
 }
 
-/// A query on the committed state after a pinned schedule.
+/// A query that runs on the committed state after a pinned schedule.
 #[derive(Clone, Debug)]
 pub struct Final {
     /// The query.
     pub sql: Text,
-    /// Its outcome as text.
+    /// The expected result.
     pub rows: Expected,
 }
 
-/// A query that a schedule runs between its steps, outside its sessions.
+/// A query that a schedule runs between its steps, on a separate session.
 #[derive(Clone, Debug)]
 pub struct Observer {
-    /// Its name: the token is `?name`.
+    /// The name of the observer. Its token is `?name`.
     pub name: Arc<str>,
     /// The query.
     pub sql: Text,
 }
 
-/// One token of a schedule, with its expected outcome.
+/// One token of a schedule and its expected outcome.
 #[derive(Clone, Debug)]
 pub struct PinnedEvent {
     /// The token as written.
     pub token: Arc<str>,
-    /// Where it stands in the file.
+    /// The location of the token in the file.
     pub span: Range<usize>,
-    /// What it does.
+    /// The action that the token denotes.
     pub action: PinnedAction,
-    /// What is expected.
+    /// The expected outcome.
     pub expected: ExpectedEvent,
 }
 
-/// A session, by process and by its number in it (from 0).
+/// Identifies a session by its process and its zero-based index within that process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionRef {
-    /// Index of the process.
+    /// The index of the process.
     pub process: usize,
-    /// Index of the session in the process.
+    /// The index of the session within the process.
     pub session: u8,
 }
 
-/// What a token does.
+/// The action that a schedule token denotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PinnedAction {
-    /// A process carries out a step (indices of both).
+    /// A process runs a step. Holds the process index and the step index.
     Step(usize, usize),
-    /// A process carries out a step and its connection is lost over it.
+    /// A process runs a step and loses its connection during it.
     Lose(usize, usize, Loss),
-    /// An observer looks (its index).
+    /// The observer query with this index runs.
     Observe(usize),
-    /// Time passes.
+    /// The clock advances.
     Advance(Duration),
-    /// The process dies.
+    /// The process crashes.
     Crash(usize),
-    /// The server notices, and ends the sessions of the process.
+    /// The server detects the disconnect and terminates the sessions of the process.
     Notice(usize),
-    /// The server ends a session.
+    /// The server terminates a session.
     Kill(SessionRef),
-    /// The deadlock check of a session fires.
+    /// A session's deadlock check fires.
     Deadlock(SessionRef),
-    /// A server timer of a session fires.
+    /// One of a session's server-side timeouts fires.
     Expire(SessionRef),
-    /// A session whose lock came free goes on before others.
+    /// A session whose lock became available resumes ahead of other waiters.
     Resume(SessionRef),
-    /// A statement that pauses before a row lock goes on.
+    /// A statement paused before a row lock continues.
     Continue(SessionRef),
-    /// The pooler gives a session that waits for one this server connection, from 0.
+    /// The pooler assigns the server connection with this zero-based index to a waiting session.
     Route(SessionRef, u8),
-    /// A statement that is still running runs now.
+    /// A statement that was still in flight when its connection was lost executes now.
     Late(SessionRef),
 }
 
-/// What is expected of an event: its own outcome, and those of the waiters that it lets go on.
+/// The expected outcome of an event, and of the waiters that it unblocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpectedEvent {
-    /// The outcome of what the event itself sends; [`Expected::Text`] `ok` if it sends nothing.
+    /// The outcome of the event's own statement, or [`Expected::Text`] `ok` if it sends none.
     pub own: Expected,
-    /// Waiters that go on, in order: session, index of the step, outcome.
+    /// The waiters that resume, in order, each as session, step index and outcome.
     pub resumed: Vec<(SessionRef, usize, Expected)>,
-    /// Where it stands in the file.
+    /// The location of the expectation in the file.
     pub span: Range<usize>,
 }
 
 /// An expected outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// The text of an [`Outcome`].
+    /// The text form of an [`Outcome`].
     Text(Arc<str>),
-    /// Blocked; by exactly these sessions (labels, sorted) if they are given.
+    /// The statement blocks. If session labels are given (sorted), exactly those sessions must
+    /// block it.
     Waits(Option<Vec<Arc<str>>>),
-    /// Pauses before a row lock; before this row, if it is given.
+    /// The statement pauses before a row lock, optionally on a specific row.
     Pauses(Option<Arc<str>>),
-    /// The connection is gone.
+    /// The connection is lost.
     Lost,
-    /// Not compared.
+    /// Any outcome is accepted.
     Any,
 }
 
 impl Expected {
-    /// Whether an outcome is the expected one.
+    /// Returns whether `outcome` matches this expectation.
     pub fn accepts(&self, outcome: &Outcome) -> bool {
         match (self, outcome) {
             (Expected::Any, _) => true,
@@ -154,9 +156,9 @@ impl Expected {
         }
     }
 
-    /// Parses an outcome, as `docs/scenario.md` lists them.
+    /// Parses an expected outcome in the syntax of `docs/scenario.md`.
     pub(crate) fn parse(text: &str) -> Result<Expected, String> {
-        // A long outcome may be written on several lines.
+        // A long outcome may span several lines.
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         let text = lines.join(" ");
         let text = text.trim();
@@ -187,7 +189,7 @@ impl Expected {
                 let inner = text
                     .strip_prefix("waits (")
                     .and_then(|t| t.strip_suffix(')'));
-                let labels = inner.ok_or_else(|| format!("`{text}` is not an outcome"))?;
+                let labels = inner.ok_or_else(|| format!("`{text}` is not a valid outcome"))?;
                 let mut labels: Vec<Arc<str>> =
                     labels.split(',').map(|label| label.trim().into()).collect();
                 labels.sort();
@@ -211,7 +213,7 @@ impl fmt::Display for Expected {
     }
 }
 
-/// Every session of these processes, in the order of connecting.
+/// Returns every session of `processes`, in connection order.
 pub fn sessions(processes: &[Process]) -> Vec<SessionRef> {
     let of_process = |(process, p): (usize, &Process)| {
         (0..p.sessions).map(move |session| SessionRef { process, session })
@@ -219,7 +221,8 @@ pub fn sessions(processes: &[Process]) -> Vec<SessionRef> {
     processes.iter().enumerate().flat_map(of_process).collect()
 }
 
-/// The label of a session: the process's, with `/2` for its second session and so on.
+/// Returns a session's label: the process label, with the suffix `/2` for the second session, and
+/// so on.
 pub fn session_label(processes: &[Process], session: SessionRef) -> String {
     let label = &processes[session.process].label;
     match session.session {
@@ -228,7 +231,7 @@ pub fn session_label(processes: &[Process], session: SessionRef) -> String {
     }
 }
 
-/// The names that tokens and outcomes use.
+/// Resolves the process, step and observer names in tokens and outcomes.
 pub(crate) struct NameResolver<'a> {
     pub(crate) processes: &'a [Process],
     pub(crate) observers: &'a [Observer],
@@ -240,7 +243,7 @@ impl NameResolver<'_> {
         found.ok_or_else(|| {
             let labels: Vec<&str> = self.processes.iter().map(|p| &*p.label).collect();
             format!(
-                "there is no process `{label}`; the processes: {}",
+                "unknown process `{label}`; available processes: {}",
                 labels.join(", ")
             )
         })
@@ -268,7 +271,7 @@ impl NameResolver<'_> {
         })
     }
 
-    /// `worker-1:take`, or `take` where one process only has such a step.
+    /// Resolves `worker-1:take`, or a bare `take` if only one process has a step with that name.
     fn resolve_step(&self, written: &str) -> Result<(usize, usize), String> {
         if let Some((label, step)) = written.split_once(':') {
             let process = self.process(label)?;
@@ -279,9 +282,10 @@ impl NameResolver<'_> {
             .collect();
         match found[..] {
             [one] => Ok(one),
-            [] => Err(format!("there is no step `{written}`")),
+            [] => Err(format!("unknown step `{written}`")),
             _ => Err(format!(
-                "several processes have a step `{written}`; write `process:{written}`"
+                "step `{written}` is ambiguous because several processes have it; write \
+                 `process:{written}`"
             )),
         }
     }
@@ -304,7 +308,8 @@ impl NameResolver<'_> {
                 "still-running" => Loss::StillRunning,
                 _ => {
                     return Err(format!(
-                        "`{loss}` is not a loss; write not-arrived, reply-lost or still-running"
+                        "unknown kind of connection loss `{loss}`; expected not-arrived, \
+                         reply-lost or still-running"
                     ));
                 }
             };
@@ -334,7 +339,8 @@ impl NameResolver<'_> {
         Ok(PinnedAction::Step(process, step))
     }
 
-    /// An outcome with what follows it: `ok; worker-2:take 1 affected`.
+    /// Parses an event's outcome followed by those of the waiters that it unblocks, as in
+    /// `ok; worker-2:take 1 affected`.
     fn parse_expected(&self, text: &Text) -> Result<ExpectedEvent, String> {
         let mut parts = text.text.split("; ");
         let own = Expected::parse(parts.next().unwrap_or_default())?;
@@ -343,7 +349,7 @@ impl NameResolver<'_> {
             let (step, outcome) = part
                 .trim_start()
                 .split_once(' ')
-                .ok_or_else(|| format!("`{part}` is not `process:step outcome`"))?;
+                .ok_or_else(|| format!("expected `process:step outcome`, found `{part}`"))?;
             let (process, step) = self.resolve_step(step)?;
             let session = self.processes[process].steps()[step].session;
             let session = SessionRef { process, session };
@@ -357,7 +363,7 @@ impl NameResolver<'_> {
     }
 }
 
-/// The tokens of a schedule with their actions.
+/// Splits a schedule into tokens and resolves the action of each.
 pub(crate) fn parse_actions(
     schedule: &Text,
     names: &NameResolver<'_>,
@@ -378,7 +384,7 @@ pub(crate) fn parse_actions(
     tokens
 }
 
-/// The outcomes of a schedule, one for each of its tokens.
+/// Parses the expected outcomes of a schedule, one per token.
 pub(crate) fn parse_outcomes(
     texts: &[Text],
     names: &NameResolver<'_>,

@@ -1,11 +1,10 @@
-//! A process of steps as a state machine without I/O: what it does next, and what it makes of the
-//! answer.
+//! Interprets a scripted process as a sans-I/O state machine: it yields the next action and
+//! consumes its result.
 //!
-//! [`ScriptState`] is all that such a process remembers. It can be copied, compared and hashed, and
-//! holds no more than the process can still read: results of steps are kept only in the slots that
-//! some expression or binding names, and forgotten after their last reader. So an explorer may
-//! restart the process between any two steps, and states that the process cannot tell apart are
-//! equal.
+//! [`ScriptState`] is the complete state of such a process, and can be cloned, compared and hashed.
+//! It holds only live values: a step's result is stored only if an expression or binding reads it,
+//! and is cleared after its last use. The explorer can therefore restart the process between any
+//! two steps, and states that the process cannot distinguish are equal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +18,10 @@ use crate::binding::BoundStatement;
 use crate::expr::{Attribute, Environment, EvalError, Expr, Name};
 use crate::scenario::{Body, Event, Process, Program, Step, StepAction};
 
-/// The class of a step whose client stopped waiting for the reply; not an error of the server.
+/// The error class of a step whose client stopped waiting for the result. It is not a server error.
 pub const CANCELLED_BY_CLIENT: &str = "cancelled-by-client";
 
-/// A process of steps, ready to be run.
+/// A scripted process, ready to run.
 #[derive(Clone, Debug)]
 pub struct Script {
     label: Label,
@@ -32,12 +31,13 @@ pub struct Script {
     sessions: u8,
 }
 
-/// The label of a process.
+/// The source of a process's label.
 #[derive(Clone, Debug)]
 enum Label {
-    /// This one.
+    /// A fixed label.
     Fixed(Arc<str>),
-    /// That of whoever runs the script, who is asked when an expression names it.
+    /// A callback that returns the label of the running process. It is called only when an
+    /// expression reads the label.
     Dynamic(fn() -> Arc<str>),
 }
 
@@ -50,104 +50,104 @@ impl Label {
     }
 }
 
-/// What a process remembers between two steps.
+/// The state of a process between two steps.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ScriptState {
-    /// The step that comes next, unless it is left out.
+    /// The index of the next step, which may still be skipped by its condition.
     next: u16,
-    /// How often the steps have been begun; stays 1 if nothing can read it.
+    /// The current round. It stays at 1 if nothing can observe it.
     round: u32,
     vars: Box<[Value]>,
     results: Box<[Value]>,
     sessions: Box<[SessionStatus]>,
-    /// How often its client may still stop waiting for a reply.
+    /// The number of times that the client may still abandon a pending statement.
     cancels: u32,
     mode: Mode,
 }
 
-/// A session as its process knows it.
+/// The state of a session, as far as its process knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum SessionStatus {
-    /// Open, without a transaction that the process began.
+    /// Open, with no transaction started by the process.
     Open,
-    /// Inside a transaction that the process began.
+    /// In a transaction that the process started.
     InTransaction,
-    /// Closed or lost; connected again before its next use.
+    /// Closed or lost. The process reconnects before its next use.
     Disconnected,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Mode {
     Running,
-    /// A retry: open transactions are rolled back first.
+    /// The process is retrying, and first rolls back its open transactions.
     RollingBack,
     Ended,
-    /// Ended by an error: the sessions are closed.
+    /// The process stopped on an error and closes its sessions.
     Stopped,
 }
 
-/// What a process does next.
+/// The next action of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NextAction {
     /// The name of the step.
     pub step: Arc<str>,
-    /// The session that it concerns, from 0; 0 where it concerns none.
+    /// The zero-based index of the session involved, or 0 if there is none.
     pub session: u8,
-    /// What it does.
+    /// The action to perform.
     pub action: Action,
-    /// Whether the client may stop waiting for the reply.
+    /// Whether the client may stop waiting for the result.
     pub cancel: bool,
 }
 
-/// What there is to do.
+/// An action that the caller performs on behalf of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Opens the session again.
+    /// Reopens the session.
     Connect,
-    /// Sends a statement or, if it says so, a script.
+    /// Sends a statement or a batch.
     Send(Statement),
-    /// Waits on the host's clock.
+    /// Sleeps on the host's clock.
     Sleep(Duration),
-    /// Does something by itself: a point in time, and nothing else.
+    /// Performs application work, which is only a scheduling point.
     App(Arc<str>),
     /// Closes the session.
     Close,
-    /// There is nothing left to do; the sessions stay open, idle.
+    /// The process has finished. Its sessions stay open and idle.
     End,
-    /// There is nothing left to do, and the sessions are closed.
+    /// The process has finished and closes its sessions.
     Stop,
 }
 
-/// What became of it.
+/// The result of performing an action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ActionResult {
-    /// The answer to a single statement.
+    /// The result of a single statement.
     Exec(Result<QueryResult, DbError>),
-    /// The answer to a script.
+    /// The result of a batch.
     Batch(Result<BatchResult, DbError>),
-    /// A sleep, an application step or a close is over.
+    /// A sleep, application step or close has completed.
     Done,
-    /// The session is open again, or could not be opened.
+    /// The result of reopening the session.
     Connected(Result<(), DbError>),
-    /// The client stopped waiting for the reply.
+    /// The client stopped waiting for the result.
     Cancelled,
 }
 
-/// Something that a process tells a property.
+/// An event that a process emits for a property.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PropertyEvent {
-    /// Index of the property in its case.
+    /// The index of the property in its case.
     pub property: usize,
-    /// It ends what an earlier one began.
+    /// Whether this is an `until` event, which leaves the critical section.
     pub ends: bool,
-    /// The value that it is counted for, if the property says `per`.
+    /// The value to count the event under, if the property has `per`.
     pub per: Option<Value>,
     /// The arguments of the property's query.
     pub args: Vec<Value>,
 }
 
 impl Script {
-    /// The script of a process; `None` if it is an actor.
+    /// Creates the script of a process. Returns `None` if the process is an actor.
     pub fn for_process(process: &Process, dialect: Dialect) -> Option<Script> {
         let Body::Steps(program) = &process.body else {
             return None;
@@ -161,19 +161,20 @@ impl Script {
         })
     }
 
-    /// The same script for every process of its group: `ask` gives the label of the one that runs.
+    /// Makes the script usable by every process in its group. `current_label` returns the label of
+    /// the running process.
     #[must_use]
     pub fn shared(mut self, current_label: fn() -> Arc<str>) -> Script {
         self.label = Label::Dynamic(current_label);
         self
     }
 
-    /// The steps.
+    /// Returns the compiled steps.
     pub fn program(&self) -> &Program {
         &self.program
     }
 
-    /// What the process remembers before its first step, with all its sessions open.
+    /// Returns the initial state, in which all sessions are open.
     pub fn start(&self) -> ScriptState {
         ScriptState {
             next: 0,
@@ -186,11 +187,11 @@ impl Script {
         }
     }
 
-    /// Passes over the steps that are left out and says what comes next. `now` reads the host's
-    /// clock, and is called only where a binding or expression does.
+    /// Skips steps whose condition is false and returns the next action. `now` reads the host's
+    /// clock, and is called only if a binding or expression needs it.
     ///
     /// # Errors
-    /// An expression has no value.
+    /// Fails if an expression cannot be evaluated.
     pub fn next(
         &self,
         state: &mut ScriptState,
@@ -236,11 +237,11 @@ impl Script {
         }
     }
 
-    /// Takes note of what became of the [`Next`] that [`next`](Self::next) gave, and says what the
-    /// properties are told.
+    /// Records the result of the [`NextAction`] returned by [`next`](Self::next), and returns the
+    /// property events that it triggers.
     ///
     /// # Errors
-    /// An expression has no value.
+    /// Fails if an expression cannot be evaluated.
     pub fn complete(
         &self,
         state: &mut ScriptState,
@@ -304,8 +305,8 @@ impl Script {
         Ok(emitted)
     }
 
-    /// What step `index` sends where the order of steps is fixed from outside: conditions are not
-    /// asked, and sessions are taken to be open.
+    /// Returns the action of step `index` in a pinned schedule. Conditions are not evaluated, and
+    /// sessions are assumed to be open.
     pub(crate) fn pinned_action(
         &self,
         index: usize,
@@ -317,11 +318,10 @@ impl Script {
             .action
     }
 
-    /// Takes note of the answer to a step where the order is fixed from outside; nothing is
-    /// forgotten.
+    /// Records the result of a step in a pinned schedule. No results are cleared.
     ///
     /// # Errors
-    /// An expression has no value.
+    /// Fails if an expression cannot be evaluated.
     pub(crate) fn complete_pinned(
         &self,
         index: usize,
@@ -335,7 +335,7 @@ impl Script {
         self.assign_variables(step, state, &result, now)
     }
 
-    /// Sets the variables of a step that is done without an error.
+    /// Performs a step's variable assignments if it succeeded.
     fn assign_variables(
         &self,
         step: &Step,
@@ -353,11 +353,11 @@ impl Script {
         Ok(())
     }
 
-    /// Keeps what somebody will read of a step's result.
+    /// Stores the attributes of a step's result that are read later.
     ///
     /// # Errors
-    /// Somebody reads a column that the reply does not have. Null in its place would let later steps
-    /// change nothing, and every property hold.
+    /// Fails if a column that is read is missing from the result. Substituting null would turn
+    /// later steps into no-ops and make every property hold vacuously.
     fn store_results(
         &self,
         state: &mut ScriptState,
@@ -375,7 +375,7 @@ impl Script {
         Ok(())
     }
 
-    /// Goes on to the next step, and forgets what no later one reads.
+    /// Advances to the next step and clears the results that no later step reads.
     fn advance(&self, state: &mut ScriptState) {
         state.next += 1;
         let slots = self.program.layout.results.iter();
@@ -416,7 +416,8 @@ impl Script {
         }
     }
 
-    /// An ended process remembers nothing; a retrying one nothing but its variables and sessions.
+    /// Clears dead state. A finished process keeps nothing, and a retrying process keeps only its
+    /// variables and sessions.
     fn clear_dead_state(&self, state: &mut ScriptState) {
         state.next = 0;
         state.results = self.default_results();
@@ -467,7 +468,7 @@ impl Script {
         }
     }
 
-    /// What the properties are told when a step is done.
+    /// Returns the property events that a completed step triggers.
     fn emit_events(
         &self,
         step: &str,
@@ -519,10 +520,10 @@ impl Event {
         })
     }
 
-    /// What a property is told of a step of a Rust actor, whose results are not kept.
+    /// Evaluates this event after a step of a Rust actor, whose results are not stored.
     ///
     /// # Errors
-    /// An expression has no value.
+    /// Fails if an expression cannot be evaluated.
     pub fn eval_for_actor(
         &self,
         process: &str,
@@ -555,18 +556,18 @@ impl NextAction {
 }
 
 impl ScriptState {
-    /// Whether the process has come to its end, by an error or not.
+    /// Returns whether the process has finished, normally or on an error.
     pub fn has_ended(&self) -> bool {
         matches!(self.mode, Mode::Ended | Mode::Stopped)
     }
 
-    /// Index of the step that comes next, if it is not left out.
+    /// Returns the index of the next step, which may still be skipped by its condition.
     pub fn next_step(&self) -> usize {
         usize::from(self.next)
     }
 }
 
-/// What a step's result looks like to expressions.
+/// A step's result, as seen by expressions.
 struct StepResult<'a> {
     reply: Option<&'a QueryResult>,
     status: Option<TransactionStatus>,
@@ -603,8 +604,8 @@ impl StepResult<'_> {
             .is_some_and(|error| error.class == ErrorClass::ConnectionLost)
     }
 
-    /// What the process knows of its session afterwards, by the tags of the replies; an error leaves
-    /// a transaction open for a rollback.
+    /// Infers the session state after the step from the transaction status or command tag. After an
+    /// error, the transaction remains open until it is rolled back.
     fn status_after(&self, before: SessionStatus, step: &Step) -> SessionStatus {
         match (self.status, self.reply.map(|reply| &*reply.tag)) {
             (Some(TransactionStatus::Idle), _) => SessionStatus::Open,
@@ -645,10 +646,10 @@ impl StepResult<'_> {
     }
 }
 
-/// Whether the rows of a step have a column that somebody reads.
+/// Returns an error if a step's result lacks `column`.
 fn check_column(step: &Step, reply: &QueryResult, column: &str) -> Result<(), EvalError> {
-    // A live server does not name the columns of no rows; but rows that were changed and did not
-    // come back never will.
+    // A live server omits the column names of an empty result. If rows were affected but none were
+    // returned, however, the statement never returns any.
     let returns_nothing = reply.columns.is_empty();
     let unknown = returns_nothing && reply.affected == 0;
     if unknown || reply.columns.iter().any(|known| *known.name == *column) {
@@ -664,7 +665,7 @@ fn check_column(step: &Step, reply: &QueryResult, column: &str) -> Result<(), Ev
         .map(|known| format!("`{}`", known.name))
         .collect();
     let instead = match returns_nothing {
-        true => "nothing: it has no RETURNING".to_owned(),
+        true => "no columns because it has no RETURNING clause".to_owned(),
         false => format!("only {}", known.join(", ")),
     };
     Err(EvalError {
@@ -676,8 +677,8 @@ fn check_column(step: &Step, reply: &QueryResult, column: &str) -> Result<(), Ev
     })
 }
 
-/// Whether a statement with the tag `COMMIT` or `ROLLBACK` leaves no transaction open: not
-/// `ROLLBACK TO` a savepoint, and not `AND CHAIN`.
+/// Returns whether a statement tagged `COMMIT` or `ROLLBACK` leaves no transaction open. This is
+/// false for `ROLLBACK TO` a savepoint and for `AND CHAIN`.
 fn ends_transaction(step: &Step) -> bool {
     let StepAction::Sql(bound) = &step.action else {
         return false;
@@ -688,7 +689,7 @@ fn ends_transaction(step: &Step) -> bool {
     !chains && !words.contains(&"TO")
 }
 
-/// What an attribute says of a step that was not carried out.
+/// Returns the value of an attribute for a step that has not run.
 fn default_value(attribute: &Attribute) -> Value {
     match attribute {
         Attribute::Rows | Attribute::Affected => Value::Int(0),
@@ -732,14 +733,14 @@ impl Environment for ActorEnv<'_> {
         match name {
             Name::Process => self.process.into(),
             Name::CurrentStep(attribute) => self.result.attribute(attribute, self.step),
-            // The compiler of events gives an actor no other names.
+            // The event compiler never produces these names for an actor.
             Name::Round | Name::Now | Name::Var(_) | Name::Result(_) => Value::Null,
         }
     }
 }
 
-/// The host's clock as the database's own type for an instant: `timestamptz`, `datetime` in UTC,
-/// and text where there is no such type.
+/// Converts the host's clock to the database's timestamp type: `timestamptz` on PostgreSQL,
+/// `datetime` in UTC on MySQL and MariaDB, and text on SQLite.
 fn clock_value(micros: i64, dialect: Dialect) -> Value {
     match dialect {
         Dialect::Postgres => Value::TimestampTz(micros),

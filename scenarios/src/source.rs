@@ -1,24 +1,24 @@
-//! Files, places in them, and problems found there.
+//! Source files, locations in them, and errors reported at those locations.
 
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A file that was read, for messages and carets.
+/// The path and contents of an input file, kept for diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
-    /// The path as the user wrote it; `<text>` if there is none.
+    /// The path as the user gave it, or `<text>` if there is none.
     pub path: Arc<str>,
-    /// The whole text.
+    /// The contents of the file.
     pub text: Arc<str>,
 }
 
-/// A place in a file, as editors count: both from 1, columns in characters.
+/// A line and column in a file. Both start at 1, and columns count characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Position {
-    /// The line.
+    /// The line number.
     pub line: usize,
-    /// The character in it.
+    /// The column number, in characters.
     pub column: usize,
 }
 
@@ -29,7 +29,7 @@ impl fmt::Display for Position {
 }
 
 impl Source {
-    /// A file's text under the path by which the user knows it.
+    /// Creates a source from its display path and its contents.
     pub fn new(path: impl Into<Arc<str>>, text: impl Into<Arc<str>>) -> Source {
         Source {
             path: path.into(),
@@ -37,7 +37,7 @@ impl Source {
         }
     }
 
-    /// Line and column of a byte offset; an offset past the end counts as the end.
+    /// Returns the line and column of a byte offset. An offset past the end is clamped.
     pub fn position(&self, offset: usize) -> Position {
         let mut end = offset.min(self.text.len());
         while !self.text.is_char_boundary(end) {
@@ -52,19 +52,19 @@ impl Source {
     }
 }
 
-/// One thing that is wrong, and where.
+/// An error at a location in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// What is wrong, in words of the file.
+    /// The error message.
     pub message: String,
-    /// The bytes of the file that it is about; a caret goes under them.
+    /// The byte range to underline.
     pub span: Range<usize>,
-    /// What to do about it, if that is known.
+    /// A suggested fix, if there is one.
     pub help: Option<String>,
 }
 
 impl Problem {
-    /// A problem without advice.
+    /// Creates a problem without a help message.
     pub fn new(span: Range<usize>, message: impl Into<String>) -> Problem {
         Problem {
             message: message.into(),
@@ -73,7 +73,7 @@ impl Problem {
         }
     }
 
-    /// The same problem with advice.
+    /// Adds a help message.
     #[must_use]
     pub fn help(mut self, help: impl Into<String>) -> Problem {
         self.help = Some(help.into());
@@ -81,17 +81,17 @@ impl Problem {
     }
 }
 
-/// A file that cannot be used: every problem that was found in it, in the order of the file.
+/// The error for an invalid file. Holds every problem found, in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileError {
-    /// The file.
+    /// The invalid file.
     pub source: Source,
-    /// What is wrong; never empty.
+    /// The problems. Never empty.
     pub problems: Vec<Problem>,
 }
 
 impl FileError {
-    /// Sorts the problems as a reader meets them.
+    /// Creates the error, sorting the problems by location and removing duplicates.
     pub(crate) fn new(source: Source, mut problems: Vec<Problem>) -> FileError {
         debug_assert!(!problems.is_empty());
         problems.sort_by_key(|problem| (problem.span.start, problem.span.end));
@@ -99,13 +99,13 @@ impl FileError {
         FileError { source, problems }
     }
 
-    /// Line and column of a problem.
+    /// Returns the line and column of a problem.
     pub fn position(&self, problem: &Problem) -> Position {
         self.source.position(problem.span.start)
     }
 }
 
-/// One line a problem: `file:line:column: message`, its help indented below.
+/// Formats one line per problem as `file:line:column: message`, with any help indented below it.
 impl fmt::Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, problem) in self.problems.iter().enumerate() {
@@ -129,20 +129,21 @@ impl fmt::Display for FileError {
 
 impl std::error::Error for FileError {}
 
-/// A text that stands in a file, for mapping offsets in the text to offsets in the file.
+/// A string from a file, with the information needed to map its offsets back to the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text {
-    /// The text.
+    /// The string value.
     pub text: Arc<str>,
-    /// The bytes of the file that the token takes, quotes included.
+    /// The byte range of the token in the file, including its quotes.
     pub span: Range<usize>,
-    /// Where the text begins in the file, if it stands there byte for byte (it does not if the
-    /// token has escapes).
+    /// The file offset at which the string starts, if it appears there verbatim. `None` if the
+    /// token contains escapes.
     pub verbatim: Option<usize>,
 }
 
 impl Text {
-    /// Where bytes of this text stand in the file; the whole token if it has escapes.
+    /// Maps a byte range of the string to a range of the file. Returns the whole token if it
+    /// contains escapes.
     pub fn locate(&self, bytes: Range<usize>) -> Range<usize> {
         match self.verbatim {
             Some(start) => start + bytes.start..start + bytes.end,

@@ -1,9 +1,10 @@
-//! The shape of SQL text: what is quoted, what is a comment, where a statement ends. No grammar.
+//! Lexical analysis of SQL text: finds quoted tokens, comments and statement boundaries without
+//! parsing.
 
 use rowlock_model::Dialect;
 
-/// If a quoted text, quoted name, dollar quote or comment begins at byte `at`, the byte after its
-/// end; a token that is not closed ends with the text.
+/// If a string literal, quoted identifier, dollar quote or comment starts at byte `at`, returns the
+/// offset just past its end. An unterminated token extends to the end of the text.
 pub fn skip_quoted_or_comment(sql: &str, at: usize, dialect: Dialect) -> Option<usize> {
     let rest = &sql[at..];
     let mysql = matches!(dialect, Dialect::MySql | Dialect::MariaDb);
@@ -31,12 +32,12 @@ pub fn skip_quoted_or_comment(sql: &str, at: usize, dialect: Dialect) -> Option<
     }
 }
 
-/// The statements of a script: byte ranges that begin with the first character that is neither
-/// blank nor comment and end before the semicolon. Empty statements are left out.
+/// Splits a script into statements. Each byte range starts at the first character that is not
+/// whitespace or a comment, and ends before the semicolon. Empty statements are omitted.
 ///
-/// A semicolon inside quotes, dollar quotes, comments, or parentheses does
-/// not end a statement on PostgreSQL (`psqlscan.l`), and one between the `BEGIN` and the `END` of a stored
-/// program does not elsewhere.
+/// A semicolon inside quotes, dollar quotes, comments or parentheses does not end a statement (as
+/// in PostgreSQL's `psqlscan.l`). In the other dialects, neither does one between the `BEGIN` and
+/// `END` of a stored program.
 pub fn statements(sql: &str, dialect: Dialect) -> Vec<std::ops::Range<usize>> {
     let mut found = Vec::new();
     let mut start = None;
@@ -75,14 +76,14 @@ pub fn statements(sql: &str, dialect: Dialect) -> Vec<std::ops::Range<usize>> {
     found
 }
 
-/// The word at the beginning; empty if there is none.
+/// Returns the leading word of `rest`, which may be empty.
 fn word(rest: &str) -> &str {
     let end = rest.find(|c: char| !c.is_alphanumeric() && c != '_');
     &rest[..end.unwrap_or(rest.len())]
 }
 
-/// What is known of the statement at hand: whether it creates a stored program, and how deep the present
-/// place lies in its blocks.
+/// Tracks whether the current statement creates a stored program and, if so, the block nesting
+/// depth.
 #[derive(Debug, Default)]
 enum ProgramTracker {
     #[default]
@@ -97,7 +98,7 @@ impl ProgramTracker {
         matches!(self, ProgramTracker::Program(depth) if *depth > 0)
     }
 
-    /// Takes the word at the beginning of `rest`, if there is one.
+    /// Updates the state with the leading word of `rest`, if there is one.
     fn feed(&mut self, rest: &str) {
         let is = |word: &str, words: &[&str]| words.iter().any(|w| w.eq_ignore_ascii_case(word));
         let own = word(rest);
@@ -113,10 +114,11 @@ impl ProgramTracker {
             }
             ProgramTracker::Program(depth) if is(own, &["BEGIN", "CASE"]) => *depth += 1,
             ProgramTracker::Program(depth) if is(own, &["END"]) => {
-                // `IF` and loops have their `;` inside of a block as well: they are not counted.
+                // `IF` and loops do not increase the depth, because their `;` is inside a block as
+                // well.
                 match word(rest[own.len()..].trim_start()) {
                     next if is(next, &["IF", "LOOP", "WHILE", "REPEAT"]) => {}
-                    // The word that follows is counted again.
+                    // Subtract two, because the following `CASE` increments the depth again.
                     next if is(next, &["CASE"]) => *depth -= 2,
                     _ => *depth -= 1,
                 }
@@ -136,7 +138,8 @@ fn line_length(rest: &str) -> usize {
     rest.find('\n').unwrap_or(rest.len())
 }
 
-/// MySQL takes `--` as a comment only before a blank, a control character or the end.
+/// Returns whether `--` starts a MySQL comment, which requires whitespace, a control character or
+/// the end of the text after it.
 fn dashes_are_comment(rest: &str) -> bool {
     rest[2..]
         .chars()
@@ -144,7 +147,7 @@ fn dashes_are_comment(rest: &str) -> bool {
         .is_none_or(|c| c.is_whitespace() || c.is_control())
 }
 
-/// Comments nest on PostgreSQL and nowhere else.
+/// Returns the length of a block comment. Comments nest only in PostgreSQL.
 fn comment_length(rest: &str, dialect: Dialect) -> usize {
     if dialect != Dialect::Postgres {
         return rest[2..].find("*/").map_or(rest.len(), |i| i + 4);
@@ -168,7 +171,8 @@ fn comment_length(rest: &str, dialect: Dialect) -> usize {
     rest.len()
 }
 
-/// A doubled quote inside is read as two tokens side by side, which cover the same bytes.
+/// Returns the length of a quoted token. A doubled quote is treated as two adjacent tokens, which
+/// cover the same bytes.
 fn quoted_length(rest: &str, quote: u8, escapes: bool) -> usize {
     let bytes = rest.as_bytes();
     let mut at = 1;
@@ -183,13 +187,13 @@ fn quoted_length(rest: &str, quote: u8, escapes: bool) -> usize {
     rest.len()
 }
 
-/// Whether the quote at `at` belongs to an escape string: an `E` that is a word of its own.
+/// Returns whether the quote at `at` starts an escape string, that is, follows a standalone `E`.
 fn is_escape_string(sql: &str, at: usize) -> bool {
     let before = &sql[..at];
     before.ends_with(['e', 'E']) && !follows_word(sql, at - 1)
 }
 
-/// Whether the byte at `at` directly follows a word.
+/// Returns whether the byte at `at` directly follows a word.
 pub(crate) fn follows_word(sql: &str, at: usize) -> bool {
     sql[..at]
         .chars()
@@ -197,7 +201,7 @@ pub(crate) fn follows_word(sql: &str, at: usize) -> bool {
         .is_some_and(|c| c.is_alphanumeric() || c == '_' || c == '$')
 }
 
-/// `$$` or `$tag$` at the beginning.
+/// Returns the leading `$$` or `$tag$` delimiter, if there is one.
 fn dollar_tag(rest: &str) -> Option<&str> {
     let name_end = rest[1..].find('$')? + 1;
     let name = &rest[1..name_end];

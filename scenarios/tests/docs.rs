@@ -1,9 +1,9 @@
-//! Every example in the documentation of the formats is read as it stands.
+//! Checks that every example in the file format documentation parses as written.
 
 use rowlock_scenarios::schedule::ScheduleFile;
 use rowlock_scenarios::{Scenario, Source};
 
-/// The fenced blocks of a language, with the line of each fence.
+/// Returns the fenced code blocks of `language`, each with the line number of its opening fence.
 fn fences(markdown: &str, language: &str) -> Vec<(usize, String)> {
     let opening = format!("```{language}");
     let mut found = Vec::new();
@@ -19,7 +19,7 @@ fn fences(markdown: &str, language: &str) -> Vec<(usize, String)> {
             None => {}
         }
     }
-    assert!(open.is_none(), "a fence is not closed");
+    assert!(open.is_none(), "unterminated code fence");
     found
 }
 
@@ -49,7 +49,7 @@ fn every_scenario_in_the_documentation_is_valid() {
     }
 }
 
-/// The examples stand in the form in which they are written, not only in one that can be read.
+/// The examples must be in canonical form, so they are also checked to round-trip.
 #[test]
 fn every_schedule_in_the_documentation_is_valid() {
     let examples = fences(include_str!("../../docs/schedule.md"), "schedule");
@@ -68,14 +68,14 @@ fn every_scenario_of_the_corpus_is_valid() {
     let mut directories = vec![std::path::PathBuf::from(env!("CARGO_MANIFEST_DIR"))];
     let mut read = 0;
     while let Some(directory) = directories.pop() {
-        for entry in std::fs::read_dir(directory).expect("the folder can be read") {
-            let path = entry.expect("the folder can be read").path();
+        for entry in std::fs::read_dir(directory).expect("the directory should be readable") {
+            let path = entry.expect("the directory should be readable").path();
             if path.is_dir() {
                 directories.push(path);
             } else if path.extension().is_some_and(|e| e == "toml")
                 && path.file_name().is_some_and(|name| name != "Cargo.toml")
             {
-                let text = std::fs::read_to_string(&path).expect("the file can be read");
+                let text = std::fs::read_to_string(&path).expect("the file should be readable");
                 if let Err(error) = Scenario::parse(Source::new(path.display().to_string(), text)) {
                     panic!("{error}");
                 }

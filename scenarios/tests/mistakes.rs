@@ -1,11 +1,10 @@
-//! Every kind of mistake in a scenario or schedule file, with the place and the words in which it is
-//! told.
+//! Checks the location and message of each kind of error in scenario and schedule files.
 
 use proptest::prelude::*;
 use rowlock_scenarios::schedule::ScheduleFile;
 use rowlock_scenarios::{Scenario, Source};
 
-/// A scenario that is right; mistakes are made by replacing a part of it.
+/// A valid scenario. The tests introduce errors by replacing parts of it.
 const VALID_SCENARIO: &str = r"title = 'two workers'
 databases = ['postgres', 'mysql']
 setup = '''
@@ -45,12 +44,12 @@ outcome = { 'postgres' = ['1 row (1)', 'ok', '1 affected'] }
 'postgres' = 'violated: one owner'
 ";
 
-/// What is told of the scenario with `old` replaced by `new`.
+/// Returns the error message for the valid scenario with `old` replaced by `new`.
 fn error_message(old: &str, new: &str) -> String {
     assert_eq!(
         VALID_SCENARIO.matches(old).count(),
         1,
-        "`{old}` must stand there once"
+        "`{old}` must occur exactly once"
     );
     match Scenario::parse(Source::new("x.toml", VALID_SCENARIO.replace(old, new))) {
         Ok(_) => "nothing".into(),
@@ -60,14 +59,15 @@ fn error_message(old: &str, new: &str) -> String {
 
 #[test]
 fn base_scenario_is_valid() {
-    let scenario = Scenario::parse(Source::new("x.toml", VALID_SCENARIO)).expect("it is right");
+    let scenario = Scenario::parse(Source::new("x.toml", VALID_SCENARIO))
+        .expect("the scenario should be valid");
     assert_eq!(scenario.cases.len(), 2);
 }
 
 #[test]
 fn scenario_errors() {
     let table = [
-        // TOML and keys.
+        // TOML syntax and keys.
         (
             "count = 2",
             "count = ",
@@ -93,7 +93,7 @@ fn scenario_errors() {
             "source = []",
             "x.toml:1:1: a scenario has no `title`",
         ),
-        // Names of databases, levels, classes.
+        // Names of databases, isolation levels and error classes.
         (
             "'mysql']",
             "'oracle']",
@@ -119,7 +119,7 @@ fn scenario_errors() {
             "['serialisation']",
             "x.toml:24:10: there is no error class `serialisation`; did you mean `serialization`?",
         ),
-        // Expressions and bindings, inside the text.
+        // Expressions and bindings, located within their strings.
         (
             "'look.rows > 0'",
             "'lok.rows > 0'",
@@ -345,7 +345,7 @@ fn scenario_errors() {
         let message = error_message(old, new);
         if message != expected {
             mismatches.push(format!(
-                "{old:?} -> {new:?}\n  expected {expected:?}\n  told     {message:?}"
+                "{old:?} -> {new:?}\n  expected {expected:?}\n  actual   {message:?}"
             ));
         }
     }
@@ -358,7 +358,8 @@ fn multiple_errors_are_reported_in_file_order() {
         .replace("count = 2", "counts = 2")
         .replace(":look.id", ":lok.id")
         .replace("'violated: one owner'", "'fine'");
-    let error = Scenario::parse(Source::new("x.toml", text)).expect_err("it is wrong");
+    let error =
+        Scenario::parse(Source::new("x.toml", text)).expect_err("the scenario should be invalid");
     let lines: Vec<usize> = error
         .problems
         .iter()
@@ -370,7 +371,8 @@ fn multiple_errors_are_reported_in_file_order() {
 #[test]
 fn unused_variable_is_an_error() {
     let text = VALID_SCENARIO.replace("'seen + 1'", "'1'");
-    let error = Scenario::parse(Source::new("x.toml", text)).expect_err("it is wrong");
+    let error =
+        Scenario::parse(Source::new("x.toml", text)).expect_err("the scenario should be invalid");
     assert_eq!(
         error.to_string(),
         "x.toml:10:10: variable `seen` is never read"
@@ -496,7 +498,7 @@ fn schedule_errors() {
         assert_eq!(
             SCHEDULE.matches(old).count(),
             1,
-            "`{old}` must stand there once"
+            "`{old}` must occur exactly once"
         );
         let message = match ScheduleFile::parse(Source::new("x", SCHEDULE.replace(old, new))) {
             Ok(_) => "nothing".into(),
@@ -504,14 +506,15 @@ fn schedule_errors() {
         };
         if message != expected {
             mismatches.push(format!(
-                "{old:?} -> {new:?}\n  expected {expected:?}\n  told     {message:?}"
+                "{old:?} -> {new:?}\n  expected {expected:?}\n  actual   {message:?}"
             ));
         }
     }
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-/// A text with some places overwritten by fragments that mean something in it.
+/// Generates copies of `text` in which a few ranges are overwritten with syntactically significant
+/// fragments.
 fn corrupted(text: &'static str) -> impl Strategy<Value = String> {
     let fragment = prop::sample::select(vec![
         "", "'", "\"", "'''", "\n", "[", "]", "{", "}", "=", "é", "\u{2028}", "\\", ":", "::", ".",
@@ -538,7 +541,7 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    /// Whatever stands in a file: it is read, or told with places that are in the file.
+    /// Any input either parses or produces errors whose spans lie within the file.
     #[test]
     fn damaged_scenarios_are_told(text in corrupted(VALID_SCENARIO)) {
         if let Err(error) = Scenario::parse(Source::new("x", text.clone())) {

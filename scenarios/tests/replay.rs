@@ -1,4 +1,4 @@
-//! The replay driver on a toy server whose every answer is known: one exclusive lock a name.
+//! Tests the replay driver against a deterministic toy server with a single exclusive lock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,16 +12,18 @@ use rowlock_scenarios::replay::{
 use rowlock_scenarios::schedule::ScheduleFile;
 use rowlock_scenarios::{Scenario, Source};
 
-/// `SELECT n` returns a row, `LOCK` waits for the one lock, `FREE` gives it up, `FAIL` is refused.
+/// A toy server. `SELECT n` returns a row, `LOCK` waits for the lock, `FREE` releases it, and
+/// anything else fails.
 #[derive(Default)]
 struct Toy {
     sessions: usize,
     holder: Option<SessionId>,
     queue: VecDeque<SessionId>,
     done: Vec<Completion>,
-    /// Grants to the last waiter: a server that takes the other branch.
+    /// Whether to grant the lock to the last waiter, which simulates a server that takes a
+    /// different branch.
     last_first: bool,
-    /// Adds this to every number that it returns: a server with a mistake.
+    /// An offset added to every returned number, which simulates a faulty server.
     offset: i64,
 }
 
@@ -192,7 +194,7 @@ fn run(toy: &mut Toy, schedule: &str, outcome: &str) -> Result<Replay, ReplayErr
 
 fn conclusion(schedule: &str, outcome: &str) -> Conclusion {
     let replay = run(&mut Toy::default(), schedule, outcome);
-    replay.expect("the schedule can be run").conclusion
+    replay.expect("the schedule should run").conclusion
 }
 
 #[test]
@@ -248,7 +250,7 @@ fn different_wakeup_order_is_another_branch() {
     };
     let schedule = "w-1:lock w-2:lock w-3:lock w-1:free";
     let outcome = "'ok', 'waits', 'waits', 'ok; w-2:lock ok'";
-    let replay = run(&mut toy, schedule, outcome).expect("the schedule can be run");
+    let replay = run(&mut toy, schedule, outcome).expect("the schedule should run");
     assert_eq!(replay.conclusion, Conclusion::DivergedAt(3));
     let expected = StepVerdict::OtherBranch {
         expected: "ok; w-2:lock ok".into(),
@@ -280,9 +282,10 @@ fn a_mirror_finds_the_first_difference() {
         ..Toy::default()
     };
     let same = mirror(&mut Toy::default(), &mut Toy::default(), script);
-    assert_eq!(same.expect("both can be run").difference, None);
-    let mirrored = mirror(&mut Toy::default(), &mut wrong, script).expect("both can be run");
-    let difference = mirrored.difference.expect("they differ");
+    assert_eq!(same.expect("both harnesses should run").difference, None);
+    let mirrored =
+        mirror(&mut Toy::default(), &mut wrong, script).expect("both harnesses should run");
+    let difference = mirrored.difference.expect("the runs should differ");
     assert_eq!(difference.step, Some(1));
     assert_eq!(difference.left, "w-2 1 row (7)");
     assert_eq!(difference.right, "w-2 1 row (8)");
@@ -311,12 +314,12 @@ a crash
 a noticed
 ";
 
-/// What a replay of a schedule file comes to.
+/// Replays a schedule file and returns its conclusion.
 fn conclude(text: &str) -> Conclusion {
     let file = ScheduleFile::parse(Source::new("x", text));
     let file = file.unwrap_or_else(|error| panic!("{error}"));
     let replay = replay(&mut Toy::default(), ReplaySource::File(&file));
-    replay.expect("the schedule can be run").conclusion
+    replay.expect("the schedule should run").conclusion
 }
 
 #[test]
@@ -337,13 +340,13 @@ fn schedule_files_compare_the_full_result() {
         let changed = FILE.replace(old, new);
         assert_eq!(conclude(&changed), Conclusion::DivergedAt(at), "{new}");
     }
-    // Every step is as expected, but the query finds no violation.
+    // Every step matches, but the final query finds no violation.
     let checked = FILE.replace("database:", "check: SELECT 1 WHERE false\ndatabase:");
     assert_eq!(conclude(&checked), Conclusion::Refuted);
 }
 
-/// A process that is done closes its sessions without an event of its own; what they held is free when
-/// the server has noticed.
+/// A finished process closes its sessions without a separate event. Their locks are released when
+/// the server detects the disconnect.
 #[test]
 fn closed_session_ends_when_detected() {
     let text = "rowlock schedule 1

@@ -1,4 +1,4 @@
-//! The schedule file: reading is the inverse of writing, and mistakes are told with their place.
+//! Property test that schedule files round-trip through writing and parsing.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
 use rust_decimal::Decimal;
 
-/// Texts that are likely to be mistaken for syntax, and any other.
+/// Generates strings, favoring those that could be mistaken for file syntax.
 fn text() -> impl Strategy<Value = Arc<str>> {
     prop_oneof![
         prop::sample::select(vec![
@@ -236,7 +236,7 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
             isolation,
             bounds,
             granularity,
-            // Independent of the granularity, which goes by the number of events.
+            // Varied independently of the granularity, which is derived from the number of events.
             pooler: (texts[0].len() % 4) as u8,
             found_rows: texts[0].len() % 3 == 1,
             processes,

@@ -1,4 +1,5 @@
-//! Processes of steps: what they do next, what they remember, what they tell properties.
+//! Tests for scripted processes: their next actions, their state and the property events that they
+//! emit.
 
 use rowlock_model::schedule::Statement;
 use rowlock_model::{Column, DbError, Dialect, QueryResult, Value};
@@ -10,14 +11,19 @@ fn case(rest: &str) -> Case {
     let text = format!("title = 'x'\ndatabases = ['postgres']\n{rest}");
     let scenario = Scenario::parse(Source::new("x.toml", text));
     let scenario = scenario.unwrap_or_else(|error| panic!("{error}"));
-    scenario.cases.into_iter().next().expect("there is a case")
+    scenario
+        .cases
+        .into_iter()
+        .next()
+        .expect("the scenario should have a case")
 }
 
 fn script(case: &Case) -> Script {
-    Script::for_process(&case.processes[0], Dialect::Postgres).expect("it has steps")
+    Script::for_process(&case.processes[0], Dialect::Postgres)
+        .expect("the process should have steps")
 }
 
-/// A process at work, with a clock that it must not read unless it says so.
+/// Drives a scripted process. Reading the clock panics unless `clock` is set.
 struct Driver {
     script: Script,
     state: ScriptState,
@@ -37,22 +43,22 @@ impl Driver {
 
     fn next(&mut self) -> (String, Action) {
         let clock = self.clock;
-        let now = || clock.expect("nothing here reads the clock");
+        let now = || clock.expect("the script should not read the clock");
         let next = self.script.next(&mut self.state, &now);
-        let next = next.expect("every expression has a value");
+        let next = next.expect("expressions should evaluate");
         (next.step.to_string(), next.action)
     }
 
     fn expect_send(&mut self) -> (String, String, Vec<Value>) {
         match self.next() {
             (step, Action::Send(Statement { sql, args, .. })) => (step, sql.to_string(), args),
-            other => panic!("{other:?} sends nothing"),
+            other => panic!("expected a statement, found {other:?}"),
         }
     }
 
     fn done(&mut self, result: ActionResult) -> Vec<PropertyEvent> {
         let events = self.script.complete(&mut self.state, &result, &|| 0);
-        events.expect("every expression has a value")
+        events.expect("expressions should evaluate")
     }
 }
 
@@ -156,7 +162,7 @@ fn retry_rolls_back_keeps_variables_and_counts_as_a_round() {
             driver.done(tag("ROLLBACK"));
         }
     }
-    // The bound on rounds is used up.
+    // The bound on rounds is exhausted.
     assert_eq!(driver.next().1, Action::Stop);
 }
 
@@ -168,7 +174,7 @@ fn other_errors_stop_the_process() {
     assert_eq!(driver.next().1, Action::Stop);
 }
 
-/// What nobody will read again is not remembered, so that runs that differ in it only are equal.
+/// Dead values are cleared, so runs that differ only in them reach equal states.
 #[test]
 fn indistinguishable_states_are_equal() {
     let case = case(CLAIM);
@@ -268,7 +274,7 @@ step = [{ name = 'poll', sql = '''SELECT 1''' }]
         assert_eq!(driver.expect_send().0, "poll");
         driver.done(row("n", n));
         driver.next();
-        // Without a bound, and with nobody who reads it, the round is not counted.
+        // The round is not counted if it is unbounded and never read.
         assert_eq!(driver.state, before);
     }
     driver.done(row("n", 2));
@@ -325,7 +331,7 @@ step = [
     let script = script(&case);
     let wrong = |result: &ActionResult| {
         let done = script.complete(&mut script.start(), result, &|| 0);
-        done.expect_err("there is no such column").message
+        done.expect_err("the column should be missing").message
     };
     assert_eq!(
         wrong(&row("id", 1)),
@@ -341,7 +347,11 @@ step = [
     );
     let mut state = script.start();
     let failed = script.complete(&mut state, &error("40001"), &|| 0);
-    assert_eq!(failed, Ok(Vec::new()), "an error returns nothing");
+    assert_eq!(
+        failed,
+        Ok(Vec::new()),
+        "a failed step has no columns to check"
+    );
 }
 
 fn property_event(per: Option<Value>, ends: bool) -> PropertyEvent {
@@ -374,7 +384,7 @@ fn monitors_count_per_value_and_saturate() {
         MonitorResult::Violated(twice.into())
     );
     assert_eq!(state, before);
-    // The order in which the values came is not remembered.
+    // The state does not depend on the order in which the values arrived.
     let mut other = monitor.start();
     for n in [8, 7, 7] {
         observe(&mut other, n);
@@ -428,7 +438,7 @@ fn monitors_track_the_critical_section() {
         monitor.observe(&mut state.clone(), 2, &enter, None),
         MonitorResult::Violated(both.into())
     );
-    // A crash ends it as well.
+    // A crash also leaves the critical section.
     monitor.leave(&mut state, 1);
     assert_eq!(
         monitor.observe(&mut state, 2, &enter, None),

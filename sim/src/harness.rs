@@ -1,4 +1,4 @@
-//! The simulated [`Stage`]: somebody else's schedule on a simulated database.
+//! The simulated [`Stage`], which replays an externally driven schedule on a simulated database.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,33 +13,33 @@ use rowlock_scenarios::harness::{
 
 use rowlock_engine::database::{self, Progress, Request, ServerEvent};
 
-/// A session on the stage.
+/// A session opened through the harness.
 #[derive(Clone, Debug)]
 struct SessionSlot {
-    /// Its number in the database; set-up and queries take numbers as well.
+    /// Its session id in the database, where setup scripts and queries also consume ids.
     id: SessionId,
-    /// A statement of it waits for an answer.
+    /// Whether one of its statements is in flight.
     running: bool,
 }
 
-/// A stage over any simulated database.
+/// A replay harness for any simulated database.
 ///
-/// Where a server leaves open which of several sessions goes on first, [`Stage::settle`] takes the
-/// one that has waited longest.
+/// Where the server leaves open which of several sessions resumes first, [`Stage::settle`] picks
+/// the one that has waited longest.
 pub struct SimHarness {
     fresh: Box<dyn FnMut() -> BoxedEngine>,
     db: BoxedEngine,
     version: String,
     sessions: Vec<SessionSlot>,
-    /// Sessions that wait, longest first.
+    /// The waiting sessions, longest waiter first.
     waiting: Vec<SessionId>,
     completions: Vec<Completion>,
-    /// Ways to take where the order is open.
+    /// The alternatives to take at the points where the order is unspecified.
     planned_choices: Vec<u16>,
     decisions: Vec<Decision>,
-    /// Sessions whose deadlock check may be the one that fires.
+    /// The sessions whose deadlock check may fire.
     victims: Vec<SessionId>,
-    /// Sessions that do not go on yet.
+    /// The sessions that must not resume yet.
     held: Vec<SessionId>,
 }
 
@@ -66,8 +66,8 @@ fn convert_response(response: database::Response) -> StatementResult {
 }
 
 impl SimHarness {
-    /// A stage whose databases, one for each [`Stage::reset`], come from `fresh`. The version is
-    /// for reports: `simulated PostgreSQL 15`.
+    /// Creates a harness that calls `fresh` for a new database on each [`Stage::reset`]. `version`
+    /// appears in reports, for example `simulated PostgreSQL 15`.
     pub fn new<D: Engine>(
         version: impl Into<String>,
         mut create: impl FnMut() -> D + 'static,
@@ -89,7 +89,7 @@ impl SimHarness {
         }
     }
 
-    /// The database, to look at it.
+    /// Returns the database, for inspection.
     pub fn database(&mut self) -> &mut BoxedEngine {
         &mut self.db
     }
@@ -100,7 +100,7 @@ impl SimHarness {
             .ok_or_else(|| failure(format!("there is no session {}", session.0)))
     }
 
-    /// The number on the stage of a session of the database.
+    /// Maps a database session id to the harness's session id.
     fn harness_id(&self, id: SessionId) -> Option<SessionId> {
         let at = self.sessions.iter().position(|slot| slot.id == id)?;
         Some(SessionId(at as u8))
@@ -109,7 +109,7 @@ impl SimHarness {
     fn handle_progress(&mut self, session: SessionId, progress: Progress) {
         let slot = &mut self.sessions[usize::from(session.0)];
         match progress {
-            // It goes on when a schedule says so.
+            // It continues only when the schedule says so.
             Progress::Paused => {
                 slot.running = true;
                 self.waiting.retain(|other| *other != session);
@@ -121,7 +121,7 @@ impl SimHarness {
                 }
             }
             Progress::Done(done) => {
-                // A timer may end an idle session: nobody hears of that.
+                // A timer may terminate an idle session, which produces no completion.
                 if std::mem::take(&mut slot.running) {
                     self.completions.push(Completion {
                         session,
@@ -133,7 +133,7 @@ impl SimHarness {
         }
     }
 
-    /// What the server does by itself now, for sessions of the stage.
+    /// Returns the pending server events of the harness's sessions.
     fn pending(&self) -> Vec<(SessionId, ServerEvent)> {
         let mut events = Vec::new();
         self.db.pending(&mut events);
@@ -150,8 +150,9 @@ impl SimHarness {
             .collect()
     }
 
-    /// What happens next: a timer that is due, else a session that goes on. Of several the order is
-    /// open: by itself the stage takes `first`, else who waited longest.
+    /// Picks the next server event: an expired timer, or else a session that can resume. The order
+    /// among several sessions is unspecified. By default the harness picks `first`, then the
+    /// longest waiter.
     fn next_event(&mut self, first: Option<SessionId>) -> Option<(SessionId, ServerEvent)> {
         let position = |session: SessionId| self.waiting.iter().position(|other| *other == session);
         let mut pending = self.pending();
@@ -175,7 +176,7 @@ impl SimHarness {
         }
     }
 
-    /// Decides between so many ways.
+    /// Picks one of `count` alternatives and records the decision.
     fn choose_alternative(&mut self, count: usize) -> usize {
         if count < 2 {
             return 0;
@@ -194,7 +195,7 @@ impl SimHarness {
         usize::from(taken)
     }
 
-    /// Runs a query in a session of its own and leaves no trace of it.
+    /// Runs a query in a temporary session and undoes its effects.
     fn run_query(&mut self, sql: &str) -> Result<QueryResult, DbError> {
         let mark = self.db.mark();
         let statement = self.db.prepare(sql);
@@ -203,10 +204,10 @@ impl SimHarness {
         let result = match self.db.submit(session, &request) {
             Progress::Done(database::Response::Exec(result)) => result,
             Progress::Done(database::Response::Batch(_)) => {
-                unreachable!("a statement was answered as a script")
+                unreachable!("a statement got a script response")
             }
             Progress::Blocked | Progress::Paused => {
-                Err(DbError::unsupported("an observer that waits", None))
+                Err(DbError::unsupported("an observer query that blocks", None))
             }
         };
         self.db.undo_to(mark);
@@ -241,14 +242,14 @@ impl Harness for SimHarness {
                 Progress::Done(database::Response::Batch(Ok(batch))) => batch.error,
                 Progress::Done(database::Response::Batch(Err(error))) => Some(error),
                 Progress::Done(database::Response::Exec(_)) => {
-                    unreachable!("a script was answered as a statement")
+                    unreachable!("a script got a statement response")
                 }
                 Progress::Blocked | Progress::Paused => {
-                    Some(DbError::unsupported("a set-up that waits", None))
+                    Some(DbError::unsupported("a setup script that blocks", None))
                 }
             };
             if let Some(error) = error {
-                return Err(failure(format!("the set-up failed: {error}")));
+                return Err(failure(format!("the setup failed: {error}")));
             }
             if !self.db.is_terminated(session) {
                 self.db.terminate(session);
@@ -325,7 +326,7 @@ impl Harness for SimHarness {
     }
 
     fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, HarnessError> {
-        // Of several whose checks may fire, one fires first.
+        // If the checks of several sessions may fire, one of them fires first.
         let victims = &self.victims;
         let mut checks = self.pending();
         checks.retain(|(session, internal)| {
@@ -334,7 +335,7 @@ impl Harness for SimHarness {
         });
         checks.sort_by_key(|(session, _)| (*session != victim, *session));
         if checks.first().is_none_or(|(session, _)| *session != victim) {
-            return Err(failure(format!("session {} is in no deadlock", victim.0)));
+            return Err(failure(format!("session {} is not deadlocked", victim.0)));
         }
         let (session, internal) = checks[self.choose_alternative(checks.len())];
         let progress = self.db.apply_event(internal);
@@ -380,7 +381,7 @@ impl Harness for SimHarness {
         let SessionSlot { id, .. } = *self.slot(session)?;
         let event = ServerEvent::Continue(id);
         if !self.pending().contains(&(session, event)) {
-            return Err(failure(format!("session {} does not pause", session.0)));
+            return Err(failure(format!("session {} is not paused", session.0)));
         }
         let progress = self.db.apply_event(event);
         self.handle_progress(session, progress);
@@ -407,8 +408,8 @@ impl Harness for SimHarness {
         let event = ServerEvent::Route(id, backend);
         if !self.pending().contains(&(session, event)) {
             let message = format!(
-                "session {} is not the first that waits for a server connection, or connection {} \
-                 is not free",
+                "session {} is not first in the queue for a server connection, or \
+                 connection {} is not free",
                 session.0,
                 backend + 1
             );
@@ -421,10 +422,10 @@ impl Harness for SimHarness {
 
     fn drop_client(&mut self, session: SessionId) -> Result<(), HarnessError> {
         if self.db.dialect() == Dialect::Sqlite {
-            // There is no server: the system frees the locks of a process that is gone.
+            // SQLite has no server. The operating system releases the locks of a dead process.
             return self.terminate(session);
         }
-        // The server has not noticed yet; `terminate` is when it does.
+        // The server detects the disconnect only when `terminate` is called.
         self.slot(session).map(|_| ())
     }
 
@@ -446,7 +447,8 @@ impl Harness for SimHarness {
     }
 
     fn advance(&mut self, by: Duration) -> Result<(), HarnessError> {
-        let micros = i64::try_from(by.as_micros()).map_err(|_| failure("too long a time"))?;
+        let micros =
+            i64::try_from(by.as_micros()).map_err(|_| failure("the duration is too long"))?;
         let now = self.db.now_micros();
         self.db.set_now_micros(now.saturating_add(micros));
         Ok(())
@@ -493,7 +495,7 @@ mod tests {
             .collect();
         assert_eq!(blocked, [(1, vec![SessionId(0)]), (2, vec![SessionId(0)])]);
         harness.send(sessions[0], &statement("commit")).unwrap();
-        // Session 2 takes the next row at once, session 1 then waits for it.
+        // Session 2 takes the next row immediately, and session 1 then waits for it.
         assert_eq!(done(&mut harness, Some(sessions[2])), [0, 2]);
         harness.terminate(sessions[2]).unwrap();
         assert_eq!(done(&mut harness, None), [1]);

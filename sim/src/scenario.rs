@@ -1,4 +1,4 @@
-//! A case of a scenario file as an exploration.
+//! Converts a case of a scenario file into an explorer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,27 +20,27 @@ use rowlock_explorer::{
     ObservationKind, ProcessSpec, StepResult, Worker,
 };
 
-/// Code in Rust that scenarios name as `actor = "..."`: gives the process that runs it, or says
-/// what is wrong with its parameters; `None` if it is none of the caller's, but perhaps one of
-/// [`crate::actor`].
+/// Resolves Rust actors that scenarios refer to with `actor = "..."`. Returns the process
+/// specification, or an error about its parameters, or `None` to fall back to the built-in actors
+/// in [`crate::actor`].
 pub type Actors<'a> =
     dyn Fn(&Process, &str, &BTreeMap<Arc<str>, Value>) -> Option<Result<ProcessSpec, String>> + 'a;
 
-/// A case cannot be explored as it is written.
+/// An error in a case that prevents its exploration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("process `{process}`: {message}")]
 pub struct CaseError {
-    /// The process.
+    /// The process name.
     pub process: Arc<str>,
-    /// What is wrong.
+    /// The error message.
     pub message: String,
 }
 
-/// The exploration of a case on `db`, an empty database of the case's kind. Limits, modes and
-/// progress are the caller's.
+/// Builds the explorer for a case on `db`, an empty database of the case's kind. The caller chooses
+/// the limits, the search mode and the progress reporting.
 ///
 /// # Errors
-/// An actor that does not exist, or does not take its parameters.
+/// Fails if an actor does not exist or rejects its parameters.
 pub fn explorer(
     case: &Case,
     mut db: BoxedEngine,
@@ -53,7 +53,7 @@ pub fn explorer(
         });
     }
     db.set_found_rows(case.found_rows);
-    // Scripts count their rounds themselves: one of them is many rounds of a step function.
+    // Scripts count their own rounds. One script round spans many rounds of the step function.
     let mut bounds = case.bounds.clone();
     bounds.rounds = 0;
     let mut explorer = Explorer::from_boxed(db)
@@ -85,8 +85,8 @@ pub fn explorer(
     Ok(add_properties(explorer, case))
 }
 
-/// How many of the processes, from the first one on, differ in nothing but their number: a group of
-/// scripts that is declared at once.
+/// Returns the number of leading processes that differ only in their number, which is a group of
+/// scripts declared together.
 fn identical_count(processes: &[Process]) -> usize {
     let group = &processes[0].group;
     let is_next = |(at, process): (usize, &Process)| {
@@ -137,7 +137,8 @@ fn process_spec(
     Ok(spec)
 }
 
-/// A process of steps: one step a round, so that all it remembers is its [`ScriptState`].
+/// Builds the process for a script. Each round runs one step, so the process's only state is its
+/// [`ScriptState`].
 fn script_process(script: Script, process: &Process) -> ProcessSpec {
     let start = script.start();
     let script = Arc::new(script);
@@ -151,7 +152,7 @@ fn script_process(script: Script, process: &Process) -> ProcessSpec {
                 Err(error) => return RoundResult::Invalid(error),
             };
             for (slot, session) in sessions.into_iter().enumerate() {
-                // A session that the step opened anew is there in the next step as well.
+                // A session that the step reopened must be available in the next step too.
                 if let Some(session) = session
                     && !session.is_kept()
                 {
@@ -165,15 +166,15 @@ fn script_process(script: Script, process: &Process) -> ProcessSpec {
         }
     };
     let mut spec = ProcessSpec::steps(process.label.to_string(), start, round);
-    // It knows itself which of its sessions are gone.
+    // The script tracks its own lost sessions.
     spec.reconnects = false;
     spec
 }
 
-/// What came of a step of a script.
+/// The result of one step of a script.
 enum RoundResult {
     Done(Control<ScriptState>),
-    /// The file is wrong; the program that it describes did not fail.
+    /// The scenario file has an error. The program that it describes did not fail.
     Invalid(EvalError),
 }
 
@@ -210,7 +211,7 @@ fn add_properties(mut explorer: Explorer, case: &Case) -> Explorer {
     explorer
 }
 
-/// The events of a process that is an actor: it does not tell them itself.
+/// The events declared for an actor process, which does not emit them itself.
 struct ActorEvents {
     label: Arc<str>,
     events: Option<Arc<[Event]>>,
@@ -228,7 +229,7 @@ impl ActorEvents {
     }
 }
 
-/// A property over events as a monitor of the explorer.
+/// Adapts a scenario's event property to the explorer's monitor interface.
 struct MonitorAdapter {
     monitor: EventMonitor,
     events: Arc<[ActorEvents]>,
@@ -258,7 +259,7 @@ impl MonitorAdapter {
         )
     }
 
-    /// What the answer to a step of an actor tells this property.
+    /// Evaluates this property's events for the response to a step of an actor.
     fn actor_events(
         &self,
         process: usize,

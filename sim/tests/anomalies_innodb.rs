@@ -1,12 +1,12 @@
-//! The matrix of isolation anomalies on simulated MySQL and MariaDB: every cell as it was observed on the
-//! server (`anomalies/matrix.tsv`).
+//! Checks the isolation anomaly matrix on simulated MySQL and MariaDB. Every cell must match the
+//! result observed on the real server (`anomalies/matrix.tsv`).
 
 use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
 use rowlock_scenarios::anomaly::{self, Cell};
 use rowlock_sim::harness::SimHarness;
 
-/// The server that a cell was observed on.
+/// Returns the server flavor on which a cell was observed.
 fn cell_flavor(cell: &Cell) -> Option<Flavor> {
     match (&*cell.engine, &*cell.version) {
         ("MySQL", _) => Some(Flavor::MYSQL),

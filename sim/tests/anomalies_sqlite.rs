@@ -1,5 +1,5 @@
-//! The SQLite columns of the matrix of isolation anomalies, on the simulator: every cell as it was
-//! observed on SQLite itself (the same table is observed anew on it by the tests of live sessions).
+//! Checks the SQLite columns of the isolation anomaly matrix on the simulator. Every cell must
+//! match the result observed on real SQLite, which the live tests verify against the same table.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use rowlock_sqlite::Sqlite;
 
 fn read(name: &str) -> String {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/anomalies");
-    std::fs::read_to_string(folder.join(name)).expect("the anomalies can be read")
+    std::fs::read_to_string(folder.join(name)).expect("the anomaly file is readable")
 }
 
 #[test]
@@ -26,10 +26,10 @@ fn every_cell_is_as_observed() {
         });
         let script = anomalies.iter().find(|a| a.name == cell.anomaly);
         let script = script.expect("a script for the cell");
-        let mut level = cell.settings().expect("the level is understood");
+        let mut level = cell.settings().expect("the isolation level is valid");
         let mut got = anomaly::run(&mut harness, script, &level).expect("the script runs");
         if cell.difference(&got).is_some() {
-            // Who of several waiters is first is open.
+            // The order in which several waiters resume is nondeterministic.
             level.latest_first = true;
             got = anomaly::run(&mut harness, script, &level).expect("the script runs");
         }

@@ -1,4 +1,4 @@
-//! Faults, time and cancellation, on the simulated PostgreSQL.
+//! Tests fault injection, clock advances and cancellation on the simulated PostgreSQL.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ fn violation(exploration: Exploration) -> Violation {
     }
 }
 
-/// The schedule in words.
+/// Describes each event of the schedule.
 fn events(violation: &Violation) -> Vec<String> {
     let event = |event: &rowlock_model::schedule::Event| {
         let description = match (&event.choice, &event.statement) {
@@ -82,7 +82,7 @@ async fn lock_nowait(mut worker: Worker) {
     let _ = session.execute(sql, &[]).await;
 }
 
-/// Violated when a lock is not to be had although its holder has crashed.
+/// A monitor that is violated when a lock is unavailable after its holder has crashed.
 struct OrphanedLock;
 
 impl Monitor for OrphanedLock {
@@ -134,7 +134,7 @@ fn a_crash_leaves_a_half_open_session_until_the_server_notices() {
             "other SELECT n FROM job WHERE id = 1 FOR UPDATE NOWAIT: error 55P03",
         ]
     );
-    // With a server that notices at once there is no such lock.
+    // If the server detects the crash immediately, the lock is released in time.
     let found = run(crash(explorer()).detect_crashes_immediately());
     assert_eq!(found.verdict, Verdict::Holds);
 }
@@ -263,7 +263,7 @@ fn clock_advances_to_the_deadline_of_a_skewed_process() {
             });
         events(&violation(run(explorer)))
     };
-    // The lease ends 10 s after the start; `<` needs a moment more.
+    // The lease expires 10 s after the start, and `<` requires a slightly later time.
     assert_eq!(
         take(0),
         [
@@ -273,7 +273,7 @@ fn clock_advances_to_the_deadline_of_a_skewed_process() {
         ]
     );
     assert_eq!(take(4_000_000)[0], " +6001000us");
-    // A clock that is 20 s ahead sees it over at once.
+    // A process whose clock is 20 s ahead sees the lease as already expired.
     assert_eq!(take(20_000_000)[0], " +1us");
 }
 

@@ -1,4 +1,5 @@
-//! Scenarios of steps on simulated MySQL and MariaDB: switches between two record locks of one statement.
+//! Tests scenarios on simulated MySQL and MariaDB, including preemption between two record locks of
+//! one statement.
 
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_mysql::MySql;
@@ -72,14 +73,15 @@ fn updates_in_opposite_order_deadlock_at_row_granularity() {
             pauses.iter().any(|step| step == "downward pauses"),
             "{pauses:#?}"
         );
-        // Neither waits for the other before it has a row: statement by statement nothing happens.
+        // At statement granularity the updates cannot interleave, so there is no deadlock.
         let found = explore(flavor, TWO_UPDATES);
         assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
     }
 }
 
-/// A worker holds row 1, and says so. A guard counts the rows of the group, then those of them that can be
-/// locked, and passes if the counts are equal. A producer adds a row that comes first.
+/// A worker locks row 1 and signals that it has. A guard counts the rows of the group, then counts
+/// those that it can lock, and passes if the counts are equal. A producer inserts a row that sorts
+/// first.
 const TWO_COUNTS: &str = "
 isolation = ['read committed']
 setup = '''
@@ -124,7 +126,8 @@ fn two_count_guard_passes_if_a_row_is_inserted_between_the_counts() {
         let found = explore(flavor, TWO_COUNTS);
         assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
     }
-    // A count that is older than the row ends the statement.
+    // On MariaDB 11.8 the statement fails, because the row is newer than the snapshot of the first
+    // count.
     let found = explore(
         Flavor::MARIADB_11_8,
         &format!("granularity = 'row'\n{TWO_COUNTS}"),
@@ -132,8 +135,8 @@ fn two_count_guard_passes_if_a_row_is_inserted_between_the_counts() {
     assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
 }
 
-/// On one path the table has been altered, on another one another table was, as many times. What was planned
-/// on the first does not fit the second.
+/// Two paths alter different tables the same number of times. A plan cached on one path must not be
+/// reused on the other.
 #[test]
 fn statements_are_planned_for_the_schema_of_their_path() {
     let found = explore(
@@ -161,7 +164,8 @@ sql = 'SELECT id FROM b WHERE v = 2'
     assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
 }
 
-/// Who alters last, and who creates first, decides what the writer stores; nothing else tells the states before it apart.
+/// The value that the writer stores depends on which process alters the table last and which
+/// creates the view first. Only the definitions distinguish the preceding states.
 #[test]
 fn schema_definitions_distinguish_states() {
     let found = explore(

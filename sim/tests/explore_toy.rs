@@ -1,7 +1,7 @@
-//! The explorer on the toy database: counts, mutants, determinism.
+//! Tests the explorer on the toy database: state counts, mutants and determinism.
 //!
-//! The expected counts of states and transitions are those of an independent, hand-written model of
-//! the same workload in a general model checker; the numbers of interleavings are exact as well.
+//! The expected state and transition counts come from an independent, hand-written model of the
+//! same workload in a general-purpose model checker. The interleaving counts are exact too.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,7 +31,7 @@ fn workers(toy: Toy, n: usize, crashes: u32) -> Explorer {
 fn run(explorer: Explorer) -> DetailedExploration {
     explorer
         .run_detailed(&mut |_| ControlFlow::Continue(()))
-        .expect("the exploration can be carried out")
+        .expect("the exploration runs")
 }
 
 fn violation(exploration: Exploration) -> Violation {
@@ -60,12 +60,13 @@ fn counts_match_the_reference_model() {
     }
 }
 
-/// The workload as a plain model: what each worker holds, and the rows.
+/// A reference model of the workload: the state of each row and worker.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Model {
-    /// Of each row: pending, running or done; its owner and who has locked it, one up.
+    /// For each row: its status (pending, running or done), its owner and its lock holder. Workers
+    /// are numbered from 1.
     rows: Vec<(u8, u8, u8)>,
-    /// Of each worker: its next statement (4 = it has quit, 5 = it has crashed), and its row.
+    /// For each worker: its next statement (4 if it has exited, 5 if it has crashed) and its row.
     workers: Vec<(u8, usize)>,
     crashes: u32,
 }
@@ -130,7 +131,7 @@ impl Model {
         all
     }
 
-    /// States and transitions.
+    /// Returns the numbers of states and transitions.
     fn counts(workers: usize, rows: usize, crashes: u32) -> (u64, u64) {
         let first = Model {
             rows: vec![(0, 0, 0); rows],
@@ -156,7 +157,7 @@ fn assert_counts_match_model(workers_max: usize) {
         for m in 2..=4u8 {
             for crashes in 0..=2 {
                 let found = workers(Toy::new(m), n, crashes).run();
-                let counts = found.expect("it can be explored").counts;
+                let counts = found.expect("the exploration runs").counts;
                 let model = Model::counts(n, usize::from(m), crashes);
                 let label = format!("({n},{m},{crashes})");
                 assert_eq!((counts.states, counts.transitions), model, "{label}");
@@ -180,10 +181,12 @@ fn counts_match_the_model_for_five_workers() {
 
 #[test]
 fn code_is_polled_once_per_history() {
-    // 1 start, 5 answers to the claim, 3 more for each of 4 rows, of which the last begins anew.
+    // One poll to start, 5 for the possible claim results, and 3 more for each of the 4 rows, the
+    // last of which restarts the loop.
     let found = run(workers(Toy::new(4), 5, 0)).exploration;
     assert_eq!(found.counts.polls, 18);
-    // The whole loop in one future remembers what it has done, until it is over.
+    // With the whole loop in one future, the local state includes the worker's history until it
+    // exits.
     let looping = Explorer::new(Toy::new(4)).process("worker", toy::looping_worker);
     let looping = looping.count(5).reductions(Reductions::NONE);
     let found = run(looping).exploration;
@@ -201,7 +204,7 @@ fn states_are_few_where_interleavings_are_many() {
     assert!((3.4e7..3.6e7).contains(&interleavings), "{interleavings}");
 }
 
-/// No two workers hold the same row between claim and done.
+/// Checks that no two workers hold the same row between claim and completion.
 struct OneHolder;
 
 impl Monitor for OneHolder {
@@ -247,7 +250,8 @@ impl Monitor for OneHolder {
             }
         }
         if &*reply.tag == "UPDATE" && reply.affected == 1 {
-            // Either the mark (still held) or the end of the work; the end has no lock any more.
+            // An update is either the mark, after which the row is still held, or the completion,
+            // which releases it.
             if matches!(seen.choice, Choice::Step(_, request) if request.0 == 3) {
                 holders.retain(|(holder, _)| *holder != process.0);
             }
@@ -273,8 +277,8 @@ fn a_waiting_claim_resumes_promptly_in_schedules() {
     let found = run(workers(toy(), 2, 0)).exploration;
     assert_eq!(found.verdict, Verdict::Holds);
     assert!(found.counts.waits > 0);
-    // The state in which both jobs are running is reached through a wait, and the waiter goes on
-    // as soon as it can.
+    // The state in which both jobs are running is reached through a wait, and the waiter resumes as
+    // early as possible.
     let both = run(workers(toy(), 2, 0).monitor(BothRunning(0))).exploration;
     let schedule = violation(both).schedule;
     let kinds: Vec<String> = schedule
@@ -294,7 +298,7 @@ fn a_waiting_claim_resumes_promptly_in_schedules() {
     );
 }
 
-/// Violated when a session resumes.
+/// A monitor that is violated when a session resumes.
 struct BothRunning(u8);
 
 impl Monitor for BothRunning {
@@ -334,7 +338,7 @@ fn the_same_exploration_twice_gives_the_same_bytes() {
         };
         workers(Toy::new(3), 3, 1)
             .random(random, &mut |_| ControlFlow::Continue(()))
-            .expect("the executions can be carried out")
+            .expect("the executions run")
     };
     assert_eq!(random(7), random(7));
     assert_ne!(random(7).counts, random(8).counts);
@@ -360,7 +364,7 @@ fn random_executions_find_a_mutant_and_shrink_it() {
         let found = workers(toy, 3, 0)
             .monitor(OneHolder)
             .random(random, &mut |_| ControlFlow::Continue(()))
-            .expect("the executions can be carried out");
+            .expect("the executions run");
         assert_eq!(violation(found).schedule.events.len(), 2, "{strategy:?}");
     }
 }
@@ -377,11 +381,11 @@ fn every_strategy_reaches_nearly_every_state_of_a_small_workload() {
         let run = || {
             workers(Toy::new(2), 3, 0)
                 .random(random, &mut |_| ControlFlow::Continue(()))
-                .expect("the executions can be carried out")
+                .expect("the executions run")
         };
         let found = run();
         assert_eq!(found, run(), "{strategy:?}");
-        // All 199 but the initial one can be met.
+        // All 199 states except the initial one can be counted.
         let states = found.counts.states;
         assert!((150..=198).contains(&states), "{strategy:?}: {states}");
         let Verdict::Incomplete(text) = &found.verdict else {
@@ -398,13 +402,17 @@ fn every_strategy_reaches_nearly_every_state_of_a_small_workload() {
 fn feasible_schedule_is_replayed_and_infeasible_one_rejected() {
     let mutant = || workers(Toy::new(2).with(Mutant::ClaimIgnoresLocks), 2, 0).monitor(OneHolder);
     let found = violation(run(mutant()).exploration);
-    let replayed = mutant().replay(&found.schedule).expect("it is possible");
+    let replayed = mutant()
+        .replay(&found.schedule)
+        .expect("the schedule is feasible");
     assert_eq!(replayed.schedule, found.schedule);
     assert_eq!(replayed.violation, Some((found.property, found.detail)));
 
     let mut impossible = found.schedule;
     impossible.events[1].choice = Choice::Resume(rowlock_model::schedule::SessionId(1));
-    let error = mutant().replay(&impossible).expect_err("nobody waits");
+    let error = mutant()
+        .replay(&impossible)
+        .expect_err("no session is blocked");
     assert_eq!(
         error.to_string(),
         "event 2 of the schedule, worker-2 resumes, is not possible here; \
@@ -426,7 +434,9 @@ fn a_nondeterministic_process_is_reported() {
         .process("flaky", flaky)
         .count(2)
         .run();
-    let text = error.expect_err("it is noticed").to_string();
+    let text = error
+        .expect_err("the nondeterminism is detected")
+        .to_string();
     assert_eq!(
         text,
         "process `flaky-1` is not deterministic: after the same history it went on differently\n\
@@ -441,14 +451,14 @@ fn a_panic_is_a_violation_and_a_foreign_await_an_error() {
         let reply = session
             .execute("claim", &[])
             .await
-            .expect("it is well-formed");
+            .expect("the statement is valid");
         assert!(reply.scalar().is_some(), "no job left");
     };
     let found = Explorer::new(Toy::new(1))
         .process("p", panics)
         .count(2)
         .run();
-    let found = violation(found.expect("the exploration can be carried out"));
+    let found = violation(found.expect("the exploration runs"));
     assert_eq!(found.property, "panic");
     assert_eq!(found.detail, "p-2: no job left");
 
@@ -468,7 +478,7 @@ fn process_blocked_forever_is_a_violation() {
     };
     let toy = Toy::new(1).with(Mutant::ClaimWaits);
     let found = Explorer::new(toy).process("leaks", leaks).count(2).run();
-    let found = violation(found.expect("the exploration can be carried out"));
+    let found = violation(found.expect("the exploration runs"));
     assert_eq!(found.property, "stuck");
     assert_eq!(found.detail, "leaks-2 waits for row 0 held by leaks-1");
 }
@@ -476,9 +486,12 @@ fn process_blocked_forever_is_a_violation() {
 #[test]
 fn no_contention_is_vacuous() {
     let alone = || Explorer::new(Toy::new(2)).steps("worker", (), toy::worker);
-    let found = alone().run().expect("the exploration can be carried out");
+    let found = alone().run().expect("the exploration runs");
     assert_eq!(found.verdict, Verdict::Vacuous("nothing contended".into()));
-    let found = alone().allow_no_contention().run().expect("it can");
+    let found = alone()
+        .allow_no_contention()
+        .run()
+        .expect("the exploration runs");
     assert_eq!(found.verdict, Verdict::Holds);
 }
 
@@ -486,7 +499,7 @@ fn no_contention_is_vacuous() {
 fn tasks_timers_and_notifications_of_one_process() {
     use rowlock_model::Task as _;
     use std::time::Duration;
-    // A task holds the claim; the main task gives up after a while and aborts it.
+    // A spawned task runs the claim, and the main task times out and aborts it.
     let process = |mut worker: Worker| async move {
         let host = worker.host.clone();
         let mut session = worker.session();
@@ -518,7 +531,7 @@ fn tasks_timers_and_notifications_of_one_process() {
             .must_happen(),
         )
         .run()
-        .expect("the exploration can be carried out");
+        .expect("the exploration runs");
     assert_eq!(found.verdict, Verdict::Holds);
 }
 
@@ -535,6 +548,6 @@ fn a_step_function_keeps_its_local_state() {
         .steps("worker", 0u8, step)
         .count(2)
         .run();
-    let found = found.expect("the exploration can be carried out");
+    let found = found.expect("the exploration runs");
     assert_eq!(found.verdict, Verdict::Holds);
 }

@@ -1,5 +1,5 @@
-//! Guarantees that need no query: known anomalies are found and named where the servers allow them,
-//! and nothing is found where they do not.
+//! Tests the built-in guarantees. Known anomalies must be found and named where the servers allow
+//! them, and nothing must be found elsewhere.
 
 use rowlock_engine::database::Engine;
 use rowlock_explorer::{Explorer, ProcessSpec, Worker};
@@ -11,7 +11,7 @@ use rowlock_postgres::Postgres;
 use rowlock_scenarios::anomaly::{self, Cell};
 use rowlock_sqlite::Sqlite;
 
-/// A process that sends these statements and ends at the first error.
+/// Adds a process that runs `statements` and rolls back at the first error.
 fn process(
     explorer: Explorer,
     name: &str,
@@ -49,14 +49,14 @@ fn explore<D: Engine + Clone>(
     for guarantee in guarantees {
         explorer = explorer.guarantee(*guarantee);
     }
-    match explorer.run().expect("it can be explored").verdict {
+    match explorer.run().expect("the exploration runs").verdict {
         Verdict::Holds => None,
         Verdict::Violated(violation) => Some(violation),
         other => panic!("{other}"),
     }
 }
 
-/// Read, then write what follows from it.
+/// Each transaction reads a row and then writes a value derived from it.
 const LOST_UPDATE: [&[&str]; 2] = [
     &[
         "BEGIN",
@@ -72,7 +72,7 @@ const LOST_UPDATE: [&[&str]; 2] = [
     ],
 ];
 
-/// Both read both rows and each writes one of them.
+/// Both transactions read both rows, and each writes a different one.
 const WRITE_SKEW: [&[&str]; 2] = [
     &[
         "BEGIN",
@@ -100,7 +100,7 @@ const READ_ONLY: [&[&str]; 3] = [
     &["SELECT v FROM t"],
 ];
 
-/// What one statement does by itself is atomic.
+/// Read-modify-write within a single statement, which is atomic.
 const ATOMIC: [&[&str]; 2] = [
     &["UPDATE t SET v = v + 1 WHERE id = 1"],
     &["BEGIN", "UPDATE t SET v = v + 1 WHERE id = 1", "COMMIT"],
@@ -132,7 +132,7 @@ fn lost_update_is_not_serializable() {
         assert!(!innodb(Rr));
         assert!(innodb(Ser));
     }
-    // InnoDB of MariaDB 11.8 refuses to change what its snapshot does not see.
+    // InnoDB in MariaDB 11.8 rejects changes to a row version that its snapshot cannot see.
     assert!(is_serializable(
         MySql::new(Flavor::MARIADB_11_8),
         Rr,
@@ -160,7 +160,7 @@ fn write_skew_is_not_serializable() {
 #[test]
 fn read_only_transaction_anomaly_is_found() {
     let postgres = |level| is_serializable(Postgres::default(), level, &READ_ONLY);
-    // Without the reader two orders are left, and both are serial.
+    // Without the reader only two orders remain, and both are serializable.
     assert!(is_serializable(Postgres::default(), Rr, &READ_ONLY[..2]));
     assert!(!postgres(Rr));
     assert!(postgres(Ser));
@@ -191,7 +191,7 @@ fn serializability_violation_explains_the_difference() {
         "{}",
         violation.detail
     );
-    // Two transactions of four statements, and who waits goes on: nothing else.
+    // The schedule has only two transactions of four statements each, and one resumption.
     assert!(
         violation.schedule.events.len() <= 9,
         "{:#?}",
@@ -244,7 +244,7 @@ fn finished_process_must_release_its_resources() {
     );
 }
 
-/// Whoever closes a session, or loses it, leaves nothing behind: the server ends it.
+/// A closed or lost session leaks nothing, because the server terminates it.
 #[test]
 fn closed_or_lost_session_leaks_nothing() {
     fn leaks<D: Engine + Clone>(db: D) -> Verdict {
@@ -264,14 +264,14 @@ fn closed_or_lost_session_leaks_nothing() {
         let explorer = Explorer::new(db).setup(TABLE).allow_no_contention();
         let explorer = explorer.process("p", run).bounds(bounds);
         let explored = explorer.guarantee(Guarantee::NoLeak).run();
-        explored.expect("it can be explored").verdict
+        explored.expect("the exploration runs").verdict
     }
     assert_eq!(leaks(Postgres::default()), Verdict::Holds);
     assert_eq!(leaks(MySql::new(Flavor::MYSQL)), Verdict::Holds);
     assert_eq!(leaks(Sqlite::default()), Verdict::Holds);
 }
 
-/// What is found of this anomaly on a database, whatever the order of statements.
+/// Returns the anomaly, if any, that some interleaving of the programs shows on a database.
 fn find_anomaly<D: Engine + Clone>(
     db: D,
     level: Isolation,
@@ -310,7 +310,7 @@ fn anomalies_have_their_names() {
     ];
     assert_eq!(postgres(Rr, &PHANTOM).as_deref(), Some("no G2"));
     assert_eq!(postgres(Ser, &PHANTOM), None);
-    // Rows that no search would have found are nobody's business.
+    // Inserted rows that match no scan predicate create no dependency.
     const APART: [&[&str]; 2] = [
         &[
             "BEGIN",
@@ -353,7 +353,7 @@ fn a_cycle_is_shown_with_its_statements() {
     );
 }
 
-/// The programs of a script of the matrix, one a session.
+/// Splits a script of the matrix into one program per session.
 fn programs(
     anomaly: &anomaly::Anomaly,
     level: &anomaly::SessionSettings,
@@ -373,7 +373,7 @@ fn programs(
         .collect()
 }
 
-/// What the anomaly of a script is by Adya.
+/// Returns the guarantees that correspond to a script's anomaly in Adya's classification.
 fn anomaly_guarantees(name: &str) -> &'static [Guarantee] {
     match name {
         "G0" => &[Guarantee::NoG0],
@@ -403,7 +403,8 @@ fn anomaly_guarantees(name: &str) -> &'static [Guarantee] {
     }
 }
 
-/// Compares the cells of the matrix that pass with what is found by exploring their scripts.
+/// Compares the cells of the matrix that satisfy `filter` with the results of exploring their
+/// scripts.
 fn compare(filter: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
     let anomalies = anomaly::parse(include_str!("anomalies/anomalies.toml")).expect("anomalies");
     let cells = Cell::parse(include_str!("anomalies/matrix.tsv")).expect("a matrix");
@@ -454,10 +455,10 @@ fn compare(filter: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
             }
         };
         count += 1;
-        // What these compare is the value at the end; the dependencies are a cycle all the same.
+        // These scripts check only the final value, but their dependencies can still form a cycle.
         let by_value = matches!(&*cell.anomaly, "P4-atomic" | "P4-cas");
-        // The matrix is about the order of the script: in others the first read of PMP-write is not
-        // repeatable.
+        // The matrix covers only the script's order. In other orders, the first read of PMP-write
+        // is not repeatable.
         let by_order = cell.level.starts_with("READ UNCOMMITTED") && cell.anomaly == "PMP-write";
         let allowed = cell.outcome == "allowed" || (by_value || by_order) && found.is_some();
         if allowed != found.is_some() {
@@ -503,7 +504,7 @@ fn explore_cell<D: Engine + Clone>(
     for guarantee in guarantees {
         explorer = explorer.guarantee(*guarantee);
     }
-    match explorer.run().expect("it can be explored").verdict {
+    match explorer.run().expect("the exploration runs").verdict {
         Verdict::Holds => None,
         Verdict::Violated(violation) => Some(violation),
         other => panic!("{}: {other}", anomaly.name),

@@ -1,5 +1,5 @@
-//! Scripts of several sessions, compared step by step with transcripts of the servers
-//! (`innodb/experiments.txt`): replies, who blocks whom, who goes on, lock lists.
+//! Runs multi-session scripts and compares them step by step with transcripts from the real servers
+//! (`innodb/experiments.txt`): results, blockers, resumptions and lock lists.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ fn parse(text: &str) -> Vec<Experiment> {
     all
 }
 
-/// Row numbers of tables without a key differ from server to server.
+/// Masks the hidden row IDs of tables without a primary key, which differ between servers.
 fn mask_row_ids(locks: &str) -> String {
     let mask = |field: &str| {
         let digits = field.strip_prefix("0x").unwrap_or(field);
@@ -70,12 +70,12 @@ fn mask_row_ids(locks: &str) -> String {
 struct ScriptRunner {
     server: Server,
     events: Vec<String>,
-    /// What each session answered last.
+    /// The last result of each session.
     last: BTreeMap<String, String>,
 }
 
 impl ScriptRunner {
-    /// Lets sessions go on; they are listed by name, as in the transcripts.
+    /// Resumes sessions and lists their results sorted by name, as in the transcripts.
     fn settle(&mut self, how: &str) {
         let mut events = Vec::new();
         for (session, result) in self.server.settle() {
@@ -163,12 +163,15 @@ impl ScriptRunner {
                     None => ("", argument),
                 };
                 let admin = self.server.session("ADM");
-                // Connections are numbered in the order in which they were made.
+                // Connection IDs are assigned in connection order.
                 let own = self.server.send(admin, "select connection_id()");
                 let Outcome::Done(Ok(reply)) = own else {
-                    panic!("the connection has no number: {own:?}")
+                    panic!("cannot get the connection ID: {own:?}")
                 };
-                let first = reply.rows[0][0].as_int().expect("it is a number") - i64::from(admin.0);
+                let first = reply.rows[0][0]
+                    .as_int()
+                    .expect("the connection ID is an integer")
+                    - i64::from(admin.0);
                 let id = first + i64::from(self.server.sessions[name].0);
                 self.server.send(admin, &format!("kill {query}{id}"));
                 self.events.push(format!("KILL {argument}"));
@@ -197,7 +200,8 @@ impl ScriptRunner {
                     Outcome::Blocked | Outcome::Paused(_) => {
                         let before = self.events.len();
                         self.settle("goes on");
-                        // Whoever died of its wait is told of after the wait.
+                        // Transcripts list a deadlock victim after the wait that caused the
+                        // deadlock.
                         let later = self.events.split_off(before);
                         if self.server.db.is_busy(session) {
                             let blocked = self.blocked(name);
@@ -211,7 +215,7 @@ impl ScriptRunner {
     }
 }
 
-/// Runs a script; who goes on first where several can is what `picks` says.
+/// Runs a script. `picks` selects the session that resumes first whenever several can.
 fn run(experiment: &Experiment, target: &Target, picks: &[usize]) -> (Vec<String>, Vec<usize>) {
     let mut server = Server::new(target);
     let setup: Vec<String> = experiment
@@ -234,7 +238,7 @@ fn run(experiment: &Experiment, target: &Target, picks: &[usize]) -> (Vec<String
     (run.events, run.server.choices)
 }
 
-/// A line of a session's last answer that it had given before already.
+/// Returns whether a `last` line only repeats a result that the session has already reported.
 fn is_repeated(event: &str, before: &[String]) -> bool {
     let mut words = event.splitn(3, ' ');
     let (Some(name), Some("last"), Some(rest)) = (words.next(), words.next(), words.next()) else {
@@ -255,12 +259,12 @@ fn is_repeated(event: &str, before: &[String]) -> bool {
 fn expected(events: &[String]) -> Vec<String> {
     let mut kept: Vec<String> = Vec::new();
     for event in events {
-        // How long it took is not compared.
+        // Durations are not compared.
         let event = event.split(" after ~").next().unwrap_or(event).to_owned();
         if is_repeated(&event, &kept) {
             continue;
         }
-        // The client's own words for a connection that is gone, and numbers of connections.
+        // Remove the client's own wording for a lost connection, and mask connection IDs.
         let event = match event
             .split_once(" (SSL")
             .or_else(|| event.split_once(" (Broken"))
@@ -284,7 +288,7 @@ fn mask_threads(event: &str) -> String {
     format!("ADM [[{}", rows.collect::<Vec<_>>().join("], ["))
 }
 
-/// Long messages were cut off when they were written down.
+/// The length at which messages were truncated in the transcripts.
 const MESSAGE_MAX: usize = 160;
 
 fn is_equal_event(found: &str, expected: &str) -> bool {
@@ -300,7 +304,7 @@ fn compare(experiment: &Experiment, target: &Target, events: &[String]) -> Resul
     let expected = expected(events);
     let mut picks: Vec<usize> = Vec::new();
     let mut first = None;
-    // Where the server leaves open who goes on first, one of the orders must give the transcript.
+    // Where the resumption order is nondeterministic, at least one order must match the transcript.
     for _ in 0..64 {
         let (found, choices) = run(experiment, target, &picks);
         let found: Vec<String> = found.iter().map(|event| mask_threads(event)).collect();
@@ -331,7 +335,8 @@ fn compare(experiment: &Experiment, target: &Target, events: &[String]) -> Resul
     ))
 }
 
-/// Compares each transcript whose name has the text of the variable `ROW`; how many there were, and the differences.
+/// Compares each transcript whose name contains the value of the `ROW` environment variable.
+/// Returns the number compared and the differences.
 fn find_differences(experiments: &[Experiment]) -> (usize, Vec<(String, String)>) {
     let filter = std::env::var("ROW").unwrap_or_default();
     let mut failed = Vec::new();
@@ -366,7 +371,7 @@ fn concurrent_sessions_match_the_servers() {
     report("transcripts", total, &failed, list);
 }
 
-/// Scripts of `innodb/sessions.py`: rules found since, and random programs.
+/// Checks the scripts from `innodb/sessions.py`: additional locking rules and random programs.
 #[test]
 fn random_sessions_match_the_servers() {
     let (total, failed) = find_differences(&parse(include_str!("innodb/sessions.txt")));
@@ -375,9 +380,9 @@ fn random_sessions_match_the_servers() {
     report("transcripts of random sessions", total, &failed, list);
 }
 
-/// Scripts that were run elsewhere (`innodb/sessions.py`).
+/// Checks an external file of transcripts recorded with `innodb/sessions.py`.
 #[test]
-#[ignore = "compares the file that ROWS names"]
+#[ignore = "compares the file named by ROWS"]
 fn external_transcripts_match() {
     let path = std::env::var("ROWS").expect("ROWS=file");
     let text = std::fs::read_to_string(path).expect("the file is readable");

@@ -1,5 +1,5 @@
-//! What single statements lock, compared with what the servers were seen to lock
-//! (`innodb/footprints.txt`): result and exact lock list.
+//! Compares the result and the exact lock list of single statements with those observed on the real
+//! servers (`innodb/footprints.txt`).
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ struct Row {
     locks: String,
 }
 
-/// The set-ups of a file that says them itself, and its rows.
+/// Parses a file into its fixtures, including the built-in ones, and its test rows.
 fn parse(text: &str) -> (BTreeMap<String, Vec<String>>, Vec<Row>) {
     let mut rows = Vec::new();
     let mut fixtures = BTreeMap::new();
@@ -111,7 +111,7 @@ fn statement_locks_match_the_servers() {
     report("footprints", rows.len(), &failed, list);
 }
 
-/// Rows of random statements (`innodb/observe.py`). Those that differ are listed, each with a reason.
+/// Checks random statements (`innodb/observe.py`). Each known difference is listed with a reason.
 #[test]
 fn random_statement_locks_match_the_servers() {
     let (fixtures, rows) = parse(include_str!("innodb/random.txt"));
@@ -124,7 +124,7 @@ fn random_statement_locks_match_the_servers() {
     );
 }
 
-/// Kinds of conditions with kinds of statements (`innodb/grid.py`).
+/// Checks every combination of predicate kind and statement kind (`innodb/grid.py`).
 #[test]
 fn locks_of_every_predicate_kind_match_the_servers() {
     let (fixtures, rows) = parse(include_str!("innodb/grid.txt"));
@@ -137,7 +137,7 @@ fn locks_of_every_predicate_kind_match_the_servers() {
     );
 }
 
-/// Rows of statements that the planner treats in a special way: `innodb/planned.txt`.
+/// Checks statements that the optimizer treats specially (`innodb/planned.txt`).
 #[test]
 fn optimized_statement_locks_match_the_servers() {
     let (fixtures, rows) = parse(include_str!("innodb/planned.txt"));
@@ -162,10 +162,10 @@ fn find_differences(
     compared.collect()
 }
 
-/// Rows that were observed elsewhere, in the format of `innodb/footprints.txt`; a line `fixture NAME SQL; SQL`
-/// adds a set-up.
+/// Checks an external file in the format of `innodb/footprints.txt`. A line `fixture NAME SQL; SQL`
+/// adds a fixture.
 #[test]
-#[ignore = "compares the file that ROWS names"]
+#[ignore = "compares the file named by ROWS"]
 fn external_rows_match() {
     let path = std::env::var("ROWS").expect("ROWS=file");
     let text = std::fs::read_to_string(path).expect("the file is readable");

@@ -1,18 +1,18 @@
-//! Golden scripts of simulated MySQL and MariaDB: what is answered, who waits for whom, and what is locked.
+//! Golden scripts for simulated MySQL and MariaDB, covering results, blocking and locks.
 //!
-//! A script is a list of commands, `---`, and the output, which `UPDATE_GOLDENFILES=1 cargo test -p
-//! rowlock-sim --test innodb_scripts` writes anew. Expected output comes from a real server.
+//! A script consists of commands, `---` and the expected output, which comes from a real server.
+//! `UPDATE_GOLDENFILES=1 cargo test -p rowlock-sim --test innodb_scripts` rewrites the output.
 //!
 //! | command | meaning |
 //! | --- | --- |
-//! | `a:> SQL` | session `a` (opened when first named) sends one statement |
-//! | `level "read committed"` | the level of sessions opened from here on |
-//! | `clock ms=1200` | time passes on the server |
-//! | `granularity row` | from now on statements pause before record locks |
-//! | `continue a` | session `a`, which pauses before a record lock, goes on |
-//! | `kill a` | the server ends a session |
-//! | `found-rows` | sessions that are opened from here on count matched rows |
-//! | `locks` | all explicit locks in MySQL's notation |
+//! | `a:> SQL` | session `a` (opened on first use) sends one statement |
+//! | `level "read committed"` | sets the isolation level of sessions opened later |
+//! | `clock ms=1200` | advances the server's clock |
+//! | `granularity row` | makes later statements pause before record locks |
+//! | `continue a` | continues session `a`, which is paused before a record lock |
+//! | `kill a` | terminates session `a` |
+//! | `found-rows` | makes sessions opened later count matched rows |
+//! | `locks` | prints all explicit locks in MySQL's notation |
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -65,7 +65,7 @@ impl Runner for ScriptRunner {
         let mut args = command.consume_args();
         match &*command.name {
             "level" => {
-                let level = args.next_pos().ok_or("which level?")?;
+                let level = args.next_pos().ok_or("missing isolation level")?;
                 self.0.level = level.parse()?;
             }
             "clock" => {
@@ -79,17 +79,17 @@ impl Runner for ScriptRunner {
                 self.0.db.set_granularity(granularity)?;
             }
             "continue" => {
-                let name = args.next_pos().ok_or("which session?")?.to_owned();
+                let name = args.next_pos().ok_or("missing session name")?.to_owned();
                 let session = self.0.session(&name);
                 if !self.0.db.pauses().iter().any(|p| p.session == session) {
-                    return Err(format!("{name} does not pause").into());
+                    return Err(format!("{name} is not paused").into());
                 }
                 let outcome = self.0.proceed(session);
                 output = self.outcome(session, outcome);
                 self.settle(&mut output);
             }
             "kill" => {
-                let name = args.next_pos().ok_or("which session?")?.to_owned();
+                let name = args.next_pos().ok_or("missing session name")?.to_owned();
                 let session = self.0.session(&name);
                 self.0.db.terminate(session);
                 self.settle(&mut output);
@@ -110,8 +110,8 @@ fn run_directory(folder: &str, target: &str) {
     let mut scripts = Vec::new();
     let mut folders = vec![root];
     while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).expect("the folder of scripts is readable") {
-            let path = entry.expect("its entries are").path();
+        for entry in std::fs::read_dir(&folder).expect("the script directory is readable") {
+            let path = entry.expect("the directory entry is readable").path();
             if path.is_dir() {
                 folders.push(path);
             } else {

@@ -1,9 +1,10 @@
-//! PostgreSQL's own isolation suite on the simulator: every permutation in `tiers.txt` prints what the
-//! suite expects, byte for byte, or is refused as not modelled. Wrong output is a failure always.
+//! Runs PostgreSQL's isolation test suite on the simulator. Every permutation listed in `tiers.txt`
+//! must either produce the expected output byte for byte or be rejected as unsupported. Wrong
+//! output is always a failure.
 //!
-//! The suite is fetched when the test runs (`isolation_suite/fetch.sh`) and kept in the target
-//! directory. Where that fails the tests are ignored, by name; with `ROWLOCK_REQUIRE_LIVE=1` that is
-//! a failure. How many permutations must at least be equal stands below, so that a loss is noticed.
+//! The suite is fetched when the test runs (`isolation_suite/fetch.sh`) and cached in the target
+//! directory. If that fails, the tests are listed as ignored; with `ROWLOCK_REQUIRE_LIVE=1` they
+//! fail. The specs that must match are listed below, so that regressions are detected.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,10 +17,10 @@ use rowlock_sim::spec_harness::SimSpecHarness;
 
 const TIERS: &str = include_str!("isolation_suite/tiers.txt");
 
-/// Specs that must come out equal in whole. A spec that is not named here may be refused.
+/// The specs that must match completely. Any other spec may be rejected as unsupported.
 const EQUAL: &str = include_str!("isolation_suite/equal.txt");
 
-/// A million rows: too slow without optimisation.
+/// Specs that use a million rows and are too slow in debug builds.
 const SLOW: &[&str] = &["multiple-row-versions"];
 
 fn main() -> ExitCode {
@@ -42,7 +43,7 @@ fn main() -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// The permutations of each spec that are listed.
+/// Returns the listed permutations of each spec.
 fn listed_permutations() -> BTreeMap<String, Vec<usize>> {
     let mut listed: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for line in TIERS.lines().filter(|line| !line.starts_with('#')) {
@@ -58,7 +59,7 @@ fn listed_permutations() -> BTreeMap<String, Vec<usize>> {
     listed
 }
 
-/// The directory of the suite, fetched if it is not there yet.
+/// Returns the directory of the suite, fetching it if necessary.
 fn fetch_suite() -> Result<PathBuf, String> {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("isolation-suite");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/isolation_suite/fetch.sh");

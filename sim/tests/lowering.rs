@@ -1,11 +1,11 @@
-//! Lowering against what PostgreSQL 15 answered (with `TimeZone = UTC`).
+//! Tests the binder against results recorded from PostgreSQL 15 (with `TimeZone = UTC`).
 //!
-//! * `lowering/expressions.txt`: for each expression, what `SELECT <expression>` gave: either
-//!   `= name, type: value`, or `! SQLSTATE message @byte`.
-//! * `lowering/statements.txt`: for each statement, the columns that the server announces
-//!   (`= name type, name type`), or the error of its analysis. `setup` lines make the schema.
-//! * `lowering/programs.txt`: the statements of known bugs of queues, outboxes and locks; blocks of
-//!   statements on a fresh schema, all of which must lower.
+//! * `lowering/expressions.txt`: the result of `SELECT <expression>` for each expression, either
+//!   `= name, type: value` or `! SQLSTATE message @byte`.
+//! * `lowering/statements.txt`: the result columns that the server describes for each statement
+//!   (`= name type, name type`), or the error from parse analysis. `setup` lines create the schema.
+//! * `lowering/programs.txt`: statements from known bugs in queues, outboxes and locks. Each block
+//!   starts with an empty schema, and every statement must bind.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ use rowlock_sql_postgres::plan::query::{Body, SubPlan};
 use rowlock_sql_postgres::plan::types::{EnumId, Type, output};
 use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
-/// A schema that grows by the plans it is given, and a host that knows nothing.
+/// A catalog built by applying DDL plans. It also serves as an evaluation host that supports
+/// nothing.
 #[derive(Default)]
 struct Schema {
     tables: Vec<Arc<Table>>,
@@ -78,7 +79,7 @@ impl Schema {
                 id: EnumId(self.enums.len() as u32),
                 ..labels
             })),
-            other => panic!("not expected here: {other:?}"),
+            other => panic!("unexpected DDL: {other:?}"),
         }
     }
 }
@@ -141,7 +142,7 @@ impl Host for Schema {
     }
 }
 
-/// Parses a text and lowers its statements; the plan of the last one that is not a control statement.
+/// Parses and binds `text`. Returns the plan of the last statement that is not a control statement.
 fn plan(text: &str, schema: &Schema) -> Result<Option<Plan>, DbError> {
     let mut last = None;
     for statement in parse::parse(text, Dialect::Postgres)? {
@@ -152,7 +153,7 @@ fn plan(text: &str, schema: &Schema) -> Result<Option<Plan>, DbError> {
     Ok(last)
 }
 
-/// A result in the form of the files.
+/// Formats a result in the notation of the test files.
 fn format_result(result: Result<String, DbError>) -> String {
     match result {
         Ok(text) => format!("= {text}"),
@@ -184,8 +185,9 @@ fn evaluate(expression: &str) -> Result<String, DbError> {
     Ok(format!("{}, {}: {text}", column.name, column.ty.name()))
 }
 
-/// Goes through a file of subjects and indented answers. What we refuse must be listed as refused;
-/// a leading `~` there allows another message and place for the same code.
+/// Checks a file of inputs and indented expected results. Unsupported inputs must be listed in
+/// `unsupported`. An entry with a leading `~` allows a different message and position for the same
+/// error code.
 fn compare(file: &str, unsupported: &[&str], run: impl Fn(&str) -> String) {
     let mut subject = "";
     let mut compared = 0;
@@ -260,7 +262,7 @@ fn parse_analysis_matches_postgresql() {
             other => panic!("{setup}: {other:?}"),
         }
     }
-    // A backtick is an operator for the server; the error comes one token later.
+    // The server treats a backtick as an operator, so it reports the error one token later.
     let unsupported = ["~SELECT `id` FROM job"];
     compare(file, &unsupported, |statement| {
         format_result(plan(statement, &schema).map(|plan| {

@@ -1,4 +1,4 @@
-//! Other ways to explore than all at once, and questions about loops.
+//! Tests the search modes other than the default exhaustive search, and liveness checks.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn violation(verdict: Verdict) -> Box<Violation> {
     }
 }
 
-/// The numbers that a path-count over the same workload gives (see `explore_toy.rs`).
+/// The count matches a path count over the same workload (see `explore_toy.rs`).
 #[test]
 fn exhaustive_search_reports_the_interleaving_count() {
     let explorer = queue(3, 2, 0).reductions(Reductions::NONE);
@@ -38,7 +38,7 @@ fn exhaustive_search_reports_the_interleaving_count() {
         found.exploration.counts.interleavings,
         Some(Interleavings::Exactly(6_360))
     );
-    // With reductions it is not said.
+    // With reductions, the count is not reported.
     assert_eq!(
         queue(3, 2, 0).run().expect("explored").counts.interleavings,
         None
@@ -48,7 +48,7 @@ fn exhaustive_search_reports_the_interleaving_count() {
 const COUNTER: &str =
     "CREATE TABLE t (id INT PRIMARY KEY, v INT NOT NULL); INSERT INTO t VALUES (1, 0)";
 
-/// Three workers, and an update that is lost as soon as two of them meet.
+/// Three workers that lose an update whenever two of them overlap.
 fn lost_update() -> Explorer {
     let work = |mut worker: Worker| async move {
         let mut session = worker.session();
@@ -85,7 +85,7 @@ fn delay_bounding_finds_a_minimal_counterexample_early() {
     let first = violation(first.verdict);
     assert_eq!(first.property, all.property);
     assert_eq!(first.schedule.events, all.schedule.events);
-    // What needs no faults and holds is explored to its end.
+    // An invariant that holds is still checked exhaustively.
     let holds = queue(3, 2, 1).run_delay_bounded(&mut |_| ControlFlow::Continue(()));
     assert_eq!(holds.expect("explored").verdict, Verdict::Holds);
 }
@@ -114,7 +114,7 @@ fn random_failures_shrink_to_the_minimal_schedule() {
     }
 }
 
-/// Crashes are spread over a run: the states behind a late one are met as well.
+/// Crashes are spread over the whole run, so the states after a late crash are reached too.
 #[test]
 fn random_runs_include_late_crashes() {
     let all = queue(3, 2, 1)
@@ -142,7 +142,8 @@ fn random_runs_include_late_crashes() {
     }
 }
 
-/// Runs with a checkpoint at each look, and goes on from the one with this number.
+/// Runs a search that saves a checkpoint at every opportunity, resumes from checkpoint `at` and
+/// compares the results.
 fn assert_resumes_identically(explorer: impl Fn() -> Explorer, at: usize) {
     let mut all: Vec<Vec<u8>> = Vec::new();
     let whole = explorer().run_checkpointed(
@@ -157,7 +158,7 @@ fn assert_resumes_identically(explorer: impl Fn() -> Explorer, at: usize) {
         &mut |_| ControlFlow::Continue(()),
     );
     let whole = whole.expect("explored");
-    let from = all.get(at).expect("so many checkpoints");
+    let from = all.get(at).expect("there are enough checkpoints");
     let rest = explorer().run_checkpointed(
         Some(from),
         &mut Checkpoints {
@@ -212,7 +213,7 @@ fn checkpointed_search_reports_its_limit() {
     assert_eq!(saved, 1);
 }
 
-/// Tries a lock until it has it, or does not.
+/// Retries a `NOWAIT` row lock until it succeeds.
 async fn lock_with_retry(mut worker: Worker, locked: bool) -> Result<Control<bool>, DbError> {
     let mut session = worker.session();
     if locked {
@@ -229,7 +230,7 @@ async fn lock_with_retry(mut worker: Worker, locked: bool) -> Result<Control<boo
     }
 }
 
-/// Takes the row, changes it and gives it back, again and again.
+/// Locks the row, updates it and commits, forever.
 async fn toggle(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     let mut session = worker.session();
     session.execute("BEGIN", &[]).await?;
@@ -250,7 +251,7 @@ fn process_that_always_fails_while_others_commit_starves() {
     let found = violation(starves.run().expect("explored").verdict);
     assert_eq!(found.property, "no starvation");
     assert!(found.detail.contains("poor is refused"), "{}", found.detail);
-    // Who is alone gets it.
+    // A process that runs alone gets the lock.
     let alone = Explorer::new(Postgres::default())
         .setup(COUNTER)
         .steps("poor", false, lock_with_retry)
@@ -260,7 +261,7 @@ fn process_that_always_fails_while_others_commit_starves() {
     assert_eq!(alone.run().expect("explored").verdict, Verdict::Holds);
 }
 
-/// Changes the row later, or at once on another connection if its own is gone.
+/// Updates the row after a delay, or immediately on a new connection if its own is lost.
 async fn change_later(mut worker: Worker) {
     let change = "UPDATE t SET v = 2 WHERE id = 1";
     let mut session = worker.session();
@@ -288,7 +289,7 @@ fn counterexample_is_independent_of_irrelevant_faults() {
             .never("nobody changes it", "SELECT 1 FROM t WHERE v = 2")
     };
     let expected = violation(explorer().run().expect("explored").verdict).schedule;
-    // Nothing has to break: it reads, time passes, it goes on and writes.
+    // No fault is needed: the worker reads, the clock advances, and the worker resumes and writes.
     assert_eq!(expected.events.len(), 4, "{expected:#?}");
     let on_progress = &mut |_: &_| ControlFlow::Continue(());
     let same = |found: Verdict| assert_eq!(violation(found).schedule.events, expected.events);
@@ -308,7 +309,7 @@ fn counterexample_is_independent_of_irrelevant_faults() {
     }
 }
 
-/// As [`toggle`], but gives up if somebody else has the row.
+/// Like [`toggle`], but skips the update if another session has locked the row.
 async fn toggle_if_free(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     let mut session = worker.session();
     session.execute("BEGIN", &[]).await?;
@@ -321,7 +322,7 @@ async fn toggle_if_free(mut worker: Worker, (): ()) -> Result<Control<()>, DbErr
     Ok(Control::Again(()))
 }
 
-/// Reads the row in peace if it can, and waits for it if it cannot.
+/// Tries to lock the row with `NOWAIT`, then locks it again with a blocking request.
 async fn lock_eventually(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     let mut session = worker.session();
     let sql = "SELECT v FROM t WHERE id = 1 FOR UPDATE NOWAIT";
@@ -340,7 +341,7 @@ fn looping_process_starves_only_without_progress() {
         explorer.guarantee(Guarantee::NoStarvation).run()
     };
     let explorer = || Explorer::new(Postgres::default()).setup(COUNTER);
-    // There are loops in which it gets the row, and others in which it never does.
+    // In some cycles the process gets the row, and in others it never does.
     let starved = beside_toggle(explorer().steps("poor", (), toggle_if_free));
     let found = violation(starved.expect("explored").verdict);
     assert!(
@@ -350,16 +351,17 @@ fn looping_process_starves_only_without_progress() {
         "{}",
         found.detail
     );
-    // The loop is part of the schedule, with the refusal in it, and little else.
+    // The schedule contains the cycle, including the failing statement, and little else.
     assert!(found.schedule.events.len() <= 10, "{:#?}", found.schedule);
-    // Refused now and then, but done in each round.
+    // This process fails occasionally but completes every round.
     let patient = beside_toggle(explorer().steps("patient", (), lock_eventually));
     assert_eq!(patient.expect("explored").verdict, Verdict::Holds);
 }
 
 #[test]
 fn state_that_cannot_finish_is_found() {
-    // Who takes the lock keeps it and goes on for ever; the other one waits for it for ever.
+    // One process takes the lock and keeps it while looping forever, so the other one blocks
+    // forever.
     let keep = |mut worker: Worker, has: bool| async move {
         let mut session = worker.session();
         let sql = match has {
@@ -393,7 +395,7 @@ fn state_that_cannot_finish_is_found() {
     assert_eq!(fine.run().expect("explored").verdict, Verdict::Holds);
 }
 
-/// Source-DPOR with sleep sets needs as many runs as there are orders of what depends on each other:
+/// Source-DPOR with sleep sets needs one execution per Mazurkiewicz trace. The expected number was
 /// counted by brute force for the same workload.
 #[test]
 fn dpor_runs_one_execution_per_trace() {
@@ -403,7 +405,7 @@ fn dpor_runs_one_execution_per_trace() {
         let traces = queue(workers, jobs, 0)
             .dpor_outcomes(1_000_000)
             .expect("explored");
-        let traces = traces.expect("few enough");
+        let traces = traces.expect("the number of traces is within the limit");
         assert_eq!(traces.missing_in(&all), None);
         assert_eq!(all.missing_in(&traces), None);
         if (workers, jobs) == (3, 2) {
@@ -451,7 +453,7 @@ fn dpor_stops_at_its_limits() {
     assert_eq!(time, Verdict::Incomplete("time".to_owned()));
 }
 
-/// Locks are seen in the middle of transactions that have nothing to do with each other.
+/// An invariant can observe locks in the middle of otherwise independent transactions.
 #[test]
 fn dpor_tries_every_order_if_an_invariant_reads_locks() {
     let holds = |lock: &'static str| {

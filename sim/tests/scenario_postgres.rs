@@ -1,4 +1,4 @@
-//! Scenarios of steps on the simulated PostgreSQL: sessions that are closed, lost and opened again.
+//! Tests scenarios on the simulated PostgreSQL in which sessions are closed, lost and reopened.
 
 use std::ops::ControlFlow;
 

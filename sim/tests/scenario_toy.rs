@@ -1,4 +1,4 @@
-//! Scenarios of steps as explorations, on the toy database.
+//! Tests the exploration of scenario files on the toy database.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,19 +75,19 @@ sql = 'pending'
 
 #[test]
 fn workers_of_steps_converge_and_hold() {
-    let found = explore(WORKERS, Toy::new(2)).expect("it can be explored");
+    let found = explore(WORKERS, Toy::new(2)).expect("the exploration runs");
     assert_eq!(found.verdict, Verdict::Holds);
-    // Two looping workers over two rows, with the rows already seen in the monitor's state.
+    // Two looping workers over two rows. The monitor's state includes the rows claimed so far.
     assert!(found.counts.states < 200, "{:?}", found.counts);
-    // Before and after each step, for each of two rows, and the claim of none: once for both processes,
-    // which are two of one kind.
+    // One poll before and one after each step, for each of the two rows and for the empty claim.
+    // The two processes are identical and share these polls.
     assert_eq!(found.counts.polls, 20);
 }
 
 #[test]
 fn a_mutant_violates_the_monitor_with_a_readable_schedule() {
     let toy = Toy::new(2).with(Mutant::ClaimIgnoresLocks);
-    let found = explore(WORKERS, toy).expect("it can be explored");
+    let found = explore(WORKERS, toy).expect("the exploration runs");
     let Verdict::Violated(violation) = found.verdict else {
         panic!("{}", found.verdict);
     };
@@ -102,7 +102,7 @@ fn a_mutant_violates_the_monitor_with_a_readable_schedule() {
         .iter()
         .map(|event| {
             let step = event.step.as_deref().unwrap_or("-");
-            let outcome = event.outcome.as_ref().expect("each is a statement");
+            let outcome = event.outcome.as_ref().expect("every event is a statement");
             format!("{} {step}: {outcome}", event.actor)
         })
         .collect();
@@ -116,10 +116,11 @@ fn a_mutant_violates_the_monitor_with_a_readable_schedule() {
 #[test]
 fn an_unknown_statement_ends_the_process_with_its_error() {
     let toml = WORKERS.replace("sql = 'commit'", "sql = 'comit'");
-    let found = explore(&toml, Toy::new(2)).expect("it can be explored");
+    let found = explore(&toml, Toy::new(2)).expect("the exploration runs");
     let Verdict::Violated(violation) = found.verdict else {
         panic!("{}", found.verdict);
     };
-    // Its sessions are closed, so that its lock is free and the other worker claims the row again.
+    // The failed process's sessions are closed, which releases its lock, so the other worker claims
+    // the row again.
     assert_eq!(violation.property, "no row twice");
 }

@@ -1,28 +1,29 @@
-//! Golden scripts: what a simulated server answers, who waits for whom, and what goes on when.
+//! Golden scripts for the simulated servers, covering results, blocking and the order in which
+//! sessions resume.
 //!
-//! A script is a list of commands, `---`, and the output, which `UPDATE_GOLDENFILES=1 cargo test -p
-//! rowlock-sim --test scripts` writes anew. Expected output comes from a real server.
+//! A script consists of commands, `---` and the expected output, which comes from a real server.
+//! `UPDATE_GOLDENFILES=1 cargo test -p rowlock-sim --test scripts` rewrites the output.
 //!
 //! | command | meaning |
 //! | --- | --- |
-//! | `a:> SQL` | session `a` (opened when first named) sends one statement |
-//! | `a: [batch]> SQL; SQL` | ... sends a script as one message |
-//! | `a: [first.b]> SQL` | of several sessions that can go on afterwards, `b` goes first |
-//! | `a: [victim.b]> SQL` | of a deadlock that results, `b` is the victim |
+//! | `a:> SQL` | session `a` (opened on first use) sends one statement |
+//! | `a: [batch]> SQL; SQL` | session `a` sends several statements as one message |
+//! | `a: [first.b]> SQL` | if several sessions can resume afterwards, `b` resumes first |
+//! | `a: [victim.b]> SQL` | if a deadlock results, `b` is the victim |
 //! | `connect a isolation="repeatable read"` | opens a session with a default isolation level |
-//! | `clock ms=1200` | time passes on the server |
-//! | `kill a` | the server ends a session |
-//! | `granularity row` | from now on statements pause before row locks |
-//! | `continue a` | session `a`, which pauses before a row lock, goes on |
-//! | `waits` | who waits for what |
-//! | `locks` | `pg_locks`, as far as it is canonical |
+//! | `clock ms=1200` | advances the server's clock |
+//! | `kill a` | terminates session `a` |
+//! | `granularity row` | makes later statements pause before row locks |
+//! | `continue a` | continues session `a`, which is paused before a row lock |
+//! | `waits` | prints the blocked sessions and their locks |
+//! | `locks` | prints the canonical part of `pg_locks` |
 //!
-//! What a session hears by `LISTEN` is printed under the command that let it hear:
+//! A notification received through `LISTEN` is printed under the command that delivered it:
 //! `b notified: CHANNEL PAYLOAD from a`.
 //!
-//! A statement that blocks prints `waits for b`; what it answers once it can go on is printed under
-//! the command that let it go on. By default the session that has waited longest goes first, and is
-//! the victim of a deadlock.
+//! A statement that blocks prints `waits for b`. Its result is printed under the command that
+//! unblocks it. By default, the session that has waited longest resumes first and is the victim of
+//! a deadlock.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -37,7 +38,7 @@ use rowlock_model::{DbError, Outcome, QueryResult, TransactionStatus};
 use rowlock_postgres::Postgres;
 use rowlock_sqlite::Sqlite;
 
-/// Runs every script of a folder.
+/// Runs every script under a directory.
 fn run_directory<D: ScriptDatabase>(folder: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/scripts")
@@ -46,8 +47,8 @@ fn run_directory<D: ScriptDatabase>(folder: &str) {
     let mut scripts = Vec::new();
     let mut folders = vec![root];
     while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).expect("the folder of scripts is readable") {
-            let path = entry.expect("its entries are").path();
+        for entry in std::fs::read_dir(&folder).expect("the script directory is readable") {
+            let path = entry.expect("the directory entry is readable").path();
             if path.is_dir() {
                 folders.push(path);
             } else {
@@ -91,15 +92,15 @@ fn sqlite() {
     run_directory::<Sqlite>("sqlite");
 }
 
-/// A database that scripts are run on.
+/// A database on which scripts can run.
 trait ScriptDatabase: Engine {
-    /// Whether the real server tells who is waited for.
+    /// Whether the real server reports the blockers of a session.
     const REPORTS_BLOCKERS: bool = true;
 
-    /// An empty one.
+    /// Creates an empty database.
     fn fresh() -> Self;
 
-    /// Notifications that a session was sent: the channel, the payload, the sender.
+    /// Takes the notifications sent to a session, each as channel, payload and sender.
     fn notifications(&mut self, _session: SessionId) -> Vec<(String, String, SessionId)> {
         Vec::new()
     }
@@ -133,7 +134,7 @@ impl ScriptDatabase for Sqlite {
 struct Server<D> {
     database: D,
     sessions: BTreeMap<String, SessionId>,
-    /// The sessions that wait, longest first.
+    /// The blocked sessions, longest-waiting first.
     waiting: Vec<SessionId>,
 }
 
@@ -162,7 +163,7 @@ impl<D: ScriptDatabase> Server<D> {
             .map_or("?", |(name, _)| name)
     }
 
-    /// Prints how far a request got.
+    /// Describes the progress of a request.
     fn progress(&mut self, session: SessionId, progress: Progress) -> String {
         self.waiting.retain(|s| *s != session);
         match progress {
@@ -195,7 +196,7 @@ impl<D: ScriptDatabase> Server<D> {
         format!("waits for {}", blockers.join(", "))
     }
 
-    /// Lets everything happen that the server does by itself, and prints it.
+    /// Performs all pending server events and describes them.
     fn settle(&mut self, first: Option<&str>, victim: Option<&str>) -> String {
         let mut out = String::new();
         loop {
@@ -203,13 +204,15 @@ impl<D: ScriptDatabase> Server<D> {
             self.database.pending(&mut pending);
             let rank = |s: &SessionId| self.waiting.iter().position(|w| w == s);
             let is_named = |name: Option<&str>, s: SessionId| name == Some(self.name(s));
-            // Who pauses goes on when a command says so.
+            // A paused session continues only on an explicit command.
             let open = |event: &ServerEvent| {
                 matches!(event, ServerEvent::Continue(_) | ServerEvent::Route(..))
             };
             pending.retain(|event| !open(event));
             pending.sort_by_key(|event| match event {
-                ServerEvent::Continue(_) | ServerEvent::Route(..) => unreachable!("left out"),
+                ServerEvent::Continue(_) | ServerEvent::Route(..) => {
+                    unreachable!("filtered out above")
+                }
                 ServerEvent::Resume(s) => (0, !is_named(first, *s), rank(s)),
                 ServerEvent::Expire(s) => (1, false, rank(s)),
                 ServerEvent::Deadlock(s) => (2, !is_named(victim, *s), rank(s)),
@@ -227,8 +230,9 @@ impl<D: ScriptDatabase> Server<D> {
             let idle = !self.waiting.contains(&s);
             let text = self.progress(s, progress);
             if waits || idle {
-                // It waits again, for somebody else perhaps: the next line about it tells. An idle
-                // session that was ended learns it with its next statement.
+                // Print nothing if the session blocks again, possibly on another blocker; its next
+                // line shows the outcome. A terminated idle session gets the error with its next
+                // statement.
                 continue;
             }
             for line in text.lines() {
@@ -238,7 +242,7 @@ impl<D: ScriptDatabase> Server<D> {
         out + &self.describe_notifications()
     }
 
-    /// The notifications that were sent, by session.
+    /// Describes the delivered notifications, ordered by session.
     fn describe_notifications(&mut self) -> String {
         let mut sessions: Vec<SessionId> = self.sessions.values().copied().collect();
         sessions.sort_unstable();
@@ -279,7 +283,7 @@ impl<D: ScriptDatabase> Runner for Server<D> {
             let mut args = command.consume_args();
             match command.name.as_str() {
                 "connect" => {
-                    let name = args.next_pos().ok_or("which session?")?.to_owned();
+                    let name = args.next_pos().ok_or("missing session name")?.to_owned();
                     let isolation = args.take_key("isolation").map(str::parse).transpose()?;
                     let session = self.database.connect(isolation);
                     self.sessions.insert(name, session);
@@ -290,7 +294,7 @@ impl<D: ScriptDatabase> Runner for Server<D> {
                     self.database.set_now_micros(now + ms * 1_000);
                 }
                 "kill" => {
-                    let name = args.next_pos().ok_or("which session?")?.to_owned();
+                    let name = args.next_pos().ok_or("missing session name")?.to_owned();
                     let session = self.session(&name);
                     self.database.terminate(session);
                     self.waiting.retain(|s| *s != session);
@@ -300,7 +304,7 @@ impl<D: ScriptDatabase> Runner for Server<D> {
                     self.database.set_granularity(granularity)?;
                 }
                 "continue" => {
-                    let name = args.next_pos().ok_or("which session?")?.to_owned();
+                    let name = args.next_pos().ok_or("missing session name")?.to_owned();
                     let session = self.session(&name);
                     let progress = self.database.apply_event(ServerEvent::Continue(session));
                     writeln!(out, "{}", self.progress(session, progress))?;
@@ -324,7 +328,7 @@ impl<D: ScriptDatabase> Runner for Server<D> {
         Ok(out)
     }
 
-    /// Undoing everything must bring the empty server back.
+    /// Performs no check at the end of a script.
     fn end_script(&mut self) -> Result<(), Box<dyn Error>> {
         Ok(())
     }
@@ -372,7 +376,7 @@ fn describe_result(result: &Result<QueryResult, DbError>) -> String {
         }
         Err(error) => {
             let mut line = format!("error {}: {}", error.code, error.message);
-            // The DETAIL of a deadlock has numbers of processes and transactions.
+            // Omit the `DETAIL` of a deadlock, which contains process and transaction IDs.
             if let Some(detail) = &error.detail
                 && &*error.code != "40P01"
             {

@@ -1,5 +1,6 @@
-//! Isolation specs of our own in `tests/specs`: the simulator prints, byte for byte, what a live
-//! PostgreSQL printed (`NAME.out` beside each spec). The live tests run them on a server again.
+//! Runs the project's own isolation specs in `tests/specs`. The simulator's output must match that
+//! of a live PostgreSQL (`NAME.out` next to each spec) byte for byte. The live tests rerun them on
+//! a server.
 
 use std::path::Path;
 
@@ -13,8 +14,8 @@ fn run_directory(folder: &str) {
         .join(folder);
     let mut specs = 0;
     let mut failed = Vec::new();
-    for entry in std::fs::read_dir(folder).expect("the folder of specs is readable") {
-        let path = entry.expect("its entries are").path();
+    for entry in std::fs::read_dir(folder).expect("the spec directory is readable") {
+        let path = entry.expect("the directory entry is readable").path();
         if path.extension().is_some_and(|e| e == "spec") {
             specs += 1;
             failed.extend(run_file(&path));
@@ -24,10 +25,11 @@ fn run_directory(folder: &str) {
     assert!(failed.is_empty(), "\n{}", failed.join("\n"));
 }
 
-/// What is wrong with the output of each permutation of a file.
+/// Runs a spec file and describes each permutation whose output differs.
 fn run_file(path: &Path) -> Vec<String> {
-    let read =
-        |path: &Path| std::fs::read_to_string(path).expect("a spec and its output are there");
+    let read = |path: &Path| {
+        std::fs::read_to_string(path).expect("the spec and its expected output are readable")
+    };
     let text = read(path);
     let spec = Spec::parse(&Source::new(path.display().to_string(), text)).expect("a spec");
     let expected = Expected {
@@ -36,7 +38,7 @@ fn run_file(path: &Path) -> Vec<String> {
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let mut runs = Vec::new();
     let mut harness = SimSpecHarness::new(None);
-    spec::run(&spec, &name, &mut harness, |_| true, |run| runs.push(run)).expect("it can be run");
+    spec::run(&spec, &name, &mut harness, |_| true, |run| runs.push(run)).expect("the spec runs");
     let outputs: Vec<(usize, &str)> = runs.iter().map(|r| (r.number, r.output.as_str())).collect();
     let differences = expected.compare(&spec.header(), &outputs);
     let results = runs.iter().zip(&differences);

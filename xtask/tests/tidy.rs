@@ -1,4 +1,4 @@
-//! Habits of this repository as tests. A failure says which file to mend.
+//! Checks the conventions of this repository. Each failure names the file to fix.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,11 +8,11 @@ fn root() -> PathBuf {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
     manifest
         .parent()
-        .expect("the workspace is above")
+        .expect("the crate is inside the workspace")
         .to_owned()
 }
 
-/// Every file of the project, relative to its root, sorted.
+/// Returns the sorted paths of all project files, relative to the root.
 fn files() -> Vec<PathBuf> {
     fn walk(root: &Path, folder: &Path, out: &mut Vec<PathBuf>) {
         let mut entries: Vec<_> = fs::read_dir(folder)
@@ -43,17 +43,17 @@ fn with_extension(extension: &str) -> Vec<PathBuf> {
     files().into_iter().filter(wanted).collect()
 }
 
-/// The text of a file; empty if it is not text.
+/// Returns the contents of a file, or an empty string if it is not UTF-8.
 fn read(file: &Path) -> String {
     String::from_utf8(fs::read(root().join(file)).unwrap()).unwrap_or_default()
 }
 
-/// Fails with all complaints at once.
+/// Fails with all problems at once, if there are any.
 fn report(problems: &[String]) {
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }
 
-/// The texts between single backticks, outside of code blocks.
+/// Returns the inline code spans outside fenced code blocks.
 fn code_spans(markdown: &str) -> Vec<String> {
     let mut spans = Vec::new();
     let mut fenced = false;
@@ -67,7 +67,7 @@ fn code_spans(markdown: &str) -> Vec<String> {
     spans
 }
 
-/// The targets of `[text](target)` that are files of this repository.
+/// Returns the targets of `[text](target)` links that point to files in this repository.
 fn links(markdown: &str) -> Vec<String> {
     let targets = markdown
         .split("](")
@@ -107,7 +107,7 @@ fn paths_in_documents_exist() {
         }
         for link in links(&text) {
             if !folder.join(&link).exists() {
-                problems.push(format!("{}: link to {link} leads nowhere", file.display()));
+                problems.push(format!("{}: broken link to {link}", file.display()));
             }
         }
     }
@@ -116,7 +116,7 @@ fn paths_in_documents_exist() {
 
 #[test]
 fn todo_markers_reference_an_issue() {
-    // Put together here, so that this file does not complain about itself.
+    // Concatenated so that this file does not match its own check.
     let markers = [
         concat!("TO", "DO"),
         concat!("FIX", "ME"),
@@ -151,13 +151,17 @@ fn nothing_depends_on_one_machine_or_registry() {
     ];
     let mut problems = Vec::new();
     for file in files() {
-        // The lock file names the registry by its nature.
+        // The lock file necessarily names the registry.
         if file.ends_with("Cargo.lock") {
             continue;
         }
         for (number, line) in read(&file).lines().enumerate() {
             for word in banned.iter().filter(|w| line.contains(**w)) {
-                problems.push(format!("{}:{}: names {word}", file.display(), number + 1));
+                problems.push(format!(
+                    "{}:{}: mentions {word}",
+                    file.display(),
+                    number + 1
+                ));
             }
         }
     }
@@ -191,7 +195,10 @@ fn every_module_file_is_part_of_a_crate() {
             .filter(|f| f.parent() == Some(folder));
         let declared = declared || siblings.into_iter().any(|f| read(&f).contains(&path));
         if !declared {
-            problems.push(format!("{}: no `mod {name}` leads here", file.display()));
+            problems.push(format!(
+                "{}: no `mod {name}` declares this file",
+                file.display()
+            ));
         }
     }
     report(&problems);
@@ -228,7 +235,7 @@ fn every_shared_dependency_is_used() {
     let unused: Vec<String> = declared.difference(&used).cloned().collect();
     assert!(
         unused.is_empty(),
-        "in Cargo.toml, but in no member: {unused:?}"
+        "declared in Cargo.toml but used by no member: {unused:?}"
     );
 }
 
@@ -281,8 +288,8 @@ fn is_release(heading: &str) -> bool {
     bracketed && numbers && parts.len() == 3 && parts.iter().all(|p| p.parse::<u32>().is_ok())
 }
 
-/// Golden scripts live in folders named `scripts`, `testscripts` or `golden`; each of their sub-folders must be
-/// read by a test of the same crate, or they would be compared with nothing.
+/// Golden scripts are stored in directories named `scripts`, `testscripts` or `golden`. A test of
+/// the same crate must read each subdirectory; otherwise its files are never checked.
 #[test]
 fn golden_files_belong_to_a_test() {
     let sources: Vec<(PathBuf, String)> = with_extension("rs")
@@ -304,7 +311,7 @@ fn golden_files_belong_to_a_test() {
         else {
             continue;
         };
-        // The folder itself, or a folder in it, is named by a source file of the crate.
+        // A source file of the crate must mention the directory or one of its subdirectories.
         let names: Vec<String> = (at..parts.len() - 1)
             .map(|to| parts[at..=to].join("/"))
             .collect();

@@ -1,13 +1,13 @@
-//! The same workload in stateright, shuttle, loom and Rowlock, in one run: N workers empty a table of
+//! Compares stateright, shuttle, loom and Rowlock on the same workload: N workers drain a table of
 //! M rows, with crashes.
 //!
 //! `cargo bench -p rowlock-benches --features rivals --bench side_by_side [-- [TABLE].. [PAIRS]]`
 //!
-//! The tables are `states`, `ratios` and `executions`; all, if none is named.
+//! The tables are `states`, `ratios` and `executions`. All are printed by default.
 //!
-//! Times are processor time of the whole process. What is compared is run in turn, pair by pair, and
-//! the ratio given is the median over the pairs, so that other programs on the machine disturb both
-//! sides alike. Memory is the peak of a process of its own.
+//! Times are CPU time of the whole process. The two sides of a comparison run alternately, and the
+//! reported ratio is the median over the pairs, so that background load affects both equally.
+//! Memory is the peak resident size of a separate process.
 
 mod model;
 mod threads;
@@ -24,7 +24,8 @@ use rowlock::{Bounds, Explorer, Reductions, Verdict};
 use rowlock_benches::queue_sql;
 use rustix::time::{ClockId, clock_gettime};
 
-/// A way to exhaust the workload; gives states and transitions.
+/// A checker configuration that explores the workload exhaustively and returns the numbers of
+/// states and transitions.
 #[derive(Clone, Copy)]
 struct CheckerConfig {
     name: &'static str,
@@ -80,7 +81,7 @@ fn toy_workers(size: Size) -> Explorer {
 
 fn toy(size: Size, reductions: Reductions) -> (u64, u64) {
     let explorer = toy_workers(size).reductions(reductions);
-    let found = explorer.run().expect("it can be explored");
+    let found = explorer.run().expect("exploration should succeed");
     assert_eq!(found.verdict, Verdict::Holds);
     (found.counts.states, found.counts.transitions)
 }
@@ -90,12 +91,12 @@ fn sql(size: Size, reductions: Reductions) -> (u64, u64) {
         .bounds(bounds(size))
         .detect_crashes_immediately()
         .reductions(reductions);
-    let found = explorer.run().expect("it can be explored");
+    let found = explorer.run().expect("exploration should succeed");
     assert_eq!(found.verdict, Verdict::Holds);
     (found.counts.states, found.counts.transitions)
 }
 
-/// What `work` gives, and its seconds of processor time, all threads included.
+/// Returns the result of `work` and its CPU time in seconds, summed over all threads.
 fn timed<T>(work: impl FnOnce() -> T) -> (T, f64) {
     let now = || {
         let time = clock_gettime(ClockId::ProcessCPUTime);
@@ -105,10 +106,10 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, f64) {
     (work(), now() - start)
 }
 
-/// A time is the mean of as many runs as take so many seconds.
+/// The minimum total duration of the runs that are averaged into one timing.
 const MIN_SECONDS: f64 = 0.2;
 
-/// Seconds of one run.
+/// Returns the mean CPU time of one run, in seconds.
 fn seconds(checker: CheckerConfig, size: Size) -> f64 {
     let (mut runs, mut taken) = (0.0, 0.0);
     while taken < MIN_SECONDS {
@@ -124,7 +125,7 @@ fn median(values: &[f64]) -> f64 {
     values[values.len() / 2].midpoint(values[(values.len() - 1) / 2])
 }
 
-/// Three cells: median, least, most.
+/// Formats the median, minimum and maximum as three table cells.
 fn spread(values: &[f64]) -> String {
     let least = values.iter().copied().fold(f64::MAX, f64::min);
     let most = values.iter().copied().fold(0.0, f64::max);
@@ -133,10 +134,11 @@ fn spread(values: &[f64]) -> String {
 
 fn find_checker(name: &str) -> CheckerConfig {
     let found = CHECKERS.iter().find(|checker| checker.name == name);
-    *found.expect("ways are named as in the table")
+    *found.expect("the checker name should be in the table")
 }
 
-/// Prints one line of the table of states. Runs in a process of its own, whose peak of memory is that of the search.
+/// Prints one row of the states table. Runs in a separate process, so that its peak memory is that
+/// of the search.
 fn run_in_subprocess(args: &[String]) {
     let number = |at: usize| args[at].parse::<usize>().expect("a number");
     let (checker, size) = (
@@ -148,7 +150,7 @@ fn run_in_subprocess(args: &[String]) {
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = peak.and_then(|peak| peak.trim().trim_end_matches(" kB").parse::<f64>().ok());
     let peak = kib.map_or("?".to_owned(), |kib| format!("{:.0}", kib / 1024.0));
-    // The first run also pays for what a process does once.
+    // The first run includes one-time initialization costs.
     let time = if first < 10.0 * MIN_SECONDS {
         seconds(checker, size)
     } else {
@@ -178,7 +180,8 @@ fn main() -> ExitCode {
             (_, Ok(number @ 1..)) => pairs = number,
             _ => {
                 eprintln!(
-                    "`{arg}` is no number of pairs and no table (states, ratios, executions)"
+                    "`{arg}` is neither a number of pairs nor a table name (states, ratios, \
+                     executions)"
                 );
                 return ExitCode::from(2);
             }
@@ -209,8 +212,8 @@ const fn size(workers: usize, rows: usize, crashes: u8) -> Size {
 }
 
 fn exhaustive() {
-    println!("everything explored, one thread\n");
-    println!("| workers, rows, crashes | by | states | transitions | ms | M states/s | MiB |");
+    println!("exhaustive search, one thread\n");
+    println!("| workers, rows, crashes | checker | states | transitions | ms | M states/s | MiB |");
     println!("| --- | --- | --- | --- | --- | --- | --- |");
     for size in SIZES {
         for checker in CHECKERS {
@@ -218,18 +221,20 @@ fn exhaustive() {
                 continue;
             }
             let numbers = [size.workers, size.rows, usize::from(size.crashes)];
-            let status = Command::new(std::env::current_exe().expect("this program is a file"))
-                .args(["--alone", checker.name])
-                .args(numbers.map(|n| n.to_string()))
-                .status();
-            assert!(status.expect("it can be started").success());
+            let status = Command::new(
+                std::env::current_exe().expect("the executable path should be available"),
+            )
+            .args(["--alone", checker.name])
+            .args(numbers.map(|n| n.to_string()))
+            .status();
+            assert!(status.expect("the subprocess should start").success());
         }
     }
 }
 
 fn ratios(pairs: usize) {
     println!("\nmedian ratio of times over {pairs} pairs; below 1, Rowlock is faster\n");
-    println!("| workers, rows, crashes | ratio | median | least | most |");
+    println!("| workers, rows, crashes | ratio | median | min | max |");
     println!("| --- | --- | --- | --- | --- |");
     let compared = [
         ("rowlock-toy", "stateright"),
@@ -246,10 +251,11 @@ fn ratios(pairs: usize) {
     }
 }
 
-/// Executions of one measurement.
+/// The number of executions per measurement.
 const EXECUTIONS: u64 = 20_000;
 
-/// Random executions; the statements that they took. States are not counted, as in shuttle.
+/// Runs random executions and returns the number of statements executed. Like shuttle, it does not
+/// count states.
 fn sample(explorer: Explorer<impl Database>) -> u64 {
     let random = Random {
         executions: EXECUTIONS,
@@ -257,17 +263,19 @@ fn sample(explorer: Explorer<impl Database>) -> u64 {
         ..Random::default()
     };
     let found = explorer.random(random, &mut |_| ControlFlow::Continue(()));
-    let counts = found.expect("it can be run").counts;
+    let counts = found.expect("the random search should succeed").counts;
     assert_eq!(counts.executions, EXECUTIONS);
     counts.statements
 }
 
 fn run_random(pairs: usize) {
     println!(
-        "\nat random, medians of {pairs} turns; above 1, more statements a second than shuttle\n"
+        "\nrandom search, medians of {pairs} rounds; above 1, more statements per second \
+         than shuttle\n"
     );
     println!(
-        "| workers, rows, crashes | by | executions/s | M statements/s | by shuttle's | least | most |"
+        "| workers, rows, crashes | checker | executions/s | M statements/s | relative to \
+         shuttle | min | max |"
     );
     println!("| --- | --- | --- | --- | --- | --- | --- |");
     for size in [size(3, 2, 0), size(4, 3, 0), size(5, 4, 0)] {
@@ -298,8 +306,8 @@ fn run_random(pairs: usize) {
 }
 
 fn run_loom() {
-    println!("\nloom, execution by execution\n");
-    println!("| workers, rows, crashes | executions | all of them | executions/s |");
+    println!("\nloom, stateless search\n");
+    println!("| workers, rows, crashes | executions | exhaustive | executions/s |");
     println!("| --- | --- | --- | --- |");
     for size in [size(2, 1, 0), size(2, 2, 0), size(3, 1, 0)] {
         let ((runs, all), time) = timed(|| threads::loom_exhaust(size, Duration::from_secs(20)));

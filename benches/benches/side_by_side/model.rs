@@ -1,11 +1,11 @@
-//! The workload as a plain model in stateright: workers that claim rows, passing over locked ones.
+//! The workload as a plain stateright model: workers claim rows and skip locked ones.
 //!
-//! What a step means is what the statements of [`rowlock::internals::explorer::toy`] mean, so that the numbers of
-//! states can be compared one by one.
+//! Its steps have the same semantics as the statements of [`rowlock::sim::toy`], so that state
+//! counts are directly comparable.
 
 use stateright::{Checker, Model, Property};
 
-/// Workers, rows, crashes.
+/// The numbers of workers, rows and crashes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Size {
     pub(crate) workers: usize,
@@ -26,7 +26,7 @@ enum Status {
     Done,
 }
 
-/// Owner and lock are workers, one up; 0 = nobody.
+/// A queue row. `owner` and `lock` hold a worker index plus one, or 0 for none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Row {
     status: Status,
@@ -55,7 +55,7 @@ pub(crate) struct State {
 pub(crate) enum Action {
     Step(u8),
     Crash(u8),
-    /// The lease of a crashed owner ends.
+    /// The lease of a crashed owner expires.
     Expire(u8),
 }
 
@@ -73,7 +73,7 @@ impl State {
         }
     }
 
-    /// Carries out the next statement of a worker; whether it goes on.
+    /// Executes a worker's next statement and returns whether the worker continues.
     pub(crate) fn step(&mut self, worker: usize) -> bool {
         let me = worker as u8 + 1;
         let free = |row: &Row| row.status == Status::Pending && row.lock == 0;
@@ -115,7 +115,7 @@ impl State {
         self.crashes -= 1;
     }
 
-    /// No row has two workers.
+    /// Returns whether every row is held by at most one worker.
     pub(crate) fn one_holder(&self) -> bool {
         let mut holders = [0u8; 16];
         for worker in &self.workers {
@@ -130,7 +130,8 @@ impl State {
         self.rows.iter().all(|row| row.status == Status::Done)
     }
 
-    /// The same state with its workers sorted, and owners and locks numbered accordingly.
+    /// Returns the canonical state for symmetry reduction: workers are sorted, and owners and locks
+    /// are renumbered to match.
     fn sorted(&self) -> State {
         let mut order: Vec<usize> = (0..self.workers.len()).collect();
         let key = |worker: usize| {
@@ -158,7 +159,7 @@ impl State {
     }
 }
 
-/// The model.
+/// The stateright model of the queue.
 #[derive(Clone)]
 pub(crate) struct Queue(pub(crate) Size);
 
@@ -213,7 +214,8 @@ impl Model for Queue {
     }
 }
 
-/// Distinct states and transitions of an exhaustive search with one thread, depth first.
+/// Runs a single-threaded exhaustive depth-first search and returns the numbers of distinct states
+/// and transitions.
 pub(crate) fn exhaust(size: Size, symmetry: bool) -> (u64, u64) {
     let checker = Queue(size).checker().threads(1);
     let checker = match symmetry {

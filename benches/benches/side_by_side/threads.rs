@@ -1,4 +1,5 @@
-//! The workload under shuttle (tasks, at random) and under loom (threads, every interleaving).
+//! The queue workload under shuttle (async tasks, random schedules) and loom (threads, exhaustive
+//! search).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -6,7 +7,8 @@ use std::time::Duration;
 
 use crate::model::{Size, State};
 
-/// Random executions of asynchronous workers in shuttle; the statements that they took.
+/// Runs random executions of async workers under shuttle and returns the number of statements
+/// executed.
 pub(crate) fn shuttle_random(size: Size, executions: usize) -> u64 {
     let statements = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&statements);
@@ -19,10 +21,10 @@ pub(crate) fn shuttle_random(size: Size, executions: usize) -> u64 {
             let (table, counter) = (Arc::clone(&table), Arc::clone(&counter));
             shuttle::future::spawn(async move {
                 loop {
-                    // The scheduling point before a statement.
+                    // Yield to the scheduler before each statement.
                     shuttle::future::yield_now().await;
                     counter.fetch_add(1, Ordering::Relaxed);
-                    let mut table = table.lock().expect("nobody panics");
+                    let mut table = table.lock().expect("the mutex should not be poisoned");
                     let continues = table.step(worker);
                     assert!(table.one_holder());
                     if !continues {
@@ -34,16 +36,21 @@ pub(crate) fn shuttle_random(size: Size, executions: usize) -> u64 {
         let workers: Vec<_> = workers.collect();
         shuttle::future::block_on(async move {
             for worker in workers {
-                worker.await.expect("nobody panics");
+                worker.await.expect("the worker should not panic");
             }
         });
-        assert!(table.lock().expect("nobody panics").all_done());
+        assert!(
+            table
+                .lock()
+                .expect("the mutex should not be poisoned")
+                .all_done()
+        );
     });
     statements.load(Ordering::Relaxed)
 }
 
-/// Every interleaving of threads in loom that share one mutex, up to a time limit; the executions,
-/// and whether they are all.
+/// Explores all interleavings of threads that share one mutex under loom, up to a time limit.
+/// Returns the number of executions and whether the search completed.
 pub(crate) fn loom_exhaust(size: Size, limit: Duration) -> (u64, bool) {
     let executions = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&executions);
@@ -57,7 +64,7 @@ pub(crate) fn loom_exhaust(size: Size, limit: Duration) -> (u64, bool) {
         let table = loom::sync::Arc::new(loom::sync::Mutex::new(State::new(size)));
         let work = |table: loom::sync::Arc<loom::sync::Mutex<State>>, worker: usize| {
             loop {
-                let mut table = table.lock().expect("nobody panics");
+                let mut table = table.lock().expect("the mutex should not be poisoned");
                 let continues = table.step(worker);
                 assert!(table.one_holder());
                 if !continues {
@@ -72,9 +79,14 @@ pub(crate) fn loom_exhaust(size: Size, limit: Duration) -> (u64, bool) {
         let threads: Vec<_> = threads.collect();
         work(table.clone(), 0);
         for thread in threads {
-            thread.join().expect("nobody panics");
+            thread.join().expect("the worker should not panic");
         }
-        assert!(table.lock().expect("nobody panics").all_done());
+        assert!(
+            table
+                .lock()
+                .expect("the mutex should not be poisoned")
+                .all_done()
+        );
     });
     (executions.load(Ordering::Relaxed), start.elapsed() < limit)
 }

@@ -1,4 +1,5 @@
-//! `rowlock check`: explores scenarios and compares with the verdicts that their files expect.
+//! `rowlock check`: explores scenarios and compares each verdict with the one that the scenario
+//! file expects.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,7 +32,7 @@ use crate::scripts::{ReplayItem, pinned_items, report_case};
 use rowlock::run::{CaseOutcome, ExploreOptions, check_case};
 use rowlock::run::{schedule_file, schedule_file_name};
 
-/// Checks every case that is meant.
+/// Checks every selected case.
 pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Failure> {
     let scenarios = input::load_scenarios(&config.paths, &config.filter.isolations)?;
     let databases = scenarios.iter().flat_map(|s| &s.cases).map(|c| c.database);
@@ -39,7 +40,8 @@ pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Fa
     let cases = with_seeds(select_cases(&scenarios, &config.filter), &config);
     if cases.is_empty() {
         return Err(Failure::Usage(
-            "no case is left to check; `rowlock list` shows what there is".to_owned(),
+            "no case matches the given filters; run `rowlock list` to see the available cases"
+                .to_owned(),
         ));
     }
     let explored = cases
@@ -47,7 +49,8 @@ pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Fa
         .filter(|selected| !selected.case.processes.is_empty());
     if config.checkpoint.is_some() && explored.count() != 1 {
         return Err(Failure::Usage(
-            "--checkpoint is for one case; narrow them down with --on, --isolation and --variant"
+            "--checkpoint requires exactly one case; select one with --on, --isolation and \
+             --variant"
                 .to_owned(),
         ));
     }
@@ -77,7 +80,7 @@ pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Fa
     check.finish(start.elapsed())
 }
 
-/// A case that is meant, with its scenario.
+/// A selected case and its scenario.
 #[derive(Clone)]
 struct SelectedCase<'a> {
     scenario: &'a Scenario,
@@ -101,7 +104,7 @@ fn select_cases<'a>(
         .collect()
 }
 
-/// Each case that is explored once for each seed.
+/// Duplicates each explorable case once per seed, if `--seeds` is given.
 fn with_seeds<'a>(cases: Vec<SelectedCase<'a>>, config: &config::Check) -> Vec<SelectedCase<'a>> {
     let Some(seeds) = config.seeds else {
         return cases;
@@ -120,7 +123,7 @@ fn with_seeds<'a>(cases: Vec<SelectedCase<'a>>, config: &config::Check) -> Vec<S
     all
 }
 
-/// How a case is explored.
+/// Returns the exploration options for a case.
 fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
     ExploreOptions {
         limits: config.limits.clone(),
@@ -157,7 +160,7 @@ fn explore_case(
     )
 }
 
-/// A run under way.
+/// The state of a running `rowlock check` command.
 struct Check<'a> {
     config: &'a config::Check,
     output: &'a Output,
@@ -171,7 +174,7 @@ impl Check<'_> {
         self.config.report.format == Format::Json
     }
 
-    /// The seed comes first, always: with it the run can be repeated.
+    /// Prints the header. It always includes the seed, so that the run can be reproduced.
     fn start(&self) -> Result<(), Failure> {
         let version = env!("CARGO_PKG_VERSION");
         let seed = self.config.seed;
@@ -191,7 +194,7 @@ impl Check<'_> {
     }
 
     fn replay_all_pinned(&mut self, selected: &SelectedCase<'_>) -> Result<(), Failure> {
-        // They are the same with every seed.
+        // Pinned schedules do not depend on the seed, so run them only once.
         if selected
             .named
             .seed
@@ -205,7 +208,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Runs a pinned schedule on the simulator, where there is nothing to try twice.
+    /// Replays a pinned schedule on the simulator. The simulator is deterministic, so there are no
+    /// retries.
     fn replay_pinned(&mut self, item: &ReplayItem<'_>) -> Result<(), Failure> {
         let Some(mut harness) = harnesses::simulated(item.case.database) else {
             return Ok(());
@@ -244,7 +248,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Explores a case now.
+    /// Explores a case on the current thread and returns the outcome and the elapsed time.
     fn explore(&self, selected: &SelectedCase<'_>) -> (CaseOutcome, Duration) {
         let start = Instant::now();
         let progress = ProgressLine::new(self.output, &selected.named.name());
@@ -252,7 +256,8 @@ impl Check<'_> {
         (explored, start.elapsed())
     }
 
-    /// One case after the other; says how many it came to before it was interrupted.
+    /// Checks the cases sequentially. Returns the number checked, which is less than the total
+    /// after an interrupt.
     fn run_sequential(&mut self, cases: &[SelectedCase<'_>]) -> Result<usize, Failure> {
         for (at, selected) in cases.iter().enumerate() {
             if interrupt::is_requested() {
@@ -263,8 +268,8 @@ impl Check<'_> {
         Ok(cases.len())
     }
 
-    /// All cases, several at the same time; each is reported as soon as those before it are. Says how
-    /// many it came to before it was interrupted.
+    /// Checks the cases in parallel and reports each as soon as all earlier cases have been
+    /// reported. Returns the number checked, which is less than the total after an interrupt.
     fn run_parallel(&mut self, cases: &[SelectedCase<'_>]) -> Result<usize, Failure> {
         let jobs = self.config.jobs.min(cases.len());
         let config = self.config;
@@ -345,7 +350,7 @@ impl Check<'_> {
         }
         let inconclusive = !matches!(exploration.verdict, Verdict::Holds | Verdict::Violated(_));
         let schedule_file = match (&exploration.verdict, &self.config.write_schedules) {
-            // What was found is told even if it cannot be written down.
+            // Report the violation even if its schedule cannot be saved.
             (Verdict::Violated(violation), Some(directory)) => self
                 .write_schedule(selected, violation, directory)
                 .map_err(|failure| {
@@ -370,7 +375,8 @@ impl Check<'_> {
         self.report(selected, &result)
     }
 
-    /// In random mode a finding is a finding, and finding nothing is what `holds` can hope for.
+    /// Returns whether a verdict meets the expectation. A random search cannot be exhaustive, so it
+    /// satisfies `holds` if it finds no violation.
     fn meets_expectation(expected: &Expectation, found: &Verdict) -> bool {
         match (expected, found) {
             (Expectation::Holds, Verdict::Holds) => true,
@@ -452,7 +458,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// The line to paste that replays a violation; writes the schedule if that was not done yet.
+    /// Returns the command line that replays a violation, saving the schedule first if necessary.
     fn replay_command(
         &self,
         selected: &SelectedCase<'_>,
@@ -468,7 +474,7 @@ impl Check<'_> {
                     Err(failure) => {
                         self.output.report_failure(&failure);
                         let scenario = &selected.named.file;
-                        return format!("first rowlock check {scenario} --write-schedules DIR");
+                        return format!("first run rowlock check {scenario} --write-schedules DIR");
                     }
                 }
             }

@@ -1,4 +1,4 @@
-//! `rowlock list`: the cases of scenarios and what is expected of them.
+//! `rowlock list`: prints the cases of each scenario and their expected verdicts.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! `rowlock mirror`: the simulator and a live server side by side.
+//! `rowlock mirror`: runs schedules on both the simulator and a live server and compares the
+//! results.
 
 use rowlock::internals::reports::replay::{self as report, MirrorReport};
 use rowlock::internals::reports::{Columns, json};
@@ -13,11 +14,12 @@ use crate::input;
 use crate::output::Output;
 use crate::scripts::select_items;
 
-/// Runs every schedule that is meant on both.
+/// Runs every selected schedule on the simulator and on the live server.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
     if matches!(config.target, Target::Simulator) {
         return Err(Failure::Usage(
-            "--on sim: `mirror` compares the simulator with a live server, such as postgres"
+            "--on sim: `mirror` compares the simulator with a live server; specify one, \
+             such as --on postgres"
                 .to_owned(),
         ));
     }
@@ -33,7 +35,9 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     for item in &items {
         let dialect = item.case.database;
         let Some(mut simulated) = harnesses::simulated(dialect) else {
-            return Err(Failure::Usage(format!("{dialect} is not simulated")));
+            return Err(Failure::Usage(format!(
+                "there is no simulator for {dialect}"
+            )));
         };
         let live = live.get_or_open(dialect)?;
         let mirror = match mirror(&mut *simulated, live, item.script) {
@@ -55,7 +59,7 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     }
     let all = items.len() as u64;
     match config.report.format {
-        Format::Human => output.line(&report::summary(all, same, "the same"))?,
+        Format::Human => output.line(&report::summary(all, same, "matched"))?,
         Format::Json => output.line(&json::replay_summary(all, same, exit.number()))?,
     }
     Ok(exit)

@@ -1,4 +1,4 @@
-//! One module a command.
+//! The subcommands, one per module.
 
 pub(crate) mod bench;
 pub(crate) mod check;

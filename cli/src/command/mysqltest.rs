@@ -1,4 +1,4 @@
-//! `rowlock mysqltest`: runs tests of MySQL and MariaDB.
+//! `rowlock mysqltest`: runs scripts from the MySQL and MariaDB test suites.
 
 use std::fs;
 use std::path::Path;
@@ -47,16 +47,18 @@ pub(crate) fn run(args: args::Mysqltest, output: &Output) -> Result<Exit, Failur
         exit = exit.combine(found);
     }
     if !args.print {
-        output.line(&format!("{equal} of {} equal", args.paths.len()))?;
+        output.line(&format!("{equal} of {} matched", args.paths.len()))?;
     }
     Ok(exit)
 }
 
-/// Compares with the result that comes with a script.
+/// Compares a script's output with its `.result` file.
 fn compare(script: &Path, actual: &str, output: &Output) -> Result<Exit, Failure> {
     let name = script.display();
     let Some(result) = mysqltest::result_file(script) else {
-        return Err(Failure::Usage(format!("{name} has no result; see --print")));
+        return Err(Failure::Usage(format!(
+            "{name} has no result file; use --print to see its output"
+        )));
     };
     let expected =
         fs::read(&result).map_err(|e| Failure::Io(format!("{}: {e}", result.display())))?;
@@ -66,7 +68,7 @@ fn compare(script: &Path, actual: &str, output: &Output) -> Result<Exit, Failure
             Ok(Exit::Passed)
         }
         Some((line, expected, actual)) => {
-            output.line(&format!("FAILED  {name}, line {line} of its result:"))?;
+            output.line(&format!("FAILED  {name}, line {line} of the result file:"))?;
             output.line(&format!("  - {expected}"))?;
             output.line(&format!("  + {actual}"))?;
             Ok(Exit::Failed)
@@ -74,7 +76,7 @@ fn compare(script: &Path, actual: &str, output: &Output) -> Result<Exit, Failure
     }
 }
 
-/// Where a script runs: on a server with its options.
+/// Creates the harness for a script, applying the script's server options.
 fn open_harness(target: &Target, on: &str, script: &Path) -> Result<Box<dyn Harness>, Failure> {
     let environment = |message: String| Failure::Environment(message);
     match target {

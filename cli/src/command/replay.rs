@@ -1,4 +1,4 @@
-//! `rowlock replay`: runs schedules and compares every step with what the file expects.
+//! `rowlock replay`: runs schedules and compares each step with the outcome that the file expects.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::input::{self, InputFile};
 use crate::output::Output;
 use crate::scripts::{ReplayFailure, ReplayItem, select_items};
 
-/// Runs every schedule that is meant.
+/// Runs every selected schedule.
 pub(crate) fn run(mut config: config::Replay, output: &Output) -> Result<Exit, Failure> {
     let loaded = input::load_schedules(&config.paths)?;
     if matches!(config.target, Target::Simulator) {
@@ -70,26 +70,28 @@ pub(crate) fn run(mut config: config::Replay, output: &Output) -> Result<Exit, F
     Ok(exit)
 }
 
-/// No schedule fits what was asked for: says which there are.
+/// Builds the usage error for a selection that matches no schedule. It lists the databases that do
+/// have schedules.
 pub(crate) fn no_schedule_error(loaded: &[InputFile]) -> Failure {
     let all = select_items(loaded, &CaseFilter::default(), &[]);
     let databases: BTreeSet<&str> = all.iter().map(|item| item.case.database.name()).collect();
     if databases.is_empty() {
         return Failure::Usage(
-            "no schedule to run: the scenarios have none pinned; `rowlock check FILE` writes \
-             that of each violation and prints the command that replays it"
-                .to_owned(),
+            "no schedule to run: the scenarios have no pinned schedules; `rowlock check \
+             FILE` saves a schedule for each violation and prints the command that replays \
+             it"
+            .to_owned(),
         );
     }
     let databases: Vec<&str> = databases.into_iter().collect();
     Failure::Usage(format!(
-        "no schedule is left to run: those that there are, for {}, are left out by --on or \
-         another option",
+        "no schedule matches the given filters: the available schedules are for {} and are \
+         excluded by --on or another option",
         databases.join(", ")
     ))
 }
 
-/// Says what went wrong; only a server that cannot be used ends the run.
+/// Reports a replay error and returns its exit status. Only an unusable server aborts the command.
 pub(crate) fn report_replay_error(
     item: &ReplayItem<'_>,
     error: ReplayError,
@@ -104,8 +106,8 @@ pub(crate) fn report_replay_error(
     Ok(exit)
 }
 
-/// Runs a schedule, again where the server took another branch: one that the simulator, if there is
-/// one of it, allows.
+/// Replays a schedule up to `tries` times, retrying while the server produces a different permitted
+/// outcome. If a simulator is given, it decides which outcomes are permitted.
 fn replay_with_retries(
     harness: &mut dyn Harness,
     mut simulated: Option<Box<dyn Harness>>,

@@ -1,4 +1,4 @@
-//! `rowlock servers`: where schedules can be replayed here.
+//! `rowlock servers`: lists the database servers available for replay on this machine.
 
 use rowlock::internals::model::Dialect;
 use rowlock::internals::real::server::{self, Installed};
@@ -8,9 +8,9 @@ use rowlock::internals::scenarios::harness::Harness;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// Lists the servers; with `start`, also starts one of each database.
+/// Lists the installed servers. If `start` is set, also starts one server per database.
 pub(crate) fn run(start: bool, output: &Output) -> Result<Exit, Failure> {
-    output.line("sim       the simulator, built in")?;
+    output.line("sim       built-in simulator")?;
     let found = server::installed();
     for server in &found {
         output.line(&describe(server))?;
@@ -23,7 +23,7 @@ pub(crate) fn run(start: bool, output: &Output) -> Result<Exit, Failure> {
         if !found.iter().any(|s| s.dialect == dialect) {
             let name = dialect.name();
             output.line(&format!(
-                "{name:8}  not installed (no {program} found); or give a URL"
+                "{name:8}  not installed ({program} not found); install it or pass a URL"
             ))?;
         }
     }
@@ -35,7 +35,7 @@ pub(crate) fn run(start: bool, output: &Output) -> Result<Exit, Failure> {
         match version(name) {
             Ok(version) => output.line(&format!("{name} started: {version}"))?,
             Err(message) => {
-                output.line(&format!("{name} does not start: {message}"))?;
+                output.line(&format!("{name} failed to start: {message}"))?;
                 exit = Exit::Environment;
             }
         }
@@ -51,7 +51,7 @@ fn describe(server: &Installed) -> String {
     format!("{:8}  {}{location}", server.dialect, server.version)
 }
 
-/// Starts a server and asks for its version.
+/// Starts a server and returns its version.
 fn version(name: &str) -> Result<String, String> {
     let target: Target = name.parse().map_err(|e| format!("{e}"))?;
     let mut harness = LiveHarness::open(&target).map_err(|e| e.to_string())?;

@@ -1,4 +1,4 @@
-//! `rowlock show`: scenarios and their schedules for a person.
+//! `rowlock show`: prints scenarios and their schedules in human-readable form.
 
 use rowlock::internals::model::verdict::Violation;
 use rowlock::internals::reports::style::paint;
@@ -14,7 +14,7 @@ use crate::exit::{Exit, Failure};
 use crate::input::{self, InputFile};
 use crate::output::Output;
 
-/// Draws every case that is meant.
+/// Prints every selected case.
 pub(crate) fn run(args: &args::Show, output: &Output) -> Result<Exit, Failure> {
     let filter = CaseFilter::from_args(&args.narrow)?;
     for file in input::load_schedules(&args.paths)? {
@@ -33,7 +33,7 @@ pub(crate) fn run(args: &args::Show, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Passed)
 }
 
-/// A schedule file: what it shows, and its lanes.
+/// Prints a schedule file: the violation that it demonstrates, if any, and its timeline.
 fn print_schedule(path: &str, file: &ScheduleFile, output: &Output) -> Result<(), Failure> {
     let options = &output.render_options;
     let target = format!("{}/{}", file.database, file.isolation);
@@ -102,7 +102,7 @@ fn print_case(case: &Case, pinned: &[String], output: &Output) -> Result<(), Fai
     Ok(())
 }
 
-/// The steps of a process, one a line.
+/// Formats the steps of a process, one per line.
 fn format_steps(process: &Process) -> String {
     let mut out = format!("  {}\n", process.label);
     if let Body::Actor { name, .. } = &process.body {

@@ -1,4 +1,4 @@
-//! `rowlock spec`: runs PostgreSQL's isolation specs.
+//! `rowlock spec`: runs specs written for PostgreSQL's isolation tester.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::exit::{Exit, Failure};
 use crate::input;
 use crate::output::Output;
 
-/// Runs every file.
+/// Runs every spec file.
 pub(crate) fn run(config: &config::Spec, output: &Output) -> Result<Exit, Failure> {
     let mut exit = Exit::Passed;
     let mut total = Count::default();
@@ -36,7 +36,7 @@ pub(crate) fn run(config: &config::Spec, output: &Output) -> Result<Exit, Failur
     }
     let label = match (&config.expected, &config.against) {
         (Some(_), _) => "as expected",
-        (None, Some(_)) => "the same on both",
+        (None, Some(_)) => "matched on both servers",
         (None, None) => "",
     };
     if config.format == Format::Json {
@@ -54,10 +54,10 @@ pub(crate) fn run(config: &config::Spec, output: &Output) -> Result<Exit, Failur
     Ok(exit)
 }
 
-/// What the files are run on.
+/// The harnesses that the specs run on.
 struct Harnesses {
     primary: Box<dyn SpecHarness>,
-    /// What the outputs are compared with.
+    /// The harness whose output serves as the reference, if `--against` is given.
     reference: Option<Box<dyn SpecHarness>>,
 }
 
@@ -87,7 +87,7 @@ impl Count {
     }
 }
 
-/// Runs one file and reports on it.
+/// Runs one spec file and reports the results.
 fn run_file(
     config: &config::Spec,
     source: &Source,
@@ -168,8 +168,9 @@ fn has_reference(config: &config::Spec) -> bool {
     config.expected.is_some() || config.against.is_some()
 }
 
-/// Runs the permutations on another server, up to `tries` times while some of them differ, and says
-/// how each differs: not at all if one of the runs there printed the same.
+/// Runs the permutations on the reference server and returns the first difference for each. Retries
+/// up to `tries` times while any permutation differs; a permutation matches if any attempt printed
+/// the same output.
 fn compare_with_server(
     tries: u32,
     spec: &Spec,
@@ -178,7 +179,7 @@ fn compare_with_server(
     runs: &[PermutationResult],
 ) -> Result<Vec<Option<Difference>>, Failure> {
     let mut differences: Vec<Option<Difference>> = Vec::new();
-    // What is not modelled differs from nothing.
+    // Unsupported permutations are not compared.
     let is_supported =
         |run: &&PermutationResult| !matches!(run.status, PermutationStatus::Unsupported(_));
     if !runs.iter().any(|run| is_supported(&run)) {
@@ -186,7 +187,7 @@ fn compare_with_server(
     }
     for _ in 0..tries {
         let mut reference_runs: Vec<PermutationResult> = Vec::new();
-        // All of them again: what one leaves behind in its sessions the next one meets.
+        // Rerun all permutations, because each one inherits session state from the previous one.
         let is_selected = |number: usize| {
             let mut runs = runs.iter().filter(is_supported);
             runs.any(|run| run.number == number)
@@ -221,7 +222,7 @@ fn compare_with_server(
     Ok(differences)
 }
 
-/// The shipped output of a file and its alternatives `NAME_0.out` to `NAME_9.out`.
+/// Reads a spec's expected output, `NAME.out`, and its alternatives `NAME_0.out` to `NAME_9.out`.
 fn read_expected(directory: &Path, name: &str) -> Result<Expected, Failure> {
     let read = |file: String| fs::read_to_string(directory.join(file)).ok();
     let outputs: Vec<String> = std::iter::once(format!("{name}.out"))
@@ -230,7 +231,7 @@ fn read_expected(directory: &Path, name: &str) -> Result<Expected, Failure> {
         .collect();
     match outputs.is_empty() {
         true => Err(Failure::Usage(format!(
-            "there is no `{name}.out` in {}",
+            "expected output `{name}.out` not found in {}",
             directory.display()
         ))),
         false => Ok(Expected { outputs }),
@@ -253,7 +254,7 @@ fn json_line(
     json::spec_permutation(name, run.number, ending, reason, equal, difference)
 }
 
-/// For people: only what went wrong.
+/// Prints a failed or unsupported permutation in human-readable form. Prints nothing on success.
 fn print_failure(
     name: &str,
     run: &PermutationResult,

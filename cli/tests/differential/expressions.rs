@@ -1,4 +1,4 @@
-//! Random expressions: the same types, the same values, the same error codes.
+//! Differential test of random expressions. Compares types, values and error codes.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use libtest_mimic::Failed;
 use crate::grammar::{Grammar, Rng, Tree};
 use crate::pair::{Difference, Pair};
 
-/// The smallest part of an expression that is answered differently.
+/// Returns the smallest subexpression whose results differ.
 fn smallest_difference(
     pair: &mut Pair,
     tree: &Tree,
@@ -25,13 +25,13 @@ fn smallest_difference(
     Ok(Some((tree.template.to_owned(), difference)))
 }
 
-/// Forms whose differences are known and not settled yet. Expressions with one are asked only in the
-/// deep profile, which shows them.
+/// Templates with known, unresolved differences. Expressions that contain one run only in the deep
+/// profile, which reports them.
 const KNOWN_DIFFERENCES: &[&str] = &[
-    // Order and comparison of documents.
+    // Ordering and comparison of JSON documents.
     "j",
     "({d} BETWEEN {d} AND {d})",
-    // MariaDB compares a text with a time or number in a way of its own here.
+    // MariaDB has its own rules here for comparing a string with a temporal value or a number.
     "GREATEST({s}, {s})",
     "GREATEST({n}, {n})",
     "LEAST({d}, {d})",
@@ -40,7 +40,7 @@ const KNOWN_DIFFERENCES: &[&str] = &[
     "({s} NOT IN ({s}, {s}))",
     "(({n}, {s}) = ({n}, {s}))",
     "({n} IN (SELECT i FROM t u))",
-    // Numbers and texts that are no dates: zero dates, and what MariaDB makes of them.
+    // Numbers and strings that are not valid dates: zero dates, and MariaDB's handling of them.
     "CAST({d} AS DATETIME)",
     "CAST({d} AS TIME)",
     "CAST({d} AS DATE)",
@@ -63,7 +63,7 @@ const KNOWN_DIFFERENCES: &[&str] = &[
     "TIMESTAMPADD(HOUR, 1, {d})",
     "DATE_FORMAT({d}, '%Y-%m-%d %H:%i:%s')",
     "FROM_UNIXTIME({n})",
-    // Widths of what is made of a TEXT column or a document.
+    // The widths of results derived from a `TEXT` column or a JSON document.
     "x",
     "CONCAT_WS(',', {s}, {a})",
     "JSON_SET({j}, '$.a', {n})",
@@ -74,7 +74,7 @@ const KNOWN_DIFFERENCES: &[&str] = &[
     "JSON_ARRAY({n}, {s})",
     "JSON_OBJECT('k', {n}, 'l', {s})",
     "JSON_OBJECT('k', {a}, 'l', {j})",
-    // Rounding of times and of fractions, and sums of texts on MariaDB.
+    // Rounding of temporal values and fractions, and sums of strings on MariaDB.
     "ROUND({n})",
     "ROUND({n}, 1)",
     "FLOOR({n})",
@@ -93,12 +93,12 @@ const KNOWN_DIFFERENCES: &[&str] = &[
     "IF({b}, {a}, {a})",
 ];
 
-/// Whether a part of it is known to differ.
+/// Returns whether any subexpression is known to differ.
 fn has_known_difference(tree: &Tree) -> bool {
     KNOWN_DIFFERENCES.contains(&tree.template) || tree.parts.iter().any(has_known_difference)
 }
 
-/// Asks so many, and tells the kinds of differences, the most frequent first.
+/// Compares `count` expressions and reports the differences by template, most frequent first.
 pub(crate) fn compare(
     mut pair: Pair,
     grammar: &Grammar,
@@ -115,7 +115,7 @@ pub(crate) fn compare(
         if !deep && has_known_difference(&tree) {
             continue;
         }
-        // In which order documents are sorted is not said.
+        // The sort order of JSON documents is unspecified.
         if query != "SELECT {e} FROM t ORDER BY id" && tree.text().contains("JSON_") {
             continue;
         }
@@ -124,7 +124,7 @@ pub(crate) fn compare(
             kinds.entry(template).or_default().push(difference);
         }
     }
-    println!("{count} statements, {} refused", pair.unsupported);
+    println!("{count} statements, {} unsupported", pair.unsupported);
     if differences == 0 {
         return Ok(());
     }

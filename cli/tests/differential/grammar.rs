@@ -1,10 +1,12 @@
-//! What random expressions are made of on each product.
+//! The grammars for random expressions on each database product.
 //!
-//! A form is a text with holes. The letter of a hole says what mostly goes into it: `n` a number, `s` a
-//! text, `d` a date or time, `j` a document, `b` a condition, `a` anything; one in eight is filled
-//! with anything at all, so that conversions are met.
+//! A template is SQL text with placeholders. The letter in a placeholder gives its usual type: `n`
+//! for a number, `s` for a string, `d` for a date or time, `j` for a JSON document, `b` for a
+//! predicate and `a` for any type. One placeholder in eight is filled with an arbitrary type, to
+//! exercise conversions.
 
-/// A generator of numbers: xorshift, so that every run asks the same.
+/// A deterministic pseudorandom number generator (xorshift), so that every run generates the same
+/// statements.
 pub(crate) struct Rng(u64);
 
 impl Rng {
@@ -24,7 +26,7 @@ impl Rng {
     }
 }
 
-/// An expression: a form whose holes are filled.
+/// An expression: a template with its placeholders filled.
 pub(crate) struct Tree {
     pub(crate) template: &'static str,
     pub(crate) parts: Vec<Tree>,
@@ -50,18 +52,18 @@ impl Tree {
     }
 }
 
-/// Forms of one family.
+/// The leaves and templates of one type.
 pub(crate) struct Family {
     letter: u8,
     leaves: &'static [&'static str],
     templates: &'static [&'static str],
 }
 
-/// What expressions are made of on one product.
+/// The expression grammar of one database product.
 pub(crate) struct Grammar {
     pub(crate) setup: &'static str,
     families: &'static [Family],
-    /// `{e}` stands for the expression.
+    /// Query templates, in which `{e}` is replaced by the expression.
     pub(crate) queries: &'static [&'static str],
 }
 
@@ -275,7 +277,7 @@ pub(crate) const SQLITE: Grammar = Grammar {
     ],
 };
 
-/// The families that MySQL and MariaDB have in common, and what one has more.
+/// Builds a grammar from the families that MySQL and MariaDB share, plus two product-specific ones.
 macro_rules! mysql {
     ($json:expr, $more:expr) => {
         Grammar {

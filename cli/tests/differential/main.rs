@@ -1,18 +1,21 @@
-//! The simulator and the real databases, asked the same random questions.
+//! Differential tests that run the same statements on the simulator and on real databases.
 //!
-//! * `expressions`: types, values and error codes of expressions over columns of many types;
-//! * `statements`: results of queries and writes of one session;
-//! * `shapes`: rows of joins, sub-selects and writes of many shapes, on PostgreSQL too;
-//! * `migrations`: not random, but each change of the schema beside each kind of lock (a sample; `deep` has all);
-//! * `programs`: a few sessions on one SQLite file, every reply and who is busy;
-//! * `projects`: not random, but the SQL of queues, locks and schedulers that people use.
+//! * `expressions`: the types, values and error codes of expressions over columns of many types.
+//! * `statements`: the results of single-session queries and writes.
+//! * `shapes`: the results of joins, subqueries and writes of many shapes, also on PostgreSQL.
+//! * `migrations`: each schema change combined with each kind of lock (a sample; `deep` runs all).
+//! * `programs`: several sessions on one SQLite file, comparing every result and busy error.
+//! * `projects`: fixed SQL from real-world queues, locks and schedulers.
 //!
-//! SQLite is built in and always compared; the servers where they are installed (otherwise their
-//! tests are ignored, by name; with `ROWLOCK_REQUIRE_LIVE=1` they fail). The tests whose names end with
-//! `deep` ask a hundred times as much and are run by name: `cargo test -p rowlock --test differential --
-//! --ignored expressions::mysql_deep`. `ROWLOCK_QUESTIONS` says how many, `ROWLOCK_SEED` from where.
+//! SQLite is built in and always tested. The other servers are tested if they are installed;
+//! otherwise their tests are listed as ignored, or fail with `ROWLOCK_REQUIRE_LIVE=1`. Tests whose
+//! names end with `deep` run a hundred times as many cases and must be requested by name: `cargo
+//! test -p rowlock --test differential -- --ignored
+//! expressions::mysql_deep`. `ROWLOCK_QUESTIONS` sets the number of cases and `ROWLOCK_SEED` the
+//! seed.
 //!
-//! What the simulator refuses is passed over, and counted: a refusal is no wrong answer.
+//! Statements that the simulator rejects as unsupported are skipped and counted, because a
+//! rejection is not a wrong result.
 
 mod expressions;
 mod grammar;
@@ -43,7 +46,7 @@ fn seed() -> u64 {
     env_number("ROWLOCK_SEED").unwrap_or(1)
 }
 
-/// A simulated file with this journal.
+/// Returns a factory for a simulated SQLite database with this journal mode.
 pub(crate) fn sqlite_with(journal: Journal) -> impl Fn() -> Sqlite {
     move || match journal {
         Journal::Wal => Sqlite::default().with_wal(),
@@ -71,7 +74,7 @@ fn postgres() -> Result<Pair, Failed> {
     })
 }
 
-/// A server that has InnoDB.
+/// A MySQL or MariaDB server to compare with.
 #[derive(Clone, Copy)]
 struct Server {
     name: &'static str,
@@ -116,7 +119,7 @@ fn innodb(server: Server, setup: &str) -> Result<Pair, Failed> {
     })
 }
 
-/// A test, and its deep form, which is run by name.
+/// Creates a test and its deep variant, which runs only when requested by name.
 fn quick_and_deep(
     name: String,
     missing: bool,

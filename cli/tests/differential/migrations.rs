@@ -1,5 +1,6 @@
-//! Changes of the schema and locks of whole tables beside ordinary work: each statement in each situation, by the
-//! session that is in it and by another one. Compared are the answers, who waits, and what is left.
+//! Differential test of schema changes and table locks that run concurrently with ordinary work.
+//! Each statement runs in each situation, both in the session that created the situation and in
+//! another one. Compares results, blocking and the final table contents.
 
 use std::fmt::Write as _;
 
@@ -14,14 +15,14 @@ use crate::pair::{Pair, format_result};
 const SETUP: &str = "CREATE TABLE t (id INT PRIMARY KEY, v INT, s VARCHAR(9)); CREATE INDEX t_v ON t (v); \
     CREATE TABLE o (id INT PRIMARY KEY); INSERT INTO t VALUES (1, 0, 'x'), (2, 1, 'y')";
 
-/// What is asked of one kind of server, or of all.
+/// The test cases for one kind of server, or for all of them.
 struct Cases {
-    /// Scripts; each statement has its session in front.
+    /// Scripts that set up a situation. Each statement is prefixed with its session.
     situations: &'static [&'static str],
     statements: &'static [&'static str],
-    /// Scripts that stand by themselves.
+    /// Self-contained scripts.
     standalone: &'static [&'static str],
-    /// With which a session gives back whatever it has.
+    /// The statements with which a session releases everything that it holds.
     end: &'static str,
 }
 
@@ -202,14 +203,14 @@ const SQLITE: Cases = Cases {
     end: "COMMIT",
 };
 
-/// What shows the locks and the snapshot that a transaction has been left with.
+/// Statements that reveal the locks and the snapshot that a transaction has acquired.
 const PROBES: [&str; 3] = [
     "b SELECT v FROM t WHERE id = 1",
     "b UPDATE t SET v = 9 WHERE id = 1; a SELECT v FROM t WHERE id = 1",
     "b DROP TABLE t",
 ];
 
-/// The single scripts, and so many of the others.
+/// Returns all self-contained scripts and a random sample of `count` generated ones.
 fn scripts(dialect: Dialect, seed: u64, count: u64) -> Vec<String> {
     let (own, begin) = match dialect {
         Dialect::Postgres => (&POSTGRES, "BEGIN ISOLATION LEVEL REPEATABLE READ"),
@@ -252,7 +253,8 @@ fn scripts(dialect: Dialect, seed: u64, count: u64) -> Vec<String> {
     scripts
 }
 
-/// Of each statement, who is answered what before all are at rest again; `None` if something is refused.
+/// Runs a script. For each statement, returns the results received before all sessions are idle or
+/// blocked. Returns `None` if a statement is unsupported.
 fn run(harness: &mut dyn Harness, script: &str) -> Result<Option<Vec<String>>, Failed> {
     const NAMES: [&str; 3] = ["a", "b", "c"];
     harness.reset(&[SETUP.to_owned()])?;
@@ -274,7 +276,7 @@ fn run(harness: &mut dyn Harness, script: &str) -> Result<Option<Vec<String>>, F
         let mut results = Vec::new();
         for completion in harness.settle(None)? {
             let StatementResult::Exec(result) = completion.result else {
-                return Err("a statement was answered as a script".into());
+                return Err("a single statement returned a batch result".into());
             };
             let tag = result
                 .as_ref()
@@ -293,16 +295,18 @@ fn run(harness: &mut dyn Harness, script: &str) -> Result<Option<Vec<String>>, F
     Ok(Some(lines))
 }
 
-/// Up to which statement the real database has to run a script to answer otherwise, and the two answers.
+/// Returns the shortest prefix of a script on which the real database differs from the simulator,
+/// and both results.
 fn difference(
     real: &mut dyn Harness,
     script: &str,
     simulated: &[String],
 ) -> Result<Option<(String, String)>, Failed> {
     let mut found = None;
-    // Two who are let go at once may come in either order.
+    // Retry, because two sessions that are unblocked together may resume in either order.
     for _ in 0..3 {
-        let real = run(real, script)?.ok_or("a real database refuses nothing")?;
+        let real =
+            run(real, script)?.ok_or("the real database reported an unsupported statement")?;
         let Some(at) = (0..real.len()).find(|at| real[*at] != simulated[*at]) else {
             return Ok(None);
         };
@@ -319,7 +323,7 @@ fn is_known_difference(server: &str, steps: &str) -> bool {
     known.any(|(servers, known)| known == steps && servers.split(' ').any(|name| name == server))
 }
 
-/// Compares so many scripts, or all if there are fewer.
+/// Compares `count` scripts, or all of them if there are fewer.
 pub(crate) fn compare(server: &str, mut pair: Pair, seed: u64, count: u64) -> Result<(), Failed> {
     let scripts = scripts(pair.real.harness.dialect(), seed, count);
     let (count, mut known, mut differences) = (scripts.len(), 0, Vec::new());
@@ -336,7 +340,7 @@ pub(crate) fn compare(server: &str, mut pair: Pair, seed: u64, count: u64) -> Re
     }
     differences.sort();
     let summary = format!(
-        "{server}: {count} scripts, {} refused, {known} differ as known",
+        "{server}: {count} scripts, {} unsupported, {known} known differences",
         pair.unsupported
     );
     println!("{summary}");

@@ -1,11 +1,11 @@
-//! The same statements on a real database and on the simulator.
+//! Runs the same statements on a real database and on the simulator.
 
 use libtest_mimic::Failed;
 use rowlock::internals::model::schedule::{SessionId, Statement};
 use rowlock::internals::model::{DbError, ErrorClass, QueryResult};
 use rowlock::internals::scenarios::harness::{Harness, StatementResult};
 
-/// A stage with a session.
+/// One side of the comparison: a harness with one session.
 pub(crate) struct Side {
     pub(crate) harness: Box<dyn Harness>,
     pub(crate) session: SessionId,
@@ -18,19 +18,19 @@ impl Side {
         Ok(Side { harness, session })
     }
 
-    /// Begins anew, with what these statements make.
+    /// Resets the database and runs `setup`.
     pub(crate) fn reset(&mut self, setup: &[String]) -> Result<(), Failed> {
         self.harness.reset(setup)?;
         self.session = self.harness.connect("a", None)?;
         Ok(())
     }
 
-    /// The answer as a line; `None` if it is refused.
+    /// Runs a statement and formats its result as one line. Returns `None` if it is unsupported.
     pub(crate) fn execute_to_line(&mut self, sql: &str) -> Result<Option<String>, Failed> {
         self.execute(sql).map(format_result)
     }
 
-    /// The answer as it is.
+    /// Runs a statement and returns its result.
     pub(crate) fn execute(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, Failed> {
         let statement = Statement {
             sql: sql.into(),
@@ -40,16 +40,16 @@ impl Side {
         self.harness.send(self.session, &statement)?;
         let mut completions = self.harness.settle(None)?;
         if completions.len() != 1 {
-            return Err(format!("`{sql}` has no answer").into());
+            return Err(format!("`{sql}` did not complete").into());
         }
         match completions.remove(0).result {
             StatementResult::Exec(result) => Ok(result),
-            StatementResult::Batch(_) => Err("a statement was answered as a script".into()),
+            StatementResult::Batch(_) => Err("a single statement returned a batch result".into()),
         }
     }
 }
 
-/// An answer as a line; `None` if it is refused.
+/// Formats a result as one line. Returns `None` if the statement is unsupported.
 pub(crate) fn format_result(result: Result<QueryResult, DbError>) -> Option<String> {
     match result {
         Ok(reply) if reply.columns.is_empty() => Some(format!("{} rows", reply.affected)),
@@ -66,14 +66,14 @@ pub(crate) fn format_result(result: Result<QueryResult, DbError>) -> Option<Stri
     }
 }
 
-/// The real database and the simulator.
+/// A real database and its simulated counterpart.
 pub(crate) struct Pair {
     pub(crate) real: Side,
     pub(crate) simulated: Side,
     pub(crate) unsupported: usize,
 }
 
-/// A statement that the two answer differently.
+/// A statement whose results differ between the two sides.
 pub(crate) struct Difference {
     pub(crate) sql: String,
     pub(crate) real: String,
@@ -81,7 +81,7 @@ pub(crate) struct Difference {
 }
 
 impl Pair {
-    /// How the two answer a statement, if not alike.
+    /// Runs a statement on both sides and returns the results if they differ.
     pub(crate) fn difference(&mut self, sql: &str) -> Result<Option<Difference>, Failed> {
         let Some(simulated) = self.simulated.execute_to_line(sql)? else {
             self.unsupported += 1;

@@ -1,5 +1,5 @@
-//! A few sessions on one SQLite file, in a random order: every reply, who is busy and for how long,
-//! and what is there in the end.
+//! Differential test of several sessions on one SQLite file, randomly interleaved. Compares every
+//! result, which statements are busy and whether they wait, and the final table contents.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ const SETUP: &str = "CREATE TABLE a (id INTEGER PRIMARY KEY, v INT NOT NULL, k I
     x TEXT COLLATE NOCASE, CHECK (x <> 'no')); CREATE INDEX b_x ON b (x); \
     INSERT INTO a VALUES (1, 0, 10), (2, 0, 20), (3, 5, NULL); INSERT INTO b VALUES (1, 1, 'p')";
 
-/// How long a session with a busy timeout polls.
+/// The busy timeout of the sessions that have one.
 const TIMEOUT: Duration = Duration::from_millis(30);
 
 const BEGINS: [&str; 5] = [
@@ -31,7 +31,7 @@ const BEGINS: [&str; 5] = [
 
 const ENDS: [&str; 4] = ["COMMIT", "COMMIT", "ROLLBACK", "RELEASE s"];
 
-/// `#` stands for a small number.
+/// Statement templates, in which `#` is replaced by a small number.
 const STATEMENTS: [&str; 49] = [
     "SELECT id, v, k FROM a ORDER BY id",
     "SELECT v FROM a WHERE id = #",
@@ -87,7 +87,7 @@ const STATEMENTS: [&str; 49] = [
     "PRAGMA user_version",
 ];
 
-/// A program: which sessions poll, and what is sent in which order.
+/// A test program: the sessions that have a busy timeout, and the statements in execution order.
 #[derive(Clone, Debug)]
 struct Program {
     polls: Vec<bool>,
@@ -127,7 +127,8 @@ impl Program {
     }
 }
 
-/// Runs a program: a line for every step, and for what is there in the end. `None`: refused.
+/// Runs a program and returns one line per step and per final table. Returns `None` if a statement
+/// is unsupported.
 fn run(
     harness: &mut dyn Harness,
     program: &Program,
@@ -184,12 +185,12 @@ fn step(
         completions = harness.settle(None)?;
     }
     let Some(completion) = completions.pop() else {
-        return Err(format!("`{sql}` has no answer").into());
+        return Err(format!("`{sql}` did not complete").into());
     };
     let StatementResult::Exec(result) = completion.result else {
-        return Err("a statement was answered as a script".into());
+        return Err("a single statement returned a batch result".into());
     };
-    // A slow answer that is not that it is busy may be the machine's.
+    // A slow result other than a busy error may be due to machine load.
     let busy = |error: &DbError| matches!(&*error.code, "5" | "517");
     let waited = waited && result.as_ref().is_err_and(busy);
     Ok(format_result(result).map(|line| match waited {
@@ -198,7 +199,7 @@ fn step(
     }))
 }
 
-/// The first step at which the two differ.
+/// Returns the first step at which the two sides differ.
 fn difference(real: &[String], simulated: &[String]) -> Option<usize> {
     (0..real.len().max(simulated.len())).find(|i| real.get(*i) != simulated.get(*i))
 }
@@ -208,7 +209,7 @@ struct Harnesses {
     simulated: SimHarness,
 }
 
-/// What the two said.
+/// The output lines of the real database and of the simulator.
 type Transcripts = (Vec<String>, Vec<String>);
 
 impl Harnesses {
@@ -220,7 +221,7 @@ impl Harnesses {
         Ok(real.map(|real| (real, simulated)))
     }
 
-    /// Leaves out steps as long as the two still differ.
+    /// Shrinks a program by removing steps as long as the two sides still differ.
     fn shrink(&mut self, mut program: Program) -> Result<Program, Failed> {
         let mut i = 0;
         while i < program.steps.len() {
@@ -238,7 +239,7 @@ impl Harnesses {
     }
 }
 
-/// Runs so many programs, and shows those that differ.
+/// Runs `count` random programs and reports those whose results differ.
 pub(crate) fn compare(journal: Journal, seed: u64, count: u64) -> Result<(), Failed> {
     let mut harnesses = Harnesses {
         real: LiveHarness::open(&Target::Sqlite(journal))?,
@@ -276,7 +277,7 @@ pub(crate) fn compare(journal: Journal, seed: u64, count: u64) -> Result<(), Fai
             line(&simulated)
         ));
     }
-    println!("{count} programs, {refused} refused");
+    println!("{count} programs, {refused} unsupported");
     match differ {
         0 => Ok(()),
         _ => Err(format!("{differ} of {count} differ{shown}").into()),

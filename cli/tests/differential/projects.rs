@@ -1,11 +1,13 @@
-//! SQL as programs send it (queues, locks, leases, outboxes, schedulers), in several sessions: every
-//! answer with its types, errors with their text, and who waits for whom.
+//! Differential test of multi-session SQL from real-world programs (queues, locks, leases,
+//! outboxes, schedulers). Compares every result with its types, every error with its message, and
+//! the wait-for graph.
 //!
-//! The programs are in `projects/*.sql`. One begins with `== NAME` and `on DATABASE ...`; then come the
-//! statements in their order, each as `SESSION: STATEMENT`, where lines that begin with a blank go on. What
-//! is sent to a session that waits is passed over, on both sides. `refused` in front of a session says that the
-//! simulator does not have that, and the statement is sent to neither; `differs`, that the two are known to answer
-//! differently. Neither mark may stay when that has changed.
+//! The programs are in `projects/*.sql`. Each starts with `== NAME` and `on DATABASE ...`, followed
+//! by its statements in order, written as `SESSION: STATEMENT`. A line that starts with a space
+//! continues the previous one. A statement for a blocked session is skipped on both sides. The
+//! marker `refused` before a session means that the simulator does not support the statement, so it
+//! runs on neither side. The marker `differs` means that the results are known to differ. A marker
+//! that is out of date fails the test.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,14 +25,14 @@ struct Step {
     differs: bool,
 }
 
-/// Sessions and what they send.
+/// A sequence of statements in several sessions.
 struct Program {
     name: String,
     databases: Vec<String>,
     steps: Vec<Step>,
 }
 
-/// The programs of a file.
+/// Parses the programs in a file.
 fn parse(text: &str) -> Result<Vec<Program>, String> {
     let mut programs: Vec<Program> = Vec::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -45,16 +47,21 @@ fn parse(text: &str) -> Result<Vec<Program>, String> {
         if line.trim().is_empty() {
             continue;
         }
-        let program = programs.last_mut().ok_or("no program yet")?;
+        let program = programs
+            .last_mut()
+            .ok_or("a line precedes the first program header")?;
         if let Some(databases) = line.strip_prefix("on ") {
             let names = databases.split_whitespace().map(str::to_owned);
             program.databases.extend(names);
         } else if line.starts_with(' ') {
-            let step = program.steps.last_mut().ok_or("nothing to go on with")?;
+            let step = program
+                .steps
+                .last_mut()
+                .ok_or("a continuation line has no preceding statement")?;
             step.sql.push('\n');
             step.sql.push_str(line);
         } else {
-            let (session, sql) = line.split_once(": ").ok_or("no session")?;
+            let (session, sql) = line.split_once(": ").ok_or("a statement has no session")?;
             let (mark, session) = session.rsplit_once(' ').unwrap_or(("", session));
             program.steps.push(Step {
                 session: session.to_owned(),
@@ -67,7 +74,7 @@ fn parse(text: &str) -> Result<Vec<Program>, String> {
     Ok(programs)
 }
 
-/// The programs for a database, of all files.
+/// Loads the programs for a database from all files.
 fn programs(database: &str) -> Result<Vec<Program>, Failed> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/differential/projects");
     let mut files: Vec<_> = std::fs::read_dir(folder)?
@@ -87,7 +94,7 @@ fn programs(database: &str) -> Result<Vec<Program>, Failed> {
     Ok(all)
 }
 
-/// An answer as a line; `None` if it is refused.
+/// Formats a response as one line. Returns `None` if the statement is unsupported.
 fn format_response(answer: StatementResult) -> Option<String> {
     let StatementResult::Exec(answer) = answer else {
         return Some("a script".to_owned());
@@ -109,7 +116,7 @@ fn format_result(answer: Result<QueryResult, DbError>) -> Option<String> {
     }
 }
 
-/// A stage on which a program runs.
+/// A harness on which a program runs, with its named sessions.
 struct Side<'a> {
     harness: &'a mut dyn Harness,
     sessions: BTreeMap<String, SessionId>,
@@ -130,7 +137,8 @@ impl Side<'_> {
         found.map_or("?", |(name, _)| name)
     }
 
-    /// What comes of a statement: answers, and who waits. `None` if it is refused.
+    /// Runs a statement and describes the resulting responses and blocked sessions. Returns `None`
+    /// if it is unsupported.
     fn send(&mut self, session: SessionId, sql: &str) -> Result<Option<String>, Failed> {
         let statement = Statement {
             sql: sql.into(),
@@ -145,7 +153,7 @@ impl Side<'_> {
             };
             lines.push(format!("{} {answer}", self.name(completion.session)));
         }
-        // Who is served first of several that go on is open.
+        // Sessions that resume together may complete in any order.
         lines.sort();
         for blocked in self.harness.blocked()? {
             let blockers: Vec<_> = blocked.blockers.iter().map(|b| self.name(*b)).collect();
@@ -163,7 +171,7 @@ impl Side<'_> {
     }
 }
 
-/// Runs all programs for a database on both.
+/// Runs all programs for a database on both sides and compares the results.
 pub(crate) fn compare(
     database: &str,
     real: &mut dyn Harness,

@@ -1,9 +1,9 @@
-//! Shapes of queries and writes of one session: joins, sub-selects, groups and what else `shapes/rules.txt`
-//! has, over small tables with random keys, indexes and partitions. A statement that is answered
-//! differently is made as simple as it can be before it is shown.
+//! Differential test of single-session queries and writes: joins, subqueries, grouping and the
+//! other constructs in `shapes/rules.txt`, over small tables with random keys, indexes and
+//! partitions. A statement whose results differ is shrunk before it is reported.
 //!
-//! The deep forms also meet faults of the optimisers of SQLite, MySQL and MariaDB, which are not simulated:
-//! work out by hand who is right.
+//! Deeply nested statements also trigger optimizer bugs in SQLite, MySQL and MariaDB, which are not
+//! simulated. Check by hand which side is correct.
 
 mod rules;
 
@@ -16,17 +16,17 @@ use crate::grammar::Rng;
 use crate::pair::{Difference, Pair, Side};
 use rules::{Rules, Shape};
 
-/// So many statements are asked of one set of tables.
+/// The number of statements run against each set of tables.
 const STATEMENTS_PER_SCHEMA: u64 = 50;
-/// Statements of more forms take long, and tell no more.
+/// The maximum statement size, in productions. Larger statements are slow and find nothing new.
 const MAX_SIZE: usize = 120;
-/// After so many differences the test ends.
+/// The test stops after this many differences.
 const MAX_DIFFERENCES: usize = 12;
 
 const CONTENTS: &str =
     "SELECT 1, a.* FROM a UNION ALL SELECT 2, b.* FROM b UNION ALL SELECT 3, c.* FROM c";
 
-/// Asks so many statements.
+/// Runs `count` random statements on both sides and compares the results.
 pub(crate) fn compare(
     mut pair: Pair,
     dialect: Dialect,
@@ -53,7 +53,8 @@ pub(crate) fn compare(
             setup = generate_tables(&rules, &mut rng);
             pair.real.reset(&setup)?;
             if matches!(dialect, Dialect::MySql | Dialect::MariaDb) {
-                // With a derived table merged into an outer join, both let rows pass whose WHERE is NULL.
+                // When a derived table is merged into an outer join, both servers return rows whose
+                // `WHERE` clause is NULL.
                 pair.real
                     .execute_to_line("SET optimizer_switch = 'derived_merge=off'")?;
             }
@@ -89,7 +90,7 @@ pub(crate) fn compare(
         ));
     }
     println!(
-        "{done} statements, {} refused, {rejected} errors on both sides",
+        "{done} statements, {} unsupported, {rejected} errors on both sides",
         pair.unsupported
     );
     match differences.len() {
@@ -98,7 +99,7 @@ pub(crate) fn compare(
     }
 }
 
-/// What makes the tables `a`, `b` and `c`, and the view `w`.
+/// Returns the statements that create the tables `a`, `b` and `c` and the view `w`.
 fn generate_tables(rules: &Rules, rng: &mut Rng) -> Vec<String> {
     let mut table_rng = Rng::new(rng.next(usize::MAX) as u64);
     let mut text = |rule| rules.generate(rule, 0, rng).text();
@@ -134,7 +135,8 @@ fn generate_tables(rules: &Rules, rng: &mut Rng) -> Vec<String> {
     setup
 }
 
-/// What the two answer, alike or not; `None` if the simulator refuses.
+/// Returns the results of both sides, equal or not, or `None` if the simulator does not support the
+/// statement.
 fn run_on_both(
     pair: &mut Pair,
     setup: &[String],
@@ -159,7 +161,8 @@ fn run_on_both(
     }))
 }
 
-/// The answer to a statement, and what a write leaves in the tables before it is rolled back.
+/// Returns the result of a statement. For a write, it includes the table contents before the
+/// rollback.
 fn outcome(side: &mut Side, shape: &Shape) -> Result<Option<String>, Failed> {
     if shape.rule != "write" {
         return result_line(side, &shape.text(), shape.rule == "sorted");
@@ -171,7 +174,8 @@ fn outcome(side: &mut Side, shape: &Shape) -> Result<Option<String>, Failed> {
     Ok(result.map(|result| format!("{result}, then {contents}")))
 }
 
-/// An answer as a line, without types, which are the matter of `expressions`; `None` if it is refused.
+/// Formats the result of a statement as one line, or returns `None` if it is unsupported. Types are
+/// omitted; the `expressions` test covers them.
 fn result_line(side: &mut Side, sql: &str, is_sorted: bool) -> Result<Option<String>, Failed> {
     let reply = match side.execute(sql)? {
         Ok(reply) => reply,

@@ -1,5 +1,5 @@
-//! Queries and writes of one session: rows, types, affected rows, error codes, and what is there
-//! afterwards.
+//! Differential test of single-session queries and writes. Compares rows, types, affected-row
+//! counts, error codes and the resulting table contents.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use libtest_mimic::Failed;
 use crate::grammar::Rng;
 use crate::pair::Pair;
 
-/// What the statements of one product are made of. Letters in braces stand for one of a list.
+/// The statement templates for one database product. A letter in braces is replaced by a random
+/// entry of the list with that name.
 pub(crate) struct Program {
     setup: &'static [&'static str],
     reset: &'static [&'static str],
@@ -285,7 +286,7 @@ pub(crate) const SQLITE: Program = Program {
     lists: LISTS,
 };
 
-/// A statement: its form, and the text.
+/// Generates a statement and returns its template and its text.
 fn statement(program: &Program, rng: &mut Rng) -> (&'static str, String) {
     let template = program.statements[rng.next(program.statements.len())];
     let mut text = String::new();
@@ -311,28 +312,28 @@ fn statement(program: &Program, rng: &mut Rng) -> (&'static str, String) {
     (template, text)
 }
 
-/// Forms whose differences are known and not settled yet: asked only in the deep profile.
+/// Templates with known, unresolved differences. They run only in the deep profile.
 const KNOWN_DIFFERENCES: &[&str] = &[
-    // Which automatic numbers rows get that INSERT IGNORE leaves out, and what follows from that.
+    // The auto-increment values consumed by rows that `INSERT IGNORE` skips, and the consequences.
     "INSERT {i}INTO p (k, n) SELECT a * 10, c FROM q",
     "INSERT {i}INTO p (id, k, n) VALUES ({#}, {v}, 1), (NULL, {v}, 2)",
     "INSERT INTO p (id, k, n) VALUES ({#}, 20, 3), (NULL, 40, 4) ON DUPLICATE KEY UPDATE n = VALUES(n), s = 'up'",
     "UPDATE {i}p SET id = id + {#} ORDER BY id DESC",
     "SELECT ROW_COUNT(), LAST_INSERT_ID()",
-    // MySQL assigns from the old row where a sub-select became a join.
+    // MySQL assigns from the old row when a subquery is converted to a join.
     "UPDATE p SET n = n + 1, k = n WHERE {w}",
-    // Texts and numbers that are no dates, in columns of dates and decimals.
+    // Strings and numbers that are not valid dates, stored in date and decimal columns.
     "INSERT {i}INTO p (id, t) VALUES ({#}, {v})",
     "INSERT {i}INTO p (s, d) VALUES ({v}, {v})",
     "UPDATE {i}p SET s = {v}, d = {v} WHERE {w} ORDER BY id LIMIT {#}",
     "UPDATE {i}p SET t = {v} WHERE id = {#}",
-    // SQLite: the row that a bare column is taken from, and `sqlite_sequence`.
+    // SQLite: the row that supplies a bare column, and `sqlite_sequence`.
     "SELECT n, s FROM p GROUP BY n ORDER BY n",
     "SELECT name, type FROM sqlite_master ORDER BY name",
     "INSERT {i}INTO p (k, n) VALUES ({v}, {v})",
 ];
 
-/// Runs so many statements, three between one fresh state and the next.
+/// Runs `count` statements on both sides, resetting the tables after every three.
 pub(crate) fn compare(
     mut pair: Pair,
     program: &Program,
@@ -358,7 +359,8 @@ pub(crate) fn compare(
             if !deep && KNOWN_DIFFERENCES.contains(&template) {
                 continue;
             }
-            // What the simulator refuses is not sent to the server: the states would differ.
+            // A statement that the simulator rejects is not sent to the server, because the states
+            // would diverge.
             let mut found = pair.difference(&sql)?;
             if found.is_none() {
                 found = compare_tables(&mut pair)?;
@@ -376,7 +378,7 @@ pub(crate) fn compare(
             break;
         }
     }
-    println!("{done} statements, {} refused", pair.unsupported);
+    println!("{done} statements, {} unsupported", pair.unsupported);
     if differences == 0 {
         return Ok(());
     }
@@ -390,7 +392,7 @@ pub(crate) fn compare(
     Err(message.into())
 }
 
-/// The rows of both tables, if they differ.
+/// Compares the rows of both tables and returns the first difference.
 fn compare_tables(pair: &mut Pair) -> Result<Option<crate::pair::Difference>, Failed> {
     for sql in [
         "SELECT * FROM p ORDER BY id",
@@ -403,7 +405,7 @@ fn compare_tables(pair: &mut Pair) -> Result<Option<crate::pair::Difference>, Fa
     Ok(None)
 }
 
-/// A statement that both must take.
+/// Runs a statement that must succeed on both sides.
 fn execute_on_both(pair: &mut Pair, sql: &str) -> Result<(), Failed> {
     for side in [&mut pair.real, &mut pair.simulated] {
         let result = side.execute_to_line(sql)?;

@@ -1,5 +1,5 @@
-//! Which way the planner takes to the rows of one table: random tables, statements as claims have them,
-//! and `EXPLAIN` on the server against what the simulator chooses.
+//! Compares the simulator's choice of access path with `EXPLAIN` on a live server, using random
+//! tables and single-table statements typical of claim code.
 
 use libtest_mimic::Failed;
 use rowlock::internals::engine::database::{Database, Progress, Request, Response};
@@ -8,7 +8,7 @@ use rowlock::internals::real::server::PostgresServer;
 use rowlock::internals::real::{LiveHost, LiveSession};
 use rowlock::{Host, Session, Value};
 
-/// Numbers at random, the same ones for the same seed (xorshift).
+/// A deterministic pseudorandom number generator (xorshift).
 struct Rng(u64);
 
 impl Rng {
@@ -83,7 +83,8 @@ const ORDERS: [&str; 12] = [
     "queue, run_at",
 ];
 
-/// A table `name` with some indexes and rows, in the order in which they are made.
+/// Returns the statements that create a table `name` with random indexes and rows, in execution
+/// order.
 fn table(rng: &mut Rng, name: &str) -> Vec<String> {
     let key = rng.pick(&["int", "bigint"]);
     let payload = rng.pick(&["", ", payload text", ", payload jsonb, note varchar(50)"]);
@@ -114,12 +115,13 @@ fn table(rng: &mut Rng, name: &str) -> Vec<String> {
     setup
 }
 
-/// A statement that reads or writes rows of the table.
+/// Generates a statement that reads or writes rows of the table.
 fn statement(rng: &mut Rng, table: &str) -> String {
     let mut conditions: Vec<&str> = Vec::new();
     for _ in 0..[0, 1, 1, 1, 2, 2, 3][rng.below(7)] {
         let condition = rng.pick(&CONDITIONS);
-        // Two of one column may contradict each other, which the server sees before it plans.
+        // Two predicates on one column may contradict each other, which the server detects before
+        // planning.
         let column = |c: &str| {
             c.trim_start_matches("NOT ")
                 .split(' ')
@@ -161,8 +163,8 @@ fn statement(rng: &mut Rng, table: &str) -> String {
     }
 }
 
-/// The nodes of a plan that the server shows, top first. What an index gives without the table is not
-/// told apart.
+/// Returns the plan nodes in `EXPLAIN` output, top first. An index-only scan counts as an index
+/// scan.
 fn nodes(lines: &[String]) -> Vec<String> {
     let mut nodes = Vec::new();
     for line in lines {
@@ -188,13 +190,13 @@ async fn explain(session: &mut LiveSession, sql: &str) -> Result<Vec<String>, Fa
     Ok(nodes(&lines.collect::<Vec<_>>()))
 }
 
-/// Compares so many tables with so many statements each.
+/// Compares the plans of `statements` statements on each of `tables` tables.
 pub(crate) fn compare(tables: usize, statements: usize, seed: u64) -> Result<(), Failed> {
     let server = PostgresServer::start()?;
     let host = LiveHost::new("plans", server.target("postgres"));
     let runtime = tokio::runtime::Runtime::new()?;
     let mut live = runtime.block_on(host.connect())?;
-    // Nobody counts rows while plans are compared.
+    // Keep autovacuum from gathering statistics while plans are compared.
     let quiet = "ALTER SYSTEM SET autovacuum = off";
     runtime.block_on(live.execute(quiet, &[]))?;
     runtime.block_on(live.execute("SELECT pg_reload_conf()", &[]))?;
@@ -235,7 +237,7 @@ pub(crate) fn compare(tables: usize, statements: usize, seed: u64) -> Result<(),
         }
     }
     println!(
-        "{compared} plans compared, {} differ; {several} with several bitmaps left out",
+        "{compared} plans compared, {} differ; {several} with multiple bitmaps skipped",
         wrong.len()
     );
     match wrong.first() {

@@ -1,5 +1,5 @@
-//! A host and sessions that answer from a function, for unit tests: deterministic, one thread, a
-//! clock that moves only when everything else waits.
+//! A fake host for unit tests, whose sessions get their results from a closure. It is deterministic
+//! and single-threaded, and its clock advances only when all tasks are waiting.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -13,15 +13,15 @@ use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Elapsed, Host, QueryResult, Row, Session, Task, Value,
 };
 
-/// A statement that was sent.
+/// A statement sent to the fake server.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
-    /// Which call this is, from 0, counting connects.
+    /// The zero-based index of the call, counting connects.
     pub(crate) number: usize,
     pub(crate) sql: String,
 }
 
-/// The answer to a call, and after how long it comes.
+/// The result of a call and the delay before it arrives.
 pub(crate) struct FakeResponse {
     pub(crate) result: Result<QueryResult, DbError>,
     pub(crate) delay: Duration,
@@ -51,13 +51,13 @@ struct State {
     next_task: usize,
     aborted: Vec<usize>,
     sleepers: Vec<(i64, Waker)>,
-    /// Numbers for jitter, first to last; then zero.
+    /// The values that `random` returns, in order. It returns zero once they are used up.
     random: Vec<u64>,
-    /// PostgreSQL unless said otherwise.
+    /// The dialect to report. Defaults to PostgreSQL.
     dialect: Option<Dialect>,
 }
 
-/// The host. Clones are the same host.
+/// The fake host. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct FakeHost {
     state: Arc<Mutex<State>>,
@@ -71,8 +71,8 @@ fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl FakeHost {
-    /// A host whose clock starts at `now_micros`. Connects are calls with the text `connect`,
-    /// and closing a session is one with the text `close`.
+    /// Creates a host whose clock starts at `now_micros`. Opening a session is a call with the text
+    /// `connect`, and closing one is a call with the text `close`.
     pub(crate) fn new<A: Into<FakeResponse>>(
         now_micros: i64,
         mut responder: impl FnMut(&Call) -> A + Send + 'static,
@@ -87,7 +87,8 @@ impl FakeHost {
         }
     }
 
-    /// What was sent since the last time, one line a call: `1 COMMIT`, `2 UPDATE .. [7, x]`.
+    /// Returns and clears the call log, which has one line per call: `1 COMMIT`,
+    /// `2 UPDATE .. [7, x]`.
     pub(crate) fn take_log(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.state).log)
     }
@@ -100,7 +101,7 @@ impl FakeHost {
         lock(&self.state).random = random.to_vec();
     }
 
-    /// Which database the sessions say that they are on.
+    /// Sets the dialect that sessions report.
     pub(crate) fn set_dialect(&self, dialect: Dialect) {
         lock(&self.state).dialect = Some(dialect);
     }
@@ -127,7 +128,7 @@ impl FakeHost {
         (response, until)
     }
 
-    /// Waits until the clock says `until`; one poll at least.
+    /// Waits until the clock reaches `until`, yielding at least once.
     async fn wait(&self, until: i64) {
         let mut polled = false;
         poll_fn(|context| {
@@ -146,7 +147,7 @@ impl FakeHost {
         .await;
     }
 
-    /// Runs `main` and what it spawns until `main` is done.
+    /// Runs `main` and the tasks that it spawns until `main` completes.
     pub(crate) fn run<T>(&self, main: impl Future<Output = T>) -> T {
         let mut main = pin!(main);
         let mut tasks: BTreeMap<usize, (BoxedTask, Arc<Flag>)> = BTreeMap::new();
@@ -185,7 +186,7 @@ impl FakeHost {
         }
     }
 
-    /// Takes over what was spawned and drops what was aborted.
+    /// Adds newly spawned tasks to `tasks` and drops aborted ones.
     fn update_tasks(&self, tasks: &mut BTreeMap<usize, (BoxedTask, Arc<Flag>)>) {
         let (spawned, aborted) = {
             let mut state = lock(&self.state);
@@ -202,12 +203,12 @@ impl FakeHost {
         }
     }
 
-    /// Moves the clock to the next sleeper.
+    /// Advances the clock to the earliest timer and wakes its tasks.
     fn advance(&self) {
         let woken = {
             let mut state = lock(&self.state);
             let next = state.sleepers.iter().map(|(until, _)| *until).min();
-            let next = next.expect("everything waits, and nothing will ever happen");
+            let next = next.expect("deadlock: all tasks are blocked and no timer is pending");
             state.now_micros = state.now_micros.max(next);
             let sleepers = std::mem::take(&mut state.sleepers);
             let (woken, asleep) = sleepers.into_iter().partition(|(until, _)| *until <= next);
@@ -266,7 +267,7 @@ impl Session for FakeSession {
         response.result
     }
 
-    /// Answered like one statement.
+    /// Treats the whole script as a single statement.
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         let reply = self.execute(sql, &[]).await?;
         Ok(BatchResult {
@@ -379,7 +380,7 @@ impl Host for FakeHost {
     }
 }
 
-/// A reply with a tag and a count.
+/// Returns a result with a command tag and an affected row count.
 pub(crate) fn affected(tag: &str, affected: u64) -> QueryResult {
     QueryResult {
         affected,
@@ -387,7 +388,7 @@ pub(crate) fn affected(tag: &str, affected: u64) -> QueryResult {
     }
 }
 
-/// A reply with rows.
+/// Returns a `SELECT` result with the given rows.
 pub(crate) fn rows(columns: &[&str], rows: &[&[Value]]) -> QueryResult {
     let column = |name: &&str| Column {
         name: (*name).into(),

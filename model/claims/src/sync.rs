@@ -1,8 +1,9 @@
-//! What the tasks of one process share: a short lock, a notification, a semaphore, an async mutex.
+//! Runtime-independent synchronization primitives for the tasks of one process: a blocking lock, a
+//! notification, a semaphore and an async mutex.
 //!
-//! Everything here is built on one plain mutex and on [`std::task::Waker`], and on no runtime: it
-//! works under tokio, in the simulator, and, compiled with `--cfg loom`, in loom's model checker.
-//! Wakers are always called after the lock is released.
+//! They are built only on a plain mutex and [`std::task::Waker`], so they work under tokio, in the
+//! simulator and, with `--cfg loom`, under the loom model checker. Wakers are always called after
+//! the lock is released.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -16,18 +17,18 @@ use loom::sync::{Mutex as RawMutex, MutexGuard as RawGuard};
 #[cfg(not(loom))]
 use std::sync::{Mutex as RawMutex, MutexGuard as RawGuard};
 
-/// A mutex for critical sections without an await in them.
+/// A blocking mutex for short critical sections that contain no await.
 ///
-/// A panic in a critical section does not poison it: what it guards here is changed in one step.
+/// It ignores poisoning, because the values that it protects here are updated in a single step.
 pub struct Lock<T>(RawMutex<T>);
 
 impl<T> Lock<T> {
-    /// A lock around `value`.
+    /// Creates a lock that protects `value`.
     pub fn new(value: T) -> Lock<T> {
         Lock(RawMutex::new(value))
     }
 
-    /// Runs `change` with the lock held. The lock is not reentrant.
+    /// Runs `change` while holding the lock. The lock is not reentrant.
     pub fn with<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
         let mut guard: RawGuard<'_, T> = match self.0.lock() {
             Ok(guard) => guard,
@@ -49,10 +50,10 @@ impl<T> fmt::Debug for Lock<T> {
     }
 }
 
-/// Tells tasks that something changed.
+/// Notifies tasks that a condition may have changed.
 ///
-/// Take [`Notify::listen`] first, then look at what may have changed, then await: a notification
-/// between the look and the await is not lost.
+/// Call [`Notify::listen`] first, then check the condition, and then await. A notification that
+/// arrives between the check and the await is not lost.
 #[derive(Debug, Default)]
 pub struct Notify {
     state: Lock<NotifyState>,
@@ -60,20 +61,21 @@ pub struct Notify {
 
 #[derive(Default)]
 struct NotifyState {
-    /// Counts notifications; a listener is done when it differs from the one it started with.
+    /// The number of notifications so far. A listener is ready once this differs from the value
+    /// that it started with.
     generation: u64,
-    /// Wakers of the tasks that listen, by listener.
+    /// The wakers of waiting tasks, by listener id.
     wakers: Vec<(u64, Waker)>,
     next_listener: u64,
 }
 
 impl Notify {
-    /// A notification with nobody listening.
+    /// Creates a `Notify` with no listeners.
     pub fn new() -> Notify {
         Notify::default()
     }
 
-    /// Wakes every task that listens now.
+    /// Wakes all current listeners.
     pub fn notify_all(&self) {
         let woken = self.state.with(|state| {
             state.generation += 1;
@@ -84,7 +86,7 @@ impl Notify {
         }
     }
 
-    /// A future that is ready after the next [`Notify::notify_all`], counted from this call.
+    /// Returns a future that completes on the first [`Notify::notify_all`] after this call.
     pub fn listen(&self) -> Listen<'_> {
         let (generation, listener) = self.state.with(|state| {
             state.next_listener += 1;
@@ -98,7 +100,7 @@ impl Notify {
     }
 }
 
-/// The future of [`Notify::listen`].
+/// The future returned by [`Notify::listen`].
 #[derive(Debug)]
 #[must_use = "futures do nothing unless awaited"]
 pub struct Listen<'a> {
@@ -132,7 +134,7 @@ impl Drop for Listen<'_> {
     }
 }
 
-/// A counting semaphore that serves in the order of arrival.
+/// A fair (FIFO) counting semaphore.
 #[derive(Debug)]
 pub struct Semaphore {
     state: Lock<SemaphoreState>,
@@ -140,15 +142,15 @@ pub struct Semaphore {
 
 struct SemaphoreState {
     free: usize,
-    /// Those who wait, in the order of arrival.
+    /// The waiters, in arrival order.
     queue: VecDeque<(u64, Waker)>,
-    /// Those who were given a permit and have not been polled since.
+    /// The tickets of waiters that were granted a permit and have not been polled since.
     granted: Vec<u64>,
     next_ticket: u64,
 }
 
 impl SemaphoreState {
-    /// Gives one permit to the first in the queue, or keeps it; returns whom to wake.
+    /// Hands a permit to the first waiter, or frees it if there is none. Returns the waker to call.
     fn release(&mut self) -> Option<Waker> {
         match self.queue.pop_front() {
             Some((ticket, waker)) => {
@@ -164,7 +166,7 @@ impl SemaphoreState {
 }
 
 impl Semaphore {
-    /// A semaphore with `permits` permits.
+    /// Creates a semaphore with `permits` permits.
     pub fn new(permits: usize) -> Semaphore {
         Semaphore {
             state: Lock::new(SemaphoreState {
@@ -176,7 +178,7 @@ impl Semaphore {
         }
     }
 
-    /// Waits for a permit. It is given back by dropping it.
+    /// Waits for a permit, which is released on drop.
     pub fn acquire(&self) -> Acquire<'_> {
         Acquire {
             semaphore: self,
@@ -184,8 +186,8 @@ impl Semaphore {
         }
     }
 
-    /// A permit if there is one now. Never overtakes those who wait: while somebody does, nothing is
-    /// free.
+    /// Takes a permit if one is available. This never overtakes a waiter, because no permit is free
+    /// while there are waiters.
     pub fn try_acquire(&self) -> Option<Permit<'_>> {
         let taken = self.state.with(|state| {
             let free = state.free > 0;
@@ -203,12 +205,12 @@ impl Semaphore {
     }
 }
 
-/// The right to one of the things that a [`Semaphore`] counts.
+/// A permit from a [`Semaphore`], released on drop.
 #[derive(Debug)]
 pub struct Permit<'a>(&'a Semaphore);
 
 impl Permit<'_> {
-    /// Keeps the permit beyond this value; [`Semaphore::restore`] gives it back.
+    /// Consumes the permit without releasing it. Use [`Semaphore::restore`] to release it later.
     pub fn keep(self) {
         std::mem::forget(self);
     }
@@ -221,18 +223,18 @@ impl Drop for Permit<'_> {
 }
 
 impl Semaphore {
-    /// Gives back a permit that was kept with [`Permit::keep`].
+    /// Releases a permit that was consumed with [`Permit::keep`].
     pub fn restore(&self) {
         self.release();
     }
 }
 
-/// The future of [`Semaphore::acquire`].
+/// The future returned by [`Semaphore::acquire`].
 #[derive(Debug)]
 #[must_use = "futures do nothing unless awaited"]
 pub struct Acquire<'a> {
     semaphore: &'a Semaphore,
-    /// The place in the queue, once there is one.
+    /// The waiter's ticket, once it has joined the queue.
     ticket: Option<u64>,
 }
 
@@ -253,7 +255,7 @@ impl<'a> Future for Acquire<'a> {
                 }
                 false
             }
-            // While somebody waits there is nothing free: permits go to the queue directly.
+            // This cannot overtake a waiter: released permits go directly to the queue.
             None if state.free > 0 => {
                 state.free -= 1;
                 true
@@ -298,15 +300,16 @@ impl Drop for Acquire<'_> {
     }
 }
 
-/// A mutex that may be held across an await. Served in the order of arrival.
+/// A fair (FIFO) mutex that can be held across an await.
 pub struct Mutex<T> {
     permit: Semaphore,
-    /// Empty while the value is with a guard: so a guard can be sent to another thread.
+    /// `None` while a guard owns the value. Moving the value into the guard lets the guard be sent
+    /// to another thread.
     value: Lock<Option<T>>,
 }
 
 impl<T> Mutex<T> {
-    /// A mutex around `value`.
+    /// Creates a mutex that protects `value`.
     pub fn new(value: T) -> Mutex<T> {
         Mutex {
             permit: Semaphore::new(1),
@@ -314,7 +317,7 @@ impl<T> Mutex<T> {
         }
     }
 
-    /// Waits for the mutex.
+    /// Waits until the mutex is available and locks it.
     pub async fn lock(&self) -> MutexGuard<'_, T> {
         let permit = self.permit.acquire().await;
         MutexGuard {
@@ -331,11 +334,11 @@ impl<T> fmt::Debug for Mutex<T> {
     }
 }
 
-/// The value of a [`Mutex`], while it is held.
+/// Gives access to the value of a locked [`Mutex`], and unlocks it on drop.
 pub struct MutexGuard<'a, T> {
     value: Option<T>,
     mutex: &'a Mutex<T>,
-    /// Dropped after the value was put back: fields drop after `Drop::drop`.
+    /// Released after the value is put back, because fields are dropped after `Drop::drop` runs.
     _permit: Permit<'a>,
 }
 

@@ -1,16 +1,17 @@
-//! Creating a bucket of a key-value store, with two creators at once. PostgreSQL and SQLite.
+//! Two concurrent creators of the same bucket in a key-value store, on PostgreSQL and SQLite.
 //!
 //! ```sql
 //! CREATE TABLE kv (id bigserial PRIMARY KEY, parent_id bigint REFERENCES kv (id) ON DELETE CASCADE,
-//!                  key text NOT NULL, value text);   -- a value that is NULL: a bucket
+//!                  key text NOT NULL, value text);   -- a NULL value marks a bucket
 //! CREATE UNIQUE INDEX kv_up ON kv (parent_id, key) WHERE parent_id IS NOT NULL;
 //! CREATE UNIQUE INDEX kv_unp ON kv (key) WHERE parent_id IS NULL;
 //! ```
 //!
-//! Invariants: *a lost race is invisible to callers*, and *there is one creator*. A bare INSERT
-//! breaks the first one: the loser gets a unique violation, which nobody repeats. An upsert that
-//! changes nothing keeps it; the second one holds at REPEATABLE READ and SERIALIZABLE, where the
-//! loser is refused, runs again and finds the bucket. At READ COMMITTED both believe to be it.
+//! There are two invariants: *a lost race is invisible to callers*, and *there is one creator*. A
+//! plain `INSERT` violates the first, because the loser gets a unique violation, which is not
+//! retried. A no-op upsert satisfies it. The second holds at REPEATABLE READ and SERIALIZABLE,
+//! where the loser is aborted, retries and finds the bucket. At READ COMMITTED both callers believe
+//! that they created it.
 
 use std::sync::Arc;
 
@@ -18,49 +19,50 @@ use crate::{TxSession, query};
 use rowlock_claims::retry::{BodyError, TransactionBody};
 use rowlock_model::{Session, Value};
 
-/// How a bucket is made that was not found.
+/// The statement used to create a missing bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum InsertMode {
-    /// `INSERT`.
+    /// A plain `INSERT`.
     Plain,
-    /// `INSERT .. ON CONFLICT .. DO UPDATE` on the very index that may fire, with its predicate.
+    /// `INSERT .. ON CONFLICT .. DO UPDATE`, naming the partial index that can conflict, including
+    /// its predicate.
     #[default]
     Upsert,
 }
 
-/// Creates a bucket.
+/// A transaction that creates a bucket.
 #[derive(Clone, Debug)]
 pub struct CreateBucket {
-    /// The bucket in which it is; `None` at the top.
+    /// The id of the parent bucket, or `None` for a top-level bucket.
     pub parent: Option<i64>,
-    /// Its key.
+    /// The bucket's key.
     pub key: Arc<str>,
-    /// One that is there already will do.
+    /// Whether to return an existing bucket instead of failing.
     pub if_not_exists: bool,
-    /// How it is made.
+    /// The statement to create the bucket with.
     pub creation: InsertMode,
 }
 
-/// A bucket.
+/// A created or existing bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bucket {
-    /// Its number.
+    /// The bucket's id.
     pub id: i64,
-    /// Whether this transaction believes to have made it.
+    /// Whether this transaction believes that it created the bucket.
     pub is_new: bool,
 }
 
-/// Why there is no new bucket.
+/// The reason that a bucket was not created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BucketError {
     /// The key is empty.
     #[error("a bucket needs a name")]
     NameRequired,
-    /// There is such a bucket.
-    #[error("the bucket is there already")]
+    /// The bucket already exists.
+    #[error("the bucket already exists")]
     Exists,
-    /// The key has a value.
-    #[error("there is a value of that key")]
+    /// The key holds a value, not a bucket.
+    #[error("the key holds a value, not a bucket")]
     IncompatibleValue,
 }
 
@@ -121,7 +123,7 @@ impl CreateBucket {
     }
 }
 
-/// The bucket in a reply; a row with a value is none.
+/// Extracts the bucket from a result. Fails if the row holds a value.
 fn bucket_from_result(
     reply: &rowlock_model::QueryResult,
     is_new: bool,

@@ -1,27 +1,28 @@
-//! An index that is kept in memory beyond the transaction in which it was read.
+//! An in-memory index that outlives the transactions that read it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_claims::sync::Lock;
 
-/// When what a transaction adds is seen in the cache.
+/// When a transaction's additions become visible in the cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum CacheRule {
-    /// At once, whatever becomes of the transaction. An attempt that was rolled back stays in
-    /// memory, and the next attempt finds nothing left to store.
+    /// Immediately, even if the transaction then rolls back. The rolled-back addition stays in
+    /// memory, so the next attempt finds nothing to store.
     Keep,
-    /// At once; before each further attempt, and after giving up, the entry is forgotten. What is
-    /// stored is right; in between others are told what is then rolled back.
+    /// Immediately, but the entry is evicted before each retry and after the last failure. The
+    /// stored data is correct, but other tasks can see additions that are later rolled back.
     EvictEachAttempt,
-    /// When the transaction has committed.
+    /// After the transaction commits.
     #[default]
     PublishAfterCommit,
 }
 
-/// An entry of the cache: the heights that a session has acknowledged for a channel.
+/// The key of a cache entry: a channel and a session. The entry holds the heights that the session
+/// has acknowledged for the channel.
 pub type Key = (i64, i64);
 
-/// The cache. Shared by the tasks of a process.
+/// A cache of acknowledged heights, shared by the tasks of a process.
 #[derive(Debug, Default)]
 pub struct RangeCache {
     state: Lock<State>,
@@ -30,32 +31,33 @@ pub struct RangeCache {
 #[derive(Debug, Default)]
 struct State {
     entries: BTreeMap<Key, BTreeSet<i64>>,
-    /// Counts publications and evictions: what was read before one of them may be outdated.
+    /// Incremented on each publication and eviction. A read that started before the increment may
+    /// be stale.
     generation: u64,
 }
 
-/// A reading of an entry that has begun; see [`RangeCache::loaded`].
+/// A token for a database read in progress; see [`RangeCache::finish_load`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoadToken(u64);
 
 impl RangeCache {
-    /// An empty cache.
+    /// Creates an empty cache.
     pub fn new() -> RangeCache {
         RangeCache::default()
     }
 
-    /// An entry, if it is in memory.
+    /// Returns an entry, if it is cached.
     pub fn get(&self, key: Key) -> Option<BTreeSet<i64>> {
         self.state.with(|state| state.entries.get(&key).cloned())
     }
 
-    /// To be called before an entry is read from the database.
+    /// Starts a load. Call this before reading an entry from the database.
     pub fn begin_load(&self) -> LoadToken {
         self.state.with(|state| LoadToken(state.generation))
     }
 
-    /// The entry as it was read. It is kept unless something was published or evicted since: then what
-    /// was read may be older than that.
+    /// Caches an entry read from the database, unless a publication or eviction since the load
+    /// started may have made it stale.
     pub fn finish_load(&self, token: LoadToken, key: Key, heights: BTreeSet<i64>) {
         self.state.with(|state| {
             if state.generation == token.0 {
@@ -64,7 +66,7 @@ impl RangeCache {
         });
     }
 
-    /// Adds to an entry before the transaction has committed ([`CacheRule::Keep`],
+    /// Adds a height before its transaction has committed ([`CacheRule::Keep`],
     /// [`CacheRule::EvictEachAttempt`]).
     pub fn add(&self, key: Key, height: i64) {
         self.state.with(|state| {
@@ -72,7 +74,7 @@ impl RangeCache {
         });
     }
 
-    /// Adds to an entry what was committed. An entry that is not in memory will be read with it.
+    /// Adds a committed height. An entry that is not cached gets the height when it is next loaded.
     pub fn publish(&self, key: Key, height: i64) {
         self.state.with(|state| {
             state.generation += 1;
@@ -82,7 +84,7 @@ impl RangeCache {
         });
     }
 
-    /// Forgets an entry.
+    /// Removes an entry from the cache.
     pub fn evict(&self, key: Key) {
         self.state.with(|state| {
             state.generation += 1;

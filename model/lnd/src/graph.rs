@@ -1,14 +1,14 @@
-//! A graph whose nodes are pruned when no edge needs them.
+//! A graph whose nodes are pruned when no edge refers to them.
 //!
 //! ```sql
 //! CREATE TABLE graph_node (id bigint PRIMARY KEY);
 //! CREATE TABLE graph_edge (id bigint PRIMARY KEY, a bigint NOT NULL, b bigint NOT NULL);
 //! ```
 //!
-//! Invariant: *edges have their nodes.* Adding an edge reads its nodes and writes neither; pruning
-//! reads the edges and deletes nodes. With a mutex of the process around both, one process is safe at
-//! every level; a second process on the same database has a mutex of its own, and needs
-//! SERIALIZABLE.
+//! The invariant is that *the nodes of every edge exist*. Adding an edge reads its nodes without
+//! writing them, and pruning reads the edges and deletes nodes. An in-process mutex around both
+//! makes a single process safe at every isolation level. A second process on the same database has
+//! its own mutex, so two processes need SERIALIZABLE.
 
 use std::convert::Infallible;
 
@@ -17,35 +17,36 @@ use rowlock_claims::retry::{BodyError, TransactionBody, TransactionError};
 use rowlock_claims::sync::Mutex;
 use rowlock_model::{Host, Session, Value};
 
-/// The graph, as one process shares it among its tasks.
+/// A process's handle to the graph, shared among its tasks.
 #[derive(Debug)]
 pub struct Graph {
-    /// Taken before the transaction begins, and held until it has ended. Always before a connection:
-    /// whoever holds one and waits for the mutex may wait for whoever waits for a connection.
+    /// Held for the whole transaction. It is always locked before acquiring a connection: a task
+    /// that held a connection while waiting for the mutex could deadlock with a mutex holder
+    /// waiting for a connection.
     mutex: Option<Mutex<()>>,
-    /// Never pruned.
+    /// The source node, which is never pruned.
     source: i64,
 }
 
 /// An edge between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Edge {
-    /// Its number.
+    /// The edge's id.
     pub id: i64,
-    /// One end.
+    /// The first endpoint.
     pub a: i64,
-    /// The other end.
+    /// The second endpoint.
     pub b: i64,
 }
 
-/// The edge is there already.
+/// The error returned when an edge already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("edge {0} is there already")]
+#[error("edge {0} already exists")]
 pub struct EdgeExists(pub i64);
 
 impl Graph {
-    /// A graph whose node `source` is never pruned. With `is_guarded`, one change at a time in this
-    /// process.
+    /// Creates a graph whose node `source` is never pruned. With `is_guarded`, a mutex serializes
+    /// the changes made by this process.
     pub fn new(source: i64, is_guarded: bool) -> Graph {
         Graph {
             mutex: is_guarded.then(|| Mutex::new(())),
@@ -53,10 +54,10 @@ impl Graph {
         }
     }
 
-    /// Adds an edge, and its nodes as far as they are missing.
+    /// Adds an edge and any of its nodes that are missing.
     ///
     /// # Errors
-    /// Refused with [`EdgeExists`]; or what the transaction came to.
+    /// Fails with [`EdgeExists`] if the edge exists, or with the transaction's error.
     pub async fn add_edge<H: Host>(
         &self,
         store: &Store<H>,
@@ -69,10 +70,10 @@ impl Graph {
         store.run(&mut AddEdge(edge)).await
     }
 
-    /// Deletes the nodes without edges; how many there were.
+    /// Deletes the nodes that have no edges and returns their number.
     ///
     /// # Errors
-    /// What the transaction came to.
+    /// Returns the transaction's error.
     pub async fn prune_nodes<H: Host>(
         &self,
         store: &Store<H>,

@@ -1,13 +1,18 @@
-//! Write paths below SERIALIZABLE, each as it goes wrong and as it is right.
+//! A case study of read-modify-write transactions below SERIALIZABLE, each in a buggy and a correct
+//! variant.
 //!
-//! They are those of a Lightning node's store, where they were found: [`link_node`] (write skew
-//! between opening and closing a channel), [`graph`] (an edge whose node is pruned meanwhile, with a
-//! mutex of the process), [`bucket`] (a race between two creators, with partial unique indexes) and
-//! [`tower`] (acknowledgements against the close of a channel, with an index that is cached in
-//! memory). All of it is code that a service runs, through [`retry::transaction`](rowlock_claims::retry), and
-//! that the explorer checks; what differs between the shapes is a value.
+//! The transactions come from the store of a Lightning node, where the bugs were found:
 //!
-//! What makes two transactions meet that read what the other one writes is [`Touch`].
+//! * [`link_node`]: write skew between opening and closing a channel.
+//! * [`graph`]: an edge whose node is pruned concurrently, with an in-process mutex.
+//! * [`bucket`]: a race between two creators, with partial unique indexes.
+//! * [`tower`]: acknowledgments that race with closing a channel, with an index cached in memory.
+//!
+//! This is ordinary service code that runs through [`retry::transaction`](crate::retry) and is
+//! checked by the explorer. Variants are selected by values, not by separate code.
+//!
+//! [`Touch`] is the dummy write that makes two transactions conflict when each reads data that the
+//! other writes.
 
 pub mod bucket;
 pub mod cache;
@@ -21,24 +26,25 @@ use rowlock_claims::retry::{
 };
 use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
 
-/// What a transaction does to a row that others read, so that they meet it.
+/// How a transaction materializes a conflict on a row that other transactions read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Touch {
-    /// Nothing: the two transactions may both commit, each on what it read.
+    /// Does nothing. Both transactions can commit, each based on its own reads.
     None,
-    /// Locks it (`SELECT .. FOR UPDATE`). Enough where a transaction reads anew after the wait; at
-    /// REPEATABLE READ the one that waited goes on with its old snapshot, and nobody notices.
+    /// Locks the row (`SELECT .. FOR UPDATE`). This is enough if a transaction reads again after
+    /// waiting. At REPEATABLE READ the waiter continues with its old snapshot, and the conflict
+    /// goes undetected.
     Lock,
-    /// Writes back what is there. On PostgreSQL that is a new version of the row, and the other
-    /// transaction is refused at REPEATABLE READ. On MySQL and MariaDB an update that changes nothing
+    /// Writes a column back unchanged. On PostgreSQL this creates a new row version, so the other
+    /// transaction fails at REPEATABLE READ. On MySQL and MariaDB an update that changes nothing
     /// writes nothing.
     SameBytes,
-    /// Counts a column up: a new version everywhere.
+    /// Increments a counter column, which creates a new row version on every database.
     #[default]
     Count,
 }
 
-/// A row that is touched: its table, its key, a column to write back, and one that counts.
+/// The row to touch: its table, its key, a column to write back unchanged, and a counter column.
 struct TouchTarget<'a> {
     table: &'a str,
     key: (&'a str, Value),
@@ -47,7 +53,7 @@ struct TouchTarget<'a> {
 }
 
 impl Touch {
-    /// Touches a row, if there is one.
+    /// Touches the row, if it exists.
     async fn apply<S: Session>(self, session: &mut S, row: TouchTarget<'_>) -> Result<(), DbError> {
         let TouchTarget {
             table,
@@ -58,7 +64,7 @@ impl Touch {
         let (key, value) = row.key;
         let sql = match self {
             Touch::None => return Ok(()),
-            // SQLite has one writer, and no locks of rows.
+            // SQLite has a single writer and no row locks.
             Touch::Lock if session.dialect() == Dialect::Sqlite => return Ok(()),
             Touch::Lock => format!("SELECT {bytes} FROM {table} WHERE {key} = $1 FOR UPDATE"),
             Touch::SameBytes => format!("UPDATE {table} SET {bytes} = {bytes} WHERE {key} = $1"),
@@ -68,8 +74,8 @@ impl Touch {
     }
 }
 
-/// Sends a statement that is written with the placeholders of PostgreSQL, each of them once and in
-/// order.
+/// Executes a statement written with PostgreSQL placeholders, converting them for other dialects.
+/// Each placeholder must appear once, in order.
 async fn query<S: Session>(
     session: &mut S,
     sql: &str,
@@ -85,12 +91,12 @@ async fn query<S: Session>(
     session.execute(&text, args).await
 }
 
-/// The first value of a reply as a number; 0 if there is none.
+/// Returns the first value of a result as an integer, or 0 if there is none.
 fn scalar_int(reply: &QueryResult) -> i64 {
     reply.scalar().and_then(Value::as_int).unwrap_or(0)
 }
 
-/// Where write paths run: connections, how often a lost transaction is repeated, and at which level.
+/// Runs transactions with a given connection pool, retry policy and isolation level.
 #[derive(Debug)]
 pub struct Store<H: Host> {
     pool: Pool<H>,
@@ -109,7 +115,8 @@ impl<H: Host> Clone for Store<H> {
 }
 
 impl<H: Host> Store<H> {
-    /// A store whose transactions run at `isolation`, or at the default of its sessions.
+    /// Creates a store whose transactions run at `isolation`, or at the session default if that is
+    /// `None`.
     pub fn new(pool: Pool<H>, policy: RetryPolicy, isolation: Option<Isolation>) -> Store<H> {
         Store {
             pool,
@@ -118,15 +125,16 @@ impl<H: Host> Store<H> {
         }
     }
 
-    /// The process that the store belongs to.
+    /// Returns the host of the store's process.
     pub fn host(&self) -> &H {
         self.pool.host()
     }
 
-    /// Runs a transaction on a connection of the pool.
+    /// Runs a transaction on a pooled connection, retrying it according to the policy.
     ///
     /// # Errors
-    /// See [`TransactionError`]; [`TransactionError::Database`] also if there is no connection.
+    /// See [`TransactionError`]. A failure to connect is reported as
+    /// [`TransactionError::Database`].
     pub async fn run<W: TransactionBody<H::Session>>(
         &self,
         work: &mut W,
@@ -147,7 +155,7 @@ impl<H: Host> Store<H> {
     }
 }
 
-/// A session inside of a transaction, as works get it.
+/// A session in a transaction, as passed to a transaction body.
 type TxSession<'a, S> = TrackedSession<'a, S>;
 
 #[cfg(all(test, loom))]

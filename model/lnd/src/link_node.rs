@@ -1,14 +1,15 @@
-//! Opening a channel needs the peer's link node, and closing the last one removes it.
+//! Write skew between opening a channel, which needs the peer's link node, and closing the peer's
+//! last channel, which removes it.
 //!
 //! ```sql
 //! CREATE TABLE link_node (peer text PRIMARY KEY, body text NOT NULL, writes int NOT NULL);
 //! CREATE TABLE channel (id bigint PRIMARY KEY, peer text NOT NULL);
 //! ```
 //!
-//! Invariant: *an open channel has its link node.* The opener reads the node and writes the channel,
-//! the closer reads the channels and deletes the node: unless the opener [`Touch`]es the node, both
-//! commit at READ COMMITTED and REPEATABLE READ. A touch comes after the read that decided, so at
-//! READ COMMITTED no touch helps.
+//! The invariant is that *every open channel has a link node*. The opener reads the node and writes
+//! the channel; the closer reads the channels and deletes the node. Unless the opener applies a
+//! [`Touch`] to the node, both commit at READ COMMITTED and REPEATABLE READ. At READ COMMITTED no
+//! touch helps, because it comes after the deciding read.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,14 +18,14 @@ use crate::{Touch, TouchTarget, TxSession, query};
 use rowlock_claims::retry::{BodyError, TransactionBody};
 use rowlock_model::{Session, Value};
 
-/// Adds a channel, and the link node of its peer if there is none.
+/// A transaction that adds a channel, and the peer's link node if it is missing.
 #[derive(Clone, Debug)]
 pub struct OpenChannel {
-    /// The channel.
+    /// The channel id.
     pub channel: i64,
-    /// The peer.
+    /// The peer's name.
     pub peer: Arc<str>,
-    /// What becomes of a link node that is there already.
+    /// How to touch the link node if it already exists.
     pub touch: Touch,
 }
 
@@ -56,12 +57,12 @@ impl<S: Session> TransactionBody<S> for OpenChannel {
     }
 }
 
-/// Removes a channel, and the link node of its peer if that was the last one.
+/// A transaction that removes a channel, and the peer's link node if no channel remains.
 #[derive(Clone, Debug)]
 pub struct CloseChannel {
-    /// The channel.
+    /// The channel id.
     pub channel: i64,
-    /// The peer.
+    /// The peer's name.
     pub peer: Arc<str>,
 }
 

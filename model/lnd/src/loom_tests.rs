@@ -1,4 +1,4 @@
-//! The cache and its mutex under loom.
+//! Loom tests of the cache and the in-process mutex.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use rowlock_claims::sync::Mutex as AsyncMutex;
 
 const KEY: (i64, i64) = (1, 1);
 
-/// A reader that fills the cache, and a writer that commits and then publishes: whatever the order,
-/// what the cache says afterwards is what is stored.
+/// A reader fills the cache while a writer commits and then publishes. In every interleaving, the
+/// cache ends up consistent with the store.
 #[test]
 fn loom_a_published_height_is_not_lost_to_a_reader() {
     loom::model(|| {
@@ -35,7 +35,7 @@ fn loom_a_published_height_is_not_lost_to_a_reader() {
     });
 }
 
-/// Eviction while a reader fills the cache: what was rolled back does not come back.
+/// Evicting an entry while a reader fills the cache does not restore a rolled-back height.
 #[test]
 fn loom_an_evicted_height_does_not_come_back() {
     loom::model(|| {
@@ -44,7 +44,7 @@ fn loom_an_evicted_height_does_not_come_back() {
         let acker = {
             let cache = Arc::clone(&cache);
             thread::spawn(move || {
-                // An attempt that is rolled back.
+                // Simulate an attempt that rolls back.
                 cache.add(KEY, 7);
                 cache.evict(KEY);
             })
@@ -56,12 +56,12 @@ fn loom_an_evicted_height_does_not_come_back() {
     });
 }
 
-/// The mutex around the graph: a check and a change of two threads never meet in between.
+/// The graph's mutex makes each thread's check and update atomic with respect to the other thread.
 #[test]
 fn loom_the_cache_mutex_keeps_checks_and_changes_together() {
     loom::model(|| {
         let mutex = Arc::new(AsyncMutex::new(()));
-        // Edges and the node that they need.
+        // The number of edges, and whether their node exists.
         let world = Arc::new(Mutex::new((0, true)));
         let adder = {
             let (mutex, world) = (Arc::clone(&mutex), Arc::clone(&world));
@@ -84,6 +84,6 @@ fn loom_the_cache_mutex_keeps_checks_and_changes_together() {
         });
         adder.join().unwrap();
         let (edges, has_node) = *world.lock().unwrap();
-        assert!(edges == 0 || has_node, "an edge without its node");
+        assert!(edges == 0 || has_node, "an edge refers to a pruned node");
     });
 }

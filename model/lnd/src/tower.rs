@@ -1,5 +1,6 @@
-//! A tower client: updates of sessions for channels, acknowledged, and sessions that can be deleted
-//! once their channels are closed. With an index of what was acknowledged, which is cached in memory.
+//! A watchtower client. Sessions commit updates for channels, the tower acknowledges them, and a
+//! session can be deleted once its channels are closed. An index of acknowledgments is cached in
+//! memory.
 //!
 //! ```sql
 //! CREATE TABLE tower_channel (id bigint PRIMARY KEY, db_id bigint NOT NULL, closed_height bigint, writes int NOT NULL);
@@ -12,15 +13,16 @@
 //!
 //! Invariants:
 //!
-//! * *Evaluated after close:* a session that has acknowledged something for a channel is evaluated at
-//!   least once after that channel was closed. Kept by a [`Touch`] of the channel's row on both sides.
-//! * *A session that can be deleted owes nothing:* it has no updates that are committed and not
-//!   acknowledged. Committing an update writes the session's row and is refused for a session that can be
-//!   deleted; kept by a touch of the session's row where a channel is closed.
+//! * *Evaluated after close:* a session with an acknowledged update for a channel is evaluated at
+//!   least once after that channel closes. Both sides maintain this with a [`Touch`] of the
+//!   channel's row.
+//! * *A deletable session has no pending updates:* none of its updates is committed but
+//!   unacknowledged. Committing an update writes the session's row and is rejected for a deletable
+//!   session, and closing a channel touches the session's row.
 //! * *Acknowledged implies stored,* and *no dirty read of the cache:* see [`CacheRule`].
 //!
-//! A session counts as closable here when it has no update to be acknowledged and all its channels are
-//! closed; how many updates it may have in all is left out.
+//! Here a session is closable when it has no unacknowledged updates and all its channels are
+//! closed. The limit on a session's total number of updates is not modeled.
 
 use std::collections::BTreeSet;
 
@@ -30,31 +32,31 @@ use rowlock_claims::retry::{BodyError, TransactionBody, TransactionError};
 use rowlock_claims::sync::{Mutex, MutexGuard};
 use rowlock_model::{DbError, Host, Session, Value};
 
-/// When the mutex of the index is taken.
+/// When the index mutex is locked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum MutexOrder {
-    /// Not at all: the cache is right without.
+    /// Never. The cache is correct without it.
     #[default]
     Never,
-    /// Before the connection, by everybody.
+    /// Always before acquiring a connection.
     BeforeConnection,
-    /// By an acknowledgement inside of its transaction, and by who fills the cache before its own. With no
-    /// connection left each waits for the other, and no database knows of it.
+    /// An acknowledgment locks it inside its transaction, while a cache fill locks it before its
+    /// transaction. If the pool is exhausted they deadlock, and the database cannot detect it.
     InsideTransaction,
 }
 
-/// How the client works.
+/// Options that select the client's variant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TowerOptions {
-    /// Rows that two transactions must meet on.
+    /// How to materialize conflicts between transactions.
     pub touch: Touch,
-    /// When others see what was acknowledged.
+    /// When acknowledgments become visible in the cache.
     pub cache: CacheRule,
-    /// When the mutex of the index is taken.
+    /// When the index mutex is locked.
     pub mutex: MutexOrder,
 }
 
-/// The client, as one process shares it among its tasks.
+/// A process's watchtower client, shared among its tasks.
 #[derive(Debug, Default)]
 pub struct Tower {
     options: TowerOptions,
@@ -62,46 +64,46 @@ pub struct Tower {
     mutex: Option<Mutex<()>>,
 }
 
-/// Why something was refused.
+/// The reason that an operation was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TowerError {
-    /// There is no such session.
+    /// The session does not exist.
     #[error("no such session")]
     NoSession,
-    /// The next update of a session has the next number.
-    #[error("the updates of a session are committed in order")]
+    /// The update does not have the session's next sequence number.
+    #[error("the updates of a session must be committed in order")]
     UnorderedUpdate,
-    /// The tower has applied more than was sent.
+    /// The tower reports having applied more updates than were sent.
     #[error("the tower has applied an update that was never sent")]
     UnallocatedLastApplied,
-    /// The tower has applied less than before.
-    #[error("the tower has applied less than it had")]
+    /// The tower reports having applied fewer updates than before.
+    #[error("the tower has applied fewer updates than it reported before")]
     LastAppliedReversion,
-    /// The session can be deleted: it gets no more updates.
+    /// The session is deletable and accepts no more updates.
     #[error("the session can be deleted")]
     SessionClosable,
-    /// What is acknowledged was not committed.
+    /// The acknowledged update was never committed.
     #[error("no such committed update")]
     NoCommittedUpdate,
 }
 
-/// An acknowledgement.
+/// The tower's acknowledgment of an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
-    /// The session.
+    /// The session id.
     pub session: i64,
-    /// The update's number.
+    /// The update's sequence number.
     pub seq: i64,
-    /// What the tower has applied so far.
+    /// The last sequence number that the tower has applied.
     pub last_applied: i64,
-    /// The channel that the update was for.
+    /// The channel that the update belongs to.
     pub channel: i64,
-    /// Its height there.
+    /// The update's height in the channel.
     pub height: i64,
 }
 
 impl Tower {
-    /// A client.
+    /// Creates a client.
     pub fn new(options: TowerOptions) -> Tower {
         Tower {
             options,
@@ -117,10 +119,11 @@ impl Tower {
         }
     }
 
-    /// Commits the next update of a session; what the tower had applied.
+    /// Commits the next update of a session and returns the last sequence number that the tower has
+    /// applied.
     ///
     /// # Errors
-    /// Refused with a [`TowerError`]; or what the transaction came to.
+    /// Fails with a [`TowerError`], or with the transaction's error.
     pub async fn commit_update<H: Host>(
         &self,
         store: &Store<H>,
@@ -130,10 +133,10 @@ impl Tower {
         store.run(&mut CommitUpdate { session, seq }).await
     }
 
-    /// Stores an acknowledgement.
+    /// Stores an acknowledgment.
     ///
     /// # Errors
-    /// Refused with a [`TowerError`]; or what the transaction came to.
+    /// Fails with a [`TowerError`], or with the transaction's error.
     pub async fn ack_update<H: Host>(
         &self,
         store: &Store<H>,
@@ -145,7 +148,8 @@ impl Tower {
         let result = store.run(&mut work).await;
         match (&result, self.options.cache) {
             (Ok(()), CacheRule::PublishAfterCommit) => self.cache.publish(key, ack.height),
-            // It may have been stored: whoever asks next reads it.
+            // The acknowledgment may have been stored, so make the next reader load it from the
+            // database.
             (Err(_), CacheRule::EvictEachAttempt | CacheRule::PublishAfterCommit) => {
                 self.cache.evict(key);
             }
@@ -154,10 +158,10 @@ impl Tower {
         result
     }
 
-    /// Whether a height is acknowledged; from memory, if the index is there.
+    /// Returns whether a height is acknowledged, using the cache if the entry is loaded.
     ///
     /// # Errors
-    /// What the transaction came to.
+    /// Returns the transaction's error.
     pub async fn is_acked<H: Host>(
         &self,
         store: &Store<H>,
@@ -178,10 +182,11 @@ impl Tower {
         Ok(is_acked)
     }
 
-    /// Stores that a channel was closed; the sessions that can be deleted because of it.
+    /// Records that a channel was closed, and returns the sessions that become deletable as a
+    /// result.
     ///
     /// # Errors
-    /// What the transaction came to.
+    /// Returns the transaction's error.
     pub async fn mark_channel_closed<H: Host>(
         &self,
         store: &Store<H>,
@@ -216,7 +221,7 @@ fn session_row(id: i64) -> TouchTarget<'static> {
     }
 }
 
-/// Reads the index of a key.
+/// A transaction that reads the acknowledged heights for a key.
 struct LoadHeights(Key);
 
 async fn read_heights<S: Session>(session: &mut S, key: Key) -> Result<BTreeSet<i64>, DbError> {
@@ -269,7 +274,7 @@ impl<S: Session> TransactionBody<S> for CommitUpdate {
     }
 }
 
-/// The body of a session: its last number, and what the tower has applied.
+/// Returns a session's last sequence number and the last one that the tower has applied.
 async fn read_session<S: Session>(
     session: &mut S,
     id: i64,
@@ -330,14 +335,15 @@ impl<S: Session> TransactionBody<S> for AckUpdate<'_> {
 }
 
 impl AckUpdate<'_> {
-    /// Adds the height to the index: stored if the index, as this process has it, says that it is new.
+    /// Adds the height to the index. It is stored only if this process's view of the index does not
+    /// contain it.
     async fn add_to_index<S: Session>(&self, session: &mut S) -> Result<(), DbError> {
         let (tower, ack) = (self.tower, self.ack);
         let _held = tower.lock(MutexOrder::InsideTransaction).await;
         let key = (ack.channel, ack.session);
         let publishes = tower.options.cache == CacheRule::PublishAfterCommit;
         let known = match tower.cache.get(key) {
-            // What others published may be newer than this transaction's snapshot, never older.
+            // Published entries may be newer than this transaction's snapshot, but never older.
             Some(known) => known,
             None => {
                 let token = tower.cache.begin_load();
@@ -368,7 +374,8 @@ impl AckUpdate<'_> {
     }
 }
 
-/// Looks whether a session can be deleted now that a channel of it is closed, and stores it.
+/// Checks whether a session is deletable now that one of its channels is closed, and records the
+/// result.
 async fn evaluate<S: Session>(
     session: &mut S,
     id: i64,
@@ -399,7 +406,7 @@ struct CloseChannel {
     touch: Touch,
     channel: i64,
     height: i64,
-    /// Sessions that can be deleted, as this attempt found them.
+    /// The deletable sessions found by the current attempt.
     closable: Vec<i64>,
 }
 
@@ -419,8 +426,8 @@ impl<S: Session> TransactionBody<S> for CloseChannel {
         let sql = "SELECT DISTINCT session FROM tower_acked WHERE channel = $1 ORDER BY session";
         let sessions = query(session, sql, std::slice::from_ref(&channel)).await?;
         self.touch.apply(session, channel_row(self.channel)).await?;
-        // Written as a new row would be: unless it is touched, an acknowledgement that read the
-        // channel as open meets nobody.
+        // This write stands in for the insertion of a new row: without the touch, it would not
+        // conflict with an acknowledgment that read the channel as open.
         let sql = "UPDATE tower_channel SET closed_height = $1 WHERE id = $2";
         query(session, sql, &[self.height.into(), channel]).await?;
         let ids = sessions.rows.iter().filter_map(|row| row.first()?.as_int());

@@ -1,20 +1,22 @@
-//! What the claim forms promise, by the names that checkers and scenario files use.
+//! Names of the invariants that the claim strategies maintain, as used by checkers and scenario
+//! files.
 
-/// No row is claimed while a process that lives holds it: in the lease form, while the lease runs
-/// by the clock of the claimer.
+/// No row is claimed while a live process holds it. With the lease strategy, a row is held while
+/// its lease is unexpired by the claimer's clock.
 pub const ONE_LIVE_HOLDER: &str = "one live holder";
 
-/// A settlement that takes effect is that of the process that claimed the row last.
+/// A settlement takes effect only if it comes from the process that claimed the row last.
 pub const ONLY_THE_HOLDER_SETTLES: &str = "only the holder settles";
 
-/// No row is finished twice.
+/// No row is completed twice.
 pub const SETTLED_ONCE: &str = "settled once";
 
-/// The first delivery reads attempt 1. In the lease form each claim adds one, crashes included; in
-/// the row-lock form each retry does, and a crash adds nothing.
+/// The first delivery has attempt 1. With the lease strategy every claim increments the attempt,
+/// even if the process then crashes. With the row-lock strategy every retry increments it, and a
+/// crash does not.
 pub const ATTEMPTS_ARE_COUNTED: &str = "attempts are counted";
 
-/// All of them.
+/// All invariant names.
 pub const ALL: [&str; 4] = [
     ONE_LIVE_HOLDER,
     ONLY_THE_HOLDER_SETTLES,

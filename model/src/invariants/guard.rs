@@ -1,10 +1,10 @@
-//! What the guard promises, by the names that checkers and scenario files use.
+//! Names of the invariants that the guard maintains, as used by checkers and scenario files.
 
-/// While sessions live, at most one process is between the acquisition and the release.
+/// As long as no session is lost, at most one process is between acquiring and releasing the guard.
 pub const ONE_WRITER: &str = "one writer";
 
-/// A run that reports success was not overlapped by another holder of the guard.
+/// A run that reports success did not overlap with another holder of the guard.
 pub const SUCCESS_WAS_ALONE: &str = "success was alone";
 
-/// All of them.
+/// All invariant names.
 pub const ALL: [&str; 2] = [ONE_WRITER, SUCCESS_WAS_ALONE];

@@ -1,19 +1,19 @@
-//! What the write paths promise to their callers, by the names that checkers and scenario files use.
-//! What they promise of the tables is SQL, see the paths themselves.
+//! Names of the invariants that the write paths maintain for their callers, as used by checkers and
+//! scenario files. Invariants on table contents are written in SQL and described in each module.
 
-/// A caller that asked for what another one makes at the same time is not told of it by an error.
+/// A caller that loses a race to create something does not get an error.
 pub const A_LOST_RACE_IS_INVISIBLE: &str = "a lost race is invisible";
 
-/// Of several callers that make the same thing, one believes to have made it.
+/// When several callers create the same thing, exactly one believes that it created it.
 pub const ONE_CREATOR: &str = "one creator";
 
-/// What was acknowledged to the caller is stored.
+/// Everything acknowledged to a caller is stored.
 pub const ACKNOWLEDGED_IS_STORED: &str = "acknowledged is stored";
 
-/// Nobody is told of what is not committed.
+/// Uncommitted data is never reported to a caller.
 pub const REPORTED_IS_STORED: &str = "told is stored";
 
-/// All of them.
+/// All invariant names.
 pub const ALL: [&str; 4] = [
     A_LOST_RACE_IS_INVISIBLE,
     ONE_CREATOR,

@@ -1,15 +1,17 @@
-//! Row granularity on a live PostgreSQL: statements are stopped before they lock a row.
+//! Implements row granularity on a live PostgreSQL server by pausing statements before they lock a
+//! row.
 //!
-//! A server does not stop between two row locks of a statement, so something must stand in its way
-//! there. After the set-up each table before whose rows the schedule pauses is moved into a schema of
-//! its own, and a view takes its place that lets a row through only by a volatile function, the
-//! *gate*. The planner puts the gate behind all other conditions on the table, so it is called for
-//! the rows that the statement is about to lock, in their order. It waits for an advisory lock that
-//! the replay holds (the *keeper*), and the replay lets one row through at a time.
+//! The server cannot pause between two row locks of a statement, so the replay inserts an obstacle.
+//! After setup, each table at which the schedule pauses is moved to a separate schema and replaced
+//! by a view that filters rows through a volatile function, the *gate*. The planner evaluates the
+//! gate after all other predicates on the table, so it is called for exactly the rows that the
+//! statement is about to lock, in order. The gate waits for an advisory lock held by a session of
+//! the replay (the *keeper*), which lets one row through at a time.
 //!
-//! That works where the rows of a table flow from its scan straight into the node that locks them. It
-//! does not where they are collected first (a sort, a hash), nor for locks that no scan of a statement
-//! leads to (foreign-key checks, `ON CONFLICT`). Then the replay says so and why.
+//! This works when rows flow from the scan directly into the node that locks them. It does not work
+//! when they are materialized first (by a sort or a hash), or for locks that do not come from a
+//! scan of the statement (foreign key checks, `ON CONFLICT`). In those cases the replay fails with
+//! an explanation.
 
 use std::fmt::Write as _;
 
@@ -21,16 +23,17 @@ use super::{harness_error, with_context};
 use crate::postgres::{PostgresConn, PostgresTarget};
 use crate::session::{DriverConnection, LiveSession};
 
-/// The first half of the advisory key of a gate; the second is twice the number of the session, plus
-/// one for every other row.
+/// The first half of a gate's advisory key. The second half is twice the session number, plus one
+/// for every second row.
 const GATE: i64 = 1_380_000_000;
-/// The first half of the key by which a session tells before which row it stands: this, plus 64 times
-/// the number of the session, plus that of the table. The second half is the row's place.
+/// The base of the advisory key with which a session publishes the row at which it is paused. The
+/// first half is this value plus 64 times the session number plus the table number. The second half
+/// is the row's `ctid`.
 const MARK: i64 = 1_380_010_000;
-/// Tables that can be gated.
+/// The maximum number of gated tables.
 const MAX_TABLES: usize = 64;
 
-/// Nodes of a plan that take all their rows before they give the first.
+/// The plan nodes that consume all their input before returning the first row.
 const MATERIALIZING_NODES: [&str; 9] = [
     "Sort",
     "Incremental Sort",
@@ -43,17 +46,17 @@ const MATERIALIZING_NODES: [&str; 9] = [
     "Unique",
 ];
 
-/// The gates of a run.
+/// The gates of one run.
 #[derive(Debug)]
 pub(super) struct Gates {
     plan: PausePlan,
     keeper: PostgresConn,
-    /// How many rows each session has been let through by its present statement.
+    /// The number of rows that each session's current statement has been allowed to pass.
     passes: Vec<u32>,
 }
 
 impl Gates {
-    /// Puts gates before the tables of a plan.
+    /// Installs gates on the tables listed in `plan`.
     pub(super) async fn install(
         target: &PostgresTarget,
         plan: &PausePlan,
@@ -64,7 +67,7 @@ impl Gates {
             .await
             .map_err(with_context("the gate keeper cannot connect"))?;
         if plan.tables.len() > MAX_TABLES {
-            return Err(harness_error("too many tables for gates"));
+            return Err(harness_error("too many gated tables"));
         }
         let mut script = format!("CREATE SCHEMA rowlock_gated;\n{}", gate_function());
         for (number, table) in plan.tables.iter().enumerate() {
@@ -81,7 +84,7 @@ impl Gates {
         match batch.map(|batch| batch.error) {
             Ok(None) => {}
             Ok(Some(error)) | Err(error) => {
-                return Err(with_context("no gates can be put before the tables")(error));
+                return Err(with_context("cannot install gates on the tables")(error));
             }
         }
         let mut gates = Gates {
@@ -95,7 +98,7 @@ impl Gates {
         Ok(gates)
     }
 
-    /// What a session of the run needs; run on it after it connects.
+    /// Configures a newly connected session for the gates.
     pub(super) async fn configure_session(
         &mut self,
         id: SessionId,
@@ -110,7 +113,9 @@ impl Gates {
         match batch.map(|batch| batch.error) {
             Ok(None) => {}
             Ok(Some(error)) | Err(error) => {
-                return Err(with_context("a session cannot be told of the gates")(error));
+                return Err(with_context("cannot configure the session for the gates")(
+                    error,
+                ));
             }
         }
         if self.passes.len() <= number {
@@ -133,11 +138,11 @@ impl Gates {
         self.keeper
             .execute(&sql, &[])
             .await
-            .map_err(with_context("the gate keeper is lost"))?;
+            .map_err(with_context("the gate keeper's connection was lost"))?;
         Ok(())
     }
 
-    /// Before a statement is sent: closes the gates before the tables whose rows it locks, opens all
+    /// Before a statement is sent, closes the gates on the tables whose rows it locks and opens all
     /// others.
     pub(super) async fn prepare(
         &mut self,
@@ -163,31 +168,32 @@ impl Gates {
             }
         };
         self.passes[usize::from(id.0)] = 0;
-        // In a failed transaction it is refused, as the statement will be.
+        // In an aborted transaction this fails, as will the statement itself.
         let _ = session.batch_execute(&sql).await;
     }
 
-    /// Lets a session pass its gate, once.
+    /// Lets a session pass its gate once.
     pub(super) async fn pass(&mut self, id: SessionId) -> Result<(), HarnessError> {
         let number = usize::from(id.0);
         let odd = self.passes[number] % 2;
         self.passes[number] += 1;
-        // It takes the lock and gives it back at once; then the gate is closed behind it.
+        // The session acquires the lock and releases it immediately. Locking it again closes the
+        // gate.
         self.call_lock_function(number, odd, "pg_advisory_unlock")
             .await?;
         self.call_lock_function(number, odd, "pg_advisory_lock")
             .await
     }
 
-    /// Refuses a statement whose rows are collected before they are locked.
+    /// Rejects a statement whose plan materializes rows before locking them.
     async fn check_plan(&mut self, sql: &str) -> Result<(), HarnessError> {
         if sql.contains("$1") {
-            // Its plan depends on arguments; the run will show.
+            // The plan depends on the arguments, so any problem will show up during the run.
             return Ok(());
         }
         let explain = format!("EXPLAIN (COSTS OFF) {sql}");
         let Ok(reply) = self.keeper.execute(&explain, &[]).await else {
-            // It cannot be planned now, perhaps for want of a setting of its session.
+            // The statement cannot be planned here, perhaps because it needs a session setting.
             return Ok(());
         };
         let lines: Vec<&str> = reply
@@ -198,17 +204,18 @@ impl Gates {
         match find_materializing_node(&lines) {
             None => Ok(()),
             Some(node) => Err(harness_error(format!(
-                "this cannot be replayed between row locks: the server's plan for `{sql}` collects \
-                 the rows ({node}) before it locks them, so nothing can stop it in between"
+                "cannot replay at row granularity: the server's plan for `{sql}` \
+                 materializes the rows ({node}) before locking them, so the statement \
+                 cannot be paused between row locks"
             ))),
         }
     }
 }
 
-/// The node that collects rows between a gate and the node that locks them, in a plan as EXPLAIN
-/// prints it.
+/// Finds a node in `EXPLAIN` output that materializes rows between a gate and the node that locks
+/// them.
 fn find_materializing_node<'a>(lines: &[&'a str]) -> Option<&'a str> {
-    // The nodes above the present line: how far each is indented, and its name.
+    // The indentation and name of each ancestor of the current line.
     let mut above: Vec<(usize, &str)> = Vec::new();
     for line in lines {
         let indent = line.len() - line.trim_start().len();
@@ -240,7 +247,7 @@ fn is_locking_node(node: &str) -> bool {
         .any(|name| node.starts_with(name))
 }
 
-/// The columns of a table, and its key, as lists for SQL.
+/// Returns the column list and the primary key of a table as SQL fragments.
 async fn columns_and_key(
     keeper: &mut PostgresConn,
     table: &str,
@@ -255,23 +262,23 @@ async fn columns_and_key(
     let reply = keeper
         .execute(sql, &[Value::text(table)])
         .await
-        .map_err(with_context("a table cannot be looked up"))?;
+        .map_err(with_context("cannot look up the table"))?;
     let Some(row) = reply.rows.first() else {
         return Err(harness_error(format!(
-            "this cannot be replayed between row locks: there is no plain table `{table}`"
+            "cannot replay at row granularity: there is no ordinary table `{table}`"
         )));
     };
     match (row[0].as_str(), row[1].as_str()) {
         (Some(columns), Some(key)) => Ok((columns.to_owned(), format!("ROW({key})"))),
         _ => Err(harness_error(format!(
-            "this cannot be replayed between row locks: table `{table}` has no primary key by which \
-             its rows could be told apart"
+            "cannot replay at row granularity: table `{table}` has no primary key to \
+             identify its rows"
         ))),
     }
 }
 
-/// The function through which rows go: once for each row and statement, unless the transaction holds
-/// the row already.
+/// Returns the definition of the gate function. It pauses once per row and statement, unless the
+/// transaction already holds the row's lock.
 fn gate_function() -> String {
     format!(
         r"CREATE FUNCTION rowlock_gated.gate(tab int, place tid, locker xid, key text) RETURNS boolean
@@ -305,7 +312,8 @@ $gate$;
     )
 }
 
-/// A query for the sessions that stand at their gates: process, number of the table, place.
+/// Returns a query for the sessions paused at their gates: the process ID, the table number and the
+/// row's `ctid`.
 pub(super) fn paused_sessions_query() -> String {
     format!(
         "SELECT g.pid, (m.classid::bigint - {MARK}) % {MAX_TABLES}, \
@@ -319,7 +327,7 @@ pub(super) fn paused_sessions_query() -> String {
     )
 }
 
-/// A row of [`standing`] as where a session pauses.
+/// Converts a row of [`paused_sessions_query`] to the position at which a session is paused.
 pub(super) fn parse_paused(
     row: &[Value],
     all: &[(SessionId, i64)],

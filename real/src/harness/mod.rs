@@ -1,8 +1,8 @@
-//! A live server as a [`Stage`].
+//! Implements [`Stage`] for live servers.
 //!
-//! Whether a session is blocked is what the server says, never a guess from time passing: after a
-//! statement was sent, [`settle`](Stage::settle) waits until every busy session has answered or is
-//! named as blocked by the server itself. A session that merely runs is waited for.
+//! The server reports whether a session is blocked; it is never inferred from elapsed time. After a
+//! statement is sent, [`settle`](Stage::settle) waits until every busy session has either responded
+//! or is reported as blocked. A slow statement that is not blocked is awaited.
 
 mod gate;
 mod mysql;
@@ -31,25 +31,25 @@ use mysql::MySqlHarness;
 use postgres::PostgresHarness;
 use sqlite::SqliteHarness;
 
-/// How long a session may run without answering and without being blocked.
+/// The maximum time that a session may run without responding or blocking.
 const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long sessions that were told to end may take.
+/// The maximum time to wait for terminated sessions to exit.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often the server is asked at first, and at last, who is blocked.
+/// The initial and maximum intervals at which the server is polled for blocked sessions.
 const POLL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(10));
 
 /// The deadlock timeouts of planned victims and of all other sessions.
 ///
-/// A server looks for a deadlock once in each wait, that long after it began. The victim is the one
-/// that looks first once the cycle is closed; so victims look soon, but not before the schedule has
-/// closed the cycle, and the others not within any schedule.
+/// The server checks for a deadlock once per wait, when the timeout expires. The victim is the
+/// first session to check after the cycle has formed. Planned victims therefore check soon, but not
+/// before the schedule has closed the cycle. Other sessions never check during a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeadlockTimeouts {
-    /// Of planned victims.
+    /// The timeout of planned victims.
     pub victim: Duration,
-    /// Of all other sessions.
+    /// The timeout of all other sessions.
     pub other: Duration,
 }
 
@@ -62,14 +62,14 @@ impl Default for DeadlockTimeouts {
     }
 }
 
-/// A live server on which schedules are run. Everything that it started is gone when dropped.
+/// Runs schedules on a live server. Dropping it stops everything that it started.
 #[derive(Debug)]
 pub struct LiveHarness {
-    // Before the runtime: sessions and servers go first.
+    // Field order matters: the sessions and the server must be dropped before the runtime.
     sessions: Vec<SessionSlot>,
-    /// A statement is under way that may end other sessions.
+    /// Whether a statement in flight may terminate other sessions.
     may_terminate: bool,
-    /// Backends that are known to have ended.
+    /// The backends that are known to have exited.
     exited_backends: Vec<i64>,
     server: Server,
     runtime: Runtime,
@@ -82,7 +82,7 @@ enum Server {
     Sqlite(SqliteHarness),
 }
 
-/// The same on whichever server it is.
+/// Evaluates the same expression for whichever kind of server is in use.
 macro_rules! on {
     ($server:expr, $name:ident => $what:expr) => {
         match $server {
@@ -93,17 +93,17 @@ macro_rules! on {
     };
 }
 
-/// A session of the stage.
+/// A session of the harness.
 #[derive(Debug)]
 struct SessionSlot {
     session: LiveSession,
     label: String,
     busy: Option<InFlightRequest>,
-    /// The client is gone: nobody hears the answers.
+    /// Whether the client has disconnected, so that responses are discarded.
     disconnected: bool,
 }
 
-/// A request on its way.
+/// A request in flight.
 #[derive(Debug)]
 enum InFlightRequest {
     Exec(Pending<QueryResult>),
@@ -127,34 +127,34 @@ impl InFlightRequest {
     }
 }
 
-/// A failure of the stage, in words.
+/// Creates a harness error from a message.
 pub(crate) fn harness_error(message: impl Into<String>) -> HarnessError {
     HarnessError {
         message: message.into(),
     }
 }
 
-/// A failure of the stage's own statements.
+/// Returns a function that converts an error of the harness's own statements, adding `context`.
 pub(crate) fn with_context(context: &str) -> impl Fn(DbError) -> HarnessError {
     let context = context.to_owned();
     move |error| harness_error(format!("{context}: {error}"))
 }
 
 impl LiveHarness {
-    /// A stage on `target`: starts a throwaway server, or checks that the database which a URL
-    /// names may be used up.
+    /// Opens a harness on `target`. Starts a throwaway server, or checks that the database named by
+    /// a URL is marked as disposable.
     ///
     /// # Errors
-    /// The server is not installed, does not start or cannot be reached, or the database is not
-    /// marked as disposable.
+    /// Fails if the server is not installed, does not start or is unreachable, or if the database
+    /// is not marked as disposable.
     pub fn open(target: &Target) -> Result<LiveHarness, HarnessError> {
         LiveHarness::open_with(target, DeadlockTimeouts::default())
     }
 
-    /// As [`open`](Self::open), with other deadlock timeouts.
+    /// Like [`open`](Self::open), with custom deadlock timeouts.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// See [`open`](Self::open).
     pub fn open_with(
         target: &Target,
         timeouts: DeadlockTimeouts,
@@ -193,11 +193,11 @@ impl LiveHarness {
         }
     }
 
-    /// A stage with a database of its own on a throwaway server that others use as well. Stages on
-    /// one server do not see each other, except in views of the whole server.
+    /// Opens a harness with its own database on a shared throwaway server. Harnesses on the same
+    /// server are isolated from each other, except in server-wide views.
     ///
     /// # Errors
-    /// The server cannot be reached.
+    /// Fails if the server is unreachable.
     pub fn on_server(
         server: Arc<PostgresServer>,
         timeouts: DeadlockTimeouts,
@@ -210,11 +210,11 @@ impl LiveHarness {
         ))
     }
 
-    /// A stage on a throwaway MySQL or MariaDB that is used by no other stage: user locks are of
-    /// the whole server.
+    /// Opens a harness on a throwaway MySQL or MariaDB server. No other harness may use the server,
+    /// because user-level locks are server-wide.
     ///
     /// # Errors
-    /// The server cannot be reached.
+    /// Fails if the server is unreachable.
     pub fn on_mysql_server(server: Arc<MySqlServer>) -> Result<LiveHarness, HarnessError> {
         let runtime = runtime()?;
         let server = runtime.block_on(MySqlHarness::on_server(server))?;
@@ -240,14 +240,15 @@ impl LiveHarness {
             .ok_or_else(|| harness_error(format!("there is no session {}", session.0)))
     }
 
-    /// The sessions with a statement on its way, by number and by the server's number.
+    /// Returns the sessions with a statement in flight, each with its backend ID.
     fn busy(&self) -> Vec<(SessionId, i64)> {
         let mut all = self.backends();
         all.retain(|(id, _)| self.sessions[usize::from(id.0)].busy.is_some());
         all
     }
 
-    /// Every session by the server's number; behind a pooler those that have a server connection.
+    /// Returns every session with its backend ID. With a pooler, only sessions that have a server
+    /// connection are included.
     fn backends(&self) -> Vec<(SessionId, i64)> {
         if let Some(pooled) = self.pooled() {
             return pooled.users();
@@ -256,10 +257,10 @@ impl LiveHarness {
         self.sessions.iter().enumerate().map(backend).collect()
     }
 
-    /// Ends a session of a pooler, with its server connection if it has one.
+    /// Terminates a pooled session and its server connection, if it has one.
     fn terminate_pooled(&mut self, session: SessionId) -> Result<(), HarnessError> {
         let Server::Postgres(server) = &mut self.server else {
-            return Err(harness_error("there is a pooler for PostgreSQL only"));
+            return Err(harness_error("a pooler is only supported for PostgreSQL"));
         };
         self.runtime.block_on(server.terminate_pooled(session))?;
         let closed = LiveSession::closed(Dialect::Postgres);
@@ -276,7 +277,7 @@ impl LiveHarness {
         }
     }
 
-    /// Hands over a statement.
+    /// Sends a statement without waiting for the response.
     fn start(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError> {
         let slot = self.slot(session)?;
         slot.busy = Some(if statement.batch {
@@ -287,7 +288,7 @@ impl LiveHarness {
         Ok(())
     }
 
-    /// Behind a pooler: the server connections of transactions that have ended are free again.
+    /// With a pooler, releases the server connections of finished transactions.
     fn free_connections(&mut self) -> Result<(), HarnessError> {
         let users = self.backends();
         let answered: Vec<(SessionId, i64)> = users
@@ -302,7 +303,8 @@ impl LiveHarness {
         }
     }
 
-    /// Waits for the first answer, at most for `time`, and takes all that are there.
+    /// Waits up to `time` for the first response, then collects all that are ready. Returns whether
+    /// any session completed.
     fn collect_responses(&mut self, time: Duration, out: &mut Vec<Completion>) -> bool {
         let before = out.len();
         let mut time = time;
@@ -331,7 +333,7 @@ impl LiveHarness {
                     result: answer,
                 });
             } else {
-                // Still an event: the session came to rest.
+                // The response is discarded, but the completion still counts as progress.
                 return true;
             }
             time = Duration::ZERO;
@@ -339,13 +341,13 @@ impl LiveHarness {
         out.len() > before
     }
 
-    /// Waits until every busy session is blocked or has answered.
+    /// Waits until every busy session is blocked or has responded.
     fn wait_until_quiescent(&mut self, out: &mut Vec<Completion>) -> Result<(), HarnessError> {
         let mut poll = POLL.0;
         let mut deadline = Instant::now() + RUN_TIMEOUT;
         loop {
             if self.collect_responses(poll, out) {
-                // Somebody came to rest, which may have woken others.
+                // A session completed, which may have unblocked others.
                 poll = POLL.0;
                 deadline = Instant::now() + RUN_TIMEOUT;
             }
@@ -354,7 +356,8 @@ impl LiveHarness {
                 return Ok(());
             }
             let running = self.running(&busy)?;
-            // Who was asked before an answer came may be blocked no longer.
+            // If a response arrived after the poll, sessions reported as blocked may be running
+            // again.
             if running.is_empty() && !self.collect_responses(Duration::ZERO, out) {
                 return Ok(());
             }
@@ -369,14 +372,15 @@ impl LiveHarness {
         }
     }
 
-    /// Those of `busy` that the server does not call blocked, and that are not held back.
+    /// Returns the sessions in `busy` that are neither reported as blocked nor suspended.
     fn running(&mut self, busy: &[(SessionId, i64)]) -> Result<Vec<SessionId>, HarnessError> {
         let all = self.backends();
         on!(&mut self.server, server => self.runtime.block_on(server.running(busy, &all)))
     }
 
-    /// A statement that ends a session answers before that session is gone and its locks are free:
-    /// waits until so many sessions have gone as the answers say, for a while at most.
+    /// Waits, for a limited time, until as many sessions have exited as the responses report
+    /// terminated. A terminating statement returns before its target has exited and released its
+    /// locks.
     fn await_terminations(&mut self, completions: &[Completion]) -> Result<(), HarnessError> {
         let Server::Postgres(server) = &mut self.server else {
             return Ok(());
@@ -386,7 +390,7 @@ impl LiveHarness {
         let deadline = Instant::now() + END_TIMEOUT;
         while reported > 0 && Instant::now() < deadline {
             let gone = self.runtime.block_on(server.exited_backends(&backends))?;
-            // Sessions that had ended before do not come back: count the new ones.
+            // Count only the sessions that had not exited before.
             let new = gone
                 .iter()
                 .filter(|pid| !self.exited_backends.contains(pid))
@@ -406,7 +410,8 @@ impl LiveHarness {
     }
 }
 
-/// How many sessions an answer says to have ended: rows that are true, or a single number.
+/// Returns the number of sessions that a response reports as terminated: the count of true values,
+/// or a single integer.
 fn terminated_session_count(completion: &Completion) -> usize {
     let reply = match &completion.result {
         StatementResult::Exec(Ok(reply)) => Some(reply),
@@ -423,7 +428,7 @@ fn terminated_session_count(completion: &Completion) -> usize {
     ended.sum()
 }
 
-/// Runs a script of the set-up, as one message.
+/// Runs a setup script as one message.
 pub(crate) async fn run_setup_script(
     session: &mut impl DriverConnection,
     script: &str,
@@ -431,7 +436,7 @@ pub(crate) async fn run_setup_script(
     match session.batch_execute(script).await.map(|batch| batch.error) {
         Ok(None) => Ok(()),
         Ok(Some(error)) | Err(error) => Err(harness_error(format!(
-            "set-up failed: error {}: {}{}",
+            "setup failed: error {}: {}{}",
             error.code,
             error.message,
             error_location(script, error.position)
@@ -439,7 +444,7 @@ pub(crate) async fn run_setup_script(
     }
 }
 
-/// `, at "..."`: the text where an error points.
+/// Returns a message suffix that quotes the SQL at an error's position.
 fn error_location(script: &str, position: Option<usize>) -> String {
     let Some(rest) = position.and_then(|p| script.get(p..)) else {
         return String::new();
@@ -459,7 +464,7 @@ pub(crate) fn runtime() -> Result<Runtime, HarnessError> {
 }
 
 fn session_id(index: usize) -> SessionId {
-    SessionId(u8::try_from(index).expect("connect() refuses more sessions than have numbers"))
+    SessionId(u8::try_from(index).expect("connect() limits the number of sessions"))
 }
 
 impl Harness for LiveHarness {
@@ -516,7 +521,7 @@ impl Harness for LiveHarness {
             && let Some(pooled) = &mut server.pooled
         {
             if pooled.is_queued(session) {
-                let message = format!("session {} waits for a server connection", session.0);
+                let message = format!("session {} is waiting for a server connection", session.0);
                 return Err(harness_error(message));
             }
             if !self.runtime.block_on(pooled.admit(session, statement))? {
@@ -530,7 +535,7 @@ impl Harness for LiveHarness {
         match &mut self.server {
             Server::Postgres(server) => server.set_pool_size(size),
             _ if size == 0 => Ok(()),
-            _ => Err(harness_error("there is a pooler for PostgreSQL only")),
+            _ => Err(harness_error("a pooler is only supported for PostgreSQL")),
         }
     }
 
@@ -542,10 +547,10 @@ impl Harness for LiveHarness {
 
     fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
         let Server::Postgres(server) = &mut self.server else {
-            return Err(harness_error("there is a pooler for PostgreSQL only"));
+            return Err(harness_error("a pooler is only supported for PostgreSQL"));
         };
         let Some(pooled) = &mut server.pooled else {
-            return Err(harness_error("the sessions go through no pooler"));
+            return Err(harness_error("no pooler is configured"));
         };
         let statement = self.runtime.block_on(pooled.route(session, backend))?;
         self.start(session, &statement)
@@ -581,7 +586,7 @@ impl Harness for LiveHarness {
         let mut completions = Vec::new();
         if !self.collect_responses(time, &mut completions) {
             return Err(harness_error(format!(
-                "no deadlock was found within {} s that would end the statement of `{label}`",
+                "no deadlock was detected within {} s to abort the statement of `{label}`",
                 time.as_secs()
             )));
         }
@@ -609,15 +614,15 @@ impl Harness for LiveHarness {
             server => {
                 let dialect = on!(server, server => server.dialect());
                 let reason = match dialect {
-                    Dialect::Sqlite => "it locks no rows",
+                    Dialect::Sqlite => "it has no row locks",
                     _ => {
-                        "InnoDB tests the conditions of a row after it has locked it, and a lock of \
-                         somebody else is waited for or skipped, so nothing can stop a statement right \
-                         before a record lock"
+                        "InnoDB evaluates the predicate only after locking the row, and \
+                         either waits for or skips another session's lock, so a statement \
+                         cannot be paused right before a record lock"
                     }
                 };
                 Err(harness_error(format!(
-                    "this cannot be replayed between row locks on a live {dialect}: {reason}"
+                    "cannot replay at row granularity on a live {dialect}: {reason}"
                 )))
             }
         }
@@ -635,7 +640,7 @@ impl Harness for LiveHarness {
         let paused = self.paused()?;
         if !paused.iter().any(|paused| paused.session == session) {
             let label = &self.slot(session)?.label;
-            return Err(harness_error(format!("session `{label}` does not pause")));
+            return Err(harness_error(format!("session `{label}` is not paused")));
         }
         match &mut self.server {
             Server::Postgres(server) => self.runtime.block_on(server.proceed(session)),
@@ -670,8 +675,8 @@ impl Harness for LiveHarness {
     }
 
     fn drop_client(&mut self, session: SessionId) -> Result<(), HarnessError> {
-        // The connection stays open and unused: what a server sees of a machine that lost its
-        // network. It notices when somebody terminates the session.
+        // Leave the connection open but unused, as if the client machine had lost its network. The
+        // server detects this only when the session is terminated.
         let is_embedded = matches!(self.server, Server::Sqlite(_));
         self.slot(session)?.disconnected = true;
         if is_embedded {
@@ -694,7 +699,7 @@ impl Harness for LiveHarness {
                     LiveSession::closed(Dialect::Sqlite),
                 );
                 match self.runtime.block_on(open.close()) {
-                    // Closed already: when its client went away.
+                    // The session was already closed when its client disconnected.
                     Err(error) if error.class == ErrorClass::ConnectionLost => Ok(()),
                     closed => closed.map_err(with_context("cannot close a session")),
                 }
@@ -703,7 +708,7 @@ impl Harness for LiveHarness {
     }
 
     fn advance(&mut self, by: Duration) -> Result<(), HarnessError> {
-        // The sessions live on threads of their own.
+        // The sessions keep running on their own threads.
         std::thread::sleep(by);
         Ok(())
     }

@@ -1,10 +1,10 @@
-//! Sessions of a stage by way of a real pooler in transaction mode.
+//! Routes the sessions of a harness through a real pooler in transaction mode.
 //!
-//! Which server connection a transaction gets is the pooler's to decide. So that a schedule can say
-//! it, every server connection that nobody uses is kept busy by a *keeper*, a client of the pooler
-//! with a transaction open on it. To give a transaction a certain server connection its keeper ends
-//! its own: that connection is then the only free one. When the transaction has ended, the keeper
-//! begins a new one, and gets the same connection back.
+//! The pooler normally decides which server connection a transaction gets. To let the schedule
+//! decide, every unused server connection is occupied by a *keeper*, a pooler client with an open
+//! transaction. To assign a particular connection, its keeper ends its transaction, which makes
+//! that connection the only free one. When the session's transaction ends, the keeper begins a new
+//! one and gets the same connection back.
 
 use std::sync::Arc;
 
@@ -22,18 +22,18 @@ use crate::session::LiveSession;
 #[derive(Debug)]
 struct ServerConnection {
     keeper: LiveSession,
-    /// The process id of the server's end.
+    /// The process ID of the backend.
     backend: i64,
-    /// No session has used it yet.
+    /// Whether no session has used the connection yet.
     unused: bool,
-    /// Who has it.
+    /// The session to which the connection is assigned.
     user: Option<SessionId>,
 }
 
-/// A pooler, its keepers, and who waits for a server connection.
+/// A pooler, its keepers and the sessions waiting for a server connection.
 #[derive(Debug)]
 pub(super) struct PoolController {
-    // The keepers before the pooler.
+    // Field order matters: the keepers must be dropped before the pooler.
     connections: Vec<ServerConnection>,
     queue: Vec<(SessionId, Statement)>,
     pooler: PgBouncer,
@@ -41,8 +41,8 @@ pub(super) struct PoolController {
 }
 
 impl PoolController {
-    /// Starts a pooler for a database, with `size` server connections that are prepared with a
-    /// script, and takes hold of all of them.
+    /// Starts a pooler for `database` with `size` server connections, each initialized by the
+    /// script `prepare`, and occupies all of them.
     pub(super) async fn start(
         server: Arc<PostgresServer>,
         database: &str,
@@ -72,23 +72,24 @@ impl PoolController {
         Ok(pooled)
     }
 
-    /// The database by way of the pooler.
+    /// Returns the target that connects to the database through the pooler.
     pub(super) fn target(&self) -> PostgresTarget {
         self.pooler.target(&self.database)
     }
 
-    /// The server's end of a session, while it has one.
+    /// Returns the backend process ID of a session, if it has a server connection.
     pub(super) fn backend(&self, session: SessionId) -> Option<i64> {
         let place = self.connections.iter().find(|p| p.user == Some(session))?;
         Some(place.backend)
     }
 
-    /// Whether a session waits for a server connection.
+    /// Returns whether a session is waiting for a server connection.
     pub(super) fn is_queued(&self, session: SessionId) -> bool {
         self.queue.iter().any(|(queued, _)| *queued == session)
     }
 
-    /// Server connections to choose from: those that are free, of the fresh ones only the first.
+    /// Returns the server connections that can be chosen: all free ones, but only the first of the
+    /// unused ones.
     fn free_connections(&self) -> Vec<u8> {
         let mut fresh = false;
         let places = self.connections.iter().zip(0u8..);
@@ -102,8 +103,8 @@ impl PoolController {
             .collect()
     }
 
-    /// A session is about to send a statement: whether it may. Otherwise it is kept until there is a
-    /// [`route`](Self::route).
+    /// Returns whether a session may send `statement` now. If not, the statement is queued until
+    /// [`route`](Self::route) is called.
     pub(super) async fn admit(
         &mut self,
         session: SessionId,
@@ -120,7 +121,8 @@ impl PoolController {
         Ok(false)
     }
 
-    /// The first in the queue is given a server connection; the statement that it may send now.
+    /// Assigns a server connection to the session at the head of the queue and returns its queued
+    /// statement.
     pub(super) async fn route(
         &mut self,
         session: SessionId,
@@ -132,8 +134,8 @@ impl PoolController {
             .is_some_and(|(first, _)| *first == session);
         if !is_first || !self.free_connections().contains(&place) {
             return Err(harness_error(format!(
-                "session {} is not the first that waits for a server connection, or connection {} is \
-                 not free",
+                "session {} is not first in the queue for a server connection, or \
+                 connection {} is not free",
                 session.0,
                 place + 1
             )));
@@ -152,8 +154,8 @@ impl PoolController {
         Ok(())
     }
 
-    /// Takes back the server connections of sessions whose transactions have ended: those of `idle`,
-    /// which the server calls idle.
+    /// Reclaims the server connections of the sessions in `idle`, whose transactions have ended
+    /// according to the server.
     pub(super) async fn reclaim(&mut self, idle: &[SessionId]) -> Result<(), HarnessError> {
         for place in &mut self.connections {
             if place.user.is_some_and(|user| idle.contains(&user)) {
@@ -161,7 +163,7 @@ impl PoolController {
                 let backend = occupy_connection(&mut place.keeper).await?;
                 if backend != place.backend {
                     return Err(harness_error(
-                        "the pooler gave a keeper another server connection than the one that was free",
+                        "the pooler gave a keeper a server connection other than the free one",
                     ));
                 }
             }
@@ -169,7 +171,7 @@ impl PoolController {
         Ok(())
     }
 
-    /// A session is gone, and the server connection with it that it had: the pooler opens a new one.
+    /// Removes a terminated session. If it had a server connection, the pooler opens a replacement.
     pub(super) async fn remove_session(&mut self, session: SessionId) -> Result<(), HarnessError> {
         self.queue.retain(|(queued, _)| *queued != session);
         let place = self
@@ -184,7 +186,7 @@ impl PoolController {
         Ok(())
     }
 
-    /// The sessions that have a server connection, with its number.
+    /// Returns the sessions that have a server connection, each with its backend process ID.
     pub(super) fn users(&self) -> Vec<(SessionId, i64)> {
         let users = self.connections.iter();
         users
@@ -192,12 +194,12 @@ impl PoolController {
             .collect()
     }
 
-    /// The numbers of all server connections.
+    /// Returns the backend process IDs of all server connections.
     pub(super) fn backends(&self) -> impl Iterator<Item = i64> {
         self.connections.iter().map(|place| place.backend)
     }
 
-    /// Who waits for a server connection while there are some.
+    /// Returns the queued sessions if a server connection is free.
     pub(super) fn paused(&self) -> Vec<Paused> {
         if self.free_connections().is_empty() {
             return Vec::new();
@@ -209,7 +211,8 @@ impl PoolController {
         paused.collect()
     }
 
-    /// Who waits because there is none, and those who have them.
+    /// If no server connection is free, returns the queued sessions and the sessions that hold the
+    /// connections.
     pub(super) fn waiting(&self) -> (Vec<SessionId>, Vec<SessionId>) {
         if !self.free_connections().is_empty() {
             return (Vec::new(), Vec::new());
@@ -223,9 +226,9 @@ impl PoolController {
     }
 }
 
-/// Begins a keeper's transaction; the server connection that it has.
+/// Begins a keeper's transaction and returns the process ID of its backend.
 async fn occupy_connection(keeper: &mut LiveSession) -> Result<i64, HarnessError> {
-    let context = "a keeper cannot take a server connection";
+    let context = "a keeper cannot acquire a server connection";
     let begun = keeper.execute("BEGIN", &[]).await;
     begun.map_err(with_context(context))?;
     let reply = keeper.execute("SELECT pg_backend_pid()", &[]).await;

@@ -1,4 +1,5 @@
-//! The stage on PostgreSQL.
+//! The live harness for PostgreSQL. It resets the database between runs, detects blocked sessions
+//! and controls deadlock victims, wake-up order and pooling.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,42 +17,43 @@ use crate::server::PostgresServer;
 use crate::session::{DriverConnection, LiveSession};
 use crate::target::Target;
 
-/// How long the stage's own queries wait for a lock before they give up: it never joins a queue
-/// for longer, since those behind it would wait for it.
+/// The lock timeout of the harness's own queries. It is short because a query that stayed in a lock
+/// queue would block later requests.
 const OBSERVER_LOCK_TIMEOUT: &str = "2s";
 
-/// What the stage may do with the server.
+/// The part of the server that the harness may modify.
 #[derive(Debug)]
 enum Ownership {
-    /// The server is ours: a database is dropped and created for each run.
+    /// A throwaway server. A database is dropped and created for each run.
     Server {
-        // Kept for its life.
+        // Keeps the server alive.
         server: Arc<PostgresServer>,
         admin: Box<PostgresConn>,
     },
-    /// One database is at our disposal: it is emptied for each run.
+    /// A single disposable database, which is emptied for each run.
     Database,
 }
 
 #[derive(Debug)]
 pub(crate) struct PostgresHarness {
-    /// Backends that are held back; first, since a server waits for them when it ends.
+    /// The suspended backends. Declared first so that they resume before the server stops, since
+    /// shutdown waits for them.
     suspended: SuspendedBackends,
-    /// Those that are held back until another one has gone on.
+    /// The backends that are suspended until another session has run.
     deferred: SuspendedBackends,
-    // Sessions before the server that they are on.
+    // Field order matters: sessions must be dropped before their server.
     observer: Option<PostgresConn>,
     ownership: Ownership,
     target: PostgresTarget,
     timeouts: DeadlockTimeouts,
-    /// Deadlock timeouts are a superuser's to set.
+    /// Whether the user is a superuser, which is required to set `deadlock_timeout`.
     is_superuser: bool,
     victims: Vec<SessionId>,
     version: String,
     gates: Option<Gates>,
-    /// Server connections of the pooler through which sessions shall go; 0: none.
+    /// The number of server connections in the pool, or 0 for no pooler.
     pool_size: u8,
-    /// That pooler, once there is a session.
+    /// The pooler, started when the first session connects.
     pub(super) pooled: Option<PoolController>,
 }
 
@@ -86,7 +88,8 @@ impl PostgresHarness {
         })
     }
 
-    /// On a database that is there already. Nothing but reading is done before its mark was seen.
+    /// Connects to an existing database. Nothing is written until the database is confirmed to be
+    /// disposable.
     pub(crate) async fn on_url(
         target: &PostgresTarget,
         timeouts: DeadlockTimeouts,
@@ -104,17 +107,18 @@ impl PostgresHarness {
                 &[],
             )
             .await
-            .map_err(with_context("cannot look at the database"))?;
+            .map_err(with_context("cannot inspect the database"))?;
         let row = reply
             .rows
             .first()
-            .ok_or_else(|| harness_error("the database cannot be looked up"))?;
+            .ok_or_else(|| harness_error("cannot look up the database"))?;
         let comment = row[0].as_str().unwrap_or("");
         let name = row[2].as_str().unwrap_or("").to_owned();
         if !comment.contains(Target::DISPOSABLE) && !name.ends_with("_rowlock") {
             return Err(harness_error(format!(
-                "database `{name}` is not marked as disposable: a run drops everything in it and \
-                 ends the sessions of others; to allow that: COMMENT ON DATABASE {} IS '{}'",
+                "database `{name}` is not marked as disposable: a run drops everything in \
+                 it and terminates other sessions; to allow that: COMMENT ON DATABASE {} IS \
+                 '{}'",
                 quote_identifier(&name),
                 Target::DISPOSABLE
             )));
@@ -135,7 +139,7 @@ impl PostgresHarness {
         })
     }
 
-    /// The database.
+    /// Returns the connection target of the database.
     pub(crate) fn target(&self) -> &PostgresTarget {
         &self.target
     }
@@ -176,7 +180,7 @@ impl PostgresHarness {
                         .await
                         .map_err(with_context("cannot create a fresh database"))?;
                 }
-                // Types of the old database may have the numbers of new ones.
+                // Discard cached types, because the new database may reuse the old one's OIDs.
                 self.target = self.target.with_database(self.target.database());
             }
             Ownership::Database => self.empty_database().await?,
@@ -195,7 +199,7 @@ impl PostgresHarness {
         Ok(())
     }
 
-    /// Ends all other sessions of the database, and drops all that is in it.
+    /// Terminates all other sessions of the database and drops everything in it.
     async fn empty_database(&mut self) -> Result<(), HarnessError> {
         let observer = self.observer()?;
         roll_back_prepared(observer).await?;
@@ -207,7 +211,9 @@ impl PostgresHarness {
                 &[],
             )
             .await
-            .map_err(with_context("cannot end the sessions of an earlier run"))?;
+            .map_err(with_context(
+                "cannot terminate the sessions of an earlier run",
+            ))?;
         let batch = observer.batch_execute(EMPTY_DATABASE).await;
         match batch.map(|batch| batch.error) {
             Ok(None) => Ok(()),
@@ -224,20 +230,20 @@ impl PostgresHarness {
             .with_application_name("rowlock set-up")
             .connect()
             .await
-            .map_err(with_context("cannot connect for the set-up"))?;
+            .map_err(with_context("cannot connect for the setup"))?;
         for script in setup {
             super::run_setup_script(&mut session, script).await?;
         }
         session
             .close()
             .await
-            .map_err(with_context("the set-up session was lost"))
+            .map_err(with_context("the setup session was lost"))
     }
 
     fn observer(&mut self) -> Result<&mut PostgresConn, HarnessError> {
         self.observer
             .as_mut()
-            .ok_or_else(|| harness_error("the stage has no database yet: reset it first"))
+            .ok_or_else(|| harness_error("the harness has no database yet: reset it first"))
     }
 
     pub(super) async fn connect(
@@ -267,7 +273,8 @@ impl PostgresHarness {
         Ok(session)
     }
 
-    /// Holds these backends back, which wait for a lock, and no others. Only where that is possible.
+    /// Suspends exactly these backends, which must be waiting for a lock. Does nothing if backends
+    /// cannot be suspended.
     pub(super) fn suspend(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
         match self.can_suspend() {
             true => self.suspended.set(backends),
@@ -275,7 +282,8 @@ impl PostgresHarness {
         }
     }
 
-    /// Holds these back as well, until [`let_others_go`](Self::let_others_go).
+    /// Additionally suspends these backends until [`resume_deferred`](Self::resume_deferred) is
+    /// called.
     pub(super) fn defer(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
         let mut backends = backends.to_vec();
         backends.retain(|backend| !self.suspended.contains(*backend));
@@ -285,38 +293,38 @@ impl PostgresHarness {
         }
     }
 
-    /// Lets those go on that were kept behind; whether there are any.
+    /// Resumes the deferred backends and returns whether there were any.
     pub(super) fn resume_deferred(&mut self) -> bool {
         let any = !self.deferred.is_empty();
         self.deferred.resume(|_| true);
         any
     }
 
-    /// Nobody is held back any more.
+    /// Resumes all suspended backends.
     pub(super) fn resume_all(&mut self) {
         self.suspended.resume(|_| true);
         self.deferred.resume(|_| true);
     }
 
-    /// Backends may be stopped on a server that is ours, where they wait for locks and for nothing else: no
-    /// pooler, and no gate.
+    /// Returns whether backends can be suspended. This requires a throwaway server on which they
+    /// wait only for locks, so neither a pooler nor gates may be in use.
     fn can_suspend(&self) -> bool {
         let ours = matches!(self.ownership, Ownership::Server { .. });
         ours && self.pool_size == 0 && self.gates.is_none()
     }
 
-    /// Sessions from now on go through a pooler with so many server connections.
+    /// Routes sessions opened later through a pooler with `size` server connections.
     pub(super) fn set_pool_size(&mut self, size: u8) -> Result<(), HarnessError> {
         if size > 0 && !matches!(self.ownership, Ownership::Server { .. }) {
             return Err(harness_error(
-                "a pooler is started in front of a throwaway server only (`--on postgres`)",
+                "a pooler requires a throwaway server (`--on postgres`)",
             ));
         }
         self.pool_size = size;
         Ok(())
     }
 
-    /// A session by way of the pooler, which the first one starts.
+    /// Opens a session through the pooler, starting the pooler if necessary.
     async fn pooled_session(
         &mut self,
         label: &str,
@@ -337,7 +345,7 @@ impl PostgresHarness {
     async fn start_pooler(&mut self, isolation: Option<Isolation>) -> Result<(), HarnessError> {
         let Ownership::Server { server, .. } = &self.ownership else {
             return Err(harness_error(
-                "a pooler is started in front of a throwaway server only (`--on postgres`)",
+                "a pooler requires a throwaway server (`--on postgres`)",
             ));
         };
         let mut prepare = format!(
@@ -354,8 +362,8 @@ impl PostgresHarness {
         Ok(())
     }
 
-    /// Frees the server connections of those sessions whose transactions have ended, as the server
-    /// says; each is given with the number of its backend.
+    /// Releases the server connections of the given sessions if the server reports that their
+    /// transactions have ended. Each session is paired with its backend process ID.
     pub(super) async fn free_connections(
         &mut self,
         completed: &[(SessionId, i64)],
@@ -384,7 +392,7 @@ impl PostgresHarness {
         }
     }
 
-    /// In the server's notation.
+    /// Returns the session's `deadlock_timeout` in the server's syntax.
     fn deadlock_timeout(&self, session: SessionId) -> String {
         let timeout = match self.victims.contains(&session) {
             true => self.timeouts.victim,
@@ -393,7 +401,7 @@ impl PostgresHarness {
         format!("{}ms", timeout.as_millis())
     }
 
-    /// How long to wait for a deadlock to be found.
+    /// Returns how long to wait for a deadlock to be detected.
     pub(super) fn victim_timeout(&self) -> Result<Duration, HarnessError> {
         Ok(self.timeouts.victim + Duration::from_secs(10))
     }
@@ -416,7 +424,7 @@ impl PostgresHarness {
             return match victims.is_empty() {
                 true => Ok(()),
                 false => Err(harness_error(
-                    "deadlock victims can be planned as a superuser only (deadlock_timeout)",
+                    "planning deadlock victims requires a superuser (to set deadlock_timeout)",
                 )),
             };
         }
@@ -433,7 +441,7 @@ impl PostgresHarness {
         Ok(())
     }
 
-    /// Puts gates before the tables whose rows statements are to pause at.
+    /// Installs gates on the tables at whose rows statements must pause.
     pub(super) async fn pause_at(
         &mut self,
         plan: &PausePlan,
@@ -447,7 +455,7 @@ impl PostgresHarness {
         Ok(())
     }
 
-    /// Before a statement is sent, if there are gates.
+    /// Configures the gates, if any, for a statement that is about to be sent.
     pub(super) async fn before_send(
         &mut self,
         id: SessionId,
@@ -459,7 +467,7 @@ impl PostgresHarness {
         }
     }
 
-    /// Who stands at a gate.
+    /// Returns the sessions that are paused at a gate or before the choice of a server connection.
     pub(super) async fn paused(
         &mut self,
         all: &[(SessionId, i64)],
@@ -486,18 +494,19 @@ impl PostgresHarness {
     pub(super) async fn proceed(&mut self, id: SessionId) -> Result<(), HarnessError> {
         match &mut self.gates {
             Some(gates) => gates.pass(id).await,
-            None => Err(harness_error("no session pauses")),
+            None => Err(harness_error("no session is paused")),
         }
     }
 
-    /// Those of `busy` that the server does not call blocked by one of `all`, and that are not held back.
+    /// Returns the sessions in `busy` that are neither suspended nor reported as blocked by a
+    /// session in `all`.
     pub(super) async fn running(
         &mut self,
         busy: &[(SessionId, i64)],
         all: &[(SessionId, i64)],
     ) -> Result<Vec<SessionId>, HarnessError> {
-        // As PostgreSQL's isolation tester asks. A blocker with the number 0 is a prepared
-        // transaction, which that tester does not count.
+        // The same check as in PostgreSQL's isolation tester, extended to blocker 0, which denotes
+        // a prepared transaction.
         let sql = format!(
             "SELECT pid FROM unnest('{}'::int[]) AS pid \
              WHERE NOT (pg_isolation_test_session_is_blocked(pid, '{}') \
@@ -532,7 +541,8 @@ impl PostgresHarness {
         if busy.is_empty() {
             return Ok(self.queued());
         }
-        // A transaction that waits for a safe snapshot waits for no lock: `pg_blocking_pids` is empty.
+        // A transaction waiting for a safe snapshot is not waiting for a lock, so
+        // `pg_blocking_pids` is empty.
         let sql = format!(
             "SELECT b.pid, pg_blocking_pids(b.pid) || pg_safe_snapshot_blocking_pids(b.pid), l.locktype, l.mode, \
              CASE WHEN l.relation IS NOT NULL THEN l.relation::regclass::text END, \
@@ -578,8 +588,8 @@ impl PostgresHarness {
         Ok(blocked)
     }
 
-    /// The backends that may block a session: behind a pooler idle ones as well, as the text of an
-    /// `int[]`.
+    /// Returns the backends that can block a session, as an `int[]` literal. With a pooler, idle
+    /// backends are included.
     fn possible_blockers(&self, all: &[(SessionId, i64)]) -> String {
         match &self.pooled {
             None => pids(all),
@@ -590,7 +600,7 @@ impl PostgresHarness {
         }
     }
 
-    /// Who waits for a server connection of the pooler because there is none.
+    /// Returns the sessions that are blocked because the pooler has no free server connection.
     fn queued(&self) -> Vec<Blocked> {
         let Some(pooled) = &self.pooled else {
             return Vec::new();
@@ -608,21 +618,21 @@ impl PostgresHarness {
         self.observer()?
             .execute(sql, &[])
             .await
-            .map_err(with_context("cannot ask the server who is blocked"))
+            .map_err(with_context("cannot query the server for blocked sessions"))
     }
 
     pub(super) async fn terminate(&mut self, pid: i64) -> Result<(), HarnessError> {
-        // One that is held back would not notice.
+        // A suspended backend would not handle the signal.
         self.suspended.resume(|backend| backend == pid);
         self.deferred.resume(|backend| backend == pid);
         self.observer()?
             .execute(&format!("SELECT pg_terminate_backend({pid}, 10000)"), &[])
             .await
-            .map_err(with_context("cannot end a session"))?;
+            .map_err(with_context("cannot terminate a session"))?;
         Ok(())
     }
 
-    /// Ends the server connection that a session of the pooler has, if it has one.
+    /// Terminates the server connection of a pooled session, if it has one.
     pub(super) async fn terminate_pooled(
         &mut self,
         session: SessionId,
@@ -637,7 +647,7 @@ impl PostgresHarness {
         }
     }
 
-    /// Those of some backends that are gone.
+    /// Returns the members of `backends` that have exited.
     pub(super) async fn exited_backends(
         &mut self,
         backends: &[i64],
@@ -659,20 +669,20 @@ impl PostgresHarness {
     ) -> Result<Result<QueryResult, DbError>, HarnessError> {
         match self.observer()?.execute(sql, &[]).await {
             Err(error) if error.class == ErrorClass::ConnectionLost => {
-                Err(with_context("the observing session was lost")(error))
+                Err(with_context("the observer session was lost")(error))
             }
             result => Ok(result),
         }
     }
 }
 
-/// As the text of an `int[]`.
+/// Formats the process IDs as an `int[]` literal.
 fn pids(sessions: &[(SessionId, i64)]) -> String {
     let pids: Vec<String> = sessions.iter().map(|(_, pid)| pid.to_string()).collect();
     format!("{{{}}}", pids.join(","))
 }
 
-/// The lock that a row of [`PostgresStage::blocked`] waits for, in words.
+/// Describes the requested lock in a row of the query in [`PostgresHarness::blocked`].
 fn describe_lock(row: &[Value], holder: Option<&str>) -> String {
     let text = |i: usize| match &row[i] {
         Value::Null => "?".to_owned(),
@@ -685,7 +695,7 @@ fn describe_lock(row: &[Value], holder: Option<&str>) -> String {
         },
         Some("tuple") => format!("row ({},{}) of {}", text(5), text(6), text(4)),
         Some("relation") => format!("table {} ({})", text(4), text(3)),
-        // One 64-bit key has 1 here, two 32-bit keys have 2.
+        // `objsubid` is 1 for a single 64-bit key and 2 for a pair of 32-bit keys.
         Some("advisory") if row[9] == Value::Int(1) => {
             let half = |i: usize| row[i].as_int().unwrap_or(0);
             format!("advisory lock {}", half(7) << 32 | half(8))
@@ -696,25 +706,27 @@ fn describe_lock(row: &[Value], holder: Option<&str>) -> String {
     }
 }
 
-/// Statements that drop the roles which earlier runs have made on a server that is ours.
+/// A query that generates statements to drop the roles created by earlier runs on a throwaway
+/// server.
 const DROP_ROLES: &str =
     "SELECT format('DROP ROLE %I', rolname) FROM pg_roles WHERE oid >= 16384 ORDER BY oid";
 
-/// The first column of a query's rows.
+/// Runs a query and returns its first column as strings.
 async fn query_strings(link: &mut PostgresConn, sql: &str) -> Result<Vec<String>, HarnessError> {
     let reply = link.execute(sql, &[]).await;
-    let reply = reply.map_err(with_context("cannot look at the server"))?;
+    let reply = reply.map_err(with_context("cannot query the server"))?;
     let texts = reply.rows.iter().filter_map(|row| row[0].as_str());
     Ok(texts.map(str::to_owned).collect())
 }
 
-/// Rolls back what earlier runs have prepared in the database: it would keep its locks for ever.
+/// Rolls back the prepared transactions of earlier runs, which would otherwise hold their locks
+/// forever.
 async fn roll_back_prepared(link: &mut PostgresConn) -> Result<(), HarnessError> {
     let sql = "SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts \
          WHERE database = current_database()";
     for statement in query_strings(link, sql).await? {
         let done = link.execute(&statement, &[]).await;
-        done.map_err(with_context("cannot end a prepared transaction"))?;
+        done.map_err(with_context("cannot roll back a prepared transaction"))?;
     }
     Ok(())
 }
@@ -723,7 +735,7 @@ fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Leaves a database as `CREATE DATABASE` makes it, as far as schemas and large objects go.
+/// Restores the schemas and large objects of a database to their state after `CREATE DATABASE`.
 const EMPTY_DATABASE: &str = r"
 DO $$
 DECLARE name text;

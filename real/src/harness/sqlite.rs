@@ -1,4 +1,4 @@
-//! The stage on SQLite: sessions on one temporary file.
+//! The live harness for SQLite. All sessions of a run share one temporary file.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::sqlite::{Journal, SqliteTarget};
 pub(super) struct SqliteHarness {
     directory: PrivateDirectory,
     journal: Journal,
-    /// Counts the runs, each on a file of its own.
+    /// The number of the current run. Each run uses its own file.
     run: u64,
     version: String,
 }
@@ -54,7 +54,7 @@ impl SqliteHarness {
     }
 
     pub(super) async fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
-        // The last session of the old file may still be closing it.
+        // Use a new file, because the last session may still be closing the old one.
         let old = self.directory.path().join(format!("run-{}.db", self.run));
         let _ = std::fs::remove_file(old);
         self.run += 1;
@@ -98,7 +98,7 @@ impl SqliteHarness {
         Ok(LiveSession::from_sqlite(link))
     }
 
-    /// With a busy timeout of 0 nothing waits.
+    /// Returns all busy sessions. With a busy timeout of 0, no session ever blocks.
     pub(super) async fn running(
         &mut self,
         busy: &[(SessionId, i64)],

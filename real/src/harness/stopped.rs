@@ -1,26 +1,27 @@
-//! Backends of a throwaway PostgreSQL server that are held back by the operating system.
+//! Suspends backends of a throwaway PostgreSQL server to control the order in which they wake up.
 //!
-//! A backend that is granted a lock goes on when the system lets it run, and other sessions may get
-//! several statements in before that. `SIGSTOP` makes the system take that long. A backend is stopped
-//! only while it sleeps in the wait for a lock: it holds nothing then that others need in order to run.
+//! A backend that is granted a lock resumes only when the operating system schedules it, and other
+//! sessions may run several statements before then. `SIGSTOP` forces such a delay. A backend is
+//! stopped only while it sleeps in a lock wait, when it holds nothing that other backends need in
+//! order to run.
 
 use rowlock_scenarios::harness::HarnessError;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::harness_error;
 
-/// They all go on when this is dropped.
+/// A set of suspended backends. Dropping it resumes them all.
 #[derive(Debug, Default)]
 pub(super) struct SuspendedBackends(Vec<i64>);
 
 impl SuspendedBackends {
-    /// Stops those of `backends` that run, and lets all others go on.
+    /// Suspends the given backends and resumes all others.
     pub(super) fn set(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
         self.resume(|backend| !backends.contains(&backend));
         for backend in backends {
             if !self.contains(*backend) {
                 signal(*backend, Signal::STOP).map_err(|error| {
-                    harness_error(format!("backend {backend} cannot be held back: {error}"))
+                    harness_error(format!("cannot suspend backend {backend}: {error}"))
                 })?;
                 self.0.push(*backend);
             }
@@ -28,24 +29,24 @@ impl SuspendedBackends {
         Ok(())
     }
 
-    /// Lets some go on.
+    /// Resumes the backends that satisfy `predicate`.
     pub(super) fn resume(&mut self, predicate: impl Fn(i64) -> bool) {
         self.0.retain(|backend| {
             let should_resume = predicate(*backend);
             if should_resume {
-                // It may have ended.
+                // The backend may have exited.
                 let _ = signal(*backend, Signal::CONT);
             }
             !should_resume
         });
     }
 
-    /// Whether none is held back.
+    /// Returns whether no backend is suspended.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether a backend is held back.
+    /// Returns whether a backend is suspended.
     pub(super) fn contains(&self, backend: i64) -> bool {
         self.0.contains(&backend)
     }
@@ -59,6 +60,6 @@ impl Drop for SuspendedBackends {
 
 fn signal(backend: i64, signal: Signal) -> std::io::Result<()> {
     let pid = i32::try_from(backend).ok().and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| std::io::Error::other("no process id"))?;
+    let pid = pid.ok_or_else(|| std::io::Error::other("invalid process ID"))?;
     Ok(kill_process(pid, signal)?)
 }

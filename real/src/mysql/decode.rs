@@ -1,4 +1,4 @@
-//! Values from their wire form: text, and binary for prepared statements.
+//! Decodes MySQL values from the text protocol and from the binary protocol of prepared statements.
 
 use rowlock_model::Value;
 use rowlock_model::value::civil;
@@ -7,20 +7,20 @@ use rust_decimal::Decimal;
 use super::packet::{ColumnDefinition, Reader};
 use crate::iso;
 
-/// How a value was sent.
+/// The wire format of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     Text,
     Binary,
 }
 
-/// Decodes a value of the text protocol. A form that is not understood comes as text.
+/// Decodes a text protocol value. Unrecognized forms are returned as text.
 pub(super) fn from_text(column: &ColumnDefinition, bytes: &[u8]) -> Value {
     let text = String::from_utf8_lossy(bytes);
     let known = match column.kind {
         1 | 2 | 3 | 8 | 9 | 13 => match text.parse() {
             Ok(i) => Some(Value::Int(i)),
-            // Beyond the signed range.
+            // The value exceeds the range of a signed integer.
             Err(_) => decimal(&text),
         },
         0 | 246 => decimal(&text),
@@ -38,20 +38,20 @@ fn decimal(text: &str) -> Option<Value> {
     Decimal::from_str_exact(text).ok().map(Value::Decimal)
 }
 
-/// Texts, bytes, and bit fields.
+/// Decodes strings, binary strings and bit fields.
 fn string_or_bits(column: &ColumnDefinition, bytes: &[u8]) -> Value {
     match column.kind {
         16 if bytes.len() <= 8 => {
             let bits = bytes.iter().fold(0u64, |n, b| n << 8 | u64::from(*b));
             Value::Int(bits as i64)
         }
-        // Numbers, dates and JSON are described with the binary character set, and are text.
+        // Numbers, dates and JSON also report the binary character set, but are text.
         249..=254 if column.is_binary => Value::Bytes(bytes.into()),
         _ => Value::text(String::from_utf8_lossy(bytes).as_ref()),
     }
 }
 
-/// Decodes a value of the binary protocol, and leaves the reader behind it.
+/// Decodes a binary protocol value and advances the reader past it.
 pub(super) fn from_binary(column: &ColumnDefinition, reader: &mut Reader<'_>) -> Value {
     match column.kind {
         1 => integer(column, reader, 1),
@@ -69,7 +69,7 @@ pub(super) fn from_binary(column: &ColumnDefinition, reader: &mut Reader<'_>) ->
             Value::Timestamp(days * civil::DAY_MICROS + micros)
         }
         11 => Value::Time(time(reader.bytes())),
-        // All others are sent as the text protocol sends them.
+        // All other types use the same encoding as the text protocol.
         _ => from_text(column, reader.bytes()),
     }
 }
@@ -83,11 +83,12 @@ fn integer(column: &ColumnDefinition, reader: &mut Reader<'_>, width: usize) -> 
             Err(_) => Value::Decimal(bits.into()),
         };
     }
-    // Moves the sign to the top, and back with it.
+    // Sign-extend to 64 bits.
     Value::Int((bits << unused) as i64 >> unused)
 }
 
-/// Days since 1970-01-01 and microseconds of the day; trailing zeroes are not sent.
+/// Decodes a datetime into days since 1970-01-01 and microseconds since midnight. Trailing zero
+/// fields are omitted on the wire.
 fn date_and_time(bytes: &[u8]) -> (i64, i64) {
     let mut reader = Reader(bytes);
     let (year, month, day) = (reader.uint(2), reader.uint(1), reader.uint(1));
@@ -100,7 +101,8 @@ fn date_and_time(bytes: &[u8]) -> (i64, i64) {
     )
 }
 
-/// Microseconds; days and hours are sent apart, with a sign before them.
+/// Decodes a `TIME` value into microseconds. The wire form has a sign, followed by separate day and
+/// time fields.
 fn time(bytes: &[u8]) -> i64 {
     let mut reader = Reader(bytes);
     let negative = reader.uint(1) == 1;

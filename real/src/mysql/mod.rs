@@ -1,8 +1,8 @@
-//! Sessions on MySQL and MariaDB.
+//! Live sessions on MySQL and MariaDB.
 //!
-//! Counts of affected rows are those of changed rows, as the server counts unless it is asked for
-//! matched rows (`CLIENT_FOUND_ROWS`). sqlx always asks, and so do JDBC and some others; see
-//! [`MySqlTarget::with_found_rows`].
+//! Affected row counts report changed rows, which is the server's default. With
+//! `CLIENT_FOUND_ROWS`, which sqlx, JDBC and some other drivers always set, the server reports
+//! matched rows instead; see [`MySqlTarget::with_found_rows`].
 
 mod decode;
 mod packet;
@@ -26,7 +26,7 @@ use crate::tap::{Endpoint, Tap};
 use decode::Format;
 use packet::{Handshake, Packet, Splitter};
 
-/// Where and as whom to connect.
+/// The address and credentials of a MySQL or MariaDB server.
 #[derive(Clone)]
 pub struct MySqlTarget {
     options: MySqlConnectOptions,
@@ -47,11 +47,11 @@ impl std::fmt::Debug for MySqlTarget {
 }
 
 impl MySqlTarget {
-    /// From a URL (`mysql://user:password@host:port/database`).
+    /// Parses a URL of the form `mysql://user:password@host:port/database`.
     ///
     /// # Errors
-    /// The URL cannot be understood, or asks for TLS, which this build does not have. The error
-    /// never repeats the URL.
+    /// Fails if the URL is malformed or requires TLS, which is not supported. The error never
+    /// includes the URL.
     pub fn from_url(url: &str) -> Result<MySqlTarget, UrlError> {
         let options = MySqlConnectOptions::from_str(url).map_err(|_| UrlError::Malformed)?;
         let needs_tls = matches!(
@@ -64,7 +64,7 @@ impl MySqlTarget {
         Ok(MySqlTarget::from_options(options))
     }
 
-    /// A server that listens on a socket.
+    /// Creates a target for a server that listens on a Unix socket.
     pub fn on_socket(socket: impl AsRef<Path>, user: &str) -> MySqlTarget {
         let options = MySqlConnectOptions::new().socket(socket).username(user);
         MySqlTarget::from_options(options)
@@ -78,7 +78,7 @@ impl MySqlTarget {
         MySqlTarget {
             options: options
                 .disable_statement_logging()
-                // The server's own modes; sqlx would add to them.
+                // Keep the server's own `sql_mode`, which sqlx would otherwise extend.
                 .pipes_as_concat(false)
                 .no_engine_substitution(false),
             endpoint,
@@ -87,12 +87,12 @@ impl MySqlTarget {
         }
     }
 
-    /// The database to connect to.
+    /// Returns the name of the database to connect to.
     pub fn database(&self) -> Option<&str> {
         self.options.get_database()
     }
 
-    /// The same server, another database.
+    /// Returns a target for a different database on the same server.
     #[must_use]
     pub fn with_database(&self, database: &str) -> MySqlTarget {
         let mut target = self.clone();
@@ -100,7 +100,7 @@ impl MySqlTarget {
         target
     }
 
-    /// The same with a default isolation level.
+    /// Returns a target whose sessions use the given default isolation level.
     #[must_use]
     pub fn with_isolation(&self, isolation: Isolation) -> MySqlTarget {
         let mut target = self.clone();
@@ -108,8 +108,8 @@ impl MySqlTarget {
         target
     }
 
-    /// The same, whose `UPDATE` counts the rows that it matched instead of those that it changed
-    /// (`CLIENT_FOUND_ROWS` of the protocol).
+    /// Returns a target on which `UPDATE` reports matched rather than changed rows if `found_rows`
+    /// is set (the protocol's `CLIENT_FOUND_ROWS` flag).
     #[must_use]
     pub fn with_found_rows(&self, found_rows: bool) -> MySqlTarget {
         let mut target = self.clone();
@@ -123,7 +123,7 @@ impl MySqlTarget {
     }
 }
 
-/// One connection: sqlx, and the record of what the server sends.
+/// An sqlx connection, with a tap that records the packets that the server sends.
 #[derive(Debug)]
 pub(crate) struct MySqlConn {
     connection: MySqlConnection,
@@ -180,12 +180,12 @@ impl MySqlConn {
         Ok(link)
     }
 
-    /// The number of the connection, for `KILL`.
+    /// Returns the connection ID, as used by `KILL`.
     pub(crate) fn connection_id(&self) -> u32 {
         self.handshake.connection_id
     }
 
-    /// `MariaDB 10.11.14`.
+    /// Returns the server's name and version, such as `MariaDB 10.11.14`.
     pub(crate) fn version(&self) -> String {
         let number = self.handshake.version.split('-').next().unwrap_or("");
         match self.dialect {
@@ -194,7 +194,7 @@ impl MySqlConn {
         }
     }
 
-    /// Sends one request and gives the packets of its answer.
+    /// Sends one request and returns the packets of its response.
     async fn request(
         &mut self,
         sql: &str,
@@ -203,8 +203,8 @@ impl MySqlConn {
         if self.broken || self.tap.is_closed() {
             return Err(self.connection_lost_error());
         }
-        // Left over from what sqlx did by itself. A reason for the end of the session would have
-        // ended it.
+        // Discard packets left over from sqlx's own requests. A fatal error among them would
+        // already have closed the connection.
         self.tap.take();
         let text = AssertSqlSafe(sql.to_owned());
         let result = match args {
@@ -217,7 +217,7 @@ impl MySqlConn {
         match result {
             Ok(_) => Ok(self.tap.take()),
             Err(sqlx::Error::Database(_)) => Ok(self.tap.take()),
-            // Too many or too few arguments: nothing was run.
+            // The number of arguments is wrong, so nothing was executed.
             Err(sqlx::Error::Protocol(message)) if message.contains("parameters") => {
                 Err(DbError::new(
                     ErrorClass::Invalid,
@@ -232,7 +232,7 @@ impl MySqlConn {
         }
     }
 
-    /// Why the connection is gone: what the server said last, if it said anything.
+    /// Returns the error for a lost connection, using the server's last error if it sent one.
     fn connection_lost_error(&self) -> DbError {
         let mut error = last_error(&self.tap.messages())
             .unwrap_or_else(|| DbError::connection_lost("Lost connection to server during query"));
@@ -258,7 +258,7 @@ impl MySqlConn {
     }
 }
 
-/// The error that the server sent last.
+/// Returns the last error that the server sent.
 fn last_error(packets: &[Packet]) -> Option<DbError> {
     packets
         .iter()
@@ -267,7 +267,8 @@ fn last_error(packets: &[Packet]) -> Option<DbError> {
         .map(|p| packet::error(&p.body))
 }
 
-/// Adds an argument, typed by its variant; decimals and times go as text, which the server converts.
+/// Adds an argument, typed according to its variant. Decimals and temporal values are sent as text,
+/// which the server converts.
 fn bind(arguments: &mut MySqlArguments, value: &Value) -> Result<(), DbError> {
     let added = match value {
         Value::Null => arguments.add(None::<i64>),
@@ -285,7 +286,7 @@ fn bind(arguments: &mut MySqlArguments, value: &Value) -> Result<(), DbError> {
             return Err(DbError::new(
                 ErrorClass::Invalid,
                 "1210",
-                "MySQL has neither intervals nor arrays as arguments",
+                "MySQL does not support interval or array arguments",
             ));
         }
     };
@@ -298,7 +299,8 @@ impl DriverConnection for MySqlConn {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        // As on PostgreSQL: the server refuses to prepare more than one statement.
+        // As on PostgreSQL, multiple statements are sent as a prepared statement so that the server
+        // rejects them.
         let is_single = sql_text::statements(sql, self.dialect).len() <= 1;
         let (packets, format) = if args.is_empty() && is_single {
             (self.request(sql, None).await?, Format::Text)

@@ -1,5 +1,5 @@
-//! The server's half of the MySQL protocol (MySQL manual, "Client/Server Protocol"), as far as
-//! replies need it. MariaDB speaks the same.
+//! Parses the server's packets in the MySQL protocol (MySQL manual, "Client/Server Protocol"), as
+//! far as is needed to decode results. MariaDB uses the same protocol.
 
 use std::sync::Arc;
 
@@ -10,27 +10,28 @@ use rowlock_model::{
 use super::decode::{self, Format};
 use crate::tap::Framing;
 
-/// One packet: its number within an answer, and its body.
+/// A protocol packet: its sequence number within a response, and its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Packet {
     pub(super) sequence: u8,
     pub(super) body: Vec<u8>,
 }
 
-/// Packets of this length are continued in the next one.
+/// The maximum payload length. A packet of this length is continued by the next one.
 const MAX_PAYLOAD_LEN: usize = 0xff_ff_ff;
 
-/// Capability: the end of rows is an OK packet, and nothing ends the list of columns.
+/// The `CLIENT_DEPRECATE_EOF` capability: rows end with an OK packet, and no EOF packet follows the
+/// column definitions.
 const DEPRECATE_EOF: u32 = 1 << 24;
 
 const STATUS_IN_TRANSACTION: u16 = 0x0001;
 const STATUS_MORE_RESULTS: u16 = 0x0008;
 
-/// Cuts a stream of bytes into packets.
+/// Splits a byte stream into packets.
 #[derive(Debug, Default)]
 pub(super) struct Splitter {
     pending: Vec<u8>,
-    /// The beginning of a packet that is continued.
+    /// The payload received so far of a packet that is continued.
     partial: Option<Packet>,
 }
 
@@ -63,7 +64,7 @@ impl Framing for Splitter {
     }
 }
 
-/// Reads fields of a packet; a packet that is too short reads as zeroes, never as a panic.
+/// Reads the fields of a packet. Reading past the end yields zeros instead of panicking.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -73,13 +74,13 @@ impl<'a> Reader<'a> {
         head
     }
 
-    /// An integer of `n` bytes, least significant first.
+    /// Reads a little-endian integer of `n` bytes.
     pub(super) fn uint(&mut self, n: usize) -> u64 {
         let bytes = self.take(n);
         bytes.iter().rev().fold(0, |n, b| n << 8 | u64::from(*b))
     }
 
-    /// An integer of one to nine bytes.
+    /// Reads a length-encoded integer, which takes one to nine bytes.
     fn length(&mut self) -> usize {
         let n = match self.uint(1) {
             0xfc => self.uint(2),
@@ -90,7 +91,7 @@ impl<'a> Reader<'a> {
         usize::try_from(n).unwrap_or(usize::MAX)
     }
 
-    /// Bytes that follow their length.
+    /// Reads a length-encoded string.
     pub(super) fn bytes(&mut self) -> &'a [u8] {
         let length = self.length();
         self.take(length)
@@ -104,18 +105,18 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What a server says of itself before anything else.
+/// The server's initial handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Handshake {
-    /// `8.4.0`, `10.11.14-MariaDB-...`.
+    /// The server version, such as `8.4.0` or `10.11.14-MariaDB-...`.
     pub(super) version: String,
-    /// The number of the connection, for `KILL`.
+    /// The connection ID, as used by `KILL`.
     pub(super) connection_id: u32,
-    /// The end of rows is an OK packet.
+    /// Whether rows end with an OK packet (`CLIENT_DEPRECATE_EOF`).
     pub(super) deprecate_eof: bool,
 }
 
-/// Takes `CLIENT_FOUND_ROWS` out of a `HandshakeResponse41`, with its packet header.
+/// Clears `CLIENT_FOUND_ROWS` in a `HandshakeResponse41`. `response` includes the packet header.
 pub(super) fn clear_found_rows_flag(response: &mut [u8]) {
     const HEADER: usize = 4;
     const CLIENT_FOUND_ROWS: u8 = 2;
@@ -124,18 +125,18 @@ pub(super) fn clear_found_rows_flag(response: &mut [u8]) {
     }
 }
 
-/// Reads a `HandshakeV10`.
+/// Parses a `HandshakeV10` packet.
 pub(super) fn parse_handshake(body: &[u8]) -> Handshake {
     let mut reader = Reader(body);
     reader.take(1); // protocol version
     let version = String::from_utf8_lossy(reader.until_zero()).into_owned();
     let connection_id = reader.uint(4) as u32;
-    reader.take(9); // part of the challenge
+    reader.take(9); // first part of the auth data, and filler
     let low = reader.uint(2) as u32;
     reader.take(3); // character set, status
     let high = reader.uint(2) as u32;
     Handshake {
-        // MariaDB puts a number before its own that old replication clients want to see.
+        // MariaDB prefixes its version for compatibility with old replication clients.
         version: version.trim_start_matches("5.5.5-").to_owned(),
         connection_id,
         deprecate_eof: (low | high << 16) & DEPRECATE_EOF != 0,
@@ -148,7 +149,7 @@ pub(super) struct ColumnDefinition {
     name: Arc<str>,
     pub(super) kind: u8,
     pub(super) flags: u16,
-    /// The values are bytes, not text.
+    /// Whether the values are bytes rather than text.
     pub(super) is_binary: bool,
     length: u32,
 }
@@ -165,11 +166,11 @@ impl ColumnDefinition {
     fn read(body: &[u8]) -> ColumnDefinition {
         let mut reader = Reader(body);
         for _ in 0..4 {
-            reader.bytes(); // catalogue, schema, table, original table
+            reader.bytes(); // catalog, schema, table, original table
         }
         let name = String::from_utf8_lossy(reader.bytes()).into();
         reader.bytes(); // original name
-        reader.length(); // of what follows
+        reader.length(); // length of the fixed fields
         let charset = reader.uint(2);
         let length = reader.uint(4) as u32;
         ColumnDefinition {
@@ -181,7 +182,7 @@ impl ColumnDefinition {
         }
     }
 
-    /// The type as `SHOW COLUMNS` would name it, without lengths.
+    /// Returns the type name as `SHOW COLUMNS` prints it, without the length.
     fn type_name(&self) -> String {
         let by_charset = |text: &str, binary: &str| {
             let name = if self.is_binary { binary } else { text };
@@ -195,7 +196,7 @@ impl ColumnDefinition {
             4 => "float",
             5 => "double",
             6 => "null",
-            // MariaDB calls it unsigned, which says nothing.
+            // MariaDB sets the unsigned flag on timestamps, where it has no meaning.
             7 => return "timestamp".to_owned(),
             8 => "bigint",
             9 => "mediumint",
@@ -226,7 +227,7 @@ impl ColumnDefinition {
     }
 }
 
-/// An `ERR_Packet` as an error.
+/// Converts an `ERR_Packet` into an error.
 pub(super) fn error(body: &[u8]) -> DbError {
     let mut reader = Reader(body);
     reader.take(1);
@@ -244,15 +245,16 @@ pub(super) fn error(body: &[u8]) -> DbError {
     .with_sqlstate(&sqlstate)
 }
 
-/// The packets of the last answer: numbers begin with 1 again for each request.
+/// Returns the packets of the last response. Sequence numbers restart at 1 for each request.
 pub(super) fn last_response(packets: &[Packet]) -> &[Packet] {
-    // In a long answer they go round, by way of 0.
+    // In a long response the sequence number wraps around through 0.
     let begins = |at: &usize| packets[*at].sequence == 1 && packets[at - 1].sequence != 0;
     let start = (1..packets.len()).rfind(begins);
     &packets[start.unwrap_or(0)..]
 }
 
-/// Everything that a request answered. `tags` are those of its statements, in order.
+/// Decodes the complete response to a request. `tags` holds the command tags of its statements, in
+/// order.
 pub(super) fn batch(
     packets: &[Packet],
     deprecate_eof: bool,
@@ -267,7 +269,8 @@ pub(super) fn batch(
     let mut packets = packets.iter().map(|p| p.body.as_slice());
     let mut tags = tags.iter().peekable();
     while let Some(first) = packets.next() {
-        // A `CALL` ends with a number of rows; what comes before is of the statements in the procedure.
+        // A `CALL` ends with an OK packet. The result sets before it come from statements in the
+        // procedure.
         let inside = tags.peek().is_some_and(|tag| ***tag == *"CALL")
             && !matches!(first.first(), Some(0x00 | 0xff) | None);
         let tag = if inside { None } else { tags.next() };
@@ -302,7 +305,8 @@ pub(super) fn batch(
             break;
         }
     }
-    // An error has no status. These end the transaction, all others leave it open.
+    // An error packet has no status flags. These errors end the transaction, and all others leave
+    // it open.
     let ends = [ErrorClass::Deadlock, ErrorClass::Serialization];
     if batch
         .error
@@ -314,7 +318,7 @@ pub(super) fn batch(
     batch
 }
 
-/// Affected rows and status of an `OK_Packet`.
+/// Returns the affected row count and status flags of an `OK_Packet`.
 fn ok(body: &[u8]) -> (u64, u16) {
     let mut reader = Reader(body);
     reader.take(1);
@@ -323,7 +327,7 @@ fn ok(body: &[u8]) -> (u64, u16) {
     (affected, reader.uint(2) as u16)
 }
 
-/// Reads columns and rows into `reply`; gives the status at their end.
+/// Reads a result set into `reply` and returns the status flags that terminate it.
 fn rows<'a>(
     packets: &mut impl Iterator<Item = &'a [u8]>,
     first: &[u8],
@@ -378,7 +382,7 @@ fn row(body: &[u8], columns: &[ColumnDefinition], format: Format) -> Row {
             .collect(),
         Format::Binary => {
             reader.take(1);
-            // Two bits are reserved.
+            // The first two bits of the null bitmap are reserved.
             let nulls = reader.take((columns.len() + 9) / 8);
             columns
                 .iter()

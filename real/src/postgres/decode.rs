@@ -1,7 +1,9 @@
-//! Values from their wire form: text (simple protocol) and binary (extended protocol).
+//! Decodes PostgreSQL values from the text format (simple protocol) and the binary format (extended
+//! protocol).
 //!
-//! What has no variant of its own comes as text. In binary form, types whose bytes are not their
-//! text (`tsvector`, ranges, `inet`, ...) come as [`Value::Bytes`]; cast them to `text` to read them.
+//! Types without their own `Value` variant are returned as text. In binary format, types whose
+//! encoding is not their text (`tsvector`, ranges, `inet` and others) are returned as
+//! [`Value::Bytes`]; cast them to `text` to read them.
 
 use std::sync::Arc;
 
@@ -11,19 +13,19 @@ use rust_decimal::Decimal;
 use super::types::{TypeNames, element_type};
 use crate::iso;
 
-/// How a value was sent.
+/// The wire format of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     Text,
     Binary,
 }
 
-/// Microseconds from 1970-01-01 to 2000-01-01, where PostgreSQL begins to count.
+/// Microseconds from 1970-01-01 to PostgreSQL's epoch, 2000-01-01.
 pub(super) const EPOCH_MICROS: i64 = 946_684_800_000_000;
-/// The same in days.
+/// Days from 1970-01-01 to PostgreSQL's epoch.
 pub(super) const EPOCH_DAYS: i32 = 10_957;
 
-/// Decodes a value that is not null. A form that is not understood comes as text or bytes.
+/// Decodes a non-null value. Unrecognized forms are returned as text or bytes.
 pub(super) fn value(oid: u32, format: Format, bytes: &[u8], types: &TypeNames) -> Value {
     match format {
         Format::Text => {
@@ -39,7 +41,7 @@ pub(super) fn value(oid: u32, format: Format, bytes: &[u8], types: &TypeNames) -
     }
 }
 
-/// Whether the binary form of a type is its text.
+/// Returns whether the binary format of a type is the same as its text.
 fn is_text_in_binary(oid: u32, types: &TypeNames) -> bool {
     matches!(
         oid,
@@ -109,13 +111,13 @@ fn from_binary(oid: u32, bytes: &[u8], types: &TypeNames) -> Option<Value> {
             let lsn = read_i64(bytes)? as u64;
             Some(Value::text(format!("{:X}/{:X}", lsn >> 32, lsn as u32)))
         }
-        // A version byte goes before the text.
+        // `jsonb` is a version byte followed by the text.
         3802 => std::str::from_utf8(bytes.get(1..)?).ok().map(Value::text),
         _ => None,
     }
 }
 
-/// Moves the epoch; the values of `infinity` and `-infinity` stay at the ends of the range.
+/// Converts from PostgreSQL's epoch to the Unix epoch, preserving `infinity` and `-infinity`.
 fn to_unix_epoch(micros: i64) -> Option<i64> {
     match micros {
         i64::MAX | i64::MIN => Some(micros),
@@ -153,7 +155,8 @@ fn bytes_from_hex(text: &str) -> Option<Vec<u8>> {
         .collect()
 }
 
-/// A `numeric` that fits; others (`NaN`, more than 28 digits) stay text.
+/// Parses a `numeric`. Values that do not fit a `Decimal` (`NaN`, or more than 28 digits) are
+/// returned as text.
 fn decimal(text: &str) -> Option<Value> {
     match Decimal::from_str_exact(text) {
         Ok(decimal) => Some(Value::Decimal(decimal)),
@@ -161,8 +164,8 @@ fn decimal(text: &str) -> Option<Value> {
     }
 }
 
-/// The text of a binary `numeric` (`numeric_send`: digits to base 10,000, weight of the first one,
-/// sign, number of decimals to show).
+/// Converts a binary `numeric` to text. The format (`numeric_send`) consists of the digit count,
+/// the weight of the first digit, the sign, the display scale and the base-10,000 digits.
 fn numeric_text(bytes: &[u8]) -> Option<String> {
     let word = |i: usize| {
         Some(u16::from_be_bytes(
@@ -203,7 +206,7 @@ fn numeric_text(bytes: &[u8]) -> Option<String> {
     })
 }
 
-/// `1 year 2 mons -3 days +04:05:06.7` (`IntervalStyle = postgres`).
+/// Parses an interval in `IntervalStyle = postgres`, such as `1 year 2 mons -3 days +04:05:06.7`.
 fn interval(text: &str) -> Option<Value> {
     let (mut months, mut days, mut micros) = (0i32, 0i32, 0i64);
     let mut words = text.split(' ');
@@ -227,7 +230,8 @@ fn interval(text: &str) -> Option<Value> {
     })
 }
 
-/// `{1,NULL,"a \"b\""}`, nested for more dimensions. Arrays with other lower bounds stay text.
+/// Parses an array literal such as `{1,NULL,"a \"b\""}`, which may be nested. Arrays with
+/// nondefault lower bounds are left as text.
 fn array_from_text(item: u32, text: &str, types: &TypeNames) -> Option<Value> {
     let mut rest = text;
     let array = array_items(item, &mut rest, types)?;
@@ -275,7 +279,8 @@ fn array_items(item: u32, rest: &mut &str, types: &TypeNames) -> Option<Value> {
     }
 }
 
-/// `array_send`: dimensions, null flag, type of items, (length, lower bound) each, items.
+/// Decodes a binary array (`array_send`): the dimension count, null flag, element type, length and
+/// lower bound per dimension, and elements.
 fn array_from_binary(bytes: &[u8], types: &TypeNames) -> Option<Value> {
     let dimensions = read_i32(bytes.get(..4)?)?;
     let item = read_i32(bytes.get(8..12)?)? as u32;
@@ -346,7 +351,7 @@ mod tests {
         ];
         assert_eq!(array, Value::Array(expected.into()));
         assert_eq!(text(1007, "{{1,2},{3,4}}"), "{{1,2},{3,4}}");
-        // Other lower bounds have no form of their own.
+        // `Value::Array` cannot represent other lower bounds.
         assert_eq!(text(1007, "[0:1]={1,2}"), "[0:1]={1,2}");
     }
 

@@ -1,8 +1,8 @@
-//! Arguments in binary form, each typed by its variant.
+//! Encodes arguments in PostgreSQL's binary format.
 //!
-//! `Null` is sent without a type, so that the server infers one. Everything else has the type of
-//! its variant (`Int` is `int8`, `Text` is `text`); where a statement needs another one it casts
-//! (`$1::jsonb`), and where it does not, the server's error is the answer.
+//! `Null` is sent without a type, so that the server infers one. Every other value has the type of
+//! its variant (`Int` is `int8`, `Text` is `text`). A statement that needs another type must cast
+//! the argument (`$1::jsonb`); otherwise the server's error is returned.
 
 use rowlock_model::Value;
 use rust_decimal::Decimal;
@@ -14,10 +14,10 @@ use sqlx::postgres::{PgArgumentBuffer, PgTypeInfo, Postgres};
 use super::decode::{EPOCH_DAYS, EPOCH_MICROS};
 use super::types::array_type;
 
-/// A value as an argument.
+/// Wraps a value for use as an sqlx argument.
 pub(super) struct Argument<'a>(pub(super) &'a Value);
 
-/// The type of an argument; 0 leaves it to the server.
+/// Returns the type OID of an argument, or 0 to let the server infer it.
 pub(super) fn oid(value: &Value) -> u32 {
     match value {
         Value::Null => 0,
@@ -32,7 +32,7 @@ pub(super) fn oid(value: &Value) -> u32 {
         Value::Timestamp(_) => 1114,
         Value::TimestampTz(_) => 1184,
         Value::Interval { .. } => 1186,
-        // An array without a typed item is an array of text.
+        // An array without a non-null element is sent as `text[]`.
         Value::Array(items) => array_type(item_oid(items)).unwrap_or(1009),
     }
 }
@@ -62,7 +62,7 @@ impl Encode<'_, Postgres> for Argument<'_> {
     }
 }
 
-/// Appends the binary form of a value; `false` if it is null and has none.
+/// Appends the binary form of a value. Returns `false` for null, which has none.
 fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, BoxDynError> {
     match value {
         Value::Null => return Ok(false),
@@ -99,7 +99,7 @@ fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, BoxDynError> {
 fn array(items: &[Value], out: &mut Vec<u8>) -> Result<(), BoxDynError> {
     let item = item_oid(items);
     if items.iter().any(|v| !v.is_null() && oid(v) != item) {
-        return Err("the items of an array argument must have one type".into());
+        return Err("all elements of an array argument must have the same type".into());
     }
     if array_type(item).is_none() {
         return Err("arrays of arrays are not supported as arguments".into());
@@ -124,13 +124,13 @@ fn array(items: &[Value], out: &mut Vec<u8>) -> Result<(), BoxDynError> {
     Ok(())
 }
 
-/// `numeric_recv`: see [`super::decode`] for the form.
+/// Encodes a `numeric` for `numeric_recv`. See [`super::decode`] for the format.
 fn numeric(decimal: Decimal, out: &mut Vec<u8>) {
     let scale = decimal.scale() as usize;
     let digits = decimal.mantissa().unsigned_abs().to_string();
     let digits = format!("{digits:0>width$}", width = scale + 1);
     let (whole, fraction) = digits.split_at(digits.len() - scale);
-    // Groups of four, aligned at the decimal point.
+    // Split into groups of four digits, aligned at the decimal point.
     let whole = format!("{whole:0>width$}", width = whole.len().div_ceil(4) * 4);
     let fraction = format!("{fraction:0<width$}", width = scale.div_ceil(4) * 4);
     let mut weight = (whole.len() / 4) as i16 - 1;
@@ -166,7 +166,7 @@ mod tests {
     use crate::postgres::decode::{Format, value};
     use crate::postgres::types::TypeNames;
 
-    /// What is written in binary form reads back as the same value.
+    /// Encoding and then decoding a value returns the original.
     #[test]
     fn binary_forms_round_trip() {
         let decimal = |text: &str| Value::Decimal(Decimal::from_str_exact(text).unwrap());

@@ -1,4 +1,5 @@
-//! The server's half of the PostgreSQL protocol (manual, section 55.7), as far as replies need it.
+//! Parses the backend messages of the PostgreSQL protocol (manual, "Message Formats"), as far as is
+//! needed to decode results.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,18 +11,18 @@ use super::types::TypeNames;
 use crate::tap::Framing;
 
 impl Message {
-    /// Whether the server has answered and waits for the next request.
+    /// Returns whether this is `ReadyForQuery`, which ends a response.
     pub(super) fn is_ready(&self) -> bool {
         self.kind == READY_FOR_QUERY
     }
 
-    /// Whether the server refused.
+    /// Returns whether this is an `ErrorResponse`.
     pub(super) fn is_error(&self) -> bool {
         self.kind == ERROR
     }
 }
 
-/// One message of the server: its type byte and its body.
+/// A backend message: its type byte and its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Message {
     pub(super) kind: u8,
@@ -39,7 +40,7 @@ pub(super) const PARAMETER_STATUS: u8 = b'S';
 pub(super) const READY_FOR_QUERY: u8 = b'Z';
 pub(super) const ROW_DESCRIPTION: u8 = b'T';
 
-/// Cuts a stream of bytes into messages.
+/// Splits a byte stream into messages.
 #[derive(Debug, Default)]
 pub(super) struct Splitter {
     pending: VecDeque<u8>,
@@ -57,7 +58,7 @@ impl Framing for Splitter {
             return None;
         }
         let length = (1..5).fold(0usize, |n, i| n << 8 | usize::from(self.pending[i]));
-        // The length counts itself, but not the type byte.
+        // The length includes itself but not the type byte.
         if self.pending.len() < 1 + length.max(4) {
             return None;
         }
@@ -68,7 +69,7 @@ impl Framing for Splitter {
     }
 }
 
-/// Reads fields of a message body; a body that is too short reads as zeroes, never as a panic.
+/// Reads the fields of a message body. Reading past the end yields zeros instead of panicking.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -102,25 +103,25 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A column as the server describes it.
+/// A column of a `RowDescription`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FieldDescription {
     pub(super) name: String,
     pub(super) oid: u32,
 }
 
-/// The process id of the backend, from `BackendKeyData`.
+/// Returns the backend's process ID from `BackendKeyData`.
 pub(super) fn backend_pid(body: &[u8]) -> i32 {
     Reader(body).u32() as i32
 }
 
-/// Name and value of a `ParameterStatus`.
+/// Returns the name and value of a `ParameterStatus`.
 pub(super) fn parameter(body: &[u8]) -> (String, String) {
     let mut reader = Reader(body);
     (reader.text().to_owned(), reader.text().to_owned())
 }
 
-/// The transaction status of a `ReadyForQuery`.
+/// Returns the transaction status of a `ReadyForQuery`.
 pub(super) fn status(body: &[u8]) -> TransactionStatus {
     match body.first() {
         Some(b'T') => TransactionStatus::InTransaction,
@@ -159,7 +160,7 @@ fn data_row(body: &[u8], columns: &[FieldDescription], format: Format, types: &T
         .collect()
 }
 
-/// A command tag without its numbers, and its last number: `INSERT 0 3` is `("INSERT", 3)`.
+/// Splits a command tag into its words and its last number: `INSERT 0 3` becomes `("INSERT", 3)`.
 fn command_tag(body: &[u8]) -> (Arc<str>, u64) {
     let text = Reader(body).text();
     let is_number = |word: &&str| word.bytes().all(|b| b.is_ascii_digit());
@@ -176,7 +177,7 @@ fn command_tag(body: &[u8]) -> (Arc<str>, u64) {
     (words.join(" ").into(), affected)
 }
 
-/// The fields of an `ErrorResponse` or `NoticeResponse` by their type bytes.
+/// Returns the fields of an `ErrorResponse` or `NoticeResponse`, each with its type byte.
 fn fields(body: &[u8]) -> Vec<(u8, &str)> {
     let mut reader = Reader(body);
     let mut fields = Vec::new();
@@ -190,7 +191,7 @@ fn fields(body: &[u8]) -> Vec<(u8, &str)> {
     fields
 }
 
-/// The function of the server's source in which an `ErrorResponse` was made.
+/// Returns the name of the server routine that raised an `ErrorResponse`.
 pub(super) fn routine(body: &[u8]) -> &str {
     let fields = fields(body);
     fields
@@ -199,7 +200,8 @@ pub(super) fn routine(body: &[u8]) -> &str {
         .map_or("", |(_, v)| *v)
 }
 
-/// An `ErrorResponse` as an error. `sql` is the text that its position counts characters in.
+/// Converts an `ErrorResponse` into an error. `sql` is used to convert its character position into
+/// a byte offset.
 pub(super) fn error(body: &[u8], sql: &str) -> DbError {
     let fields = fields(body);
     let field = |kind: u8| fields.iter().find(|(k, _)| *k == kind).map(|(_, v)| *v);
@@ -220,7 +222,7 @@ pub(super) fn error(body: &[u8], sql: &str) -> DbError {
 
 fn notice(body: &[u8]) -> Notice {
     let fields = fields(body);
-    // `V` is the severity that is never translated (since 9.6); `S` may be.
+    // `V` is the nonlocalized severity (since 9.6). `S` may be translated.
     let field = |kind: u8| fields.iter().find(|(k, _)| *k == kind).map(|(_, v)| *v);
     Notice {
         severity: field(b'V').or_else(|| field(b'S')).unwrap_or("").into(),
@@ -231,35 +233,35 @@ fn notice(body: &[u8]) -> Notice {
 /// A `NotificationResponse`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NotificationResponse {
-    /// The process that sent it.
+    /// The process ID of the notifying backend.
     pub(crate) pid: i32,
     pub(crate) channel: String,
     pub(crate) payload: String,
 }
 
-/// A message as a client sees it that shows everything as text.
+/// A decoded message whose values are all text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TextMessage {
-    /// The names of the columns.
+    /// The column names of a `RowDescription`.
     Columns(Vec<String>),
-    /// The values of a row; `None` is `NULL`.
+    /// The values of a `DataRow`, with `None` for `NULL`.
     Row(Vec<Option<String>>),
-    /// A statement is complete.
+    /// A statement completed.
     Complete,
-    /// A statement was refused.
+    /// A statement failed.
     Error { severity: String, message: String },
     /// A notice or warning.
     Notice(Notice),
     /// A notification.
     Notification(NotificationResponse),
-    /// The whole request is answered.
+    /// The response is complete (`ReadyForQuery`).
     Ready,
-    /// Anything else.
+    /// Any other message.
     Other,
 }
 
 impl Message {
-    /// The message as text; values are taken as they are.
+    /// Decodes the message, leaving values as text.
     pub(crate) fn to_text(&self) -> TextMessage {
         let mut reader = Reader(&self.body);
         match self.kind {
@@ -295,7 +297,7 @@ impl Message {
     }
 }
 
-/// Everything that a script answered, from the messages that came.
+/// Decodes the messages of a response into the results of its statements.
 pub(super) fn batch(
     messages: &[Message],
     sql: &str,

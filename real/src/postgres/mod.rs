@@ -1,4 +1,5 @@
-//! Sessions on PostgreSQL.
+//! Live sessions on PostgreSQL. Requests are sent through sqlx, and results are decoded from the
+//! recorded protocol messages.
 
 mod decode;
 mod encode;
@@ -25,11 +26,11 @@ use message::{Message, Splitter};
 use prepared::StatementCache;
 use types::{TypeNames, UserType};
 
-/// The name of a PostgreSQL socket with this port.
+/// The file name of the PostgreSQL socket for `PORT`.
 const SOCKET_NAME: &str = ".s.PGSQL.1";
 const PORT: u16 = 1;
 
-/// Where and as whom to connect.
+/// The address and credentials of a PostgreSQL server.
 #[derive(Clone)]
 pub struct PostgresTarget {
     options: PgConnectOptions,
@@ -49,11 +50,11 @@ impl std::fmt::Debug for PostgresTarget {
 }
 
 impl PostgresTarget {
-    /// From a URL (`postgres://user:password@host:port/database`).
+    /// Parses a URL of the form `postgres://user:password@host:port/database`.
     ///
     /// # Errors
-    /// The URL cannot be understood, or asks for TLS, which this build does not have. The error
-    /// never repeats the URL.
+    /// Fails if the URL is malformed or requires TLS, which is not supported. The error never
+    /// includes the URL.
     pub fn from_url(url: &str) -> Result<PostgresTarget, UrlError> {
         let options = PgConnectOptions::from_str(url).map_err(|_| UrlError::Malformed)?;
         let needs_tls = matches!(
@@ -66,7 +67,7 @@ impl PostgresTarget {
         Ok(PostgresTarget::from_options(options))
     }
 
-    /// A server that listens on a socket in `directory`.
+    /// Creates a target for a server that listens on a Unix socket in `directory`.
     pub fn on_socket(directory: &std::path::Path, user: &str, database: &str) -> PostgresTarget {
         let options = PgConnectOptions::new_without_pgpass()
             .socket(directory)
@@ -95,13 +96,13 @@ impl PostgresTarget {
         }
     }
 
-    /// The database to connect to.
+    /// Returns the name of the database to connect to.
     pub fn database(&self) -> &str {
         let default = self.options.get_username();
         self.options.get_database().unwrap_or(default)
     }
 
-    /// The same server, another database.
+    /// Returns a target for a different database on the same server.
     #[must_use]
     pub fn with_database(&self, database: &str) -> PostgresTarget {
         PostgresTarget {
@@ -111,7 +112,8 @@ impl PostgresTarget {
         }
     }
 
-    /// The same with a server setting that is the session's default, as `RESET` would restore it.
+    /// Returns a target that sets a parameter at connection start, so that `RESET` restores this
+    /// value.
     #[must_use]
     pub fn with_setting(&self, name: &str, value: &str) -> PostgresTarget {
         let mut target = self.clone();
@@ -119,13 +121,13 @@ impl PostgresTarget {
         target
     }
 
-    /// The same with a default isolation level.
+    /// Returns a target whose sessions use the given default isolation level.
     #[must_use]
     pub fn with_isolation(&self, isolation: Isolation) -> PostgresTarget {
         self.with_setting("default_transaction_isolation", isolation.name())
     }
 
-    /// The same with a name that `pg_stat_activity` shows.
+    /// Returns a target with the given `application_name`, which appears in `pg_stat_activity`.
     #[must_use]
     pub fn with_application_name(&self, name: &str) -> PostgresTarget {
         let mut target = self.clone();
@@ -139,7 +141,7 @@ impl PostgresTarget {
     }
 }
 
-/// One connection: sqlx, and the record of what the server sends.
+/// An sqlx connection, with a tap that records the messages that the server sends.
 #[derive(Debug)]
 pub(crate) struct PostgresConn {
     connection: PgConnection,
@@ -148,7 +150,8 @@ pub(crate) struct PostgresConn {
     pid: i32,
     version: String,
     broken: bool,
-    /// Statements that stay prepared; `None`: each is prepared anew and forgotten.
+    /// The prepared statement cache. If `None`, each statement is prepared for one execution and
+    /// then closed.
     prepared: Option<StatementCache>,
 }
 
@@ -194,33 +197,34 @@ impl PostgresConn {
         })
     }
 
-    /// From now on a text is prepared once: parsed once, and planned once where the server finds that one
-    /// plan serves all arguments. For services. A replay has every statement planned for its arguments.
+    /// Enables the prepared statement cache. Each statement is then parsed once, and planned once
+    /// if the server chooses a generic plan. This is intended for services; a replay plans every
+    /// statement for its arguments.
     pub(crate) fn with_statement_cache(mut self) -> PostgresConn {
         self.prepared = Some(StatementCache::default());
         self
     }
 
-    /// The process id of the backend.
+    /// Returns the process ID of the backend.
     pub(crate) fn pid(&self) -> i32 {
         self.pid
     }
 
-    /// `PostgreSQL 15.18`.
+    /// Returns the server's name and version, such as `PostgreSQL 15.18`.
     pub(crate) fn version(&self) -> String {
         let number = self.version.split(' ').next().unwrap_or("");
         format!("PostgreSQL {number}")
     }
 
-    /// The same connection, whose answers are read from its record.
+    /// Converts the connection into one whose responses are read as raw protocol messages.
     pub(crate) fn into_raw(mut self) -> RawConn {
         let (queries, mut queue) = tokio::sync::mpsc::unbounded_channel::<String>();
-        // What the connection was opened and prepared with is of no interest.
+        // Discard the messages from connection startup and setup.
         self.tap.take();
         let (tap, pid) = (Arc::clone(&self.tap), self.pid);
         tokio::spawn(async move {
             while let Some(sql) = queue.recv().await {
-                // Errors are in the record.
+                // Errors are read from the tap.
                 let _ = self
                     .connection
                     .execute(sqlx::raw_sql(AssertSqlSafe(sql)))
@@ -231,10 +235,10 @@ impl PostgresConn {
         RawConn { queries, tap, pid }
     }
 
-    /// Sends one request and gives everything that the server answered, up to its readiness.
+    /// Sends one request and returns all response messages, up to `ReadyForQuery`.
     ///
     /// # Errors
-    /// The connection is gone, or sqlx refused to send the request.
+    /// Fails if the connection is lost or sqlx cannot send the request.
     async fn request(
         &mut self,
         sql: &str,
@@ -249,15 +253,16 @@ impl PostgresConn {
         let result = match args {
             None => self.connection.execute(sqlx::raw_sql(text)).await,
             Some(args) => {
-                // Looking up a type that it does not know, sqlx overwrites the unnamed statement;
-                // so the statement gets a name, and is forgotten below unless it is to be kept.
+                // sqlx overwrites the unnamed statement when it looks up an unknown type. Use a
+                // named statement instead, and close it below unless it is cached.
                 let query = sqlx::query_with(text, args).persistent(true);
                 self.connection.execute(query).await
             }
         };
         if let Err(failure) = &result {
             if self.tap.has(Message::is_error) {
-                // sqlx returns at the error; readiness, and with it the status, comes after it.
+                // sqlx returns at the error, before the `ReadyForQuery` that carries the
+                // transaction status.
                 self.tap.wait_for_response(Message::is_ready).await;
             } else if let sqlx::Error::Encode(cause) = failure {
                 return Err(DbError::new(
@@ -266,7 +271,8 @@ impl PostgresConn {
                     cause.to_string(),
                 ));
             } else {
-                // Out of step with the server (COPY, for one): never used again.
+                // Protocol synchronization is lost, for example after COPY, so the connection
+                // cannot be reused.
                 self.broken = true;
                 if !self.tap.is_closed() && matches!(failure, sqlx::Error::Protocol(_)) {
                     return Err(DbError::postgres(
@@ -293,11 +299,12 @@ impl PostgresConn {
         if let Some(prepared) = &mut self.prepared {
             *prepared = StatementCache::default();
         }
-        // A failure is the connection's, and the next request reports it.
+        // A failure here means a broken connection, which the next request reports.
         let _ = self.connection.clear_cached_statements().await;
     }
 
-    /// Sends a statement with its arguments; what it answered, its description included.
+    /// Sends a statement with the extended query protocol and returns its response, including the
+    /// row description.
     async fn request_extended(
         &mut self,
         sql: &str,
@@ -323,15 +330,15 @@ impl PostgresConn {
         })
     }
 
-    /// Why the connection is gone: what the server said last, if it said anything.
+    /// Returns the error for a lost connection, using the server's last error if it sent one.
     fn connection_lost_error(&self, sql: &str) -> DbError {
         server_error(&self.tap.messages(), sql).unwrap_or_else(|| {
             DbError::connection_lost("server closed the connection unexpectedly")
         })
     }
 
-    /// Asks for types that are not known by name, over a connection of its own: nothing is ever
-    /// sent inside the user's transaction. A type that is not committed yet stays a number.
+    /// Looks up unknown result types on a separate connection, so that nothing runs in the user's
+    /// transaction. A type that is not committed yet is reported by its OID.
     async fn resolve_unknown_types(&self, messages: &[Message]) {
         let missing = messages
             .iter()
@@ -339,7 +346,7 @@ impl PostgresConn {
             .flat_map(|m| message::row_description(&m.body))
             .any(|column| self.target.types.is_unknown(column.oid));
         if missing {
-            // Without an answer the columns are named by number; the values come as text.
+            // If the lookup fails, types are named by OID and values are returned as text.
             let _ = self.fetch_types().await;
         }
     }
@@ -370,7 +377,7 @@ impl PostgresConn {
     }
 }
 
-/// A connection that is given texts, and whose answers are read from the record of its messages.
+/// A connection that sends simple queries and exposes the raw response messages.
 #[derive(Debug)]
 pub(crate) struct RawConn {
     queries: tokio::sync::mpsc::UnboundedSender<String>,
@@ -379,34 +386,34 @@ pub(crate) struct RawConn {
 }
 
 impl RawConn {
-    /// Sends a text as one message of the simple protocol.
+    /// Sends `sql` as one simple query.
     pub(crate) fn send(&self, sql: &str) {
-        // If the connection is gone, its record says so.
+        // A lost connection is detected through the tap.
         let _ = self.queries.send(sql.to_owned());
     }
 
-    /// The messages that came since the last call.
+    /// Returns the messages received since the last call.
     pub(crate) fn take(&self) -> Vec<Message> {
         self.tap.take()
     }
 
-    /// Waits, at most for `time`, until messages have come or the connection has ended.
+    /// Waits up to `time` for new messages or for the connection to close.
     pub(crate) async fn changed(&self, time: Duration) {
         self.tap.changed(time).await;
     }
 
-    /// Whether the server has closed the connection.
+    /// Returns whether the server has closed the connection.
     pub(crate) fn ended(&self) -> bool {
         self.tap.is_closed()
     }
 
-    /// The process id of the backend.
+    /// Returns the process ID of the backend.
     pub(crate) fn pid(&self) -> i32 {
         self.pid
     }
 }
 
-/// The last error among the messages.
+/// Returns the last error among the messages.
 fn server_error(messages: &[Message], sql: &str) -> Option<DbError> {
     messages
         .iter()
@@ -415,8 +422,9 @@ fn server_error(messages: &[Message], sql: &str) -> Option<DbError> {
         .map(|m| message::error(&m.body, sql))
 }
 
-/// The messages that answer an extended query: sqlx first has it described, then perhaps looks up
-/// types, then runs it. The description is in the first group, the result in the last one.
+/// Extracts the response to an extended query. sqlx first describes the statement, may then look up
+/// types, and finally executes it, so the description is in the first group of messages and the
+/// result is in the last.
 fn extended_query_response(messages: Vec<Message>) -> Vec<Message> {
     let mut groups: Vec<Vec<Message>> = vec![Vec::new()];
     for message in messages {
@@ -447,18 +455,20 @@ impl DriverConnection for PostgresConn {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        // What looks like several statements goes by the extended protocol, where the server refuses
-        // them; the simple protocol would run them all.
+        // Send multiple statements with the extended protocol so that the server rejects them. The
+        // simple protocol would run them all.
         let is_single = sql_text::statements(sql, Dialect::Postgres).len() <= 1;
         let (messages, format) = if args.is_empty() && is_single {
             (self.request(sql, None).await?, Format::Text)
         } else {
             let mut messages = self.request_extended(sql, args).await?;
             if self.prepared.is_some() && prepared::is_stale(&messages) {
-                // The table has changed since, or somebody has discarded everything.
+                // The table has changed since the statement was prepared, or the prepared
+                // statements were discarded.
                 self.clear_statement_cache().await;
                 if prepared::is_idle(&messages) {
-                    // Nothing was run, and there is no transaction that has failed with it.
+                    // Retrying is safe, because nothing was executed and no transaction was
+                    // aborted.
                     messages = self.request_extended(sql, args).await?;
                 }
             }
@@ -468,7 +478,7 @@ impl DriverConnection for PostgresConn {
         if let Some(error) = batch.error {
             return Err(error);
         }
-        // An empty text is answered with nothing at all.
+        // An empty query produces no result.
         Ok(batch.replies.pop().unwrap_or_default())
     }
 

@@ -1,7 +1,7 @@
-//! Statements that a connection keeps prepared.
+//! Tracks the prepared statements of a connection.
 //!
-//! sqlx knows them by their texts alone, and has them described only once. So what a text was prepared
-//! for, and how the server described its result, is remembered here.
+//! sqlx caches statements by their SQL text alone and describes each only once. This module
+//! therefore records the argument types and the result description of each.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +10,26 @@ use rowlock_model::TransactionStatus;
 use super::extended_query_response;
 use super::message::{self, Message, PARSE_COMPLETE};
 
-/// As many as sqlx keeps; beyond that it drops the one that was not used for longest.
+/// The capacity of sqlx's statement cache, beyond which it evicts the least recently used
+/// statement.
 const CACHE_CAPACITY: usize = 100;
 
 #[derive(Debug)]
 struct CachedStatement {
-    /// The types of the arguments.
+    /// The type OIDs of the arguments.
     types: Vec<u32>,
-    /// What the server answered when it was asked to prepare and describe.
+    /// The server's response to preparing and describing the statement.
     description: Vec<Message>,
 }
 
-/// What is known of the statements that are prepared.
+/// The metadata of the prepared statements, keyed by SQL text.
 #[derive(Debug, Default)]
 pub(super) struct StatementCache(BTreeMap<String, CachedStatement>);
 
 impl StatementCache {
-    /// Whether a text may be sent with arguments of these types as things are. Otherwise everything has to
-    /// be forgotten first: the server would read them as what the text was prepared for.
+    /// Returns whether `sql` can be sent with these argument types without clearing the cache
+    /// first. The server would otherwise decode the arguments as the types that the statement was
+    /// prepared with.
     pub(super) fn is_compatible(&self, sql: &str, types: &[u32]) -> bool {
         match self.0.get(sql) {
             Some(cached) => cached.types == types,
@@ -35,8 +37,8 @@ impl StatementCache {
         }
     }
 
-    /// The answer to a statement with the description of its result, which comes only when it is
-    /// prepared.
+    /// Returns a statement's response together with its result description, which the server sends
+    /// only when the statement is prepared.
     pub(super) fn with_description(
         &mut self,
         sql: &str,
@@ -55,18 +57,18 @@ impl StatementCache {
     }
 }
 
-/// Whether a statement was refused because of how it was prepared: its result would have other columns by
-/// now (0A000), or the server does not know it any more (26000).
+/// Returns whether a statement failed because its prepared form is stale: its result columns have
+/// changed (0A000), or it does not exist on the server (26000).
 pub(super) fn is_stale(messages: &[Message]) -> bool {
     let errors = messages.iter().filter(|m| m.is_error());
     errors.map(|m| &m.body).any(|error| {
-        // 0A000 alone is said of much else, and the text of the error depends on the language.
+        // Check the routine, because 0A000 covers many errors and the message is localized.
         message::routine(error) == "RevalidateCachedQuery"
             || &*message::error(error, "").code == "26000"
     })
 }
 
-/// Whether no transaction is open after the answer.
+/// Returns whether no transaction is open after the response.
 pub(super) fn is_idle(messages: &[Message]) -> bool {
     let ready = messages.iter().rev().find(|m| m.is_ready());
     ready.is_some_and(|m| message::status(&m.body) == TransactionStatus::Idle)

@@ -1,4 +1,4 @@
-//! Names of PostgreSQL types by object identifier.
+//! Maps PostgreSQL type OIDs to type names.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ use rowlock_model::Column;
 
 use super::message::FieldDescription;
 
-/// Types of the system catalogue (`pg_type.dat`; these numbers never change).
+/// The built-in types from `pg_type.dat`, whose OIDs are stable.
 const BUILT_IN: &[(u32, &str)] = &[
     (16, "bool"),
     (17, "bytea"),
@@ -59,7 +59,7 @@ const BUILT_IN: &[(u32, &str)] = &[
     (2970, "txid_snapshot"),
 ];
 
-/// Array types of the system catalogue with the type of their items.
+/// The built-in array types, each with its element type.
 const ARRAYS: &[(u32, u32)] = &[
     (1000, 16),
     (1001, 17),
@@ -89,7 +89,7 @@ const ARRAYS: &[(u32, u32)] = &[
     (3807, 3802),
 ];
 
-/// The type of an array's items, if `oid` is an array of the system catalogue.
+/// Returns the element type if `oid` is a built-in array type.
 pub(super) fn element_type(oid: u32) -> Option<u32> {
     ARRAYS
         .iter()
@@ -97,7 +97,7 @@ pub(super) fn element_type(oid: u32) -> Option<u32> {
         .map(|(_, item)| *item)
 }
 
-/// The array type that holds items of type `oid`.
+/// Returns the built-in array type whose elements have type `oid`.
 pub(super) fn array_type(oid: u32) -> Option<u32> {
     ARRAYS
         .iter()
@@ -105,26 +105,26 @@ pub(super) fn array_type(oid: u32) -> Option<u32> {
         .map(|(array, _)| *array)
 }
 
-/// A type that a user defined.
+/// A user-defined type.
 #[derive(Clone, Debug)]
 pub(super) struct UserType {
     /// `pg_type.typname`.
     pub(super) name: Arc<str>,
-    /// An enum: its wire form is its label, in both formats.
+    /// Whether the type is an enum, whose wire form is its label in both formats.
     pub(super) is_enum: bool,
-    /// The type of the items, for an array.
+    /// The element type, if the type is an array.
     pub(super) element: Option<u32>,
 }
 
-/// The names of built-in types, and of the user's as they become known. Shared by the sessions of
-/// one database.
+/// The names of built-in types and of the user-defined types looked up so far. Shared by all
+/// sessions of a database.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TypeNames {
     user_type: Arc<Mutex<BTreeMap<u32, UserType>>>,
 }
 
 impl TypeNames {
-    /// The name of a type, if it is known. Arrays are named `int4[]`.
+    /// Returns the name of a type, if it is known. Arrays are named like `int4[]`.
     fn name(&self, oid: u32) -> Option<Arc<str>> {
         if let Some(item) = element_type(oid) {
             return Some(format!("{}[]", self.name(item)?).into());
@@ -139,29 +139,29 @@ impl TypeNames {
         }
     }
 
-    /// What is known about a type of the user.
+    /// Returns the user-defined type with this OID, if it is known.
     pub(super) fn user_type(&self, oid: u32) -> Option<UserType> {
         self.user_type
             .lock()
-            .expect("no panic while locked")
+            .expect("the mutex should not be poisoned")
             .get(&oid)
             .cloned()
     }
 
-    /// Whether a description names a type that must be asked for first.
+    /// Returns whether the type must be looked up on the server.
     pub(super) fn is_unknown(&self, oid: u32) -> bool {
         self.name(oid).is_none()
     }
 
-    /// Remembers a type of the user.
+    /// Records a user-defined type.
     pub(super) fn insert(&self, oid: u32, user_type: UserType) {
         self.user_type
             .lock()
-            .expect("no panic while locked")
+            .expect("the mutex should not be poisoned")
             .insert(oid, user_type);
     }
 
-    /// A column of a reply.
+    /// Converts a field description into a result column.
     pub(super) fn column(&self, field: FieldDescription) -> Column {
         Column {
             name: field.name.into(),

@@ -1,10 +1,10 @@
-//! Throwaway servers: started from installed binaries, private, and gone afterwards.
+//! Starts private, temporary database servers from installed binaries.
 //!
-//! A server gets a directory of its own below the system's temporary directory and listens on a
-//! socket in it and nowhere else. It never runs as root: started by root, it runs as `postgres`,
-//! `mysql` or `nobody`. A small shell between us and the server reads from a pipe whose other end
-//! we hold: however we end, `kill -9` included, the pipe closes, and the shell stops the server
-//! and removes its directory.
+//! Each server gets its own directory under the system's temporary directory, and listens only on a
+//! Unix socket there. It never runs as root: when started by root, it runs as `postgres`, `mysql`
+//! or `nobody`. A supervisor shell reads from a pipe that this process holds open. However this
+//! process exits, even by `kill -9`, the pipe closes, and the shell stops the server and removes
+//! its directory.
 
 mod mysql;
 mod pgbouncer;
@@ -28,27 +28,27 @@ pub use mysql::{Flavor, MySqlServer};
 pub use pgbouncer::{PgBouncer, pgbouncer_installed};
 pub use postgres::PostgresServer;
 
-/// A server that could not be started.
+/// An error starting a server.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
-    /// No binaries; how to get them.
+    /// The server binaries were not found. The message explains how to install them.
     #[error("{0}")]
     NotInstalled(String),
-    /// Something in the file system or with processes.
+    /// A file system or process operation failed.
     #[error("cannot {action}: {cause}")]
     System {
-        /// What was tried.
+        /// The operation that was attempted.
         action: String,
-        /// Why it failed.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// The server refused to start, or a tool of it failed; with the end of its log.
+    /// The server failed to start, or one of its tools failed.
     #[error("{program} failed: {log}")]
     Failed {
-        /// Which program.
+        /// The name of the program.
         program: String,
-        /// The last lines that it wrote.
+        /// The last lines of its log.
         log: String,
     },
 }
@@ -60,18 +60,18 @@ impl ServerError {
     }
 }
 
-/// A server that could be started here.
+/// A database server installed on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Installed {
-    /// Which database.
+    /// The kind of database.
     pub dialect: Dialect,
-    /// Its name and version: `PostgreSQL 15.18`.
+    /// The name and version, such as `PostgreSQL 15.18`.
     pub version: String,
-    /// The directory of its binaries; `None` for what is built in.
+    /// The directory of its binaries, or `None` if it is built in.
     pub directory: Option<PathBuf>,
 }
 
-/// Every server that a run could use, the preferred one of each database first.
+/// Returns every usable server. For each database, the preferred one comes first.
 pub fn installed() -> Vec<Installed> {
     let mut found = postgres::installed();
     found.extend(mysql::installed());
@@ -83,7 +83,7 @@ pub fn installed() -> Vec<Installed> {
     found
 }
 
-/// The folders of servers that `./provision` unpacked, in order of their names.
+/// Returns the server directories that `./provision` unpacked, sorted by path.
 fn provisioned() -> impl Iterator<Item = PathBuf> {
     let variable = std::env::var_os("ROWLOCK_SERVERS").map(PathBuf::from);
     let roots = match variable {
@@ -106,7 +106,8 @@ fn provisioned() -> impl Iterator<Item = PathBuf> {
     found.into_iter()
 }
 
-/// The top of a tree of tests (`mysql-tests`, `mariadb-tests`) that `./provision` fetched.
+/// Returns the root of a test suite (`mysql-tests` or `mariadb-tests`) that `./provision`
+/// downloaded.
 pub fn test_tree(name: &str) -> Option<PathBuf> {
     let tree = provisioned().find(|path| path.file_name() == Some(OsStr::new(name)))?;
     ["usr/lib/mysql-test", "usr/share/mysql/mysql-test"]
@@ -115,18 +116,18 @@ pub fn test_tree(name: &str) -> Option<PathBuf> {
         .find(|top| top.is_dir())
 }
 
-/// The server's process, under the care of a shell.
+/// A server process managed by a supervisor shell.
 #[derive(Debug)]
 struct SupervisedProcess {
-    /// The shell. Dropping its standard input makes it stop the server.
+    /// The supervisor shell. Closing its standard input makes it stop the server.
     shell: Child,
     log: PathBuf,
     directory: PrivateDirectory,
 }
 
-/// Starts "$@", waits until standard input ends, stops the server with signal $signal, and removes
-/// $directory. The shell has a process group of its own, so that Ctrl-C in a terminal reaches us
-/// and not the server, which then goes down in order.
+/// A shell script that starts `$@`, waits for standard input to close, stops the server with
+/// `$signal` and removes `$directory`. It runs in its own process group, so that Ctrl-C in a
+/// terminal reaches only this process and the server is then shut down by the script.
 const SUPERVISOR: &str = r#"
 trap '' INT HUP TERM
 "$@" </dev/null >>"$log" 2>&1 &
@@ -138,7 +139,7 @@ cd / && rm -rf "$directory"
 "#;
 
 impl SupervisedProcess {
-    /// Starts `program` as `user`, with `directory` as its own.
+    /// Starts `program` as `user`, and takes ownership of `directory`.
     fn start(
         program: &Path,
         arguments: &[&OsStr],
@@ -171,7 +172,7 @@ impl SupervisedProcess {
         })
     }
 
-    /// The last lines of the server's log.
+    /// Returns the last lines of the server's log.
     fn log_tail(&self) -> String {
         let text = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
@@ -186,7 +187,7 @@ impl Drop for SupervisedProcess {
     }
 }
 
-/// Runs a tool of a server to its end.
+/// Runs a server utility to completion, writing its output to `log`.
 fn run_tool(mut command: Command, user: &User, log: &Path) -> Result<(), ServerError> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = File::create(log).map_err(ServerError::system("write a log file"))?;
@@ -205,17 +206,18 @@ fn run_tool(mut command: Command, user: &User, log: &Path) -> Result<(), ServerE
     Err(ServerError::Failed { program, log })
 }
 
-/// Fills the data directory of a server: with a copy of one that was made earlier, or with `make`.
+/// Populates a data directory by copying a cached template, or by calling `make` if there is none.
 fn from_template(
     name: &str,
     data: &Path,
     user: &User,
     make: impl FnOnce() -> Result<(), ServerError>,
 ) -> Result<(), ServerError> {
-    // The server's own shell, which removes its directory, is not there yet.
+    // The supervisor shell, which would remove the directory, is not running yet.
     let directory = data.parent().unwrap_or(data);
-    let guard = CleanupGuard::new(directory)
-        .map_err(ServerError::system("watch over a temporary directory"))?;
+    let guard = CleanupGuard::new(directory).map_err(ServerError::system(
+        "set up cleanup of a temporary directory",
+    ))?;
     populate(name, data, user, make)?;
     guard
         .keep()
@@ -237,13 +239,14 @@ fn populate(
     }
     make()?;
     if let Some(template) = template {
-        // Without a cache the next start takes a second longer, nothing else.
+        // Failing to cache the template only makes the next start slower.
         let _ = save_template(data, &template);
     }
     Ok(())
 }
 
-/// Copies under a name of its own and renames: others never see half a template.
+/// Saves a template by copying to a unique name and renaming, so that other processes never see a
+/// partial copy.
 fn save_template(data: &Path, template: &Path) -> io::Result<()> {
     let Some(parent) = template.parent() else {
         return Ok(());
@@ -256,14 +259,15 @@ fn save_template(data: &Path, template: &Path) -> io::Result<()> {
     guard.keep()
 }
 
-/// Versions and installations do not share a template; `key` tells them apart.
+/// Returns the name of a template. `key` distinguishes versions and installations, which must not
+/// share one.
 fn template_name(kind: &str, key: &impl Hash) -> String {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
     format!("{kind}-{:016x}", hasher.finish())
 }
 
-/// Copies a directory tree, and gives the copy to `user`.
+/// Copies a directory tree and makes `user` the owner of the copy.
 fn copy_tree(from: &Path, to: &Path, user: &User) -> io::Result<()> {
     std::fs::create_dir(to)?;
     std::fs::set_permissions(to, std::fs::metadata(from)?.permissions())?;
@@ -281,7 +285,7 @@ fn copy_tree(from: &Path, to: &Path, user: &User) -> io::Result<()> {
     Ok(())
 }
 
-/// Where templates of data directories are kept between runs, if there is a place.
+/// Returns the directory that caches data directory templates between runs, if there is one.
 fn cache_directory() -> Option<PathBuf> {
     let base = match std::env::var_os("XDG_CACHE_HOME") {
         Some(cache) if !cache.is_empty() => PathBuf::from(cache),

@@ -1,4 +1,4 @@
-//! Throwaway MySQL and MariaDB.
+//! Temporary MySQL and MariaDB servers.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -14,10 +14,10 @@ use super::{Installed, ServerError, SupervisedProcess, from_template, run_tool, 
 use crate::directory::PrivateDirectory;
 use crate::mysql::MySqlTarget;
 
-/// How long the server may take to come up.
+/// The maximum time to wait for the server to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Where packages put servers, besides the PATH.
+/// The directories to search for servers in addition to `PATH`.
 const DIRECTORIES: &[&str] = &[
     "/usr/sbin",
     "/usr/libexec",
@@ -26,17 +26,17 @@ const DIRECTORIES: &[&str] = &[
     "/opt/homebrew/bin",
 ];
 
-/// Which of the two relatives.
+/// Distinguishes MySQL from MariaDB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flavor {
-    /// Oracle's.
+    /// Oracle MySQL.
     MySql,
     /// MariaDB.
     MariaDb,
 }
 
 impl Flavor {
-    /// The database, as scenarios name it.
+    /// Returns the corresponding dialect.
     pub fn dialect(self) -> Dialect {
         match self {
             Flavor::MySql => Dialect::MySql,
@@ -51,7 +51,8 @@ impl Flavor {
         }
     }
 
-    /// The program; MariaDB also answers to the old name.
+    /// Returns the names of the server binary. MariaDB is also installed under the old name
+    /// `mysqld`.
     fn programs(self) -> &'static [&'static str] {
         match self {
             Flavor::MySql => &["mysqld"],
@@ -59,7 +60,7 @@ impl Flavor {
         }
     }
 
-    /// Names the directory with the program, before every other place.
+    /// Returns the environment variable that names the directory to search first.
     fn directory_variable(self) -> &'static str {
         match self {
             Flavor::MySql => "ROWLOCK_MYSQL_BIN",
@@ -74,8 +75,9 @@ impl Flavor {
         };
         let version = version.map_or(String::new(), |v| format!(" {v}"));
         ServerError::NotInstalled(format!(
-            "{}{version} is not installed: no such `{}` on the PATH, in /usr/sbin, in ${}, or where \
-             ./provision puts it; on Debian: ./provision, or apt-get install {package}",
+            "{}{version} is not installed: no matching `{}` found on the PATH, in \
+             /usr/sbin, in ${} or in the ./provision directory; on Debian, run ./provision \
+             or apt-get install {package}",
             self.name(),
             self.programs()[0],
             self.directory_variable()
@@ -83,7 +85,7 @@ impl Flavor {
     }
 }
 
-/// A running MySQL or MariaDB that nobody else uses. It is stopped and removed when dropped.
+/// A private, running MySQL or MariaDB server. It is stopped and removed on drop.
 #[derive(Debug)]
 pub struct MySqlServer {
     process: SupervisedProcess,
@@ -93,15 +95,16 @@ impl MySqlServer {
     /// Starts the preferred installed version.
     ///
     /// # Errors
-    /// It is not installed, or does not start.
+    /// Fails if the server is not installed or does not start.
     pub fn start(flavor: Flavor) -> Result<MySqlServer, ServerError> {
         MySqlServer::start_version(flavor, None)
     }
 
-    /// Starts an installed version: `11.8` is any 11.8.
+    /// Starts an installed version that matches `version`. For example, `11.8` matches any 11.8
+    /// release.
     ///
     /// # Errors
-    /// It is not installed, or does not start.
+    /// Fails if no such version is installed or it does not start.
     pub fn start_version(
         flavor: Flavor,
         version: Option<&str>,
@@ -109,10 +112,11 @@ impl MySqlServer {
         MySqlServer::start_with(flavor, version, &[])
     }
 
-    /// The same with more options of the server (`--innodb-lock-wait-timeout=1`).
+    /// Starts an installed version with additional server options, such as
+    /// `--innodb-lock-wait-timeout=1`.
     ///
     /// # Errors
-    /// It is not installed, or does not start.
+    /// Fails if no such version is installed or it does not start.
     pub fn start_with(
         flavor: Flavor,
         version: Option<&str>,
@@ -127,7 +131,7 @@ impl MySqlServer {
         let user = User::for_server(directory.path(), &["mysql"])
             .map_err(ServerError::system("find an unprivileged user"))?;
         user.chown(directory.path())
-            .map_err(ServerError::system("give a directory away"))?;
+            .map_err(ServerError::system("change the owner of a directory"))?;
         let data = directory.path().join("data");
         let name = template_name(flavor.dialect().name(), &(&program, version));
         from_template(&name, &data, &user, || {
@@ -153,7 +157,7 @@ impl MySqlServer {
             "--innodb-flush-log-at-trx-commit=0",
             "--innodb-buffer-pool-size=64M",
             "--default-time-zone=+00:00",
-            // Where metadata locks and user locks are seen; MariaDB has it switched off.
+            // Needed to observe metadata locks and user locks. MariaDB disables it by default.
             "--performance-schema=ON",
             "--performance-schema-instrument=wait/lock/metadata/sql/mdl=ON",
         ] {
@@ -164,7 +168,7 @@ impl MySqlServer {
         }
         arguments.extend(options.iter().map(OsString::from));
         let arguments: Vec<_> = arguments.iter().map(OsString::as_os_str).collect();
-        // KILL: an orderly end takes seconds, and the data is not needed any more.
+        // Use SIGKILL, because a clean shutdown takes seconds and the data is disposable.
         let process = SupervisedProcess::start(&program, &arguments, "KILL", &user, directory)?;
         let server = MySqlServer { process };
         server.wait_until_ready(flavor)?;
@@ -173,7 +177,7 @@ impl MySqlServer {
 
     fn wait_until_ready(&self, flavor: Flavor) -> Result<(), ServerError> {
         let started = Instant::now();
-        // It listens a little before it is ready, and then writes its process id.
+        // The server listens shortly before it is ready, and writes its PID file once it is.
         let pid_file = self.process.directory.path().join("pid");
         while !pid_file.exists() || UnixStream::connect(self.socket()).is_err() {
             let log = self.process.log_tail();
@@ -192,18 +196,19 @@ impl MySqlServer {
         self.process.directory.path().join("s")
     }
 
-    /// This server, as superuser, in no database.
+    /// Returns a target that connects as the superuser, with no default database.
     pub fn target(&self) -> MySqlTarget {
         MySqlTarget::on_socket(self.socket(), "root")
     }
 
-    /// The directory of the server, with its socket and its log. It goes with the server.
+    /// Returns the directory that holds the server's socket and log. It is removed with the server.
     pub fn directory(&self) -> &Path {
         self.process.directory.path()
     }
 }
 
-/// Makes a data directory whose superuser is `root` without a password; nobody else reaches it.
+/// Initializes a data directory whose superuser is `root` with no password. Other users cannot
+/// access its socket.
 fn initialize(
     flavor: Flavor,
     program: &Path,
@@ -225,7 +230,7 @@ fn initialize(
                 "--auth-root-authentication-method=normal",
                 "--skip-test-db",
             ]);
-            // Beside it is everything else that it needs.
+            // The script finds its support files relative to the base directory.
             if let Some(base) = script.parent().and_then(Path::parent)
                 && script.is_absolute()
             {
@@ -240,7 +245,7 @@ fn initialize(
     run_tool(command, user, &directory.path().join("init.log"))
 }
 
-/// The script that comes with MariaDB: beside the server, or on the PATH.
+/// Finds `mariadb-install-db` near the server binary, or falls back to `PATH`.
 fn install_script(program: &Path) -> PathBuf {
     let directory = program.parent().unwrap_or(Path::new(""));
     ["", "../bin", "../scripts"]
@@ -251,7 +256,7 @@ fn install_script(program: &Path) -> PathBuf {
         .unwrap_or_else(|| PathBuf::from("mariadb-install-db"))
 }
 
-/// The programs found, each with its version.
+/// Returns the server binaries found, each with its version.
 fn programs(flavor: Flavor) -> Vec<(PathBuf, String)> {
     let mut directories: Vec<PathBuf> = Vec::new();
     directories.extend(std::env::var_os(flavor.directory_variable()).map(PathBuf::from));
@@ -280,8 +285,8 @@ fn programs(flavor: Flavor) -> Vec<(PathBuf, String)> {
     found
 }
 
-/// `10.11.14`, from `mariadbd  Ver 10.11.14-MariaDB-0+deb12u2 for debian-linux-gnu on x86_64 (...)`;
-/// nothing if the program is of the other flavour.
+/// Extracts a version such as `10.11.14` from `mariadbd  Ver 10.11.14-MariaDB-0+deb12u2 for
+/// debian-linux-gnu on x86_64 (...)`. Returns `None` if the program is of the other flavor.
 fn version(program: &Path, flavor: Flavor) -> Option<String> {
     let output = Command::new(program)
         .args(["--no-defaults", "--version"])
@@ -296,13 +301,14 @@ fn version(program: &Path, flavor: Flavor) -> Option<String> {
     Some(number.to_owned())
 }
 
-/// Whether a version (`11.8.9`) is the one that was asked for (`11.8`, `11`, `11.8.9`).
+/// Returns whether a version such as `11.8.9` matches a requested prefix such as `11`, `11.8` or
+/// `11.8.9`.
 fn version_matches(found: &str, requested: &str) -> bool {
     let rest = found.strip_prefix(requested);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-/// Every MySQL and MariaDB found.
+/// Returns every installed MySQL and MariaDB server.
 pub(super) fn installed() -> Vec<Installed> {
     [Flavor::MySql, Flavor::MariaDb]
         .into_iter()

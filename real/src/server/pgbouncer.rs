@@ -1,4 +1,4 @@
-//! A throwaway PgBouncer in front of a throwaway PostgreSQL.
+//! A temporary PgBouncer in front of a temporary PostgreSQL server.
 
 use std::ffi::OsStr;
 use std::os::unix::net::UnixStream;
@@ -12,26 +12,26 @@ use super::{PostgresServer, ServerError, SupervisedProcess, provisioned};
 use crate::directory::PrivateDirectory;
 use crate::postgres::PostgresTarget;
 
-/// Names the program, before every other place.
+/// The environment variable that names the binary to try first.
 const PROGRAM_VARIABLE: &str = "ROWLOCK_PGBOUNCER";
 
-/// How long it may take to come up.
+/// The maximum time to wait for PgBouncer to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A PgBouncer in transaction mode. It is stopped and removed when dropped.
+/// A PgBouncer in transaction pooling mode. It is stopped and removed on drop.
 #[derive(Debug)]
 pub struct PgBouncer {
-    // The pooler before the server that it is in front of.
+    // Declared first, so that the pooler is dropped before its server.
     process: SupervisedProcess,
     server: Arc<PostgresServer>,
 }
 
 impl PgBouncer {
-    /// Starts the pooler in front of `server`, with `size` server connections a database, on each of
-    /// which `prepare` is run when it is opened (SQL; empty: nothing).
+    /// Starts a pooler in front of `server` with `size` server connections per database. `prepare`,
+    /// unless empty, is SQL to run on each server connection when it is opened.
     ///
     /// # Errors
-    /// It is not installed, or does not start.
+    /// Fails if PgBouncer is not installed or does not start.
     pub fn start(
         server: Arc<PostgresServer>,
         size: u8,
@@ -40,16 +40,16 @@ impl PgBouncer {
         let program = program().ok_or_else(not_installed)?;
         let directory = PrivateDirectory::create("pgb")
             .map_err(ServerError::system("create a temporary directory"))?;
-        // The user of PostgreSQL: its socket is in a directory that nobody else may enter.
+        // Run as PostgreSQL's user, the only one that can access the server's socket directory.
         let user = User::for_server(directory.path(), &["postgres"])
             .map_err(ServerError::system("find an unprivileged user"))?;
         user.chown(directory.path())
-            .map_err(ServerError::system("give a directory away"))?;
+            .map_err(ServerError::system("change the owner of a directory"))?;
         let file = directory.path().join("pgbouncer.ini");
         let text = configuration(directory.path(), server.directory(), size, prepare);
-        std::fs::write(&file, text).map_err(ServerError::system("write a configuration"))?;
+        std::fs::write(&file, text).map_err(ServerError::system("write the configuration file"))?;
         user.chown(&file)
-            .map_err(ServerError::system("give a file away"))?;
+            .map_err(ServerError::system("change the owner of a file"))?;
         let arguments: [&OsStr; 1] = [file.as_os_str()];
         let process = SupervisedProcess::start(&program, &arguments, "INT", &user, directory)?;
         let pooler = PgBouncer { process, server };
@@ -73,31 +73,32 @@ impl PgBouncer {
         Ok(())
     }
 
-    /// A database of the server, by way of the pooler, as superuser.
+    /// Returns a target that connects to `database` through the pooler, as the superuser.
     pub fn target(&self, database: &str) -> PostgresTarget {
         PostgresTarget::on_socket(self.process.directory.path(), "postgres", database)
     }
 
-    /// The server behind it.
+    /// Returns the server behind the pooler.
     pub fn server(&self) -> &Arc<PostgresServer> {
         &self.server
     }
 }
 
-/// Whether there is one that could be started here.
+/// Returns whether a suitable PgBouncer is installed.
 pub fn pgbouncer_installed() -> bool {
     program().is_some()
 }
 
 fn not_installed() -> ServerError {
     ServerError::NotInstalled(format!(
-        "PgBouncer 1.21 or newer is not installed: no `pgbouncer` in ${PROGRAM_VARIABLE}, on the PATH, in \
-         /usr/sbin, or where ./provision puts it; on Debian: ./provision pgbouncer"
+        "PgBouncer 1.21 or newer is not installed: `pgbouncer` not found in \
+         ${PROGRAM_VARIABLE}, on the PATH, in /usr/sbin or in the ./provision directory; on \
+         Debian, run ./provision pgbouncer"
     ))
 }
 
-/// The first program that keeps the prepared statements of its clients apart (1.21 and newer):
-/// older ones cannot be used with arguments at all.
+/// Finds the first binary that tracks prepared statements per client (1.21 or newer). Older
+/// versions cannot run statements with arguments.
 fn program() -> Option<PathBuf> {
     let named = std::env::var_os(PROGRAM_VARIABLE).map(PathBuf::from);
     let path = std::env::var_os("PATH").unwrap_or_default();

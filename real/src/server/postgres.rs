@@ -1,4 +1,4 @@
-//! Throwaway PostgreSQL.
+//! Temporary PostgreSQL servers.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -14,16 +14,17 @@ use super::{Installed, ServerError, SupervisedProcess, from_template, run_tool, 
 use crate::directory::PrivateDirectory;
 use crate::postgres::PostgresTarget;
 
-/// Names the directory with `postgres` and `initdb`, before every other place.
+/// The environment variable that names the first directory to search for `postgres` and `initdb`.
 const DIRECTORY_VARIABLE: &str = "ROWLOCK_POSTGRES_BIN";
 
-/// The superuser of throwaway servers.
+/// The name of the superuser on temporary servers.
 const SUPERUSER: &str = "postgres";
 
-/// How long the server may take to come up.
+/// The maximum time to wait for the server to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Where packages put their versions, each with the binaries in `bin` below it.
+/// The directories in which packages install one subdirectory per version, with the binaries in its
+/// `bin`.
 const VERSIONED_ROOTS: &[&str] = &[
     "/usr/lib/postgresql",
     "/usr/local/lib/postgresql",
@@ -32,7 +33,7 @@ const VERSIONED_ROOTS: &[&str] = &[
     "/usr",
 ];
 
-/// Settings of every throwaway server.
+/// The settings of every temporary server.
 const SETTINGS: &[&str] = &[
     "listen_addresses=",
     "jit=off",
@@ -44,11 +45,11 @@ const SETTINGS: &[&str] = &[
     "logging_collector=off",
 ];
 
-/// Settings for tests: nothing has to survive, and nothing happens by itself. As arguments they cannot be
-/// changed in the running server.
+/// Additional settings for tests, which disable durability and autovacuum. They are passed on the
+/// command line, so they cannot be changed in the running server.
 const TEST_SETTINGS: &[&str] = &["fsync=off", "full_page_writes=off", "autovacuum=off"];
 
-/// A running PostgreSQL that nobody else uses. It is stopped and removed when dropped.
+/// A private, running PostgreSQL server. It is stopped and removed on drop.
 #[derive(Debug)]
 pub struct PostgresServer {
     process: SupervisedProcess,
@@ -59,17 +60,17 @@ impl PostgresServer {
     /// Starts the preferred installed version.
     ///
     /// # Errors
-    /// PostgreSQL is not installed, or does not start.
+    /// Fails if PostgreSQL is not installed or does not start.
     pub fn start() -> Result<PostgresServer, ServerError> {
         let binaries = directories().into_iter().next().ok_or_else(not_installed)?;
         PostgresServer::start_from(&binaries)
     }
 
-    /// Starts the preferred installed version as it would serve: commits are on disk when they are
-    /// answered, and dead rows are cleared away. For measurements.
+    /// Starts the preferred installed version with durable commits and autovacuum, as in
+    /// production. Intended for benchmarks.
     ///
     /// # Errors
-    /// PostgreSQL is not installed, or does not start.
+    /// Fails if PostgreSQL is not installed or does not start.
     pub fn start_durable() -> Result<PostgresServer, ServerError> {
         let binaries = directories().into_iter().next().ok_or_else(not_installed)?;
         PostgresServer::start_with(&binaries, &[])
@@ -78,7 +79,7 @@ impl PostgresServer {
     /// Starts the version whose binaries are in `binaries`.
     ///
     /// # Errors
-    /// It does not start.
+    /// Fails if the server does not start.
     pub fn start_from(binaries: &Path) -> Result<PostgresServer, ServerError> {
         PostgresServer::start_with(binaries, TEST_SETTINGS)
     }
@@ -89,7 +90,7 @@ impl PostgresServer {
         let user = User::for_server(directory.path(), &["postgres"])
             .map_err(ServerError::system("find an unprivileged user"))?;
         user.chown(directory.path())
-            .map_err(ServerError::system("give a directory away"))?;
+            .map_err(ServerError::system("change the owner of a directory"))?;
         let data = directory.path().join("data");
         let name = template_name("postgres", &(binaries, version(binaries), SUPERUSER));
         from_template(&name, &data, &user, || {
@@ -102,7 +103,7 @@ impl PostgresServer {
             arguments.extend([OsStr::new("-c"), OsStr::new(setting)]);
         }
         let program = binaries.join("postgres");
-        // QUIT: stop at once; the data is not needed any more.
+        // SIGQUIT requests an immediate shutdown, which is fine because the data is disposable.
         let process = SupervisedProcess::start(&program, &arguments, "QUIT", &user, directory)?;
         let server = PostgresServer {
             process,
@@ -112,7 +113,8 @@ impl PostgresServer {
         Ok(server)
     }
 
-    /// The postmaster writes `ready` into the last line of its pid file when it accepts sessions.
+    /// Waits until the server accepts connections, which the postmaster signals by writing `ready`
+    /// on the last line of its PID file.
     fn wait_until_ready(&self) -> Result<(), ServerError> {
         let pid_file = self.process.directory.path().join("data/postmaster.pid");
         let started = Instant::now();
@@ -132,12 +134,13 @@ impl PostgresServer {
         }
     }
 
-    /// A database of this server, as superuser.
+    /// Returns a target that connects to `database` as the superuser.
     pub fn target(&self, database: &str) -> PostgresTarget {
         PostgresTarget::on_socket(self.process.directory.path(), SUPERUSER, database)
     }
 
-    /// A name for a database that no other stage on this server uses: `rowlock`, `rowlock_2`, ...
+    /// Returns a database name that no other harness on this server uses: `rowlock`, `rowlock_2`,
+    /// and so on.
     pub(crate) fn fresh_database_name(&self) -> String {
         match self.databases.fetch_add(1, Ordering::Relaxed) {
             0 => "rowlock".to_owned(),
@@ -145,7 +148,7 @@ impl PostgresServer {
         }
     }
 
-    /// The directory of the server, with its socket and its log. It goes with the server.
+    /// Returns the directory that holds the server's socket and log. It is removed with the server.
     pub fn directory(&self) -> &Path {
         self.process.directory.path()
     }
@@ -153,12 +156,13 @@ impl PostgresServer {
 
 fn not_installed() -> ServerError {
     ServerError::NotInstalled(format!(
-        "PostgreSQL is not installed: no `postgres` and `initdb` on the PATH, below \
-         /usr/lib/postgresql, or in ${DIRECTORY_VARIABLE}; on Debian: apt-get install postgresql"
+        "PostgreSQL is not installed: `postgres` and `initdb` not found on the PATH, under \
+         /usr/lib/postgresql or in ${DIRECTORY_VARIABLE}; on Debian, run apt-get install \
+         postgresql"
     ))
 }
 
-/// Makes a data directory.
+/// Initializes a data directory.
 fn initdb(
     binaries: &Path,
     data: &Path,
@@ -175,7 +179,7 @@ fn initdb(
     run_tool(initdb, user, &directory.path().join("initdb.log"))
 }
 
-/// `15.18`, from `postgres (PostgreSQL) 15.18 (Debian ...)`.
+/// Extracts a version such as `15.18` from `postgres (PostgreSQL) 15.18 (Debian ...)`.
 fn version(binaries: &Path) -> Option<String> {
     let output = Command::new(binaries.join("postgres"))
         .arg("--version")
@@ -186,7 +190,8 @@ fn version(binaries: &Path) -> Option<String> {
     Some(number.to_owned())
 }
 
-/// The directories that hold a server: the variable, the PATH, then packages, newest first.
+/// Returns the directories that contain server binaries, in order of preference: the environment
+/// variable, `PATH`, then packaged versions from newest to oldest.
 fn directories() -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();
@@ -195,7 +200,7 @@ fn directories() -> Vec<PathBuf> {
             .iter()
             .all(|program| directory.join(program).is_file());
         if complete {
-            // Links to one installation are one.
+            // Count symbolic links to the same installation only once.
             let program = directory.join("postgres");
             let real = program.canonicalize().unwrap_or(program);
             if seen.insert(real) {
@@ -232,7 +237,7 @@ fn directories() -> Vec<PathBuf> {
     found
 }
 
-/// Every PostgreSQL found, the preferred one first.
+/// Returns every installed PostgreSQL server, the preferred one first.
 pub(super) fn installed() -> Vec<Installed> {
     directories()
         .into_iter()

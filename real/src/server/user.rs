@@ -1,4 +1,4 @@
-//! As whom a server runs: never as root.
+//! Selects the operating system user that a server runs as, which is never root.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -6,16 +6,17 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// The user and group of a server, where they differ from our own.
+/// The user and group IDs of a server, or `None` to run as the current user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct User(Option<(u32, u32)>);
 
 impl User {
-    /// No other than we are.
+    /// The current user.
     pub(super) const CURRENT: User = User(None);
 
-    /// Ourselves, or, if we are root, the first of `names` that exists, or `nobody`. `ours` is a
-    /// file or directory that we created: who owns it is who we are.
+    /// Returns the current user or, when running as root, the first of `names` that exists, falling
+    /// back to `nobody`. `own_file` is a path that this process created; its owner identifies the
+    /// current user.
     pub(super) fn for_server(own_file: &Path, names: &[&str]) -> io::Result<User> {
         if std::fs::metadata(own_file)?.uid() != 0 {
             return Ok(User(None));
@@ -29,14 +30,14 @@ impl User {
             .ok_or_else(|| io::Error::other("no unprivileged user to run a server as"))
     }
 
-    /// Makes a command run as this user.
+    /// Configures a command to run as this user.
     pub(super) fn apply(&self, command: &mut Command) {
         if let Some((uid, gid)) = self.0 {
             command.uid(uid).gid(gid);
         }
     }
 
-    /// Gives a file or directory to this user.
+    /// Makes this user the owner of a file or directory.
     pub(super) fn chown(&self, path: &Path) -> io::Result<()> {
         match self.0 {
             Some((uid, gid)) => std::os::unix::fs::chown(path, Some(uid), Some(gid)),
@@ -45,7 +46,7 @@ impl User {
     }
 }
 
-/// The ids of an account that is not root.
+/// Returns the user and group IDs of an account, unless it is root.
 fn account(passwd: &str, name: &str) -> Option<(u32, u32)> {
     let line = passwd
         .lines()

@@ -1,4 +1,4 @@
-//! The stage: who is blocked, by whom, and what becomes of it.
+//! Tests how the PostgreSQL harness detects blocked sessions and their blockers, and how waits end.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ pub(crate) const TESTS: &[Test] = &[
 const ACCOUNTS: &str = "CREATE TABLE account (id int PRIMARY KEY, n int); \
     INSERT INTO account VALUES (1, 0), (2, 0)";
 
-/// A stage with sessions `a`, `b`, ... on it.
+/// Creates a harness with `n` sessions named `a`, `b` and so on.
 fn with_sessions(setup: &str, n: usize) -> Result<(LiveHarness, Vec<SessionId>), HarnessError> {
     let mut harness = new_harness(setup);
     let sessions = ["a", "b", "c", "d"]
@@ -52,7 +52,7 @@ pub(crate) fn send(
     harness.send(session, &statement)
 }
 
-/// Sends and settles.
+/// Sends a statement and waits until every session is idle or blocked.
 pub(crate) fn step(
     harness: &mut LiveHarness,
     session: SessionId,
@@ -62,7 +62,7 @@ pub(crate) fn step(
     harness.settle(None)
 }
 
-/// The answer of a session among completions, which must be there.
+/// Returns the result of a session. Panics if it is not in `completions`.
 pub(crate) fn session_result(
     completions: &[Completion],
     session: SessionId,
@@ -70,11 +70,11 @@ pub(crate) fn session_result(
     let found = completions.iter().find(|c| c.session == session);
     match found.map(|c| &c.result) {
         Some(StatementResult::Exec(result)) => result,
-        other => panic!("session {} gave {other:?}", session.0),
+        other => panic!("unexpected response from session {}: {other:?}", session.0),
     }
 }
 
-/// Runs statements that must be answered with success at once.
+/// Runs statements that must succeed without blocking.
 pub(crate) fn run(
     harness: &mut LiveHarness,
     session: SessionId,
@@ -89,7 +89,7 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// Who waits for whom, by number, and for what.
+/// Returns each blocked session with its blockers and the requested lock.
 pub(crate) fn waits(harness: &mut LiveHarness) -> Result<Vec<(u8, Vec<u8>, String)>, HarnessError> {
     let blocked = harness.blocked()?;
     Ok(blocked
@@ -118,7 +118,7 @@ fn row_locks() -> TestResult {
     );
     let object = "the end of the transaction of a".to_owned();
     assert_eq!(waits(&mut harness)?, [(1, vec![0], object)]);
-    // Still blocked, not done, however often one looks.
+    // The session stays blocked, however often it is polled.
     assert!(harness.settle(None)?.is_empty());
     let completions = step(&mut harness, s[0], "COMMIT")?;
     assert_eq!(completions.len(), 2);
@@ -162,7 +162,7 @@ fn table_locks() -> TestResult {
     assert!(step(&mut harness, s[1], "SELECT * FROM account")?.is_empty());
     let object = "table account (AccessShareLock)".to_owned();
     assert_eq!(waits(&mut harness)?, [(1, vec![0], object)]);
-    // The observer does not wait for ever either.
+    // The observer times out instead of waiting forever.
     let started = Instant::now();
     let error = harness.query("SELECT * FROM account")?.expect_err("locked");
     assert_eq!(error.class, ErrorClass::Contention);
@@ -181,7 +181,11 @@ fn queued_waiters() -> TestResult {
     }
     let waits = waits(&mut harness)?;
     assert_eq!(waits[0].1, [0]);
-    assert_eq!(waits[1].1, [1], "the second waits in the queue of the row");
+    assert_eq!(
+        waits[1].1,
+        [1],
+        "the second waiter is queued for the tuple lock"
+    );
     assert_eq!(waits[1].2, "row (0,1) of account");
     let completions = step(&mut harness, s[0], "COMMIT")?;
     assert_eq!(completions.len(), 2, "one of the two got the row");
@@ -197,7 +201,7 @@ fn running_statement() -> TestResult {
     Ok(())
 }
 
-/// Two sessions lock two rows in opposite order.
+/// Makes two sessions lock two rows in opposite order.
 fn close_cycle(harness: &mut LiveHarness, s: &[SessionId]) -> TestResult {
     run(
         harness,
@@ -231,7 +235,7 @@ fn planned_victim() -> TestResult {
                 .as_ref()
                 .is_some_and(|d| d.contains("waits for"))
         );
-        // The other one got its row.
+        // The other session acquired its row lock.
         session_result(&completions, s[1 - victim])
             .as_ref()
             .map_err(DbError::clone)?;
@@ -370,7 +374,7 @@ fn setup_errors() -> TestResult {
         error.message,
         "set-up failed: error 42601: syntax error at or near \"TABEL\", at `TABEL u (id int)`"
     );
-    // The stage is still of use.
+    // The harness is still usable.
     harness.reset(&[])?;
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Every claim form on every database: the same work, the same promises.
+//! Runs the same workloads with every claim strategy on every database, and checks the same
+//! invariants.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use rowlock_real::{LiveHost, LiveSession, SqliteTarget};
 
 use crate::{TestResult, block_on, mariadb, run, shared_server};
 
-/// A named test on a place.
+/// A named test that runs on a test database.
 type Test = (&'static str, fn(&TestDatabase) -> TestResult);
 
 pub(crate) const TESTS: &[Test] = &[
@@ -30,13 +31,13 @@ pub(crate) const TESTS: &[Test] = &[
 const WORKERS: usize = 3;
 const ROWS: i64 = 30;
 
-/// A database to work in.
+/// The database in which a test runs.
 pub(crate) struct TestDatabase {
     dialect: Dialect,
     host: Box<dyn Fn(&str) -> LiveHost + Send + Sync>,
-    /// SQLite: what this process holds.
+    /// For SQLite, the advisory keys that this process holds.
     keys: KeyTable,
-    /// Removed with the place.
+    /// The database file, which is removed on drop.
     file: Option<PathBuf>,
 }
 
@@ -48,7 +49,7 @@ impl Drop for TestDatabase {
     }
 }
 
-/// The database of a test on a server of this dialect.
+/// Creates the database for a test on a server of this dialect.
 pub(crate) fn test_database(dialect: Dialect, test: &str) -> TestDatabase {
     let mut file = None;
     let host: Box<dyn Fn(&str) -> LiveHost + Send + Sync> = match dialect {
@@ -104,7 +105,7 @@ impl TestDatabase {
         Pool::new((self.host)(name), 3)
     }
 
-    /// A fresh table `name` with `rows` jobs, and a table of dead letters beside it.
+    /// Creates a table `name` with `rows` jobs, and its dead-letter table.
     async fn table(&self, name: &str, rows: i64, form: ClaimStrategy) -> Table {
         let mut admin = self.admin().await;
         let timestamp_type = match self.dialect {
@@ -138,7 +139,7 @@ impl TestDatabase {
         }
     }
 
-    /// A worker of a form.
+    /// Creates a worker that uses the given claim strategy.
     fn worker(&self, form: ClaimStrategy, table: Table, name: &str) -> Result<Worker, ClaimError> {
         let (pool, dialect) = (self.pool(name), self.dialect);
         Ok(match form {
@@ -192,7 +193,7 @@ fn settled_once(db: &TestDatabase) -> TestResult {
                 let worker = db.worker(*form, table.clone(), &format!("w{i}"))?;
                 workers.push(tokio::spawn(async move {
                     let (mut settled, mut empty) = (0, 0);
-                    // Somebody else's keys or locks may leave a claim empty for a moment.
+                    // Other workers' keys or locks may make a claim come back empty temporarily.
                     while empty < 40 {
                         match worker.round(2, Settlement::Ack).await {
                             Ok(round) if round.claimed == 0 => {
@@ -213,11 +214,15 @@ fn settled_once(db: &TestDatabase) -> TestResult {
             }
             let mut admin = db.admin().await;
             let left = "SELECT count(*) FROM once_job WHERE done_at IS NULL";
-            assert_eq!(query_int(&mut admin, left).await, 0, "{form:?}: left over");
+            assert_eq!(
+                query_int(&mut admin, left).await,
+                0,
+                "{form:?}: unprocessed rows remain"
+            );
             assert_eq!(
                 i64::from(settled),
                 ROWS,
-                "{form:?}: each settled by one worker"
+                "{form:?}: each row is settled by exactly one worker"
             );
         }
         Ok(())
@@ -260,9 +265,9 @@ fn late_holder(db: &TestDatabase) -> TestResult {
             let (a, b) = (open("a")?, open("b")?);
             let mut late = a.claim(1).await?.pop().expect("a row");
             assert_eq!(late.job().attempt(), Some(1));
-            assert!(b.claim(1).await?.is_empty(), "the lease runs");
+            assert!(b.claim(1).await?.is_empty(), "the lease has not expired");
             tokio::time::sleep(Duration::from_millis(2_050)).await;
-            let mut taken = b.claim(1).await?.pop().expect("the lease has ended");
+            let mut taken = b.claim(1).await?.pop().expect("the lease has expired");
             assert_eq!(taken.job().attempt(), Some(2));
             assert_eq!(late.ack().await, Err(ClaimError::LeaseLost));
             let later = Settlement::RetryAfter(Duration::from_secs(60));
@@ -289,7 +294,8 @@ fn retries(db: &TestDatabase) -> TestResult {
     })
 }
 
-/// While the head is in work nobody gets a row of the queue, not even one that was put in front.
+/// While the head of the queue is in flight, no worker can claim another row, even one inserted
+/// ahead of it.
 fn fifo(db: &TestDatabase) -> TestResult {
     block_on(async {
         let mut admin = db.admin().await;
@@ -312,7 +318,10 @@ fn fifo(db: &TestDatabase) -> TestResult {
         let mut head = a.claim(5).await?.pop().expect("the head");
         assert_eq!(head.job().id(), &Value::Int(1));
         run(&mut admin, "INSERT INTO line_job (id) VALUES (0)").await;
-        assert!(b.claim(5).await?.is_empty(), "one in work");
+        assert!(
+            b.claim(5).await?.is_empty(),
+            "only one row may be in flight"
+        );
         head.ack().await?;
         let mut next = b.claim(5).await?.pop().expect("the next head");
         assert_eq!(next.job().id(), &Value::Int(0));
@@ -337,7 +346,10 @@ fn fifo(db: &TestDatabase) -> TestResult {
             let (a, b) = (open("a")?, open("b")?);
             let batch = a.claim(5).await?.expect("the head");
             assert_eq!(batch.jobs().len(), 1);
-            assert!(b.claim(5).await?.is_none(), "{guard:?}: one in work");
+            assert!(
+                b.claim(5).await?.is_none(),
+                "{guard:?}: only one row may be in flight"
+            );
             batch.settle_all(Settlement::Ack).await?;
             let next = b.claim(5).await?.expect("the next head");
             assert_eq!(next.jobs()[0].id(), &Value::Int(2));
@@ -357,7 +369,7 @@ fn versions(db: &TestDatabase) -> TestResult {
     })
 }
 
-/// Two rows of one key are never in work together; closing a queue gives its keys back.
+/// Two rows with the same key are never in flight together, and closing a queue releases its keys.
 fn keys(db: &TestDatabase) -> TestResult {
     block_on(async {
         let table = db.table("key_job", 2, ClaimStrategy::RowLock).await;
@@ -371,13 +383,13 @@ fn keys(db: &TestDatabase) -> TestResult {
         };
         let (a, b) = (open("a")?, open("b")?);
         let mut first = a.claim(2).await?;
-        assert_eq!(first.len(), 1, "one of a key");
+        assert_eq!(first.len(), 1, "one row per key");
         assert!(b.claim(2).await?.is_empty(), "the key is held");
         first[0].settle(Settlement::Ack).await?;
         let second = b.claim(2).await?;
         assert_eq!(second.len(), 1);
         b.close();
-        // The server may take a moment to see that a connection was closed.
+        // The server may take a moment to detect the closed connection.
         for _ in 0..200 {
             if !a.claim(2).await?.is_empty() {
                 drop(second);
@@ -385,6 +397,6 @@ fn keys(db: &TestDatabase) -> TestResult {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        Err("the key of a closed queue is held".into())
+        Err("the key of a closed queue is still held".into())
     })
 }

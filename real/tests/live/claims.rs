@@ -1,4 +1,5 @@
-//! The claim library on a real server: workers on several threads, backends killed under them.
+//! Tests the claim library on a live server, with workers on several threads whose backends are
+//! terminated at random.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -26,7 +27,7 @@ const WORKERS: usize = 4;
 const ROWS: i64 = 80;
 const KILLS: u32 = 30;
 
-/// A fresh table of jobs, in which a trigger writes down every time that a row is finished.
+/// Creates a job table with a trigger that logs every completion of a row.
 async fn create_job_table(admin: &mut LiveSession, name: &str, rows: i64) -> Table {
     for sql in [
         format!("DROP TABLE IF EXISTS {name}, {name}_finished"),
@@ -67,7 +68,7 @@ fn host(name: &str) -> LiveHost {
 fn open(name: &str, table: &Table, options: LeaseOptions) -> Lease<LiveHost> {
     let table = table.clone().locked_until("locked_until");
     Lease::open(Pool::new(host(name), 2), Dialect::Postgres, table, options)
-        .expect("the table is described")
+        .expect("the table description is valid")
 }
 
 fn one_second() -> LeaseOptions {
@@ -77,7 +78,7 @@ fn one_second() -> LeaseOptions {
     }
 }
 
-/// Takes a little while, different for each job and attempt.
+/// A handler that sleeps for a short random time.
 struct Work(LiveHost);
 
 impl Handler for Work {
@@ -88,7 +89,7 @@ impl Handler for Work {
     }
 }
 
-/// Ends backends of the claimers, one after the other.
+/// Repeatedly terminates a random backend of the workers.
 async fn kill_backends(prefix: &'static str) -> u32 {
     let mut admin = session().await;
     let sql = format!(
@@ -103,7 +104,7 @@ async fn kill_backends(prefix: &'static str) -> u32 {
     killed
 }
 
-/// Counts what workers did.
+/// Totals over the rounds of all workers.
 #[derive(Default)]
 struct Totals {
     settled: AtomicU32,
@@ -112,7 +113,7 @@ struct Totals {
 }
 
 impl Totals {
-    /// Adds a round; whether it found anything, or may have.
+    /// Adds a round. Returns whether it claimed a row or may have done so.
     fn add(&self, round: Result<RoundStats, ClaimError>) -> bool {
         match round {
             Ok(round) => {
@@ -130,7 +131,7 @@ impl Totals {
     }
 }
 
-/// Waits until every row is finished, then checks that each was finished once.
+/// Checks that every row was completed exactly once.
 async fn assert_each_row_settled_once(admin: &mut LiveSession, name: &str, totals: &Totals) {
     let twice = format!(
         "SELECT count(*) FROM (SELECT id FROM {name}_finished GROUP BY id HAVING count(*) > 1) t"
@@ -140,14 +141,17 @@ async fn assert_each_row_settled_once(admin: &mut LiveSession, name: &str, total
     let rows = query_int(admin, &format!("SELECT count(*) FROM {name}")).await;
     assert_eq!(finished, rows, "lost");
     let settled = totals.settled.load(Ordering::Relaxed);
-    assert!(i64::from(settled) <= rows, "believed to be settled twice");
+    assert!(
+        i64::from(settled) <= rows,
+        "workers reported more settlements than there are rows"
+    );
     let unsure = totals.redelivered.load(Ordering::Relaxed);
     assert!(
         i64::from(settled + unsure) >= rows,
-        "settled without anybody's knowing"
+        "a row was settled without any worker reporting it"
     );
     let failed = totals.failed_claims.load(Ordering::Relaxed);
-    println!("{name}: {rows} rows, {settled} settled, {unsure} perhaps, {failed} claims failed");
+    println!("{name}: {rows} rows, {settled} settled, {unsure} uncertain, {failed} claims failed");
 }
 
 async fn remaining_rows(admin: &mut LiveSession, name: &str) -> i64 {
@@ -171,7 +175,7 @@ fn row_locks_and_kills() -> TestResult {
                 let pool = Pool::new(host.clone(), 1);
                 let options = RowLockOptions::default();
                 let queue = RowLock::open(pool, Dialect::Postgres, table, options)
-                    .expect("the table is described");
+                    .expect("the table description is valid");
                 let work = Work(host);
                 while !stop.load(Ordering::Relaxed) {
                     totals.add(row_lock_round(&queue, 2, &work).await);
@@ -184,7 +188,7 @@ fn row_locks_and_kills() -> TestResult {
             worker.await?;
         }
         assert_each_row_settled_once(&mut admin, "locked_job", &totals).await;
-        // A crash spends no attempt.
+        // A crash does not consume an attempt.
         let attempts = "SELECT max(attempt) FROM locked_job";
         assert_eq!(query_int(&mut admin, attempts).await, 1);
         assert_eq!(killed, KILLS);
@@ -192,8 +196,8 @@ fn row_locks_and_kills() -> TestResult {
     })
 }
 
-/// Keeps rows coming until the kills are done, so that kills meet claims, handlers and settlements;
-/// waits until every row is finished, and stops the workers. How many backends were killed.
+/// Adds rows until the kills are done, so that kills hit claims, handlers and settlements. Then
+/// waits until every row is completed and stops the workers. Returns the number of backends killed.
 async fn drain(
     admin: &mut LiveSession,
     name: &str,
@@ -251,8 +255,8 @@ fn leases_and_kills() -> TestResult {
     })
 }
 
-/// Two holders of one row, the first one late. With a token its settlement is refused; without one
-/// it takes effect.
+/// A lease expires and a second worker claims the row. With a token, the first worker's late
+/// settlement is rejected; without one, it takes effect.
 fn expired_lease() -> TestResult {
     block_on(async {
         let mut admin = session().await;
@@ -273,9 +277,9 @@ fn expired_lease() -> TestResult {
                     open("b", &table, options),
                 );
                 let mut late = a.claim(1).await?.pop().expect("a row");
-                assert!(b.claim(1).await?.is_empty(), "the lease runs");
+                assert!(b.claim(1).await?.is_empty(), "the lease has not expired");
                 tokio::time::sleep(Duration::from_millis(2_050)).await;
-                let mut taken = b.claim(1).await?.pop().expect("the lease has ended");
+                let mut taken = b.claim(1).await?.pop().expect("the lease has expired");
                 assert_eq!(taken.job().attempt(), Some(2));
                 assert_eq!(late.ack().await, first);
                 taken.ack().await?;
@@ -287,8 +291,8 @@ fn expired_lease() -> TestResult {
     })
 }
 
-/// A row that is given back and claimed again within a second: the end of the lease is the same,
-/// and as a token it lets the first holder settle what the second one holds.
+/// A row that is released and claimed again within one second gets the same lease expiry. If the
+/// expiry is the token, the first worker can settle a row that the second one holds.
 fn repeated_token() -> TestResult {
     block_on(async {
         let mut admin = session().await;
@@ -305,7 +309,7 @@ fn repeated_token() -> TestResult {
                 open("a", &table, options.clone()),
                 open("b", &table, options),
             );
-            // Both claims in one second.
+            // Make both claims fall within the same second.
             let clock = host("clock");
             let rest = 1_000_000 - clock.now_micros() % 1_000_000;
             clock
@@ -313,9 +317,9 @@ fn repeated_token() -> TestResult {
                 .await;
             let mut first = a.claim(1).await?.pop().expect("a row");
             run(&mut admin, "UPDATE repeated_job SET locked_until = NULL").await;
-            let mut second = b.claim(1).await?.pop().expect("it was given back");
+            let mut second = b.claim(1).await?.pop().expect("the row was released");
             assert_eq!(first.ack().await, late);
-            // Who holds it is refused if the other one was not.
+            // The current holder's ack fails exactly if the stale one succeeded.
             assert_eq!(second.ack().await.is_ok(), late.is_err());
         }
         Ok(())
@@ -365,7 +369,7 @@ fn renewed_lease() -> TestResult {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 assert!(
                     b.claim(1).await?.is_empty(),
-                    "taken from a holder who lives"
+                    "the row was taken from a live holder"
                 );
             }
             delivery.ack().await?;

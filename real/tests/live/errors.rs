@@ -1,4 +1,4 @@
-//! What the server refuses, as errors of the model.
+//! Tests how PostgreSQL's errors are converted to `DbError`.
 
 use std::time::Duration;
 
@@ -139,7 +139,7 @@ fn failed_transaction() -> TestResult {
             let error = session
                 .execute("SELECT $1::int8", args)
                 .await
-                .expect_err("the transaction has failed");
+                .expect_err("the transaction is aborted");
             assert_eq!(&*error.code, "25P02");
             assert_eq!(error.class, ErrorClass::TransactionAborted);
         }
@@ -218,7 +218,7 @@ fn positions() -> TestResult {
         let mut session = session().await;
         let sql = "SELECT 'ä', no_such_column";
         let error = expect_error(&mut session, sql).await;
-        let position = error.position.expect("the server points at the name");
+        let position = error.position.expect("the error has a position");
         assert!(sql[position..].starts_with("no_such_column"));
         assert_eq!(error.class, ErrorClass::Invalid);
         Ok(())

@@ -1,4 +1,4 @@
-//! The write guard on a real server, whose backends are ended.
+//! Tests the write guard on a live server, including terminated backends.
 
 use rowlock_claims::guard::{Deadline, Guard, GuardError, GuardOptions, Key};
 use rowlock_model::Value;
@@ -34,7 +34,7 @@ async fn holders(admin: &mut LiveSession, id: &str) -> i64 {
     reply.scalar().and_then(Value::as_int).expect("a number")
 }
 
-/// Ends the backend that holds the guard.
+/// Terminates the backend that holds the guard.
 async fn terminate_holder(admin: &mut LiveSession, id: &str) {
     let (high, low) = Key::from_id(id).halves();
     let sql = format!(
@@ -109,7 +109,7 @@ fn terminated_backend() -> TestResult {
             matches!(release, Err(GuardError::Release(_))),
             "{release:?}"
         );
-        // The next writer is not kept out.
+        // The next writer can acquire the guard.
         Guard::acquire(&host, "ended", options(5.0))
             .await?
             .retire()
@@ -134,7 +134,7 @@ fn canceled() -> TestResult {
         waiter.abort();
         let _ = waiter.await;
         holder.release(&host).await?;
-        // A waiter that is gone may be granted the lock until the server notices.
+        // A canceled waiter may hold the lock until the server detects the disconnect.
         for _ in 0..200 {
             if holders(&mut admin, "cancelled").await == 0 {
                 let mut next = Guard::acquire(&host, "cancelled", options(5.0)).await?;
@@ -143,6 +143,6 @@ fn canceled() -> TestResult {
             }
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
-        Err("the lock is held by nobody's session".into())
+        Err("the lock is still held by an abandoned session".into())
     })
 }

@@ -1,6 +1,6 @@
-//! What only a real server can confirm.
+//! Integration tests that need a live server.
 //!
-//! Tests of a server that is not installed are ignored, by name and with the reason; with
+//! The tests for a server that is not installed are listed as ignored, with the reason. With
 //! `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
 
 mod blocking;
@@ -116,7 +116,7 @@ fn main() {
         soak::two_processes_on_one_file,
     ));
     let conclusion = libtest_mimic::run(&arguments, trials);
-    // Servers end before the process does.
+    // Stop the servers before the process exits.
     *SHARED.lock().unwrap_or_else(PoisonError::into_inner) = None;
     mariadb::stop_servers();
     mysql_stage::stop();
@@ -125,7 +125,7 @@ fn main() {
 
 static SHARED: Mutex<Option<Arc<PostgresServer>>> = Mutex::new(None);
 
-/// The server that these tests share.
+/// Returns the server that these tests share, starting it if necessary.
 fn shared_server() -> Arc<PostgresServer> {
     let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
     let server = shared.get_or_insert_with(|| {
@@ -135,14 +135,15 @@ fn shared_server() -> Arc<PostgresServer> {
     Arc::clone(server)
 }
 
-/// Runs a test on its own threads.
+/// Runs a future on a new Tokio runtime.
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Runtime::new()
         .expect("threads can be started")
         .block_on(future)
 }
 
-/// A session in the database `postgres` of the shared server. Tests there use temporary tables.
+/// Opens a session in the `postgres` database of the shared server. Tests use temporary tables
+/// there.
 async fn session() -> LiveSession {
     LiveHost::new("test", shared_server().target("postgres"))
         .connect()
@@ -158,7 +159,7 @@ async fn run(session: &mut LiveSession, sql: &str) -> QueryResult {
     }
 }
 
-/// A stage with an empty database of its own.
+/// Creates a harness with its own database and runs `setup` in it.
 fn new_harness(setup: &str) -> LiveHarness {
     use rowlock_scenarios::harness::Harness;
     let mut stage =

@@ -1,4 +1,4 @@
-//! Sessions on MariaDB and MySQL, on those of them that are installed.
+//! Tests live sessions on MariaDB and MySQL, whichever are installed.
 
 use std::sync::{Arc, Mutex};
 
@@ -8,7 +8,7 @@ use rowlock_real::{LiveHost, LiveSession, MySqlTarget};
 
 use crate::{TestResult, block_on};
 
-/// A named test on a server of either flavour.
+/// A named test that runs on either server flavor.
 type Test = (&'static str, fn(Flavor) -> TestResult);
 
 pub(crate) const TESTS: &[Test] = &[
@@ -27,7 +27,7 @@ pub(crate) fn stop_servers() {
     SERVERS.lock().unwrap_or_else(|e| e.into_inner()).clear();
 }
 
-/// The shared server of a flavour.
+/// Returns the shared server of a flavor, starting it if necessary.
 fn server(flavor: Flavor) -> Arc<MySqlServer> {
     let mut servers = SERVERS.lock().unwrap_or_else(|e| e.into_inner());
     if let Some((_, server)) = servers.iter().find(|(f, _)| *f == flavor) {
@@ -38,7 +38,7 @@ fn server(flavor: Flavor) -> Arc<MySqlServer> {
     server
 }
 
-/// A session in the database `name`, which it creates anew.
+/// Recreates the database `name` and opens a session in it.
 async fn session(flavor: Flavor, name: &str) -> LiveSession {
     let server = server(flavor);
     let mut admin = LiveHost::new("test", server.target())
@@ -50,17 +50,17 @@ async fn session(flavor: Flavor, name: &str) -> LiveSession {
     connect_to(flavor, name).await
 }
 
-/// Creates the database `name` anew.
+/// Recreates the database `name`.
 pub(crate) async fn recreate_database(flavor: Flavor, name: &str) {
     drop(session(flavor, name).await);
 }
 
-/// Where the database `name` is.
+/// Returns the connection target of the database `name`.
 pub(crate) fn target(flavor: Flavor, name: &str) -> MySqlTarget {
     server(flavor).target().with_database(name)
 }
 
-/// The socket of the shared server.
+/// Returns the socket path of the shared server.
 pub(crate) fn socket(flavor: Flavor) -> std::path::PathBuf {
     server(flavor).directory().join("s")
 }
@@ -81,7 +81,7 @@ async fn run(session: &mut LiveSession, sql: &str) -> QueryResult {
 }
 
 fn values(flavor: Flavor) -> TestResult {
-    /// Type, literal, name, value as it prints.
+    /// The declared type, a literal, the reported type name and the printed value.
     const VALUES: &[(&str, &str, &str, &str)] = &[
         ("TINYINT", "-1", "tinyint", "-1"),
         ("SMALLINT UNSIGNED", "65535", "smallint unsigned", "65535"),
@@ -150,7 +150,7 @@ fn tags(flavor: Flavor) -> TestResult {
                 0,
             ),
             ("INSERT INTO t VALUES (1, 0), (2, 0)", "INSERT", 2),
-            // Only what changes counts.
+            // Only changed rows are counted.
             ("UPDATE t SET n = 1 WHERE id = 2", "UPDATE", 1),
             ("UPDATE t SET n = 1", "UPDATE", 1),
             ("UPDATE t SET n = 1", "UPDATE", 0),

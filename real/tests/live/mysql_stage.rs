@@ -1,4 +1,5 @@
-//! The stage on MySQL and MariaDB: who is blocked, by whom, and what becomes of it.
+//! Tests how the MySQL and MariaDB harness detects blocked sessions and their blockers, and how
+//! waits end.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use rowlock_scenarios::harness::{Harness, HarnessError};
 use crate::TestResult;
 use crate::blocking::{run, send, session_result, step, waits};
 
-/// A named test on a server of either flavour.
+/// A named test that runs on either server flavor.
 type Test = (&'static str, fn(Flavor) -> TestResult);
 
 pub(crate) const TESTS: &[Test] = &[
@@ -32,7 +33,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("stage_resets_everything", reset),
 ];
 
-/// Stages that no test uses at present.
+/// The idle harnesses.
 static IDLE: Mutex<Vec<(Flavor, LiveHarness)>> = Mutex::new(Vec::new());
 
 /// Stops the servers.
@@ -43,7 +44,7 @@ pub(crate) fn stop() {
 const ACCOUNTS: &str = "CREATE TABLE account (id INT PRIMARY KEY, n INT); \
     INSERT INTO account VALUES (1, 0), (2, 0), (3, 0)";
 
-/// Runs a test on a stage with sessions `a`, `b`, ...
+/// Runs a test on a harness with `n` sessions named `a`, `b` and so on.
 fn with_harness(
     flavor: Flavor,
     n: usize,
@@ -71,7 +72,7 @@ fn connect(harness: &mut LiveHarness, n: usize) -> Result<Vec<SessionId>, Harnes
     labels.map(|label| harness.connect(label, None)).collect()
 }
 
-/// Who waits for whom.
+/// Returns the edges of the wait-for graph.
 fn edges(harness: &mut LiveHarness) -> Result<Vec<(u8, Vec<u8>)>, HarnessError> {
     Ok(waits(harness)?
         .into_iter()
@@ -186,7 +187,8 @@ fn deadlock(flavor: Flavor) -> TestResult {
             run(harness, session, &["BEGIN", &update])?;
         }
         assert!(step(harness, s[0], "UPDATE account SET n = 2 WHERE id = 2")?.is_empty());
-        // Equal weights: who closes the cycle dies, and the other goes on in the same step.
+        // With equal transaction weights, the session that closes the cycle is the victim. The
+        // other one resumes in the same step.
         let done = step(harness, s[1], "UPDATE account SET n = 2 WHERE id = 1")?;
         let error = session_result(&done, s[1])
             .as_ref()
@@ -218,7 +220,7 @@ fn terminated_sessions(flavor: Flavor) -> TestResult {
         let done = step(harness, s[0], "SELECT 1")?;
         let error = session_result(&done, s[0]).as_ref().expect_err("killed");
         assert_eq!(error.class, ErrorClass::ConnectionLost);
-        // A waiting session is told at once.
+        // A blocked session receives the error immediately.
         run(
             harness,
             s[1],
@@ -305,7 +307,7 @@ fn reset(flavor: Flavor) -> TestResult {
         assert_eq!(got, Ok(Some(Value::from("READ-COMMITTED"))));
         let error = harness
             .reset(&["CREATE TABLE t (".to_owned()])
-            .expect_err("no SQL");
+            .expect_err("invalid SQL");
         assert!(
             error.message.starts_with("set-up failed: error 1064"),
             "{error}"

@@ -1,11 +1,11 @@
-//! Which tests can run here.
+//! Skips tests whose server is not installed.
 
 use libtest_mimic::Trial;
 use rowlock_model::Dialect;
 use rowlock_real::server::Installed;
 
-/// Ignores a test whose server is not installed, and says so in its line; with
-/// `ROWLOCK_REQUIRE_LIVE=1` it runs, and fails, all the same.
+/// Marks a test as ignored, with the reason, if its server is not installed. With
+/// `ROWLOCK_REQUIRE_LIVE=1` the test runs anyway and fails.
 pub(crate) fn needs(trial: Trial, dialect: Dialect, found: &[Installed]) -> Trial {
     if found.iter().any(|server| server.dialect == dialect) {
         return trial;

@@ -1,9 +1,10 @@
-//! Which tests of a pooler can run here.
+//! Skips pooler tests if PgBouncer is not installed.
 
 use libtest_mimic::Trial;
 use rowlock_real::server::pgbouncer_installed;
 
-/// Ignores a test that needs a pooler, if it does and there is none, as [`needs`](crate::needs::needs) does.
+/// Like [`needs`](crate::needs::needs), but ignores the test if it needs a pooler and none is
+/// installed.
 pub(crate) fn needs_pooler(trial: Trial, is_needed: bool) -> Trial {
     if !is_needed || pgbouncer_installed() {
         return trial;

@@ -1,5 +1,5 @@
-//! The claim library and the guard through a real PgBouncer in transaction mode: what belongs to a
-//! session stays with a server connection, whoever uses it next.
+//! Tests the claim library and the guard through a real PgBouncer in transaction mode, where
+//! session state stays with the server connection and passes to its next client.
 
 use std::time::Duration;
 
@@ -49,8 +49,8 @@ async fn table(name: &str) -> Table {
     Table::new(name, "id").attempt("attempt")
 }
 
-/// Two workers whose statements share one server connection hold one key at a time, both of them.
-/// With connections of their own the second one is turned away.
+/// Two workers that share one server connection can both hold the same key. With separate
+/// connections, the second claim finds nothing.
 fn advisory() -> TestResult {
     block_on(async {
         let pooler = pooler(1);
@@ -63,7 +63,7 @@ fn advisory() -> TestResult {
             let open = |name| {
                 let pool = Pool::new(host(name), 2);
                 let options = AdvisoryOptions {
-                    // What is asked is whether the lock is had, not whether it is looked for.
+                    // Test the lock itself, not the probe for held keys.
                     without_probe: true,
                     ..AdvisoryOptions::default()
                 };
@@ -77,7 +77,8 @@ fn advisory() -> TestResult {
             a.close();
             b.close();
         }
-        // Closing the clients' connections freed nothing: the server connection has the lock.
+        // Closing the client connections released nothing, because the server connection holds the
+        // lock.
         let mut admin = session().await;
         let held = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 \
                     AND pid IN (SELECT pid FROM pg_stat_activity WHERE application_name LIKE 'pool-%')";
@@ -85,13 +86,13 @@ fn advisory() -> TestResult {
         assert_eq!(
             reply.scalar(),
             Some(&Value::Int(1)),
-            "left on the server connection"
+            "the lock remains on the server connection"
         );
         Ok(())
     })
 }
 
-/// The other forms keep nothing in a session between two transactions.
+/// The other claim strategies keep no session state between transactions.
 fn other_strategies() -> TestResult {
     block_on(async {
         let pooler = pooler(2);
@@ -130,7 +131,8 @@ fn options() -> GuardOptions {
     }
 }
 
-/// On one server connection a second writer is let in, and both proofs pass.
+/// With a single server connection, a second writer acquires the guard and both ownership checks
+/// pass.
 fn shared_guard() -> TestResult {
     block_on(async {
         let pooler = pooler(1);
@@ -140,21 +142,22 @@ fn shared_guard() -> TestResult {
         first.require_ownership(&a).await?;
         second.require_ownership(&b).await?;
         first.release(&a).await?;
-        // One unlock of two: the other one still proves.
+        // The lock was acquired twice and released once, so the second guard's check still passes.
         second.require_ownership(&b).await?;
         second.release(&b).await?;
         Ok(())
     })
 }
 
-/// A proof that lands on another server connection is refused, and so is the release.
+/// An ownership check or a release that runs on another server connection fails.
 fn guard_fails_closed() -> TestResult {
     block_on(async {
         let pooler = pooler(2);
         let host = host(&pooler, "guard");
         for checks_ownership in [true, false] {
             let mut guard = Guard::acquire(&host, "moved", options()).await?;
-            // The connection on which the lock was taken is the one that was idle last.
+            // The pooler reuses the most recently idle connection, which is the one that holds the
+            // lock.
             let mut other = host.connect().await?;
             run(&mut other, "BEGIN").await;
             let sql = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' \
@@ -162,7 +165,7 @@ fn guard_fails_closed() -> TestResult {
             let has_it = run(&mut other, sql).await.scalar().and_then(Value::as_int);
             assert!(
                 has_it >= Some(1),
-                "the other client was given its connection"
+                "the other client got the guard's connection"
             );
             if checks_ownership {
                 let proof = guard.require_ownership(&host).await;
@@ -173,7 +176,8 @@ fn guard_fails_closed() -> TestResult {
                 matches!(release, Err(GuardError::Release(_))),
                 "{release:?}"
             );
-            // The lock is on the server connection of somebody else: who is there can give it back.
+            // The other client now has the server connection with the lock, so it can release the
+            // lock.
             run(&mut other, "SELECT pg_advisory_unlock_all()").await;
             run(&mut other, "ROLLBACK").await;
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -182,7 +186,7 @@ fn guard_fails_closed() -> TestResult {
     })
 }
 
-/// Schedules say which server connection a transaction gets, and the pooler is made to follow.
+/// The harness makes the pooler assign the server connections that the schedule specifies.
 fn schedules() -> TestResult {
     let file = concat!(
         env!("CARGO_MANIFEST_DIR"),

@@ -1,4 +1,4 @@
-//! `Session` and `Host`: what code that is generic over them may rely on.
+//! Tests the behavior of `Session` and `Host` that generic code may rely on.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ pub(crate) const TESTS: &[Test] = &[
     ),
 ];
 
-/// A session of a service keeps its statements prepared, and nobody sees it from the answers.
+/// A production session caches prepared statements without affecting the results.
 fn prepared_once() -> TestResult {
     block_on(async {
         let mut session = session().await;
@@ -38,7 +38,7 @@ fn prepared_once() -> TestResult {
                      FROM pg_prepared_statements WHERE statement LIKE 'SELECT n FROM t%'";
         let plans = run(&mut session, plans).await;
         assert_eq!(plans.rows[0][..], [Value::Int(1), Value::Int(3)]);
-        // A text is not read as what it was prepared for.
+        // A cached statement is not reused for arguments of a different type.
         for value in [Value::Int(1), "a".into(), Value::Bool(true), Value::Int(2)] {
             let reply = session.execute("SELECT $1 AS v", std::slice::from_ref(&value));
             assert_eq!(reply.await?.scalar(), Some(&value));
@@ -64,13 +64,14 @@ fn invalidated_statements() -> TestResult {
             let one = session.execute(sql, &args).await?;
             assert_eq!(one.scalar(), Some(&"1".into()), "after {change}");
         }
-        // In a transaction the error has ended it; the next one finds the statement prepared anew.
+        // Inside a transaction, the error aborts it. The statement is prepared again on its next
+        // use.
         run(&mut session, "ALTER TABLE t ALTER n TYPE int USING n::int").await;
         run(&mut session, "BEGIN").await;
         let error = session
             .execute(sql, &args)
             .await
-            .expect_err("another type by now");
+            .expect_err("the result type has changed");
         assert_eq!(&*error.code, "0A000");
         run(&mut session, "ROLLBACK").await;
         let one = session.execute(sql, &args).await?;
@@ -90,7 +91,7 @@ fn dropped_future() -> TestResult {
         );
         let impatient = tokio::time::timeout(Duration::from_millis(30), statement).await;
         assert!(impatient.is_err(), "the statement takes longer");
-        // The session is busy until the statement ends, and the statement took effect.
+        // The session stays busy until the statement ends, and the statement takes effect.
         let reply = run(&mut session, "SELECT count(*) FROM t").await;
         assert!(started.elapsed() >= Duration::from_millis(300));
         assert_eq!(reply.scalar(), Some(&Value::Int(1)));
@@ -98,7 +99,7 @@ fn dropped_future() -> TestResult {
     })
 }
 
-/// A worker as users write it: generic over the seam and nothing else.
+/// A worker as users would write it, generic over `Host` and nothing else.
 async fn claim_all<H: Host>(host: H) -> Result<Vec<i64>, DbError> {
     let mut session = host.connect().await?;
     let mut claimed = Vec::new();

@@ -1,4 +1,4 @@
-//! Throwaway servers leave nothing behind, and servers of others are left alone.
+//! Tests that throwaway servers are cleaned up and that other servers are left untouched.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
@@ -24,20 +24,21 @@ pub(crate) const TESTS: &[Test] = &[
     ("unreachable_servers_are_told", unreachable),
 ];
 
-/// Set for a child process of these tests: start a server, tell where, and end as the value says.
+/// The environment variable that makes a child process start a server, print its directory and end
+/// as the value specifies.
 pub(crate) const HOLD_SERVER: &str = "ROWLOCK_TEST_HOLD_SERVER";
 
-/// What that child process does.
+/// The main function of that child process.
 pub(crate) fn hold_server(end: &str) {
     let server = PostgresServer::start().expect("a throwaway server starts");
     println!("{}", server.directory().display());
     match end {
-        "panic" => panic!("as told"),
+        "panic" => panic!("panicking as requested"),
         _ => std::thread::sleep(Duration::from_secs(60)),
     }
 }
 
-/// The process id of a running server.
+/// Returns the process ID of a running server.
 fn server_pid(directory: &Path) -> String {
     let file = directory.join("data/postmaster.pid");
     let text = std::fs::read_to_string(file).expect("the server runs");
@@ -45,7 +46,7 @@ fn server_pid(directory: &Path) -> String {
 }
 
 fn is_running(pid: &str) -> bool {
-    // Our own user's, or another's if we are root: either way we may signal it.
+    // The process belongs to this user, or this user is root, so signaling it is permitted.
     Command::new("kill")
         .args(["-0", pid])
         .stderr(Stdio::null())
@@ -67,7 +68,7 @@ fn never_root() -> TestResult {
         let metadata = std::fs::metadata(server.directory().join(file))?;
         assert_ne!(metadata.uid(), 0, "{file}");
     }
-    // Nobody else can reach the socket.
+    // Other users cannot access the socket.
     let mode = std::fs::metadata(server.directory())?.mode();
     assert_eq!(mode & 0o077, 0);
     Ok(())
@@ -87,7 +88,7 @@ fn dropped() -> TestResult {
     Ok(())
 }
 
-/// Starts a child process with a server of its own.
+/// Spawns a child process that starts its own server.
 fn spawn_server_process(end: &str) -> Result<(std::process::Child, PathBuf), std::io::Error> {
     let mut child = Command::new(std::env::current_exe()?)
         .env(HOLD_SERVER, end)
@@ -119,7 +120,7 @@ fn panicked() -> TestResult {
 fn installed() -> TestResult {
     let found = server::installed();
     let postgres = found.iter().find(|f| f.dialect == Dialect::Postgres);
-    let postgres = postgres.expect("these tests run only where it is installed");
+    let postgres = postgres.expect("these tests run only if PostgreSQL is installed");
     let version = postgres.version.strip_prefix("PostgreSQL ");
     assert!(version.is_some_and(|v| v.starts_with(|c: char| c.is_ascii_digit())));
     assert!(found.iter().any(|f| f.dialect == Dialect::Sqlite));
@@ -128,7 +129,7 @@ fn installed() -> TestResult {
     Ok(())
 }
 
-/// The URL of a database of the shared server.
+/// Returns the URL of a database on the shared server.
 fn url(user: &str, database: &str) -> String {
     let directory = shared_server().directory().display().to_string();
     format!(
@@ -177,7 +178,7 @@ fn only_disposable() -> TestResult {
     Ok(())
 }
 
-/// A user with a password, whom the server really asks for it.
+/// Tests a user that the server authenticates by password.
 fn passwords() -> TestResult {
     let server = PostgresServer::start()?;
     let hba = server.directory().join("data/pg_hba.conf");
@@ -200,7 +201,7 @@ fn passwords() -> TestResult {
             assert!(!format!("{target:?}").contains("s3cret"));
             match LiveHost::new("visitor", target).connect().await {
                 Err(error) => break error,
-                // The new rules are not read yet.
+                // The server has not reloaded `pg_hba.conf` yet.
                 Ok(_) => assert!(Instant::now() < deadline),
             }
         };
@@ -221,7 +222,7 @@ fn unreachable() -> TestResult {
         "postgres://u:s3cret@%2Fno%2Fsuch%2Fdirectory/db",
         "postgres://u:s3cret@no-such-host.invalid/db",
     ] {
-        let error = LiveHarness::open(&url.parse()?).expect_err("nobody listens");
+        let error = LiveHarness::open(&url.parse()?).expect_err("no server is listening");
         assert!(error.message.starts_with("cannot connect"), "{error}");
         assert!(!format!("{error} {error:?}").contains("s3cret"));
     }

@@ -1,10 +1,11 @@
-//! Worker processes that are killed while they claim, handle and settle: no row is lost, none is
-//! settled twice.
+//! Soak tests that kill worker processes while they claim, handle and settle rows, and check that
+//! no row is lost or settled twice.
 //!
-//! Each worker is a process ([`crate::worker`]). What it last told before it died says in which
-//! phase it was killed; a soak goes on until there were enough kills in each. Where there is a server,
-//! sessions are ended under living workers as well. The short soaks are for every day; the deep ones
-//! (`deep_soak_*`, ignored unless asked for) run for a minute and kill twenty times in each phase.
+//! Each worker is a separate process ([`crate::worker`]). Its last output line shows the phase in
+//! which it was killed, and a soak test continues until every phase has had enough kills. On
+//! databases with a server, the sessions of running workers are terminated too. The short tests run
+//! by default. The deep ones (`deep_soak_*`, ignored unless requested) run for a minute, with
+//! twenty kills per phase.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -24,7 +25,7 @@ use rowlock_real::{LiveHost, LiveSession};
 use crate::worker::{WORKER, WorkerConfig};
 use crate::{TestResult, block_on, mariadb, run, shared_server};
 
-/// A soak, by name.
+/// A named soak test.
 pub(crate) struct Soak {
     pub(crate) name: String,
     pub(crate) dialect: Dialect,
@@ -33,7 +34,8 @@ pub(crate) struct Soak {
     wal: bool,
 }
 
-/// Every soak: each form on every database that has it, in short and in depth.
+/// Returns all soak tests: a short and a deep one for each claim strategy on each database that
+/// supports it.
 pub(crate) fn all() -> Vec<Soak> {
     let forms = [
         ("row_lock", ClaimStrategy::RowLock),
@@ -72,7 +74,7 @@ pub(crate) fn all() -> Vec<Soak> {
 }
 
 impl Soak {
-    /// Runs it.
+    /// Runs the soak test.
     pub(crate) fn run(&self) -> TestResult {
         let fixture = Fixture::new(self.dialect, self.form, &self.name, self.wal);
         let plan = match self.deep {
@@ -91,7 +93,7 @@ impl Soak {
     }
 }
 
-/// Without the lock of the claim the soak must fail: otherwise it would prove nothing.
+/// Checks that the soak test detects a bug, by running claims without their lock.
 pub(crate) fn detects_injected_bug() -> TestResult {
     let mut fixture = Fixture::new(
         Dialect::Postgres,
@@ -105,13 +107,14 @@ pub(crate) fn detects_injected_bug() -> TestResult {
         min_duration: Duration::from_millis(1_500),
     };
     match fixture.soak(plan) {
-        Ok(tally) => Err(format!("nothing was noticed: {tally}").into()),
+        Ok(tally) => Err(format!("the bug was not detected: {tally}").into()),
         Err(why) if why.contains("settled twice") => Ok(()),
         Err(why) => Err(why.into()),
     }
 }
 
-/// Two processes on one SQLite file: the lease form keeps them apart, the advisory form cannot.
+/// With two processes on one SQLite file, the lease strategy provides mutual exclusion and the
+/// advisory strategy does not.
 pub(crate) fn two_processes_on_one_file() -> TestResult {
     for (form, both) in [
         (ClaimStrategy::Lease, false),
@@ -128,12 +131,12 @@ pub(crate) fn two_processes_on_one_file() -> TestResult {
         let mut workers = [fixture.start(0), fixture.start(1)];
         let deadline = Instant::now() + Duration::from_secs(20);
         while !workers.iter().any(|worker| worker.phase == Phase::Handling) {
-            assert!(Instant::now() < deadline, "nobody claims");
+            assert!(Instant::now() < deadline, "no worker claimed the row");
             workers
                 .iter_mut()
                 .for_each(|worker| worker.poll_output(Duration::from_millis(5)));
         }
-        // Well within the lease, in which the other one tries again and again.
+        // Wait well within the lease duration, while the other worker keeps trying to claim.
         let until = Instant::now() + Duration::from_millis(if both { 20_000 } else { 600 });
         let handling = |workers: &[Worker]| {
             workers
@@ -153,38 +156,38 @@ pub(crate) fn two_processes_on_one_file() -> TestResult {
     Ok(())
 }
 
-/// How long, and how many kills in each phase.
+/// The minimum duration and the required number of kills per phase.
 #[derive(Clone, Copy)]
 struct Plan {
     kills: u32,
     min_duration: Duration,
 }
 
-/// What a worker does.
+/// The current activity of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Claiming,
     Handling,
     Settling,
-    /// Starting, or between two rows.
+    /// Starting up, or between two rows.
     Other,
 }
 
 const PHASES: [Phase; 3] = [Phase::Claiming, Phase::Handling, Phase::Settling];
 
-/// What is killed.
+/// The target of a kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Victim {
     Process,
     Session,
 }
 
-/// What happened so far.
+/// The statistics of a soak test so far.
 #[derive(Debug, Default)]
 struct SoakStats {
     processes: [u32; 3],
     sessions: [u32; 3],
-    /// Rows that a worker believes to have settled, in the order in which it told.
+    /// The rows that workers reported as settled, in the order of the reports.
     settled: Vec<i64>,
     rows: i64,
     elapsed: Duration,
@@ -198,7 +201,7 @@ impl SoakStats {
         }
     }
 
-    /// The phase with the fewest kills, and how many those are.
+    /// Returns the phase with the fewest kills, and their number.
     fn least_killed_phase(&mut self, victim: Victim) -> (Phase, u32) {
         let counts = *self.counts_mut(victim);
         let least = PHASES
@@ -229,7 +232,7 @@ impl fmt::Display for SoakStats {
     }
 }
 
-/// A table of jobs, and how workers of it are started.
+/// A job table and the configuration of its workers.
 struct Fixture {
     config: WorkerConfig,
     workers: usize,
@@ -267,7 +270,7 @@ impl Fixture {
                 std::env::temp_dir().join(file)
             }
         };
-        // SQLite's advisory locks are those of one process: one worker, whose tasks share them.
+        // Advisory locks on SQLite are local to a process, so use one worker with several tasks.
         let alone = dialect == Dialect::Sqlite && form == ClaimStrategy::Advisory;
         Fixture {
             config: WorkerConfig {
@@ -291,7 +294,7 @@ impl Fixture {
         host.connect().await.expect("a session")
     }
 
-    /// A fresh table of jobs, in which a trigger writes down every time that a row is finished.
+    /// Creates a job table with a trigger that logs every completion of a row.
     async fn create(&self, admin: &mut LiveSession) {
         let name = &self.config.table;
         let (timestamp_type, trigger) = match self.config.dialect {
@@ -344,7 +347,7 @@ impl Fixture {
         }
     }
 
-    /// Adds the jobs `from..=to`.
+    /// Inserts the jobs `from..=to`.
     async fn insert_jobs(&self, admin: &mut LiveSession, from: i64, to: i64) {
         let rows: Vec<String> = (from..=to).map(|id| format!("({id})")).collect();
         let sql = format!(
@@ -369,7 +372,7 @@ impl Fixture {
         Worker::start(&order)
     }
 
-    /// Kills until the plan is carried out, lets the workers finish, and looks at the result.
+    /// Kills workers until the plan is fulfilled, lets the rest finish and verifies the result.
     fn soak(&self, plan: Plan) -> Result<SoakStats, String> {
         let started = Instant::now();
         let tally = Mutex::new(SoakStats::default());
@@ -402,8 +405,8 @@ impl Fixture {
         Ok(tally)
     }
 
-    /// Keeps rows coming until the plan is carried out, then waits until none is left; how many
-    /// there were.
+    /// Adds rows until the plan is fulfilled, then waits until all are completed. Returns the total
+    /// number of rows.
     async fn supply_jobs(
         &self,
         plan: Plan,
@@ -443,12 +446,12 @@ impl Fixture {
         }
     }
 
-    /// Whether there are sessions to end, other than by ending the process.
+    /// Returns whether sessions can be terminated without killing the process.
     fn has_sessions(&self) -> bool {
         self.config.dialect != Dialect::Sqlite
     }
 
-    /// What to kill next, and in which phase: what there were the fewest kills of.
+    /// Returns the kind of victim and the phase with the fewest kills so far.
     fn next_victim(&self, tally: &mut SoakStats) -> (Victim, Phase) {
         let (of_process, processes) = tally.least_killed_phase(Victim::Process);
         let (of_session, sessions) = tally.least_killed_phase(Victim::Session);
@@ -458,7 +461,7 @@ impl Fixture {
         }
     }
 
-    /// Starts a worker, kills it, starts the next one, and so on.
+    /// Repeatedly starts a worker and kills it or one of its sessions.
     fn supervise(
         &self,
         index: usize,
@@ -484,7 +487,8 @@ impl Fixture {
             while !is_in_position(&worker) && Instant::now() < until {
                 worker.poll_output(Duration::from_millis(20));
             }
-            // Anywhere in the phase: a statement takes about this long, a handler a little longer.
+            // Pick a random moment in the phase. A statement takes about this long, and a handler
+            // slightly longer.
             let within = if target_phase == Phase::Handling {
                 2_000
             } else {
@@ -518,7 +522,7 @@ impl Fixture {
         }
     }
 
-    /// Ends a session on the server; whether it was there.
+    /// Terminates a session on the server and returns whether it existed.
     async fn terminate_session(&self, admin: &mut LiveSession, session: i64) -> bool {
         use rowlock_model::Session;
         let sql = match self.config.dialect {
@@ -527,7 +531,7 @@ impl Fixture {
         };
         match admin.execute(&sql, &[]).await {
             Ok(reply) => reply.scalar() != Some(&Value::Bool(false)),
-            // Of a session that has ended already.
+            // The session had already ended.
             Err(_) => false,
         }
     }
@@ -549,9 +553,10 @@ impl Fixture {
         }
         let reported: BTreeSet<i64> = tally.settled.iter().copied().collect();
         if reported.len() != tally.settled.len() {
-            return Err("two workers believe to have settled one row".to_owned());
+            return Err("two workers reported settling the same row".to_owned());
         }
-        // A crash spends no attempt in the row-lock form; elsewhere each claim counts one.
+        // With the row-lock strategy a crash does not consume an attempt. The others count every
+        // claim.
         let counted = format!("SELECT sum(attempt - 1) FROM {name}_finished");
         let counted = query_int(&mut admin, &counted).await;
         let is_right = match self.config.strategy {
@@ -578,7 +583,7 @@ async fn query_int(admin: &mut LiveSession, sql: &str) -> i64 {
     text.parse().expect("a number")
 }
 
-/// A folder for what a worker leaves behind when it is killed.
+/// A temporary directory for the files that a killed worker leaves behind.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -587,7 +592,7 @@ impl Scratch {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("rowlock-worker-{}-{number}", std::process::id());
         let path = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&path).expect("a folder for a worker");
+        std::fs::create_dir_all(&path).expect("the worker's directory can be created");
         Scratch(path)
     }
 }
@@ -598,22 +603,22 @@ impl Drop for Scratch {
     }
 }
 
-/// A worker process and what it told.
+/// A worker process and the state that it has reported.
 struct Worker {
     process: Child,
     _scratch: Scratch,
-    /// Closed to make it end.
+    /// Closing this asks the worker to exit.
     stdin: Option<ChildStdin>,
     lines: Receiver<String>,
     phase: Phase,
-    /// The server's numbers of its sessions, the newest last.
+    /// The backend IDs of its sessions, newest last.
     sessions: Vec<i64>,
     settled: Vec<i64>,
 }
 
 impl Worker {
     fn start(order: &WorkerConfig) -> Worker {
-        let program = std::env::current_exe().expect("this program");
+        let program = std::env::current_exe().expect("the test executable has a path");
         let scratch = Scratch::new();
         let mut process = Command::new(program)
             .env(WORKER, order.serialize())
@@ -643,8 +648,7 @@ impl Worker {
         }
     }
 
-    /// Takes note of what it told, waiting at most this long for the first line; of its phase only
-    /// up to the next one that it enters.
+    /// Processes the worker's pending output, waiting up to `timeout` for the first line.
     fn poll_output(&mut self, timeout: Duration) {
         let mut wait = timeout;
         loop {
@@ -652,7 +656,7 @@ impl Worker {
                 Ok(line) => self.handle_line(&line),
                 Err(RecvTimeoutError::Timeout) => return,
                 Err(RecvTimeoutError::Disconnected) => {
-                    // It will be seen to have failed when it is waited for.
+                    // The failure is detected later, when the process is waited for.
                     std::thread::sleep(timeout);
                     return;
                 }
@@ -661,7 +665,7 @@ impl Worker {
         }
     }
 
-    /// Takes note of everything until the process is gone.
+    /// Processes all output until the process exits.
     fn drain_output(&mut self) {
         while let Ok(line) = self.lines.recv() {
             self.handle_line(&line);
@@ -683,13 +687,14 @@ impl Worker {
         }
     }
 
-    /// Kills the process: SIGKILL, at once.
+    /// Kills the process immediately with `SIGKILL`.
     fn kill(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 
-    /// Lets it end its round; how it ended, and what it settled.
+    /// Lets the worker finish its round and exit. Returns its exit status and the rows that it
+    /// settled.
     fn finish(mut self) -> (ExitStatus, Vec<i64>) {
         drop(self.stdin.take());
         self.drain_output();

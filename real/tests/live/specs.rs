@@ -1,4 +1,4 @@
-//! The simulator's own isolation specs on a live server: their expected outputs are what it prints.
+//! Runs the simulator's own isolation specs on a live server to confirm their expected output.
 
 use std::path::Path;
 

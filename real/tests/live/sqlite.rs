@@ -1,4 +1,4 @@
-//! SQLite, which is built in: these tests run everywhere.
+//! Tests live sessions on SQLite. It is built in, so these tests run everywhere.
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, ErrorClass, QueryResult, TransactionStatus, Value};
@@ -119,7 +119,7 @@ fn rollback_journal() -> TestResult {
     let error = exec(&mut harness, b, "BEGIN IMMEDIATE").expect_err("one writer");
     assert_eq!((&*error.code, error.class), ("5", ErrorClass::Contention));
     exec(&mut harness, a, "UPDATE t SET n = 1 WHERE id = 1")?;
-    // A reader blocks the commit, which may be tried again.
+    // A reader blocks the commit, which can be retried.
     exec(&mut harness, b, "BEGIN")?;
     exec(&mut harness, b, "SELECT * FROM t")?;
     let error = exec(&mut harness, a, "COMMIT").expect_err("there is a reader");
@@ -137,7 +137,7 @@ fn wal() -> TestResult {
     exec(&mut harness, b, "BEGIN")?;
     exec(&mut harness, b, "SELECT * FROM t")?;
     exec(&mut harness, a, "UPDATE t SET n = 1 WHERE id = 1")?;
-    let error = exec(&mut harness, b, "UPDATE t SET n = 2").expect_err("an old snapshot");
+    let error = exec(&mut harness, b, "UPDATE t SET n = 2").expect_err("a stale snapshot");
     assert_eq!(
         (&*error.code, error.class),
         ("517", ErrorClass::Serialization)
@@ -151,16 +151,16 @@ fn scripts() -> TestResult {
     let script = "BEGIN; INSERT INTO t VALUES (3, 3); INSERT INTO t VALUES (1, 1); SELECT 1";
     let StatementResult::Batch(Ok(batch)) = send_and_wait(&mut harness, s, script, &[], true)
     else {
-        panic!("a script is answered");
+        panic!("expected a batch result");
     };
     assert_eq!(batch.replies.len(), 2);
     assert_eq!(batch.error.map(|e| e.class), Some(ErrorClass::Unique));
-    // The error undid its statement only.
+    // The error rolled back only the failing statement.
     assert_eq!(batch.status, TransactionStatus::InTransaction);
     let script = "INSERT OR ROLLBACK INTO t VALUES (1, 1)";
     let StatementResult::Batch(Ok(batch)) = send_and_wait(&mut harness, s, script, &[], true)
     else {
-        panic!("a script is answered");
+        panic!("expected a batch result");
     };
     assert_eq!(batch.status, TransactionStatus::Idle);
     Ok(())

@@ -1,4 +1,4 @@
-//! Values of every type, by both protocols.
+//! Tests values of every type over both the simple and the extended query protocol.
 
 use rowlock_model::{Session, Value};
 
@@ -14,7 +14,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("scripts", scripts),
 ];
 
-/// Expression, type name, value as it prints.
+/// An expression, its type name and its printed value.
 const VALUES: &[(&str, &str, &str)] = &[
     ("1::int2", "int2", "1"),
     ("-1::int4", "int4", "-1"),
@@ -175,7 +175,7 @@ fn tags_and_counts() -> TestResult {
             let reply = run(&mut session, sql).await;
             assert_eq!((&*reply.tag, reply.affected), (tag, affected), "{sql}");
         }
-        // A transaction that failed is rolled back by COMMIT, and only the tag tells.
+        // `COMMIT` rolls back an aborted transaction, and only the command tag shows it.
         run(&mut session, "BEGIN").await;
         session
             .execute("SELECT 1/0", &[])
@@ -206,7 +206,8 @@ fn notices() -> TestResult {
     })
 }
 
-/// Types that the session had no name for, in both protocols, inside a transaction.
+/// Types whose names the session has not cached are resolved inside a transaction, in both
+/// protocols.
 fn enums_are_named() -> TestResult {
     block_on(async {
         let mut session = session().await;
@@ -257,7 +258,8 @@ fn scripts() -> TestResult {
         assert_eq!(batch.status, TransactionStatus::Failed);
         let batch = session.batch_execute("ROLLBACK; BEGIN").await?;
         assert_eq!(batch.status, TransactionStatus::InTransaction);
-        // Outside a transaction a script is one: the error undoes what came before it.
+        // Outside a transaction block, a script is one implicit transaction, so the error rolls
+        // back the earlier statements.
         session
             .batch_execute("ROLLBACK; CREATE TEMP TABLE u (id int)")
             .await?;

@@ -1,8 +1,8 @@
-//! A worker of the claim library in a process of its own, for tests that kill it.
+//! A worker that runs the claim library in a separate process, for tests that kill it.
 //!
-//! It tells on standard output what it is about to do, one line each, so that whoever reads knows
-//! where it stood when it was killed: `connected BACKEND`, `claiming`, `handling ID`, `settling ID`, then
-//! `settled ID` or `unsure ID`. It ends when its standard input does.
+//! Before each action it prints one line to standard output, so the parent knows which phase it was
+//! in when it was killed: `connected BACKEND`, `claiming`, `handling ID`, `settling ID`, then
+//! `settled ID` or `unsure ID`. It exits when its standard input is closed.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -23,22 +23,23 @@ use rowlock_real::{
 
 use crate::block_on;
 
-/// Set for a child process of these tests: what kind of worker it shall be, see [`Order`].
+/// The environment variable that makes a child process run as a worker. It holds a serialized
+/// [`WorkerConfig`].
 pub(crate) const WORKER: &str = "ROWLOCK_TEST_WORKER";
 
-/// What a worker is told.
+/// The configuration of a worker process.
 #[derive(Clone, Debug)]
 pub(crate) struct WorkerConfig {
     pub(crate) dialect: Dialect,
-    /// The socket, the socket's directory (PostgreSQL), or the file (SQLite).
+    /// The socket (MySQL), the socket directory (PostgreSQL) or the database file (SQLite).
     pub(crate) path: String,
     pub(crate) database: String,
     pub(crate) table: String,
     pub(crate) strategy: ClaimStrategy,
     pub(crate) name: String,
-    /// How many tasks of this process claim.
+    /// The number of claiming tasks in the process.
     pub(crate) tasks: usize,
-    /// How long a handler takes at most, and half of it at least.
+    /// The maximum duration of a handler. The minimum is half of it.
     pub(crate) handler_duration: Duration,
     pub(crate) mutation: Option<Mutation>,
 }
@@ -57,7 +58,7 @@ const DIALECTS: [Dialect; 4] = [
 ];
 
 impl WorkerConfig {
-    /// As the value of [`WORKER`].
+    /// Serializes the configuration as the value of [`WORKER`].
     pub(crate) fn serialize(&self) -> String {
         let form = STRATEGIES.iter().find(|(_, form)| *form == self.strategy);
         [
@@ -105,7 +106,7 @@ impl WorkerConfig {
         })
     }
 
-    /// Where the worker, and whoever looks after it, connects to.
+    /// Returns the connector used by the worker and its supervisor.
     pub(crate) fn connector(&self) -> Connector {
         match self.dialect {
             Dialect::Postgres => {
@@ -121,7 +122,7 @@ impl WorkerConfig {
         }
     }
 
-    /// The table as the library is told of it.
+    /// Returns the table description for the claim library.
     fn table(&self) -> Table {
         let table = Table::new(self.table.as_str(), "id");
         let table = table.attempt("attempt").processed_at("done_at");
@@ -134,11 +135,11 @@ impl WorkerConfig {
 }
 
 fn report(line: &str) {
-    // Standard output is flushed at the end of each line. Who reads may be gone; then so are we, soon.
+    // Standard output is line-buffered. If the reader is gone, this process will exit soon too.
     println!("{line}");
 }
 
-/// The live host, telling of each connection.
+/// A live host that reports each new connection.
 #[derive(Clone)]
 struct ReportingHost(LiveHost);
 
@@ -187,19 +188,19 @@ impl Host for ReportingHost {
     }
 }
 
-/// What the child process does.
+/// The main function of the child process.
 pub(crate) fn run(config: &str) {
-    let config = WorkerConfig::parse(config).expect("an order that is understood");
+    let config = WorkerConfig::parse(config).expect("the worker configuration is valid");
     let stop = Arc::new(AtomicBool::new(false));
     let stop_flag = Arc::clone(&stop);
     std::thread::spawn(move || {
-        // Ends when who started us lets go of the pipe, or dies.
+        // Returns when the parent closes the pipe or dies.
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
         stop_flag.store(true, Ordering::Relaxed);
     });
     block_on(async {
         let keys = KeyTable::new();
-        let queue = Queue::open(&config, keys).expect("the table is described");
+        let queue = Queue::open(&config, keys).expect("the table description is valid");
         let queue = Arc::new(queue);
         let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
         let tasks = (0..config.tasks).map(|_| {
@@ -224,7 +225,7 @@ pub(crate) fn run(config: &str) {
     });
 }
 
-/// What is done for a job: nothing, for a while.
+/// A job handler that only sleeps.
 struct Work {
     host: ReportingHost,
     handler: Duration,
@@ -240,14 +241,14 @@ impl Work {
     }
 }
 
-/// A queue of any form.
+/// A queue with any claim strategy.
 enum Queue {
     RowLock(RowLock<ReportingHost>),
     Lease(Lease<ReportingHost>),
     Advisory(Advisory<ReportingHost>),
 }
 
-/// Rows a claim.
+/// The maximum number of rows per claim.
 const LIMIT: u32 = 2;
 
 impl Queue {
@@ -282,7 +283,7 @@ impl Queue {
         })
     }
 
-    /// Claims, handles, settles; how many rows were claimed.
+    /// Claims, handles and settles a batch of rows. Returns the number of rows claimed.
     async fn round(&self, work: &Work) -> Result<usize, ClaimError> {
         match self {
             Queue::RowLock(queue) => {
@@ -324,7 +325,7 @@ impl Queue {
     }
 }
 
-/// Tells how settlements ended; errors that tell of more than these rows are passed on.
+/// Reports the outcome of a settlement for each row. Fatal errors are propagated.
 fn report_settlement(ids: &[Value], result: Result<(), ClaimError>) -> Result<(), ClaimError> {
     let word = match result {
         Ok(()) => "settled",

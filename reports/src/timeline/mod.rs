@@ -1,4 +1,5 @@
-//! A schedule for a person: one column a session, one event a row, time downwards.
+//! Renders a schedule as a timeline, with one column per session and one row per event. Time runs
+//! downward.
 //!
 //! ```text
 //!         worker-1                        worker-2
@@ -8,7 +9,7 @@
 //!      3                                  take: UPDATE job SET … WHERE …
 //!                                         → waits for worker-1
 //!      4  commit: COMMIT → ok             │
-//! ●    5                                  take goes on → 1 affected
+//! ●    5                                  take resumes → 1 affected
 //!      6  ──────── worker-1 crashes ───────────────────────────────────
 //! ```
 
@@ -22,30 +23,30 @@ use crate::layout::{duration, padding, truncate, width};
 use crate::shorten::{one_line, shorten};
 use crate::style::{Palette, paint};
 
-/// The narrowest useful column.
+/// The minimum width of a session's column.
 const MIN_COLUMN_WIDTH: usize = 18;
-/// Blanks between two columns.
+/// The number of spaces between two columns.
 const GAP: usize = 2;
 
-/// What to draw, and how.
+/// A timeline to render: its events and display options.
 #[derive(Clone, Debug)]
 pub struct Timeline<'a> {
     /// The events, in order.
     pub frames: &'a [Frame],
-    /// Indices of the events that make up a violation.
+    /// The indexes of the events to highlight as part of a violation.
     pub highlighted: &'a [usize],
-    /// A remark to an event, by index: what a replay saw instead, for example.
+    /// Annotations by event index, such as the outcome that a replay saw instead.
     pub notes: BTreeMap<usize, String>,
-    /// Columns of the terminal.
+    /// The terminal width, in columns.
     pub width: usize,
-    /// Colours.
+    /// The colors to use.
     pub palette: Palette,
-    /// List every statement in full, not only those that were shortened.
+    /// Whether to list every statement in full, not only those that were shortened.
     pub verbose: bool,
 }
 
 impl<'a> Timeline<'a> {
-    /// Lanes of `frames` without marks, remarks and colour.
+    /// Creates a timeline of `frames` with no highlights, annotations or color.
     pub fn new(frames: &'a [Frame], width: usize) -> Timeline<'a> {
         Timeline {
             frames,
@@ -57,8 +58,8 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// The lanes, and below them the statements that had to be shortened. Ends with a newline
-    /// unless there is no event.
+    /// Renders the timeline, followed by the full text of any shortened statements. The result ends
+    /// with a newline unless there are no events.
     pub fn render(&self) -> String {
         if self.frames.is_empty() {
             return String::new();
@@ -75,7 +76,7 @@ impl<'a> Timeline<'a> {
         out
     }
 
-    /// Outcomes that may have been cut, in full.
+    /// Lists in full the outcomes that may have been truncated.
     fn outcomes(&self) -> String {
         let mut out = String::new();
         for (index, frame) in self.frames.iter().enumerate() {
@@ -93,7 +94,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Statements in full, each once, with the numbers of its events.
+    /// Lists statements in full, each once, with the numbers of the events that ran it.
     fn statements(&self, shortened: &[bool]) -> String {
         let mut order: Vec<&Statement> = Vec::new();
         let mut numbers: Vec<Vec<String>> = Vec::new();
@@ -135,11 +136,11 @@ impl<'a> Timeline<'a> {
     }
 }
 
-/// The text as written, indented, with its arguments.
+/// Formats a statement as written, indented, followed by its arguments.
 fn format_statement(statement: &Statement, indent: usize) -> String {
     let mut out = String::new();
     let lines: Vec<&str> = statement.sql.trim().lines().collect();
-    // Blanks that all following lines share belong to the file the statement came from.
+    // Strip the indentation common to all later lines, which comes from the source file.
     let shared = lines.iter().skip(1).filter(|l| !l.trim().is_empty());
     let shared = shared
         .map(|l| l.len() - l.trim_start_matches(' ').len())
@@ -161,13 +162,13 @@ fn format_statement(statement: &Statement, indent: usize) -> String {
     out
 }
 
-/// One line of a cell.
+/// One line of an event's text in its column.
 struct Cell {
     text: String,
     style: Style,
 }
 
-/// The text under construction, and which sessions are blocked at this point.
+/// The output so far, and the sessions that are blocked at the current row.
 struct Renderer<'a> {
     timeline: &'a Timeline<'a>,
     labels: Vec<&'a str>,
@@ -216,7 +217,8 @@ impl<'a> Renderer<'a> {
         self.update_blocked(frame);
     }
 
-    /// Crashes, clock moves and the like concern more than one session: a line across all lanes.
+    /// Draws an event that is not confined to one session, such as a crash or a clock advance, as a
+    /// rule across all columns.
     fn full_width_line(&mut self, index: usize, frame: &Frame, text: &str) {
         let total =
             self.column_width * self.labels.len() + GAP * self.labels.len().saturating_sub(1);
@@ -253,7 +255,7 @@ impl<'a> Renderer<'a> {
         self.note(index, column_index);
     }
 
-    /// All lanes at one line: the cell in its own, bars where a session is blocked.
+    /// Draws one line: the cell in its own column, and a bar in the column of each blocked session.
     fn row(&self, column_index: usize, cell: &Cell) -> String {
         let mut line = String::new();
         for i in 0..self.labels.len() {
@@ -301,7 +303,7 @@ impl<'a> Renderer<'a> {
         format!("{mark} {number}  ")
     }
 
-    /// Keeps track of who is blocked after this event.
+    /// Updates the set of blocked sessions after an event.
     fn update_blocked(&mut self, frame: &Frame) {
         let ended = matches!(frame.kind, EventKind::Notice | EventKind::Kill);
         for (label, blocked) in self.labels.iter().zip(&mut self.blocked) {
@@ -323,7 +325,8 @@ impl<'a> Renderer<'a> {
     }
 }
 
-/// The sessions in the order in which they first act, those of one process side by side.
+/// Returns the session labels in order of first appearance, keeping the sessions of one process
+/// adjacent.
 fn labels(frames: &[Frame]) -> Vec<&str> {
     let process = |label: &str| label.split('/').next().unwrap_or_default().to_owned();
     let mut labels: Vec<&str> = Vec::new();
@@ -332,7 +335,7 @@ fn labels(frames: &[Frame]) -> Vec<&str> {
         if label.is_empty() || labels.contains(&label) {
             continue;
         }
-        // A crash names the process, which is no lane of its own if its sessions are.
+        // A crash names a process, which does not get a column separate from its sessions.
         if frame.kind == EventKind::Crash {
             continue;
         }
@@ -345,17 +348,18 @@ fn labels(frames: &[Frame]) -> Vec<&str> {
     labels
 }
 
-/// How much of what an observer sees is drawn.
+/// The maximum display width of an observer query's result.
 const OBSERVED_WIDTH: usize = 60;
 
-/// The text of an event that is drawn across all lanes.
+/// Returns the text of an event that spans all columns, or `None` if the event belongs in one
+/// column.
 fn full_width_text(frame: &Frame) -> Option<String> {
     let actor = &frame.actor;
     let text = match frame.kind {
         EventKind::Crash => format!("{actor} crashes"),
-        EventKind::Notice => format!("the server notices that {actor} is gone"),
-        EventKind::Kill => format!("the server ends the session of {actor}"),
-        EventKind::Advance(micros) => format!("the clock moves by {}", duration(micros)),
+        EventKind::Notice => format!("the server detects that {actor} disconnected"),
+        EventKind::Kill => format!("the server terminates the session of {actor}"),
+        EventKind::Advance(micros) => format!("the clock advances by {}", duration(micros)),
         EventKind::Observe => {
             let outcome = frame
                 .outcome
@@ -368,7 +372,7 @@ fn full_width_text(frame: &Frame) -> Option<String> {
             let how = match loss {
                 Loss::NotArrived => "before its statement arrives",
                 Loss::ReplyLost => "after its statement took effect",
-                Loss::StillRunning => "while its statement is still to run",
+                Loss::StillRunning => "before its statement runs on the server",
             };
             match &frame.step {
                 Some(step) => format!("{actor} loses its connection {how}: {step}"),
@@ -389,7 +393,7 @@ fn full_width_text(frame: &Frame) -> Option<String> {
     Some(text)
 }
 
-/// The lines of an event in its lane, and whether its statement was shortened.
+/// Returns the lines of an event in its column, and whether its statement was shortened.
 fn cells(frame: &Frame, limit: usize, palette: Palette) -> (Vec<Cell>, bool) {
     let action = action_text(frame);
     let (outcome, style) = match &frame.outcome {
@@ -443,7 +447,8 @@ fn cells(frame: &Frame, limit: usize, palette: Palette) -> (Vec<Cell>, bool) {
     (cells, shortened)
 }
 
-/// A statement with its outcome on one line is coloured only where the outcome calls for it.
+/// Returns the style for a statement and outcome that share a line. Only failures and waits are
+/// colored.
 fn joined_style(frame: &Frame, outcome: Style) -> Style {
     match frame.outcome.as_ref().map(|outcome_text| outcome_text.tone) {
         Some(Tone::Done) | None => Style::new(),
@@ -451,19 +456,19 @@ fn joined_style(frame: &Frame, outcome: Style) -> Style {
     }
 }
 
-/// What happens, before the statement: the step's name or a verb.
+/// Returns the text that precedes the statement: the step name, a verb, or both.
 fn action_text(frame: &Frame) -> String {
     let step = frame.step.as_deref().unwrap_or_default();
     let with = |verb: &str| format!("{step} {verb}").trim_start().to_owned();
     match frame.kind {
-        EventKind::Resume | EventKind::Continue => with("goes on"),
+        EventKind::Resume | EventKind::Continue => with("resumes"),
         EventKind::Route(backend) => {
             with(&format!("on server connection {}", u16::from(backend) + 1))
         }
         EventKind::Deadlock => with("is the deadlock victim"),
-        EventKind::Expire => with("runs into its timeout"),
+        EventKind::Expire => with("times out"),
         EventKind::Late => with("runs late"),
-        EventKind::Cancel => with("is cancelled"),
+        EventKind::Cancel => with("is canceled"),
         EventKind::Step if frame.statement.is_none() && step.is_empty() => "wakes".to_owned(),
         _ => step.to_owned(),
     }

@@ -1,5 +1,5 @@
-//! Golden lanes of hand-made schedules. `UPDATE_EXPECT=1 cargo test -p rowlock-reports` rewrites
-//! them; review the difference.
+//! Golden tests that render hand-written schedules. Run
+//! `UPDATE_EXPECT=1 cargo test -p rowlock-reports` to update them, and review the diff.
 
 use expect_test::expect;
 use rowlock_model::schedule::{Choice, Event, ProcessId, RequestId, SessionId};
@@ -7,7 +7,8 @@ use rowlock_model::{Column, DbError, Outcome, QueryResult, Value};
 
 use super::*;
 
-/// With a first line that is not indented: expectations lose the indentation that all lines share.
+/// Renders a timeline below an unindented first line, because `expect!` strips the indentation
+/// common to all lines.
 fn render(timeline: &Timeline<'_>) -> String {
     format!("lanes:\n{}", timeline.render())
 }
@@ -243,7 +244,7 @@ fn color_does_not_affect_alignment() {
     assert_eq!(plain, stripped);
 }
 
-/// Removes `ESC [ .. m`.
+/// Removes ANSI color sequences (`ESC [ .. m`).
 fn strip_ansi(text: &str) -> String {
     let mut out = String::new();
     let mut chars = text.chars();

@@ -1,4 +1,4 @@
-//! Checkpoints of long searches in a file.
+//! Saves the progress of a long search to a file and resumes from it.
 
 use std::fs;
 use std::io;
@@ -11,7 +11,7 @@ use rowlock_scenarios::{Case, Scenario};
 
 use crate::run::ExploreOptions;
 
-/// Where checkpoints are kept, and how often they are written.
+/// The checkpoint file and the interval between saves.
 #[derive(Clone, Debug)]
 pub struct Checkpoint {
     /// The checkpoint file. The search resumes from it if it exists.
@@ -20,13 +20,14 @@ pub struct Checkpoint {
     pub interval: Duration,
 }
 
-/// What a checkpoint is of: another file, case or question has another name.
+/// Returns the header that identifies a checkpoint. It differs for another scenario file, case, set
+/// of guarantees, symmetry setting or Rowlock version.
 pub(crate) fn header(scenario: &Scenario, case: &Case, mode: &ExploreOptions) -> String {
     let guarantees: Vec<&str> = mode.guarantees.iter().map(|g| g.name()).collect();
     let version = env!("CARGO_PKG_VERSION");
     let symmetry = mode.reductions.symmetry;
     let text = &scenario.source.text;
-    // FNV-1a, 64 bits: enough to notice that the file was changed.
+    // 64-bit FNV-1a is enough to detect that the file has changed.
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     });
@@ -38,11 +39,11 @@ pub(crate) fn header(scenario: &Scenario, case: &Case, mode: &ExploreOptions) ->
     )
 }
 
-/// Explores with checkpoints, from where the file says if there is one. When the question is answered
-/// the file is removed.
+/// Runs the search with periodic checkpoints, resuming from the checkpoint file if it exists. The
+/// file is removed once the search completes.
 ///
 /// # Errors
-/// The file cannot be read or written, or is of something else.
+/// Fails if the file cannot be read or written, or belongs to a different search.
 pub(crate) fn explore(
     explorer: Explorer,
     checkpoint: &Checkpoint,
@@ -63,7 +64,10 @@ pub(crate) fn explore(
         Some(bytes) => match bytes.strip_prefix(header.as_bytes()) {
             Some(rest) => Some(rest),
             None => {
-                return Err("this is a checkpoint of another case, question or version".to_owned());
+                return Err(
+                    "the checkpoint belongs to a different case, configuration or version"
+                        .to_owned(),
+                );
             }
         },
     };
@@ -76,12 +80,12 @@ pub(crate) fn explore(
         due
     };
     let mut save = |bytes: &[u8]| -> Result<(), String> {
-        // A process that dies while it writes leaves the old checkpoint.
+        // Write and rename, so that a crash during the write leaves the old checkpoint intact.
         let new = file.with_extension("new");
         let written = fs::write(&new, [header.as_bytes(), bytes].concat());
         written
             .and_then(|()| fs::rename(&new, file))
-            .map_err(|error| format!("the checkpoint cannot be written: {error}"))
+            .map_err(|error| format!("cannot write the checkpoint: {error}"))
     };
     let mut checkpoints = Checkpoints {
         due: &mut due,

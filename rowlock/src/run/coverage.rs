@@ -1,6 +1,6 @@
-//! What an exploration never put to the test, though its file asks for it: steps that never run or
-//! always fail, events that never happen. A property says little about a program that never got
-//! that far, so `holds` is told together with it.
+//! Tracks the parts of a scenario that an exploration never exercised: steps that never run or
+//! always fail, and events that never occur. A property proves little if the relevant code never
+//! ran, so these findings are reported as notes next to a `holds` verdict.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,41 +14,41 @@ use rowlock_scenarios::scenario::{Body, Process, Property, Step, StepAction, Tes
 use rowlock_scenarios::script::PropertyEvent;
 use rowlock_scenarios::sql_text::statements;
 
-/// What was seen of each step and each event, over all interleavings.
+/// The coverage of steps and events, accumulated over all interleavings.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
-    /// One for each group of like processes.
+    /// One entry per group of identical processes.
     groups: Vec<Group>,
-    /// For each process of the case, its place in `groups`.
+    /// The index into `groups` for each process of the case.
     group_of: Vec<usize>,
-    /// For each property, whether its event happened; true if it has none.
+    /// For each property, whether its event occurred. True for properties without an event.
     event_occurred: Vec<bool>,
-    /// Nothing is left to be seen.
+    /// Whether every step has succeeded and every event has occurred.
     complete: bool,
 }
 
 #[derive(Debug)]
 struct Group {
-    /// A process of the group; they differ in their label only.
+    /// A representative process. The members of a group differ only in their labels.
     process: Process,
-    /// As many as it has steps.
+    /// The coverage of each step of the process.
     steps: Vec<StepCoverage>,
-    /// The step that a deadlock was first seen to end.
+    /// The first step observed to fail with a deadlock.
     deadlock: Option<usize>,
 }
 
-/// What became of a step.
+/// The best outcome observed for a step.
 #[derive(Clone, Debug, Default)]
 enum StepCoverage {
     #[default]
     NeverRun,
-    /// Sent, and never answered but with errors; the first one, if it was answered.
+    /// The step was sent but never succeeded. Holds its first error, if it returned at all.
     NeverSucceeded(Option<DbError>),
     Succeeded,
 }
 
 impl Coverage {
-    /// Nothing was seen yet of `case`.
+    /// Creates an empty coverage record for `case`.
     pub(crate) fn new(case: &Case) -> Coverage {
         let is_query = |property: &Property| matches!(property.test, Test::Sql(_));
         let mut record = Coverage {
@@ -123,8 +123,8 @@ impl Coverage {
             && self.event_occurred.iter().all(|h| *h)
     }
 
-    /// What is worth saying beside a verdict that no property is violated, one sentence each.
-    /// `asked` are guarantees that the file does not ask for.
+    /// Returns the notes, one sentence each, to print next to a verdict without a violation.
+    /// `asked` lists the guarantees requested in addition to those in the file.
     pub(crate) fn notes(&self, case: &Case, asked: &[Guarantee], source: &str) -> Vec<String> {
         let mut notes: Vec<String> = (self.groups.iter())
             .flat_map(|group| group.notes(case, source))
@@ -135,7 +135,7 @@ impl Coverage {
         notes
     }
 
-    /// Properties that allow an event which never happens.
+    /// Returns a note for each property that permits an event that never occurred.
     fn unexercised_event_notes(&self, case: &Case) -> Vec<String> {
         let is_actor = |process: &Process| matches!(process.body, Body::Actor { .. });
         if case.processes.iter().any(is_actor) {
@@ -143,7 +143,7 @@ impl Coverage {
         }
         let properties = case.properties.iter().zip(&self.event_occurred);
         let idle = properties.filter(|(property, happened)| match &property.test {
-            // An event that must not happen at all is fine if it never does.
+            // A forbidden event is expected never to occur.
             Test::Event(event) => {
                 !**happened && property.when != When::Sometimes && event.at_most != Some(0)
             }
@@ -151,7 +151,7 @@ impl Coverage {
         });
         idle.map(|(property, _)| {
             format!(
-                "`{}` was never put to the test: its event never happened",
+                "`{}` was never exercised: its event never occurred",
                 property.name
             )
         })
@@ -159,7 +159,7 @@ impl Coverage {
     }
 }
 
-/// What helps against a verdict of `vacuous` for which the steps themselves give no reason.
+/// Returns a hint for a `vacuous` verdict that step coverage does not explain.
 pub(crate) fn vacuous_hint(case: &Case, reason: &str) -> Option<String> {
     let is_endless = |process: &&Process| match &process.body {
         Body::Steps(program) => program.repeat && program.until.is_none() && program.rounds == 0,
@@ -168,18 +168,19 @@ pub(crate) fn vacuous_hint(case: &Case, reason: &str) -> Option<String> {
     if reason.starts_with("no run came to its end") {
         let process = case.processes.iter().find(is_endless)?;
         return Some(format!(
-            "`{}` repeats for ever; give it an `until`, or `bounds = {{ rounds = 2 }}`",
+            "`{}` repeats forever; add an `until` condition or set `bounds = {{ rounds = 2 }}`",
             process.group
         ));
     }
     (reason == "nothing contended").then(|| {
-        "no two processes ever met at a row or a lock; if that is how it should be, say \
+        "no two processes ever conflicted on a row or a lock; if this is intended, set \
          `contention = \"none\"`"
             .to_owned()
     })
 }
 
-/// `can finish` takes a run that sleeps when the clock may not move any more for one that would finish.
+/// Returns a note if `can finish` is checked on a polling loop that sleeps. The check assumes that
+/// a process still asleep when the clock budget is exhausted would finish.
 fn sleeping_poll_note(case: &Case, asked: &[Guarantee]) -> Option<String> {
     let sleeps = |step: &Step| matches!(step.action, StepAction::Sleep(_));
     let polls = |process: &&Process| match &process.body {
@@ -188,12 +189,15 @@ fn sleeping_poll_note(case: &Case, asked: &[Guarantee]) -> Option<String> {
     };
     let process = case.processes.iter().find(polls)?;
     let mut wanted = case.guarantees.iter().chain(asked);
-    wanted.any(|wanted| *wanted == Guarantee::CanFinish).then(|| {
-        format!(
-            "`can finish` cannot tell whether `{}` goes round for ever, because it sleeps; ask again without the sleep",
-            process.group
-        )
-    })
+    wanted
+        .any(|wanted| *wanted == Guarantee::CanFinish)
+        .then(|| {
+            format!(
+                "`can finish` cannot determine whether `{}` loops forever, because it sleeps; \
+             check again without the sleep",
+                process.group
+            )
+        })
 }
 
 fn no_property_note(case: &Case) -> Option<String> {
@@ -202,14 +206,15 @@ fn no_property_note(case: &Case) -> Option<String> {
         || !case.guarantees.is_empty()
         || case.processes.iter().any(is_actor);
     (!asks).then(|| {
-        "there is no property: this says only that nobody is stuck; write an [[always]] or [[at_end]], \
-         or ask with `guarantees`"
+        "no property is defined, so this only shows that no process gets stuck; add a \
+         [[never]] or [[at_end]] property, or set `guarantees`"
             .to_owned()
     })
 }
 
 impl StepCoverage {
-    /// Only statements are watched.
+    /// Returns the initial coverage of a step. Only SQL statements are tracked; other steps count
+    /// as covered.
     fn initial(step: &Step) -> StepCoverage {
         match step.action {
             StepAction::Sql(_) | StepAction::Batch(_) => StepCoverage::NeverRun,
@@ -219,7 +224,8 @@ impl StepCoverage {
         }
     }
 
-    /// Takes note of an answer, or of a wait; says whether that is the first time that it worked.
+    /// Records a response, or a lock wait if there is none. Returns whether this is the step's
+    /// first success.
     fn record(&mut self, answer: Option<&Response>) -> bool {
         match (&*self, answer.map(Response::error)) {
             (StepCoverage::Succeeded, _) => false,
@@ -240,7 +246,7 @@ impl Group {
     fn notes(&self, case: &Case, source: &str) -> Vec<String> {
         let name = &self.process.group;
         let mut notes = Vec::new();
-        // What comes after a step that nobody gets past needs no note of its own.
+        // Steps after one that no process gets past need no note of their own.
         let mut reachable = true;
         let mut asleep = false;
         let mut skipped: Vec<(&str, Vec<&str>)> = Vec::new();
@@ -248,8 +254,8 @@ impl Group {
             match (&step.action, coverage) {
                 (StepAction::Sleep(_), _) if case.bounds.clock == 0 => {
                     notes.push(format!(
-                        "`{name}` never wakes up from `{}`: the time stands still; `bounds = {{ clock = 1 }}` \
-                         lets it move once",
+                        "`{name}` never wakes up from `{}` because the clock never \
+                         advances; set `bounds = {{ clock = 1 }}` to allow one advance",
                         step.name
                     ));
                     (reachable, asleep) = (false, true);
@@ -293,20 +299,21 @@ impl Group {
 }
 
 impl Group {
-    /// A deadlock that ends the process, while no property minds.
+    /// Returns a note if a deadlock can terminate the process without violating any property.
     fn unhandled_deadlock_note(&self) -> Option<String> {
         let step = &self.process.steps()[self.deadlock?];
         let handled = step.continue_on_error || step.retry.contains(&ErrorClass::Deadlock);
         (!handled).then(|| {
             format!(
-                "a deadlock can end `{}` at `{}`; `--guarantee 'no deadlock'` shows how",
+                "a deadlock can abort `{}` at `{}`; use `--guarantee 'no deadlock'` to see \
+                 a counterexample",
                 self.process.group, step.name
             )
         })
     }
 }
 
-/// The functions that tell the time, as the databases name them.
+/// The SQL functions that read the clock, across all dialects.
 const CLOCK_FUNCTIONS: [&str; 10] = [
     "now(",
     "current_timestamp",
@@ -320,7 +327,8 @@ const CLOCK_FUNCTIONS: [&str; 10] = [
     "unixepoch(",
 ];
 
-/// A search that depends on the time, in an exploration in which none passes: no lease ever runs out.
+/// Returns a note if a `WHERE` clause reads the clock but the clock never advances, so that no
+/// lease can expire.
 fn frozen_clock_note(process: &Process, case: &Case) -> Option<String> {
     if case.bounds.clock > 0 {
         return None;
@@ -338,22 +346,23 @@ fn frozen_clock_note(process: &Process, case: &Case) -> Option<String> {
     };
     let step = process.steps().iter().find(by_time)?;
     Some(format!(
-        "`{}` of `{}` asks for the time, which stands still; `bounds = {{ clock = 1 }}` lets it move once",
+        "`{}` of `{}` reads the clock, but the clock never advances; set `bounds = {{ clock \
+         = 1 }}` to allow one advance",
         step.name, process.group
     ))
 }
 
-/// Transactions that are left open, one sentence each.
+/// Returns one note per process group that leaves a transaction open.
 pub(crate) fn open_transaction_notes(case: &Case) -> Vec<String> {
     let mut notes: Vec<String> = (case.processes.iter())
         .filter_map(|process| uncommitted_note(process, case))
         .collect();
-    // Processes of one group say the same.
+    // Processes in the same group produce identical notes.
     notes.dedup();
     notes
 }
 
-/// A transaction that its process begins and leaves open.
+/// Returns a note if the process begins a transaction and never ends it.
 fn uncommitted_note(process: &Process, case: &Case) -> Option<String> {
     let first_words = |step: &Step| -> Vec<String> {
         let text = match &step.action {
@@ -373,13 +382,15 @@ fn uncommitted_note(process: &Process, case: &Case) -> Option<String> {
     let open = has(&["BEGIN", "START"]) && !has(&["COMMIT", "END", "ROLLBACK", "ABORT", "CLOSE"]);
     open.then(|| {
         format!(
-            "`{}` begins a transaction and never commits it: nobody else sees what it writes",
+            "`{}` begins a transaction but never commits it, so no other session sees its \
+             writes",
             process.group
         )
     })
 }
 
-/// Fills a [`Record`]; no property, and no part of the explored state.
+/// A monitor that fills in a [`Coverage`] record. It checks no property and adds nothing to the
+/// explored state.
 pub(crate) struct CoverageMonitor(pub(crate) Rc<RefCell<Coverage>>);
 
 impl Monitor for CoverageMonitor {
@@ -400,8 +411,9 @@ impl Monitor for CoverageMonitor {
         MonitorResult::Ok
     }
 
-    /// It is asked for every event, and that is all it needs: in which order events come does not
-    /// matter to it, so none has to be tried in every order for its sake.
+    /// Records the observation and reports it as ignored. The explorer calls this for every
+    /// observation, and coverage does not depend on their order, so this monitor does not restrict
+    /// partial-order reduction.
     fn ignores(&self, observation: &Observation<'_>) -> bool {
         self.0.borrow_mut().record(observation);
         true

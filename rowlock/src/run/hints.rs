@@ -1,5 +1,5 @@
-//! Violations that say more about the file than about the program: a query that returns a row whatever
-//! happens, a transaction that nobody ends.
+//! Hints for violations that probably stem from a mistake in the scenario file, such as a query
+//! that always returns a row or a transaction that is never ended.
 
 use rowlock_model::Dialect;
 use rowlock_model::verdict::Violation;
@@ -9,7 +9,7 @@ use rowlock_scenarios::sql_text::skip_quoted_or_comment;
 
 use crate::run::coverage;
 
-/// What is worth saying beside a violation, one sentence each.
+/// Returns the hints, one sentence each, to print next to a violation.
 pub(crate) fn notes(case: &Case, violation: &Violation) -> Vec<String> {
     if violation.property == "stuck" {
         return coverage::open_transaction_notes(case);
@@ -20,22 +20,23 @@ pub(crate) fn notes(case: &Case, violation: &Violation) -> Vec<String> {
     };
     if always_returns_a_row(&query.text, case.database) {
         return vec![format!(
-            "the query of `{}` returns a row whatever the tables hold, and each row is a violation; say with \
-             HAVING what is wrong: `SELECT count(*) FROM job HAVING count(*) > 1`",
+            "the query of `{}` always returns a row, and every row counts as a violation; \
+             put the failure condition in a HAVING clause, as in `SELECT count(*) FROM job \
+             HAVING count(*) > 1`",
             violation.property
         )];
     }
     if violation.schedule.events.is_empty() {
         return vec![format!(
-            "`{}` is violated before anything has run: its query has to return the rows that are wrong, and \
-             none when all is well",
+            "`{}` is violated in the initial state; its query must return only the \
+             offending rows, and no rows when the property holds",
             violation.property
         )];
     }
     Vec::new()
 }
 
-/// Whether a query is an aggregate over all rows, without a condition on the result.
+/// Returns whether a query is an ungrouped aggregate with no condition on its result.
 fn always_returns_a_row(sql: &str, dialect: Dialect) -> bool {
     const AGGREGATES: [&str; 8] = [
         "count", "sum", "min", "max", "avg", "bool_and", "bool_or", "every",
@@ -59,7 +60,8 @@ fn always_returns_a_row(sql: &str, dialect: Dialect) -> bool {
         && !words.any(|word| ROW_COUNT_KEYWORDS.contains(&word))
 }
 
-/// What lies in no parentheses; quoted texts, quoted names and comments are left out as well.
+/// Returns the top-level SQL text, without parenthesized parts, string literals, quoted identifiers
+/// and comments.
 fn top_level_text(sql: &str, dialect: Dialect) -> String {
     let mut outside = String::new();
     let mut depth = 0usize;

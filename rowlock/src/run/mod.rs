@@ -58,7 +58,7 @@ pub use schedule::{schedule_file, schedule_file_name};
 
 use crate::run::coverage::{Coverage, CoverageMonitor};
 
-/// How to explore.
+/// Options for exploring a case.
 #[derive(Clone, Debug, Default)]
 pub struct ExploreOptions {
     /// Resource limits. Reaching one makes the verdict `incomplete`.
@@ -67,30 +67,30 @@ pub struct ExploreOptions {
     pub reductions: Reductions,
     /// The seed of the random mode.
     pub seed: u64,
-    /// So many random schedules instead of all.
+    /// If set, runs this many random schedules instead of an exhaustive search.
     pub random: Option<u64>,
     /// The scheduler of the random mode.
     pub strategy: Strategy,
-    /// Whether the states that random schedules meet are counted.
+    /// Whether to count the distinct states that random schedules visit.
     pub coverage: bool,
-    /// Asked of every case, beside what its file asks for.
+    /// Guarantees to check in every case, in addition to those that its file requests.
     pub guarantees: Vec<Guarantee>,
-    /// What few delays reach comes first.
+    /// Whether to use iterative delay bounding, which tries small delay bounds first.
     pub iterative: bool,
-    /// Whole runs instead of states.
+    /// Whether to use stateless DPOR instead of the stateful search.
     pub dpor: bool,
-    /// Where the search writes down how far it is.
+    /// The checkpoint file in which the search saves its progress.
     pub checkpoint: Option<Checkpoint>,
 }
 
-/// What came of it.
+/// The outcome of exploring a case.
 #[derive(Debug)]
 pub enum CaseOutcome {
-    /// A verdict, and what to know beside it.
+    /// The exploration reached a verdict. Also holds the notes to print with it.
     Done(Exploration, Vec<String>),
-    /// The simulator does not model something that the case uses.
+    /// The case uses a feature that the simulator does not support.
     Unsupported(Diagnostic),
-    /// The file is wrong in a way that shows only when it is run.
+    /// The file has an error that can only be detected by running it.
     Invalid(Diagnostic),
 }
 
@@ -151,7 +151,7 @@ pub fn check_case(
     if let Some(invalid) = invalid.take() {
         return CaseOutcome::Invalid(invalid.diagnostic(scenario));
     }
-    // To the explorer, all rounds of a script are one.
+    // The explorer does not see the iterations of a script, so fill in the bound here.
     let result = result.map(|mut exploration| {
         exploration.bounds.rounds = case.bounds.rounds;
         exploration
@@ -189,7 +189,7 @@ fn run(
     match options.random {
         None if options.iterative => explorer.run_delay_bounded(on_progress),
         None if options.dpor => explorer.run_dpor(on_progress),
-        // Nothing left out: the number of interleavings can be told.
+        // Without reductions, the exact number of interleavings can be reported.
         None if options.reductions == Reductions::NONE => {
             Ok(explorer.run_detailed(on_progress)?.exploration)
         }
@@ -225,7 +225,7 @@ fn progress_callback<'a>(
     }
 }
 
-/// Why an exploration could not be carried out, at its place in the file.
+/// Converts an exploration error into a diagnostic that points at its location in the file.
 fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> CaseOutcome {
     let mut diagnostic = Diagnostic::file(&*scenario.source.path, error.to_string());
     match error {
@@ -248,7 +248,7 @@ fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> Cas
     }
 }
 
-/// What is not modelled, at its place in the file.
+/// Builds a diagnostic that points at an unsupported feature in the file.
 fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsupported) -> Diagnostic {
     let mut diagnostic = Diagnostic::file(&*scenario.source.path, description.what.clone());
     let at = description.position.unwrap_or(0);
@@ -265,13 +265,13 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
     if span.is_some() {
         diagnostic.source = scenario.source.text.to_string();
         diagnostic.span = span;
-        diagnostic.label = "the simulator does not model this".to_owned();
+        diagnostic.label = "not supported by the simulator".to_owned();
     }
     diagnostic
 }
 
-/// Where SQL stands that is no step. The explorer says in words what it ran, at the beginning of
-/// `what`: the set-up, the query of a property, the script of a connection.
+/// Locates SQL that is not part of a step: the setup, a property's query or a connect script. The
+/// explorer names the failing SQL at the start of `description`.
 fn locate_non_step_sql(case: &Case, description: &str, at: Option<usize>) -> Option<Range<usize>> {
     let is = |kind: &str, name: &str| description.starts_with(&format!("{kind} `{name}`"));
     let property = case
@@ -280,7 +280,7 @@ fn locate_non_step_sql(case: &Case, description: &str, at: Option<usize>) -> Opt
         .find(|property| is("the query of property", &property.name));
     let text = match property.map(|property| &property.test) {
         Some(Test::Sql(text)) => text,
-        // Its bindings are sent as placeholders, so that positions are others.
+        // Bindings are rewritten to placeholders, so error positions do not match the source text.
         Some(Test::Event(event)) => return Some(event.query.as_ref()?.text.span.clone()),
         None if description.starts_with("the set-up") => case.setup.as_ref()?,
         None => {
@@ -292,27 +292,28 @@ fn locate_non_step_sql(case: &Case, description: &str, at: Option<usize>) -> Opt
     Some(at.map_or(text.span.clone(), |at| text.locate(at..at + 1)))
 }
 
-/// Statements that can never have worked: no program is written so that it meets these errors.
+/// A monitor that detects invalid SQL, such as syntax errors and unknown names. These errors
+/// indicate a mistake in the scenario rather than a concurrency bug.
 struct InvalidSqlMonitor {
     processes: Vec<Process>,
     found: Rc<RefCell<Option<InvalidStep>>>,
 }
 
-/// Such a statement.
+/// A step whose SQL is invalid, and its error.
 #[derive(Debug)]
 struct InvalidStep {
     step: Step,
     error: DbError,
 }
 
-/// Whether a statement has a syntax error or names what does not exist.
+/// Returns whether `error` is a syntax error or refers to an object that does not exist.
 fn is_invalid_sql(error: &DbError) -> bool {
     match &*error.code {
-        // PostgreSQL's class 42 as far as it is about names and types.
+        // PostgreSQL: the class 42 errors that concern syntax, names and types.
         "42601" | "42P01" | "42703" | "42804" | "42883" | "42P02" | "42P18" => true,
-        // MySQL and MariaDB: syntax, an unknown table, column, function.
+        // MySQL and MariaDB: syntax error, or unknown table, column or function.
         "1064" | "1146" | "1054" | "1305" => true,
-        // SQLite has one code for this and for more, such as a COMMIT without a transaction.
+        // SQLite also uses this code for other errors, such as COMMIT outside a transaction.
         "1" => [
             "syntax error",
             "incomplete input",
@@ -414,19 +415,20 @@ impl InvalidStep {
         }
     }
 
-    /// What helps where a binding is text because its value has no type of its own here.
+    /// Returns a hint to add a cast if the error comes from an untyped binding being treated as
+    /// text.
     fn cast_hint(&self) -> Option<String> {
         let StepAction::Sql(bound) = &self.step.action else {
             return None;
         };
         let wanted = mismatched_type(&self.error.message).filter(|_| !bound.args.is_empty())?;
         Some(format!(
-            "a binding whose value has no type of its own here is text; cast it: `:name::{wanted}`"
+            "a binding without a known type is treated as text; add a cast: `:name::{wanted}`"
         ))
     }
 }
 
-/// The other type in PostgreSQL's message that something is text and does not fit.
+/// Extracts the non-text type from a PostgreSQL type mismatch message that involves `text`.
 fn mismatched_type(message: &str) -> Option<&str> {
     if let Some(types) = message.strip_prefix("operator does not exist: ") {
         let left = types.strip_suffix(" text").and_then(|t| t.rsplit_once(' '));

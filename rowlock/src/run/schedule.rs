@@ -1,4 +1,4 @@
-//! Schedules of violations as files.
+//! Converts counterexamples into schedule files.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use rowlock_scenarios::scenario::{Test, When};
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
 use rowlock_scenarios::{Case, Scenario};
 
-/// A violation of a case with everything that a replay needs.
+/// Builds a self-contained schedule file that reproduces a violation.
 pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) -> ScheduleFile {
     let processes = case.processes.iter().map(|process| ScheduleProcess {
         label: process.label.clone(),
@@ -38,7 +38,7 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
     }
 }
 
-/// The query of a property that must return no row.
+/// Returns the query of `property` if it is one that must return no rows.
 fn check_query(case: &Case, property: &str) -> Option<std::sync::Arc<str>> {
     let property = case.properties.iter().find(|p| *p.name == *property)?;
     match (&property.test, property.when) {
@@ -47,7 +47,7 @@ fn check_query(case: &Case, property: &str) -> Option<std::sync::Arc<str>> {
     }
 }
 
-/// `job-fixed-postgres-read-committed.schedule`.
+/// Returns the schedule file name for a case, such as `job-fixed-postgres-read-committed.schedule`.
 pub fn schedule_file_name(case: &Named) -> String {
     let stem = Path::new(&case.file).file_stem().unwrap_or_default();
     let mut parts = vec![stem.to_string_lossy().into_owned()];

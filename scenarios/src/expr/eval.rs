@@ -1,4 +1,4 @@
-//! The value of an [`Expr`].
+//! Evaluates an [`Expr`], using SQL's three-valued logic.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -7,28 +7,28 @@ use rowlock_model::Value;
 
 use super::{Expr, Kind, Name, Node, Operator};
 
-/// Where the names of an expression have their values.
+/// Supplies the values of the names in an expression.
 pub trait Environment {
-    /// The value of a name.
+    /// Returns the value of `name`.
     fn value(&self, name: &Name) -> Value;
 }
 
-/// An expression has no value: the types of two operands do not go together, or a number left its
-/// range. A mistake in the file that shows only with the data.
+/// An evaluation failure: incompatible operand types or integer overflow. It indicates a mistake in
+/// the scenario file that depends on run-time values.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("{message}")]
 pub struct EvalError {
-    /// What went wrong.
+    /// The error message.
     pub message: String,
-    /// The bytes of the file that it is about.
+    /// The byte range of the expression in the file.
     pub span: Range<usize>,
 }
 
 impl Expr {
-    /// Its value.
+    /// Evaluates the expression.
     ///
     /// # Errors
-    /// Operands of types that do not go together, or overflow.
+    /// Fails on incompatible operand types or integer overflow.
     pub fn value(&self, env: &dyn Environment) -> Result<Value, EvalError> {
         match &self.node {
             Node::Literal(value) => Ok(value.clone()),
@@ -47,10 +47,10 @@ impl Expr {
         }
     }
 
-    /// Whether it is true; null counts as not.
+    /// Evaluates the expression as a condition. Null counts as false.
     ///
     /// # Errors
-    /// As [`value`](Self::value), and if it is not a condition.
+    /// Fails like [`value`](Self::value), and if the result is not a Boolean.
     pub fn holds(&self, env: &dyn Environment) -> Result<bool, EvalError> {
         Ok(self.truth(env)? == Some(true))
     }
@@ -59,7 +59,7 @@ impl Expr {
         match self.value(env)? {
             Value::Null => Ok(None),
             Value::Bool(b) => Ok(Some(b)),
-            other => Err(self.error(format!("`{other}` is neither true nor false"))),
+            other => Err(self.error(format!("`{other}` is not a boolean"))),
         }
     }
 
@@ -72,7 +72,7 @@ impl Expr {
     ) -> Result<Value, EvalError> {
         use Operator::{Add, And, Multiply, Or, Subtract};
         if matches!(operator, And | Or) {
-            // The side that decides alone; `and` is decided by false, `or` by true.
+            // Short-circuit: false decides `and`, and true decides `or`.
             let decisive = operator == Or;
             let l = left.truth(env)?;
             if l == Some(decisive) {
@@ -91,7 +91,9 @@ impl Expr {
         }
         if matches!(operator, Add | Subtract | Multiply) {
             let (Value::Int(l), Value::Int(r)) = (&l, &r) else {
-                return Err(self.error(format!("`{l}` and `{r}` are not both integers")));
+                return Err(self.error(format!(
+                    "arithmetic requires integers, found `{l}` and `{r}`"
+                )));
             };
             return self.check_overflow(match operator {
                 Add => l.checked_add(*r),
@@ -114,7 +116,7 @@ impl Expr {
     fn check_overflow(&self, value: Option<i64>) -> Result<Value, EvalError> {
         value
             .map(Value::Int)
-            .ok_or_else(|| self.error("the integer leaves 64 bits".into()))
+            .ok_or_else(|| self.error("64-bit integer overflow".into()))
     }
 
     fn error(&self, message: String) -> EvalError {
@@ -125,7 +127,7 @@ impl Expr {
     }
 }
 
-/// The order of two values of one kind; `None` if they are of different kinds.
+/// Compares two values, or returns `None` if their types are not comparable.
 fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     use rust_decimal::Decimal;
     use rust_decimal::prelude::ToPrimitive;

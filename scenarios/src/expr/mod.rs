@@ -1,7 +1,7 @@
-//! The small expression language of conditions, variables and events: see `docs/scenario.md`.
+//! The expression language for conditions, variables and events, described in `docs/scenario.md`.
 //!
-//! An [`Expr`] is resolved: every name in it is a [`Name`] that an [`Environment`] can look up, and
-//! what can be known about types when the file is read has been checked.
+//! An [`Expr`] is fully resolved: each name in it is a [`Name`] that an [`Environment`] can look
+//! up, and its types have been checked as far as is possible at parse time.
 
 mod eval;
 mod parse;
@@ -17,18 +17,18 @@ pub(crate) use parse::{Path, is_word, is_word_start, parse};
 /// A resolved expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expr {
-    /// What it computes.
+    /// The operation or value.
     pub node: Node,
-    /// Where it stands in the file.
+    /// The byte range in the file.
     pub span: Range<usize>,
 }
 
-/// One node of an expression.
+/// A node of the expression tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Node {
     /// A constant.
     Literal(Value),
-    /// A name.
+    /// A reference to a variable, step result or built-in value.
     Name(Name),
     /// `not x`.
     Not(Box<Expr>),
@@ -36,11 +36,11 @@ pub enum Node {
     Negate(Box<Expr>),
     /// `x is null`, or `x is not null` if the flag is set.
     IsNull(Box<Expr>, bool),
-    /// An operator with two sides.
+    /// A binary operation.
     Binary(Operator, Box<Expr>, Box<Expr>),
 }
 
-/// An operator with two sides.
+/// A binary operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operator {
     /// `or`
@@ -67,44 +67,44 @@ pub enum Operator {
     Multiply,
 }
 
-/// What a name stands for.
+/// The target of a resolved name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Name {
     /// The label of the process.
     Process,
-    /// The round, from 1.
+    /// The current iteration, starting at 1.
     Round,
-    /// The host's clock.
+    /// The current time on the host's clock.
     Now,
-    /// A variable of the process, by slot.
+    /// A variable of the process, by slot index.
     Var(usize),
-    /// A result of a step of the process, by slot of its [`Layout`].
+    /// A step result of the process, by slot index in its [`Layout`].
     Result(usize),
-    /// In an event: the step that was just done.
+    /// An attribute of the step that just completed. Valid only in events.
     CurrentStep(Attribute),
 }
 
-/// What can be asked of the result of a step.
+/// An attribute of a step's result.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Attribute {
-    /// Rows returned.
+    /// The number of rows returned.
     Rows,
-    /// Rows affected.
+    /// The number of rows affected.
     Affected,
-    /// The error code; empty if none.
+    /// The error code, or an empty string.
     Error,
-    /// The error class; empty if none.
+    /// The error class, or an empty string.
     Class,
-    /// Whether the step was carried out.
+    /// Whether the step was executed.
     Ran,
     /// The step's name (events only).
     Name,
-    /// A column in the first row.
+    /// The value of a column in the first row.
     Column(Arc<str>),
 }
 
 impl Attribute {
-    /// By the name that follows the dot; a quoted one is always a column.
+    /// Returns the attribute for the name after the dot. A quoted name always refers to a column.
     pub(crate) fn from_name(name: &str, quoted: bool, event: bool) -> Attribute {
         match name {
             _ if quoted => Attribute::Column(name.into()),
@@ -118,7 +118,7 @@ impl Attribute {
         }
     }
 
-    /// Its type, as far as that is known before it is evaluated.
+    /// Returns the static type of the attribute.
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Attribute::Rows | Attribute::Affected => Kind::Number,
@@ -129,25 +129,25 @@ impl Attribute {
     }
 }
 
-/// Which names stand in which slot of a process's local state.
+/// Assigns names to the slots of a process's local state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     /// The variables' names, by slot.
     pub vars: Vec<Arc<str>>,
-    /// The results that some expression or binding of the process reads: step and attribute, by
-    /// slot. Nothing else of a reply is kept, so that states that differ in nothing that the
-    /// process can see are the same state.
+    /// The step results that the process's expressions and bindings read, as a step index and
+    /// attribute per slot. The rest of each query result is discarded, so that states the process
+    /// cannot distinguish are merged.
     pub results: Vec<(usize, Attribute)>,
 }
 
-/// What is known of a value's type when the file is read.
+/// The static type of a value, as known at parse time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Number,
     Text,
     Bool,
     Time,
-    /// Null, a column, a variable.
+    /// The type is not known statically: null, a column or a variable.
     Unknown,
 }
 

@@ -1,4 +1,4 @@
-//! Text to [`Expr`]: a tokenizer and precedence climbing.
+//! Parses text into an [`Expr`], using a tokenizer and precedence climbing.
 
 use std::ops::Range;
 
@@ -7,17 +7,17 @@ use rowlock_model::Value;
 use super::{Expr, Kind, Name, Node, Operator};
 use crate::source::{Problem, Text};
 
-/// A name as written: its first part, and the part after the dot (true if that was quoted).
+/// An unresolved name: the first part and the optional part after the dot, with a flag for whether
+/// that part was quoted.
 pub(crate) struct Path<'a> {
     pub(crate) first: &'a str,
     pub(crate) second: Option<(String, bool)>,
 }
 
-/// Gives a name its meaning and its type, or says in words why there is no such name.
+/// Resolves a name to its target and type, or returns a message that explains why it is unknown.
 pub(crate) type Resolve<'a> = dyn FnMut(&Path<'_>) -> Result<(Name, Kind), String> + 'a;
 
-/// Parses an expression. `resolve` gives the meaning of each name and its type, or says in words why
-/// there is no such name.
+/// Parses an expression of type `expected`, using `resolve` to look up each name.
 pub(crate) fn parse(
     text: &Text,
     expected: Kind,
@@ -39,7 +39,7 @@ pub(crate) fn parse(
     if !kind.is_compatible_with(expected) {
         return Err(Problem::new(
             expr.span,
-            format!("expected {}, this is {}", expected.name(), kind.name()),
+            format!("expected {}, found {}", expected.name(), kind.name()),
         ));
     }
     Ok(expr)
@@ -59,10 +59,10 @@ const SYMBOLS: [&str; 15] = [
     "==", "!=", "<>", "<=", ">=", "=", "<", ">", "+", "-", "*", "(", ")", ".", ",",
 ];
 
-/// The strength of the comparisons among the operators.
+/// The precedence of the comparison operators.
 const COMPARISON_PRECEDENCE: u8 = 3;
 
-/// Nesting that a file may use; the parser is recursive.
+/// The maximum nesting depth, which bounds the parser's recursion.
 const MAX_DEPTH: usize = 64;
 
 fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
@@ -78,14 +78,17 @@ fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
             at += prefix_len(&source[at..], |c| c.is_ascii_alphanumeric() || c == '_');
             let number = source[start..at]
                 .parse()
-                .map_err(|_| Problem::new(text.locate(start..at), "not an integer of 64 bits"))?;
+                .map_err(|_| Problem::new(text.locate(start..at), "not a valid 64-bit integer"))?;
             Token::Number(number)
         } else if is_word_start(c) {
             at += prefix_len(&source[at..], is_word);
             Token::Word(source[start..at].to_owned())
         } else if c == '\'' || c == '"' {
             let (value, length) = quoted(&source[at..], c).ok_or_else(|| {
-                Problem::new(text.locate(start..source.len()), "the quote is not closed")
+                Problem::new(
+                    text.locate(start..source.len()),
+                    "unterminated quoted string",
+                )
             })?;
             at += length;
             if c == '"' {
@@ -99,7 +102,7 @@ fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
         } else {
             return Err(Problem::new(
                 text.locate(at..at + c.len_utf8()),
-                format!("`{c}` means nothing in an expression"),
+                format!("unexpected character `{c}` in expression"),
             ));
         };
         tokens.push((token, start..at));
@@ -120,7 +123,8 @@ fn prefix_len(s: &str, accept: impl Fn(char) -> bool) -> usize {
     s.find(|c| !accept(c)).unwrap_or(s.len())
 }
 
-/// The value of a quoted token (a doubled quote is one), and its length with the quotes.
+/// Returns the value of a quoted token and its length including the quotes. A doubled quote is an
+/// escaped quote.
 pub(crate) fn quoted(s: &str, quote: char) -> Option<(String, usize)> {
     let mut value = String::new();
     let mut chars = s.char_indices().skip(1).peekable();
@@ -194,12 +198,12 @@ impl Parser<'_> {
         found
     }
 
-    /// Operators that bind at least as tightly as `level`.
+    /// Parses operators with a precedence of at least `level`.
     fn binary(&mut self, level: u8) -> Result<(Expr, Kind), Problem> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
             let span = self.peek().1;
-            return Err(self.problem(span, "nested too deeply"));
+            return Err(self.problem(span, "expression is nested too deeply"));
         }
         let mut left = self.unary(level)?;
         while let Some((operator, precedence)) = self.operator() {
@@ -268,7 +272,7 @@ impl Parser<'_> {
                     return Err(Problem::new(
                         left.span.start..right.span.end,
                         format!(
-                            "the left side is {}, the right side is {}",
+                            "cannot compare {} with {}",
                             left_kind.name(),
                             right_kind.name()
                         ),
@@ -288,7 +292,7 @@ impl Parser<'_> {
         }
         Err(Problem::new(
             expr.span.clone(),
-            format!("expected {}, this is {}", expected.name(), kind.name()),
+            format!("expected {}, found {}", expected.name(), kind.name()),
         ))
     }
 
@@ -359,7 +363,7 @@ impl Parser<'_> {
             },
             Token::End => return Err(self.problem(bytes, "expected a value")),
             Token::Quoted(_) => {
-                let hint = "text is written in single quotes";
+                let hint = "use single quotes for string literals";
                 return Err(self.problem(bytes, "expected a value").help(hint));
             }
             Token::Symbol(s) => {

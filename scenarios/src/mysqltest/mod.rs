@@ -1,9 +1,9 @@
-//! mysqltest scripts: the tests of MySQL and MariaDB, run as they are on every [`Stage`].
+//! Runs unmodified mysqltest scripts, from the MySQL and MariaDB test suites, on any [`Harness`].
 //!
-//! A script is a dialogue with sessions; what the tester prints is compared with the `.result` file
-//! beside it. The subset that tests of locks and transactions use is carried out; a script that uses
-//! another command is refused, with its name. What is printed, and how a script is cut into commands,
-//! follows the manual "The MySQL Test Framework", chapter mysqltest.
+//! A script drives one or more sessions, and its output is compared with the script's `.result`
+//! file. Only the commands that lock and transaction tests use are supported; any other command is
+//! rejected by name. Parsing and output follow the mysqltest chapter of "The MySQL Test Framework"
+//! manual.
 
 mod parse;
 mod print;
@@ -13,27 +13,27 @@ use std::path::{Path, PathBuf};
 
 use crate::harness::{Harness, HarnessError};
 
-/// Why a script was not run to its end.
+/// The reason that a script stopped early.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TestError {
-    /// The stage failed.
+    /// The harness failed.
     #[error("{0}")]
     Harness(#[from] HarnessError),
-    /// The script uses something that is not carried out, or that the simulator does not model.
+    /// The script uses a command or feature that the runner or the simulator does not support.
     #[error("unsupported: {0}")]
     Unsupported(String),
-    /// The script skips itself here, and says why.
+    /// The script skipped itself, with the given reason.
     #[error("skipped: {0}")]
     Skipped(String),
-    /// The script went wrong: a statement failed that was not expected to, say.
+    /// The script failed, for example because a statement returned an unexpected error.
     #[error("line {line}: {message}")]
     Script {
-        /// The line in its file, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong.
+        /// The error message.
         message: String,
     },
-    /// A file that cannot be read.
+    /// A file could not be read.
     #[error("{0}")]
     File(String),
 }
@@ -47,17 +47,17 @@ impl TestError {
     }
 }
 
-/// A run of a script, to its end or not.
+/// The result of running a script, which may have stopped early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TestRun {
-    /// What was printed.
+    /// The output of the script.
     pub output: String,
-    /// Why it ended early.
+    /// The error that stopped the script, if any.
     pub error: Option<TestError>,
 }
 
-/// Runs a script on a stage, in an empty database. Files that it includes are looked for beside it and
-/// in `root`, the top of the test tree.
+/// Runs a script in an empty database. Included files are resolved relative to the script and to
+/// `root`, the top of the test tree.
 pub fn run(harness: &mut dyn Harness, script: &Path, root: &Path) -> TestRun {
     let mut tester = run::Tester::new(harness, root);
     let error = tester.run(script).err();
@@ -67,7 +67,8 @@ pub fn run(harness: &mut dyn Harness, script: &Path, root: &Path) -> TestRun {
     }
 }
 
-/// Files that belong to a script: `NAME.result` is beside it, or in `r` beside its folder `t`.
+/// Finds a script's `NAME.result` file, either next to the script or in the `r` directory next to
+/// its `t` directory.
 pub fn result_file(script: &Path) -> Option<PathBuf> {
     let beside = script.with_extension("result");
     let name = beside.file_name()?;
@@ -77,7 +78,7 @@ pub fn result_file(script: &Path) -> Option<PathBuf> {
         .find(|path| path.is_file())
 }
 
-/// The options of the server that a script needs (`NAME-master.opt`).
+/// Returns the server options that a script requires, from `NAME-master.opt`.
 pub fn server_options(script: &Path) -> Vec<String> {
     let name = script.file_stem().unwrap_or_default().to_string_lossy();
     let file = script.with_file_name(format!("{name}-master.opt"));
@@ -85,8 +86,8 @@ pub fn server_options(script: &Path) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// The top of the test tree of a script: the nearest folder above it that has a folder `include`, not
-/// counting those of suites.
+/// Returns the root of a script's test tree: the outermost ancestor that contains an `include`
+/// directory. Suites have their own `include` directories, which are skipped.
 pub fn test_root(script: &Path) -> Option<&Path> {
     let tops = script
         .ancestors()
@@ -94,7 +95,8 @@ pub fn test_root(script: &Path) -> Option<&Path> {
     tops.last()
 }
 
-/// The first line in which an output differs from what is expected: its number from 1, and both.
+/// Returns the first line that differs: its number, starting at 1, and the expected and actual
+/// text.
 pub fn first_difference(expected: &str, actual: &str) -> Option<(usize, String, String)> {
     let mut number = 1;
     let (mut expected, mut actual) = (expected.lines(), actual.lines());

@@ -1,27 +1,27 @@
-//! The text of a mysqltest script as commands and blocks.
+//! Parses a mysqltest script into commands and blocks.
 
 use super::TestError;
 
-/// A command, or a block of them.
+/// A command or a block of commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Node {
-    /// A command of the tester or an SQL statement.
+    /// A mysqltest command or an SQL statement.
     Command(Command),
-    /// `if` or `while`.
+    /// An `if` or `while` block.
     Block(Block),
 }
 
-/// A command of the tester or an SQL statement.
+/// A mysqltest command or an SQL statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Command {
     pub(super) line: usize,
-    /// The command in lower case; empty for a statement.
+    /// The command name in lowercase, or empty for an SQL statement.
     pub(super) word: String,
-    /// What follows the word; the whole statement.
+    /// The text after the command name, or the whole SQL statement.
     pub(super) rest: String,
-    /// All of it, as it stands in the file.
+    /// The full text, as written in the file.
     pub(super) text: String,
-    /// What ends statements here; it is printed after them.
+    /// The statement delimiter in effect, which is echoed after the statement.
     pub(super) delimiter: String,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct Block {
     pub(super) body: Vec<Node>,
 }
 
-/// The commands that are carried out; [`super::run`] says what each does.
+/// The supported commands, implemented in [`super::run`].
 const COMMANDS: &[&str] = &[
     "connect",
     "connection",
@@ -87,7 +87,7 @@ const COMMANDS: &[&str] = &[
     "vertical_results",
 ];
 
-/// Commands of the tester that are not carried out: a script that uses one is refused.
+/// The mysqltest commands that are not supported. A script that uses one is rejected.
 const UNSUPPORTED_COMMANDS: &[&str] = &[
     "append_file",
     "assert",
@@ -136,7 +136,7 @@ struct Parser<'a> {
     delimiter: String,
 }
 
-/// Reads a script.
+/// Parses a script.
 pub(super) fn parse(text: &str) -> Result<Vec<Node>, TestError> {
     let mut parser = Parser {
         text,
@@ -175,7 +175,7 @@ impl Parser<'_> {
             self.skip_whitespace();
             if self.rest().is_empty() {
                 return match in_block {
-                    true => Err(self.error("a block is not closed")),
+                    true => Err(self.error("unterminated block")),
                     false => Ok(nodes),
                 };
             }
@@ -202,7 +202,7 @@ impl Parser<'_> {
                 let end = self.rest().find('\n').unwrap_or(self.rest().len());
                 let text = self.rest()[..end].trim_end_matches('\r').to_owned();
                 self.skip_line();
-                // Anything else after two dashes is a comment.
+                // Any other text after two dashes is a comment.
                 if let Some(command) = self.command(&text, line)? {
                     nodes.push(Node::Command(command));
                 }
@@ -223,7 +223,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The word that begins here, in lower case.
+    /// Returns the word at the current position, in lowercase.
     fn word(&self) -> String {
         let word = self.rest().chars();
         let word = word.take_while(|c| c.is_ascii_alphanumeric() || *c == '_');
@@ -234,7 +234,7 @@ impl Parser<'_> {
         self.at += word.len();
         self.skip_whitespace();
         if !self.rest().starts_with('(') {
-            return Err(self.error(format!("`{word}` has no condition")));
+            return Err(self.error(format!("expected a condition after `{word}`")));
         }
         let mut depth = 0usize;
         let mut quote = None;
@@ -254,12 +254,12 @@ impl Parser<'_> {
                 _ => {}
             }
         }
-        let end = end.ok_or_else(|| self.error(format!("`{word}` has no end of its condition")))?;
+        let end = end.ok_or_else(|| self.error(format!("unterminated `{word}` condition")))?;
         let condition = self.rest()[1..end].trim().to_owned();
         self.at += end + 1;
         self.skip_whitespace();
         if !self.rest().starts_with('{') {
-            return Err(self.error(format!("`{word}` has no block")));
+            return Err(self.error(format!("expected a block after the `{word}` condition")));
         }
         self.at += 1;
         let body = self.nodes(true)?;
@@ -271,8 +271,8 @@ impl Parser<'_> {
         }))
     }
 
-    /// The text up to the delimiter outside of quotes. Blanks at the begin of its lines are left
-    /// out, as the tester does, unless the line before ends with a quote.
+    /// Reads up to the next unquoted delimiter. Like mysqltest, it strips leading whitespace from
+    /// each line unless the previous line ends with a quote.
     fn statement(&mut self) -> String {
         let mut text = String::new();
         let mut quote: Option<char> = None;
@@ -309,7 +309,7 @@ impl Parser<'_> {
         text
     }
 
-    /// The command that a text is; nothing if it is a statement or a comment.
+    /// Parses `text` as a command. Returns `None` if it is an SQL statement or a comment.
     fn command(&mut self, text: &str, line: usize) -> Result<Option<Command>, TestError> {
         let length = text
             .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
@@ -323,7 +323,7 @@ impl Parser<'_> {
         }
         let rest = &text[length..];
         let rest = match word.as_str() {
-            // Blanks at the end are printed.
+            // Trailing whitespace is part of the output.
             "echo" => rest.strip_prefix([' ', '\t']).unwrap_or(rest).trim_start(),
             _ => rest.trim(),
         };

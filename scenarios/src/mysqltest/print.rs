@@ -1,22 +1,22 @@
-//! Results as the tester prints them.
+//! Formats query results as mysqltest prints them.
 
 use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
 
-/// How results are printed.
+/// The output options set by mysqltest commands.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ResultFormat {
-    /// One line a value.
+    /// Whether to print one value per line (`vertical_results`).
     pub(super) is_vertical: bool,
-    /// Rows sorted, for one statement.
+    /// Whether to sort the rows of the next statement (`sorted_result`).
     pub(super) is_sorted: bool,
-    /// Columns (from 1) with another text in their place, for one statement.
+    /// Replacement text by column number, starting at 1, for the next statement (`replace_column`).
     pub(super) column_replacements: Vec<(usize, String)>,
-    /// Texts replaced, for one statement.
+    /// Text substitutions for the next statement (`replace_result`).
     pub(super) text_replacements: Vec<(String, String)>,
 }
 
 impl ResultFormat {
-    /// Back to what holds for every statement.
+    /// Clears the options that apply to a single statement.
     pub(super) fn reset_statement_options(&mut self) {
         self.is_sorted = false;
         self.column_replacements.clear();
@@ -30,7 +30,7 @@ impl ResultFormat {
         text
     }
 
-    /// A result set.
+    /// Formats a result set.
     pub(super) fn rows(&self, reply: &QueryResult) -> String {
         let names: Vec<&str> = reply.columns.iter().map(|c| &*c.name).collect();
         let mut rows: Vec<Vec<String>> = Vec::new();
@@ -57,7 +57,7 @@ impl ResultFormat {
         self.apply_replacements(names.join("\t") + "\n" + &lines.concat())
     }
 
-    /// `ERROR 23000: ...`
+    /// Formats an error as `ERROR 23000: ...`.
     pub(super) fn error(&self, error: &DbError) -> String {
         let (state, message) = match error.class {
             ErrorClass::ConnectionLost => ("HY000", "Lost connection to server during query"),
@@ -66,13 +66,13 @@ impl ResultFormat {
         self.apply_replacements(format!("ERROR {state}: {message}\n"))
     }
 
-    /// Other text of this statement.
+    /// Applies the current substitutions to other output of the statement.
     pub(super) fn text(&self, text: &str) -> String {
         self.apply_replacements(text.to_owned())
     }
 }
 
-/// A value as the text protocol sends it.
+/// Formats a value as the text protocol does.
 pub(super) fn text(value: &Value) -> String {
     match value {
         Value::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),

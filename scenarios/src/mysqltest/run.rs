@@ -1,4 +1,5 @@
-//! Carries scripts out.
+//! The interpreter for mysqltest scripts. It executes commands against a harness and collects their
+//! output.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,13 +13,13 @@ use super::parse::{Block, Command, Node, parse};
 use super::print::{ResultFormat, text};
 use crate::harness::{Harness, StatementResult};
 
-/// How long a statement may take.
+/// The maximum time to wait for a statement's result.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How often it is looked for its answer.
+/// The interval at which to poll for a statement's result.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The replies of a statement, and the error that ended it.
+/// The results of a statement, and the error that terminated it, if any.
 #[derive(Clone, Debug, Default)]
 struct Results {
     replies: Vec<QueryResult>,
@@ -29,7 +30,7 @@ struct Results {
 struct Connection {
     name: String,
     id: SessionId,
-    /// A statement is on its way, or its results were not asked for.
+    /// Whether a statement is in flight or its results have not been reaped yet.
     sent: bool,
     results: Option<Results>,
 }
@@ -53,25 +54,26 @@ pub(super) struct Tester<'a> {
     logs_results: bool,
     logs_connections: bool,
     shows_warnings: bool,
-    /// Whether it is told how many rows a statement affected; after the next one no more.
+    /// Whether to print affected row counts (`enable_info`), either always or for the next
+    /// statement only.
     shows_info: Info,
-    /// Users that the script made. Connections of them are root's: what privileges forbid shows in the
-    /// comparison with the result.
+    /// The users that the script created. Their connections run as root, so any behavior that
+    /// depends on privileges appears as a difference from the result file.
     users: Vec<String>,
     aborts_on_error: bool,
-    /// The errors that the next statement may end with.
+    /// The errors that the next statement is allowed to return.
     expected_errors: Vec<String>,
-    /// The next statement is only sent.
+    /// Whether the next statement is sent without waiting for its result.
     send_only: bool,
     ended: bool,
 }
 
 impl<'a> Tester<'a> {
     pub(super) fn new(harness: &'a mut dyn Harness, root: &Path) -> Tester<'a> {
-        // MariaDB's tester tells of connections unless it is told not to.
+        // MariaDB's mysqltest logs connection commands by default.
         let logs_connections = harness.dialect() == Dialect::MariaDb;
         let mut variables = BTreeMap::new();
-        // What the runner of the suites sets where none of these modes is asked for.
+        // The defaults that the suite runner sets when none of these protocol modes is enabled.
         for mode in ["CURSOR", "PS", "SP", "VIEW", "OPT_TRACE", "JSON_EXPLAIN"] {
             variables.insert(format!("{mode}_PROTOCOL"), "0".to_owned());
         }
@@ -137,7 +139,7 @@ impl<'a> Tester<'a> {
         Ok(())
     }
 
-    /// Whether a condition is true: `$x`, `!$x`, `` `query` ``, `$x == text`.
+    /// Evaluates a condition: `$x`, `!$x`, `` `query` `` or `$x == text`.
     fn eval_condition(&mut self, condition: &str, line: usize) -> Result<bool, TestError> {
         let (negated, condition) = match condition.strip_prefix('!') {
             Some(rest) => (true, rest.trim()),
@@ -170,7 +172,7 @@ impl<'a> Tester<'a> {
         Ok((!value.is_empty() && value != "0") != negated)
     }
 
-    /// The value of an expression of the tester.
+    /// Evaluates a mysqltest expression.
     fn eval(&mut self, expression: &str, line: usize) -> Result<String, TestError> {
         if let Some(query) = expression
             .strip_prefix('`')
@@ -194,7 +196,7 @@ impl<'a> Tester<'a> {
             let (Some(row), Some(column), Some(query)) = (row, column, query) else {
                 return Err(TestError::script(
                     line,
-                    "query_get_value needs three arguments",
+                    "query_get_value requires three arguments",
                 ));
             };
             let reply = self.internal_query(query.trim().trim_matches('"'), line)?;
@@ -214,7 +216,7 @@ impl<'a> Tester<'a> {
         Ok(self.expand_variables(expression))
     }
 
-    /// The text with variables replaced. One that was never set is empty.
+    /// Substitutes variables in `source`. Unset variables expand to the empty string.
     fn expand_variables(&self, source: &str) -> String {
         let mut out = String::new();
         let mut rest = source;
@@ -275,7 +277,7 @@ impl<'a> Tester<'a> {
                 let candidates = [directory.join(&name), self.root.join(&name)];
                 let found = candidates.into_iter().find(|candidate| candidate.is_file());
                 let path = found
-                    .ok_or_else(|| TestError::script(line, format!("there is no file `{name}`")))?;
+                    .ok_or_else(|| TestError::script(line, format!("file `{name}` not found")))?;
                 self.run_file(&path)?;
             }
             "error" => {
@@ -315,9 +317,9 @@ impl<'a> Tester<'a> {
         Ok(())
     }
 
-    /// Files that ask how the server was built (it has InnoDB, always), or wait for it to be done with
-    /// something. The stage waits by itself: for the end of sessions, and until whoever is busy has
-    /// an answer or is blocked.
+    /// Handles include files that check the server's build (InnoDB is always present) or wait for
+    /// the server. Returns whether `file` was handled. The harness already waits for sessions to
+    /// end and for each statement to complete or block.
     fn handle_builtin_include(&mut self, file: &str, line: usize) -> Result<bool, TestError> {
         match file.strip_prefix("include/") {
             Some(
@@ -332,8 +334,9 @@ impl<'a> Tester<'a> {
         Ok(true)
     }
 
-    /// Waits until the query in `$wait_condition` gives something true. Where it reads what the
-    /// simulator does not model, everybody is at rest, which is what it waits for.
+    /// Polls the query in `$wait_condition` until it returns true. If the simulator does not
+    /// support the query, returns immediately: every session is already idle or blocked, which is
+    /// the state that such queries wait for.
     fn wait_for_condition(&mut self, line: usize) -> Result<(), TestError> {
         const POLL_INTERVAL: Duration = Duration::from_millis(120);
         const MAX_POLLS: usize = 250;
@@ -354,7 +357,7 @@ impl<'a> Tester<'a> {
             }
             self.sleep(POLL_INTERVAL)?;
         }
-        let message = format!("what was waited for did not come: {condition}");
+        let message = format!("timed out waiting for condition: {condition}");
         Err(TestError::script(line, message))
     }
 
@@ -362,7 +365,8 @@ impl<'a> Tester<'a> {
         let (on, what) = match word.split_once('_') {
             Some(("enable", what)) => (true, what),
             Some(("disable", what)) => (false, what),
-            // About optimisers and parsers that are set up by other runners.
+            // The remaining commands concern optimizer and parser modes that other runners
+            // configure.
             _ => return,
         };
         match what {
@@ -371,7 +375,7 @@ impl<'a> Tester<'a> {
             "connect_log" => self.logs_connections = on,
             "warnings" => self.shows_warnings = on,
             "abort_on_error" => self.aborts_on_error = on,
-            // How the tester talks to the server makes no difference here.
+            // The client protocol options have no effect here.
             _ => {}
         }
     }
@@ -379,11 +383,11 @@ impl<'a> Tester<'a> {
     fn assign(&mut self, text: &str, line: usize) -> Result<(), TestError> {
         let (name, value) = text
             .split_once('=')
-            .ok_or_else(|| TestError::script(line, "`let` without `=`"))?;
+            .ok_or_else(|| TestError::script(line, "expected `=` in `let`"))?;
         let value = self.eval(value.trim(), line)?;
         let name = name.trim().trim_start_matches('$').to_owned();
         self.variables.insert(name, value);
-        // A query inside of `let` used up what was said for the next statement.
+        // A query in `let` consumes the errors expected for the next statement.
         self.expected_errors.clear();
         Ok(())
     }
@@ -422,13 +426,13 @@ impl<'a> Tester<'a> {
         let user = parts.nth(1).unwrap_or_default();
         let is_created = self.users.iter().any(|created| created == user);
         if !matches!(user, "" | "root") && !is_created {
-            let what = format!("line {line}: a connection as another user than root");
+            let what = format!("line {line}: connecting as a user other than root");
             return Err(TestError::Unsupported(what));
         }
         if self.connections.iter().any(|c| c.name == name) {
             return Err(TestError::script(
                 line,
-                format!("connection `{name}` is open"),
+                format!("connection `{name}` is already open"),
             ));
         }
         if self.logs_connections && self.logs_queries {
@@ -441,7 +445,10 @@ impl<'a> Tester<'a> {
 
     fn switch(&mut self, name: &str, line: usize) -> Result<(), TestError> {
         if !self.connections.iter().any(|c| c.name == name) {
-            return Err(TestError::script(line, format!("no connection `{name}`")));
+            return Err(TestError::script(
+                line,
+                format!("unknown connection `{name}`"),
+            ));
         }
         if self.logs_connections && self.logs_queries {
             self.print(&format!("connection {name};"));
@@ -453,7 +460,8 @@ impl<'a> Tester<'a> {
     fn disconnect(&mut self, word: &str, name: &str, line: usize) -> Result<(), TestError> {
         let name = first_word(&self.expand_variables(name));
         let at = self.connections.iter().position(|c| c.name == name);
-        let at = at.ok_or_else(|| TestError::script(line, format!("no connection `{name}`")))?;
+        let at =
+            at.ok_or_else(|| TestError::script(line, format!("unknown connection `{name}`")))?;
         let closed = self.connections.remove(at);
         self.harness.terminate(closed.id)?;
         self.collect()?;
@@ -475,12 +483,12 @@ impl<'a> Tester<'a> {
         found.ok_or_else(|| TestError::script(line, "no connection is open"))
     }
 
-    /// Sends a statement over the current connection.
+    /// Sends a statement on the current connection.
     fn send(&mut self, sql: &str, line: usize) -> Result<(), TestError> {
         let connection = self.connection(line)?;
         if connection.sent {
             let name = connection.name.clone();
-            let message = format!("connection `{name}` has results to reap");
+            let message = format!("connection `{name}` has pending results; use `reap` first");
             return Err(TestError::script(line, message));
         }
         connection.sent = true;
@@ -488,7 +496,8 @@ impl<'a> Tester<'a> {
         let statement = Statement {
             sql: sql.into(),
             args: Vec::new(),
-            // The body of a routine, several statements, or one that has several results.
+            // Routine bodies, multiple statements and `CALL`, which can return several results, are
+            // sent as a batch.
             batch: sql.contains(';') || begins_with(sql, "call"),
         };
         let id = connection.id;
@@ -496,7 +505,7 @@ impl<'a> Tester<'a> {
         Ok(())
     }
 
-    /// Takes the answers that are there.
+    /// Stores the results of all completed statements on their connections.
     fn collect(&mut self) -> Result<(), TestError> {
         for completion in self.harness.settle(None)? {
             let session = completion.session;
@@ -537,14 +546,17 @@ impl<'a> Tester<'a> {
                 return Ok(results);
             }
             if waited > STATEMENT_TIMEOUT {
-                return Err(TestError::script(line, "a statement has no answer"));
+                return Err(TestError::script(
+                    line,
+                    "timed out waiting for a statement's result",
+                ));
             }
             self.harness.advance(POLL_INTERVAL)?;
             waited += POLL_INTERVAL;
         }
     }
 
-    /// Runs a query of the tester itself.
+    /// Runs an internal query, whose result is not printed.
     fn internal_query(&mut self, sql: &str, line: usize) -> Result<QueryResult, TestError> {
         self.send(sql, line)?;
         let mut results = self.wait_for_results(line)?;
@@ -570,7 +582,7 @@ impl<'a> Tester<'a> {
             .to_lowercase()
             .contains("call mtr.add_suppression")
         {
-            // About the log of the server, which nobody reads here.
+            // Suppressions only affect the server's error log, which is not checked.
             self.expected_errors.clear();
             return Ok(());
         }
@@ -589,13 +601,13 @@ impl<'a> Tester<'a> {
         self.send(sql, command.line)?;
         if std::mem::take(&mut self.send_only) {
             self.format.reset_statement_options();
-            // It is on its way before anything else happens.
+            // Make sure that the statement has started before the next command runs.
             return self.collect();
         }
         self.reap(command.line, &before)
     }
 
-    /// A statement over a connection that was closed.
+    /// Reports the error for a statement sent on a closed connection.
     fn report_closed_connection(&mut self, line: usize) -> Result<(), TestError> {
         let error = DbError::new(ErrorClass::Other, "2006", "MySQL server has gone away");
         let results = Results {
@@ -605,13 +617,11 @@ impl<'a> Tester<'a> {
         self.print_results(results, line, "")
     }
 
-    /// Waits for results and tells them. Warnings that were there before are not new ones.
+    /// Waits for the pending results and prints them. Warnings identical to `before` are left over
+    /// from an earlier statement and are not printed.
     fn reap(&mut self, line: usize, before: &str) -> Result<(), TestError> {
         if !self.connection(line)?.sent {
-            return Err(TestError::script(
-                line,
-                "nothing was sent that could be reaped",
-            ));
+            return Err(TestError::script(line, "`reap` without a preceding `send`"));
         }
         let results = self.wait_for_results(line)?;
         self.print_results(results, line, before)
@@ -639,12 +649,16 @@ impl<'a> Tester<'a> {
                 return Err(TestError::Unsupported(what));
             }
             Some(error) if expected.is_empty() && self.aborts_on_error => {
-                return Err(TestError::script(line, format!("failed: {error}")));
+                return Err(TestError::script(
+                    line,
+                    format!("statement failed: {error}"),
+                ));
             }
             Some(error) => {
                 text += &match &*expected {
                     [] | [_] => self.format.error(error),
-                    // With 0 in the first place either is fine, and neither is told.
+                    // If the list starts with 0, both success and failure are accepted and nothing
+                    // is printed.
                     [first, ..] if first == "0" => String::new(),
                     _ => "Got one of the listed errors\n".to_owned(),
                 };
@@ -670,14 +684,14 @@ impl<'a> Tester<'a> {
         Ok(())
     }
 
-    /// `affected rows: 1`, and what the server told besides.
+    /// Formats the `enable_info` output: `affected rows: 1` and the server's info string.
     fn info(&mut self, results: &Results, line: usize) -> Result<String, TestError> {
         if self.shows_info == Info::Off {
             return Ok(String::new());
         }
         let id = self.connection(line)?.id;
         let Some(info_string) = self.harness.info(id) else {
-            let what = format!("line {line}: what the server told besides the answer");
+            let what = format!("line {line}: the server's info string (`enable_info`)");
             return Err(TestError::Unsupported(what));
         };
         let rows = results
@@ -694,7 +708,7 @@ impl<'a> Tester<'a> {
         Ok(text)
     }
 
-    /// The warnings of the last statement, as they are printed after it.
+    /// Fetches and formats the warnings of the last statement.
     fn warnings(&mut self, line: usize) -> Result<String, TestError> {
         self.send("SHOW WARNINGS", line)?;
         let results = self.wait_for_results(line)?;
@@ -712,8 +726,8 @@ impl<'a> Tester<'a> {
     }
 }
 
-/// Whether a statement that has no warnings of its own leaves those of the one before in place (MySQL
-/// manual, `SHOW WARNINGS`: statements that use no tables do).
+/// Returns whether a statement without warnings of its own preserves those of the previous
+/// statement. Statements that use no tables do so (MySQL manual, `SHOW WARNINGS`).
 fn preserves_warnings(sql: &str) -> bool {
     let lower = sql.trim_start().to_lowercase();
     let word: String = lower
@@ -728,8 +742,8 @@ fn preserves_warnings(sql: &str) -> bool {
     }
 }
 
-/// The users that a statement is about, if it is one about users and privileges. Such a statement is not
-/// sent: everything is done as root.
+/// Returns the users named by an account management statement, or `None` for other statements. Such
+/// statements are not sent, because everything runs as root.
 fn account_statement_users(sql: &str) -> Option<Vec<String>> {
     let lower = sql.trim().to_lowercase();
     let words: Vec<&str> = lower.split_whitespace().collect();
@@ -760,7 +774,7 @@ fn first_word(text: &str) -> String {
         .to_owned()
 }
 
-/// Words with quotes taken off.
+/// Splits text into words, removing quotes.
 fn words(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut rest = text.trim_start();

@@ -1,36 +1,36 @@
-//! Whether the simulator allows what a server did.
+//! Checks whether the simulator permits the behavior that a live server showed.
 //!
-//! Where a server leaves the order open (which of several waiters goes on first, whose deadlock check
-//! fires first), a schedule has several outcomes. A run on a simulated stage follows a list of
-//! decisions; all lists are tried, until one run shows what the server showed.
+//! A schedule has several outcomes when the server leaves an order unspecified, such as which
+//! waiter resumes first or whose deadlock check fires first. A simulated run follows a list of
+//! decisions, and this module enumerates the lists until a run matches the server's.
 
 use super::mirror::{Difference, first_difference};
 use super::{Replay, ReplayError, ReplaySource, run};
 use crate::harness::{Decision, Harness};
 
-/// How many runs of the simulator one run of a server is compared with at most.
+/// The maximum number of simulated runs to compare with one live run.
 const MAX_BRANCHES: u32 = 2_000;
 
-/// What the simulator says to a run of a server.
+/// The result of searching for a simulated run that matches a live run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BranchMatch {
-    /// The simulated run that is the same; if there is none, the one that is the same for longest.
+    /// The matching simulated run or, if there is none, the run with the longest matching prefix.
     pub simulated: Replay,
-    /// Where it differs.
+    /// The first difference, or `None` if the runs match.
     pub difference: Option<Difference>,
-    /// Whether it takes another branch than the simulator does by itself.
+    /// Whether the run deviates from the simulator's default branch.
     pub other_branch: bool,
-    /// How many branches were tried.
+    /// The number of branches tried.
     pub branches: u32,
-    /// Not all were tried, because there are too many.
+    /// Whether the search stopped at the branch limit.
     pub truncated: bool,
 }
 
-/// Looks for a branch of the simulator that shows what a run of a server shows. A run that was ended
-/// at a difference is compared as far as it goes.
+/// Searches for a branch of the simulator that matches a live run. A live run that stopped at a
+/// mismatch is compared up to that point.
 ///
 /// # Errors
-/// The simulated stage failed, or the schedule cannot be run there.
+/// Fails if the simulator harness fails or cannot execute the schedule.
 pub fn find_matching_branch(
     simulated: &mut dyn Harness,
     script: ReplaySource<'_>,
@@ -47,7 +47,7 @@ pub fn find_matching_branch(
         let next = next_choices(&decisions);
         let mut found = match (found, &next) {
             (Ok(found), _) => found,
-            // The schedule cannot be run to its end in this branch; another may do.
+            // The schedule cannot complete in this branch, but it may in another.
             (Err(_), Some(next)) => {
                 choices.clone_from(next);
                 continue;
@@ -91,7 +91,8 @@ pub fn find_matching_branch(
     best.ok_or_else(|| unreachable!("no branch was tried"))
 }
 
-/// The decisions of the next run: the last one that has a way left takes it.
+/// Returns the decision list for the next run, by advancing the last decision that has an untried
+/// alternative.
 fn next_choices(decisions: &[Decision]) -> Option<Vec<u16>> {
     let at = decisions
         .iter()

@@ -1,16 +1,16 @@
-//! Whether two outcomes are the same.
+//! Compares expected and actual outcomes, and describes their differences.
 
 use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, Value};
 
 use super::server_ids::IdMap;
 
-/// Whether `got` is the outcome `expected`.
+/// Returns whether `actual` matches `expected`.
 ///
-/// Replies are compared whole: columns with their types, rows, affected rows, tag. Errors by code,
-/// not by message, which changes with locale and version; a lost connection by its class. Waiting
-/// by whom it waits for, if that is known. Values of the server's clock differ from run to run: two
-/// of the same type count as the same. So do the numbers of sessions and transactions: they are
-/// compared by what they stand for.
+/// Query results are compared in full: columns and their types, rows, affected row count and
+/// command tag. Errors are compared by code, because messages vary by locale and version, and lost
+/// connections by error class. Waits are compared by their blockers, if known. Timestamps of the
+/// same type always match, because the server's clock differs between runs. Session and transaction
+/// IDs match up to a consistent renaming.
 pub(super) fn outcomes_match(expected: &Outcome, actual: &Outcome, ids: &mut IdMap) -> bool {
     match (expected, actual) {
         (Outcome::Done(expected), Outcome::Done(actual)) => {
@@ -64,10 +64,11 @@ fn values_match(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
     ) || ids.unify(expected, actual)
 }
 
-/// Of replies with more rows than this, only what differs is told.
+/// Results with more rows than this are described by their differing rows only.
 const MAX_ROWS_SHOWN: usize = 4;
 
-/// The rows that only one of two replies has; `None` if both have the same, in whatever order.
+/// Describes the rows of `reply` that `other` lacks. Returns `None` if both have the same rows, in
+/// any order.
 fn describe_row_difference(reply: &QueryResult, other: &QueryResult) -> Option<String> {
     let mut others: Vec<_> = other.rows.iter().collect();
     let mut ids = IdMap::default();
@@ -91,7 +92,7 @@ fn describe_row_difference(reply: &QueryResult, other: &QueryResult) -> Option<S
     Some(text)
 }
 
-/// An outcome with what tells it apart from one that looks alike.
+/// Describes an outcome in enough detail to distinguish it from `other`.
 pub(super) fn describe(outcome: &Outcome, other: &Outcome) -> String {
     let short = match outcome {
         Outcome::Waits(blockers) if !blockers.is_empty() => {

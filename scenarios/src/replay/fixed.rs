@@ -1,4 +1,5 @@
-//! The two kinds of scripts, event by event.
+//! Executes pinned schedules and schedule files event by event, and compares each outcome with its
+//! expectation.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,29 +20,29 @@ use crate::scenario::{Case, default_isolation};
 use crate::schedule::ScheduleFile;
 use crate::script::{Action, ActionResult, Script, ScriptState};
 
-/// What an event does to the cast.
+/// The operation that an event performs on the session table.
 enum Operation {
-    /// A statement is sent.
+    /// Sends a statement.
     Send(usize, InFlight),
-    /// A connection is lost over a statement; without one, over something else on its way.
+    /// Loses a connection, during the given statement or during some other request.
     Lose(usize, Option<InFlight>, Loss),
-    /// Nothing that a server would see.
+    /// Does nothing that is visible to the server.
     Nothing,
-    /// A query outside the sessions.
+    /// Runs a query outside the schedule's sessions.
     Observe(Arc<str>),
     Close(usize),
     Advance(Duration),
-    /// The clients of these members go away.
+    /// Disconnects the clients of these sessions.
     Disconnect(Vec<usize>),
-    /// The server notices the ghosts of a process, or one of them.
+    /// Has the server detect the orphaned sessions of a process, or one of them.
     Notice(usize, Option<SessionId>),
     Kill(usize),
-    /// The answer of a waiting member is due: it was granted its lock, is the victim of a deadlock,
-    /// or a timer fires.
+    /// Awaits the response of a blocked session, which has been granted its lock, chosen as a
+    /// deadlock victim or timed out.
     Await(usize, WakeReason),
-    /// A member that pauses before a row lock goes on.
+    /// Resumes a session that is paused before a row lock.
     Continue(usize),
-    /// A pooler gives a member a server connection.
+    /// Has the pooler assign a server connection to a session.
     Route(usize, u8),
     Late(usize),
 }
@@ -53,7 +54,7 @@ enum WakeReason {
     Expire,
 }
 
-/// What an event did: its own outcome, if it has one, and the answers of others.
+/// The effects of an event: its own outcome, if any, and the responses of other sessions.
 struct Effects {
     own: Option<Outcome>,
     own_response: Option<Response>,
@@ -73,7 +74,8 @@ fn perform(
             others: Vec::new(),
         });
     }
-    // An answer that is due comes by itself, or from a timer of the one that waits.
+    // An awaited response arrives by itself or from the waiter's own timer, so no priority is
+    // needed.
     if let Some(first) = first.filter(|_| !matches!(operation, Operation::Await(..))) {
         session_table.prioritize(first)?;
     }
@@ -170,8 +172,8 @@ fn perform(
     Ok(done)
 }
 
-/// What a stage has to know of the pauses that a schedule expects, each given by the text of its
-/// statement and its row; `None` if statements do not pause.
+/// Builds the pause plan for the harness from the expected pauses, each given as statement text and
+/// row. Returns `None` if statements do not pause.
 fn pause_plan(granularity: Granularity, pauses: Vec<(String, String)>) -> Option<PausePlan> {
     if granularity == Granularity::Statement {
         return None;
@@ -197,7 +199,7 @@ fn pause_plan(granularity: Granularity, pauses: Vec<(String, String)>) -> Option
     Some(plan)
 }
 
-/// The pauses that a pinned schedule expects, each with the statement in which it is.
+/// Returns the pauses that a pinned schedule expects, as pairs of statement text and row.
 fn pinned_pauses(pinned: &Pinned, scripts: &[Script]) -> Vec<(String, String)> {
     let text = |process: usize, step: usize| {
         let state = scripts[process].start();
@@ -232,7 +234,7 @@ fn pinned_pauses(pinned: &Pinned, scripts: &[Script]) -> Vec<(String, String)> {
     pauses
 }
 
-/// The pauses of a schedule file, each with the statement in which it is.
+/// Returns the pauses in a schedule file, as pairs of statement text and row.
 fn file_pauses(file: &ScheduleFile) -> Vec<(String, String)> {
     let mut running: BTreeMap<Arc<str>, String> = BTreeMap::new();
     let mut pauses = Vec::new();
@@ -249,7 +251,7 @@ fn file_pauses(file: &ScheduleFile) -> Vec<(String, String)> {
     pauses
 }
 
-/// An outcome by itself, as files write it.
+/// Formats a single outcome in file syntax.
 fn format_outcome(outcome: &Outcome) -> String {
     describe(outcome, &Outcome::Waits(Vec::new()))
 }
@@ -340,7 +342,7 @@ struct PinnedRun<'a, 'b> {
     session_table: SessionTable<'b>,
     scripts: Vec<Script>,
     states: Vec<ScriptState>,
-    /// Answers that came before the token that expects them.
+    /// Responses that arrived before the token that expects them.
     early_responses: VecDeque<Response>,
     elapsed_micros: i64,
 }
@@ -389,7 +391,7 @@ impl PinnedRun<'_, '_> {
         })
     }
 
-    /// Gives the answer to the local state of its process, for the bindings of later steps.
+    /// Records a response in its process's local state, for use by the bindings of later steps.
     fn record_response(&mut self, response: &Response) -> Result<(), ReplayError> {
         let process = self.session_table.entries[response.slot].process;
         let now = || now_micros(self.elapsed_micros);
@@ -517,7 +519,7 @@ impl PinnedRun<'_, '_> {
         })
     }
 
-    /// What a step of a process does, and the statement if it sends one.
+    /// Returns the operation for a process's step, and the statement that it sends, if any.
     fn plan_step(
         &mut self,
         number: usize,
@@ -547,7 +549,8 @@ impl PinnedRun<'_, '_> {
         Ok((Operation::Send(slot, sent.clone()), Some(sent)))
     }
 
-    /// Compares an event with its expectation. Answers that a later token expects are kept for it.
+    /// Compares an event with its expectation. Responses that a later token expects are saved for
+    /// that token.
     fn verdict(&mut self, number: usize, own: &Outcome, others: Vec<Response>) -> StepVerdict {
         let event = &self.pinned.events[number];
         let expected = &event.expected;
@@ -574,7 +577,7 @@ impl PinnedRun<'_, '_> {
                 }
             }
         }
-        // Tokens that follow at once may take the answers of waiters.
+        // The immediately following tokens may consume the responses of waiters.
         let due = self.pinned.events[number + 1..]
             .iter()
             .map_while(|next| match next.action {
@@ -619,7 +622,8 @@ impl PinnedRun<'_, '_> {
         text
     }
 
-    /// What came, as files write it: the event's own outcome and those that came with it.
+    /// Formats the actual outcome in file syntax: the event's own outcome, then those of the
+    /// sessions that it unblocked.
     fn actual_text(&self, own: &Outcome, received: &[String]) -> String {
         let mut parts = vec![format_outcome(own)];
         parts.extend_from_slice(received);
@@ -633,7 +637,8 @@ impl PinnedRun<'_, '_> {
     }
 }
 
-/// The host's clock of a replay: it begins at a fixed instant and moves only with the schedule.
+/// Returns the host's clock during a replay. It starts at a fixed timestamp and advances only as
+/// the schedule dictates.
 fn now_micros(elapsed_micros: i64) -> i64 {
     const START_MICROS: i64 = 1_700_000_000_000_000;
     START_MICROS + elapsed_micros
@@ -649,14 +654,14 @@ fn check_idle(
         true => Err(ReplayError::Schedule {
             number: number + 1,
             message: format!(
-                "{} still waits for the answer to its last statement",
+                "{} is still waiting for the result of its previous statement",
                 session_table.entries[slot].label
             ),
         }),
     }
 }
 
-/// The event with its outcome on this stage, and those of the sessions that went on.
+/// Builds the event with its actual outcome, followed by an event for each session that resumed.
 fn build_events(
     session_table: &SessionTable<'_>,
     choice: Choice,
@@ -664,7 +669,7 @@ fn build_events(
     sent: Option<InFlight>,
     done: &Effects,
 ) -> Vec<Event> {
-    // An observer's look is a move of the clock by nothing.
+    // An observer query is represented as a clock advance of zero.
     let sends = matches!(
         choice,
         Choice::Step(..) | Choice::Lose(..) | Choice::Advance(0)
@@ -743,7 +748,7 @@ pub(super) fn run_file(
         let shows = matches!(&actual, Outcome::Done(reply) if !reply.rows.is_empty());
         finals.push(FinalQuery {
             sql: Arc::clone(check),
-            expected: "at least one row, which is the violation".into(),
+            expected: "at least one row (the violation)".into(),
             matches: shows,
             actual: format_outcome(&actual),
             outcome: actual,
@@ -769,17 +774,19 @@ fn session_config(file: &ScheduleFile, process: usize, label: String) -> Session
 struct FileRun<'a, 'b> {
     file: &'a ScheduleFile,
     session_table: SessionTable<'b>,
-    /// Answers that came before the event that expects them: a live server does not let a granted
-    /// lock wait.
+    /// Responses that arrived before the event that expects them. A live server resumes a waiter as
+    /// soon as its lock is granted.
     early_responses: VecDeque<Response>,
-    /// A session went on and waited again without being seen: which of several went on first is open.
+    /// Whether a session resumed and blocked again unobserved, which leaves the wake-up order
+    /// undetermined.
     had_unobserved_wait: bool,
-    /// What the file's numbers are on this stage.
+    /// Maps the server-assigned IDs in the file to those of this server.
     ids: IdMap,
 }
 
 impl FileRun<'_, '_> {
-    /// The member of a session label; one that connects in the middle of the schedule is added.
+    /// Returns the index of the session with this label, registering it if it first connects in the
+    /// middle of the schedule.
     fn slot(&mut self, actor: &str, process: Option<usize>) -> usize {
         if let Some(found) = self
             .session_table
@@ -796,8 +803,8 @@ impl FileRun<'_, '_> {
         self.session_table.add(part)
     }
 
-    /// The members that wait and, as the schedule has it, go on some time after event `number`, when
-    /// others have done more. Where statements pause, pauses and not waits make the order.
+    /// Returns the blocked sessions that the schedule resumes only at some point after event
+    /// `number`. Returns none if statements pause, because the pauses then determine the order.
     fn late_waiters(&self, number: usize) -> Vec<usize> {
         let file = self.file;
         if file.granularity != Granularity::Statement || file.pooler > 0 {
@@ -813,8 +820,9 @@ impl FileRun<'_, '_> {
         late.map(|(index, _)| index).collect()
     }
 
-    /// Whether a session goes on at this event, waits again, and the server does the next event by itself
-    /// as well. A live server does both at once, so nobody sees it wait.
+    /// Returns whether a session resumes at this event and blocks again, and the next event is also
+    /// server-initiated. A live server performs both at once, so the intermediate wait cannot be
+    /// observed.
     fn is_unobservable_wait(&self, number: usize) -> bool {
         let events = &self.file.schedule.events;
         let next = events.get(number + 1).map(|event| event.choice);
@@ -900,7 +908,7 @@ impl FileRun<'_, '_> {
                 let process = self.session_table.entries[slot].process;
                 match self.session_table.has_orphans(process) {
                     true => Operation::Notice(process, None),
-                    // Its client is not lost: it closed the session because it was done.
+                    // The client did not crash; it closed the session because it had finished.
                     false => Operation::Close(slot),
                 }
             }
@@ -922,7 +930,7 @@ impl FileRun<'_, '_> {
         })
     }
 
-    /// A statement with the numbers that this stage has for those of the file.
+    /// Returns the statement with the file's server-assigned IDs replaced by those of this server.
     fn translate_ids(
         &self,
         statement: &Statement,
@@ -932,7 +940,7 @@ impl FileRun<'_, '_> {
         let args: Result<Vec<_>, String> = args.collect();
         let args = args.map_err(|unknown| ReplayError::Schedule {
             number: number + 1,
-            message: format!("no reply has shown yet what {unknown} is on this server"),
+            message: format!("cannot map {unknown} to this server: no earlier result contained it"),
         })?;
         Ok(Statement {
             args,
@@ -951,7 +959,7 @@ impl FileRun<'_, '_> {
         }
         let (expected_text, mut actual_text) =
             (describe(expected, &actual), describe(&actual, expected));
-        // The session that should go on still waits, and another one went on instead.
+        // The session that should have resumed is still blocked, and another resumed instead.
         let due = matches!(event.choice, Choice::Resume(_) | Choice::Deadlock(_));
         let other = done.others.iter().chain(&self.early_responses).next();
         let is_open = matches!(actual, Outcome::Waits(_)) || self.had_unobserved_wait;
@@ -980,7 +988,7 @@ fn to_in_flight(event: &Event, statement: &Statement) -> InFlight {
     }
 }
 
-/// The event in short, as its file writes it.
+/// Formats an event in the short form that the file uses.
 fn token(event: &Event) -> Arc<str> {
     let operation = match event.choice {
         Choice::Advance(micros) => return format!("+{}ms", micros / 1000).into(),

@@ -1,4 +1,4 @@
-//! The same schedule on two stages: the first difference between them.
+//! Differential testing: runs the same schedule on two harnesses and finds their first difference.
 
 use rowlock_model::Outcome;
 use rowlock_model::schedule::Event;
@@ -9,49 +9,49 @@ use super::server_ids::IdMap;
 use super::{Replay, ReplayError, ReplaySource, run};
 use crate::harness::Harness;
 
-/// How two stages agree.
+/// The degree to which two harnesses agree on a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Agreement {
-    /// Both show the same.
+    /// Both produce the same outcomes.
     Same,
-    /// The second takes a branch that the first allows, but does not take by itself.
+    /// The second takes a branch that the first permits but does not take by default.
     OtherBranch,
-    /// No branch of the first shows what the second shows.
+    /// No branch of the first matches the second.
     Differs,
 }
 
-/// A schedule on two stages.
+/// The result of running a schedule on two harnesses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mirror {
-    /// The run on the first stage: in the branch that the second took, or nearest to it.
+    /// The run on the first harness, in the branch that best matches the second.
     pub left: Replay,
-    /// The run on the second stage.
+    /// The run on the second harness.
     pub right: Replay,
-    /// How they agree.
+    /// The degree of agreement.
     pub agreement: Agreement,
-    /// How many branches of the first were run.
+    /// The number of branches tried on the first harness.
     pub branches: u32,
-    /// Where they first differ.
+    /// The first difference, if any.
     pub difference: Option<Difference>,
 }
 
 /// The first difference between two runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// Index of the step; `None` if it is a query at the end.
+    /// The index of the step, or `None` for a final query.
     pub step: Option<usize>,
-    /// What the first stage shows.
+    /// The outcome on the first harness.
     pub left: String,
-    /// What the second stage shows.
+    /// The outcome on the second harness.
     pub right: String,
 }
 
-/// Runs a schedule on both stages, whatever it expects, and compares them step by step: every
-/// outcome, who went on, and who waits for whom. If the first is simulated, every branch that it
-/// allows is tried.
+/// Runs a schedule on both harnesses, ignoring its expectations, and compares the runs step by
+/// step: outcomes, resumed sessions and blockers. If the first harness is the simulator, every
+/// branch that it permits is tried.
 ///
 /// # Errors
-/// One of the stages failed, or the schedule cannot be run there.
+/// Fails if either harness fails or cannot execute the schedule.
 pub fn mirror(
     left: &mut dyn Harness,
     right: &mut dyn Harness,
@@ -136,7 +136,8 @@ pub(super) fn first_difference(left: &Replay, right: &Replay) -> Option<Differen
     })
 }
 
-/// The event itself, then those who went on by their labels: the order among them is not compared.
+/// Returns the event itself followed by the resumed sessions, sorted by label because their order
+/// is not compared.
 fn canonical_order(events: &[Event]) -> Vec<&Event> {
     let mut ordered: Vec<&Event> = events.iter().collect();
     if let Some((_, others)) = ordered.split_first_mut() {

@@ -1,8 +1,8 @@
-//! Runs a pinned schedule or a schedule file on a [`Stage`] and compares every step with what is
-//! expected, including who waits for whom.
+//! Replays a pinned schedule or a schedule file on a [`Harness`], and compares each step with its
+//! expected outcome, including which sessions block which.
 //!
-//! The same code drives the simulated and the live stage, so [`mirror`] can run a schedule on both
-//! and find the first difference between them.
+//! The same code drives the simulator and live servers, so [`mirror`] can run a schedule on both
+//! and find their first difference.
 
 mod branch;
 mod compare;
@@ -27,37 +27,37 @@ pub use branch::{BranchMatch, find_matching_branch};
 pub use mirror::{Agreement, Difference, Mirror, mirror};
 use rowlock_model::server_id::collect_server_ids;
 
-/// A run could not be carried out; says nothing about the scenario's outcome.
+/// An error that prevented a replay from running. It says nothing about the scenario's verdict.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    /// The stage failed.
+    /// The harness failed.
     #[error("{0}")]
     Harness(#[from] HarnessError),
-    /// This server cannot be made to do what the schedule is about.
+    /// The server cannot be made to follow this schedule.
     #[error("{}", .0.message)]
     Impossible(HarnessError),
-    /// The script that makes the initial state, or that prepares a session, was refused.
-    #[error("{what} was refused: {error}")]
+    /// The server rejected the setup script or a session's connect script.
+    #[error("{what} failed: {error}")]
     ScriptFailed {
-        /// Which script.
+        /// A description of the script.
         what: String,
-        /// What the server said.
+        /// The server's error.
         error: rowlock_model::DbError,
     },
-    /// An expression of the scenario has no value.
+    /// An expression in the scenario could not be evaluated.
     #[error("{0}")]
     Expression(#[from] EvalError),
-    /// The schedule asks for something that cannot be done.
+    /// The schedule contains an event that cannot be executed.
     #[error("event {number}: {message}")]
     Schedule {
-        /// The event's number, from 1.
+        /// The event number, starting at 1.
         number: usize,
-        /// What cannot be done.
+        /// The reason that the event cannot be executed.
         message: String,
     },
 }
 
-/// What is run.
+/// The schedule to replay.
 #[derive(Clone, Copy, Debug)]
 pub enum ReplaySource<'a> {
     /// A pinned schedule of a case.
@@ -66,106 +66,107 @@ pub enum ReplaySource<'a> {
     File(&'a ScheduleFile),
 }
 
-/// One event of a run, with everything that it led to.
+/// One event of a replay and its consequences.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// The event as the file has it, in short: a pinned token, or `worker-1 take`.
+    /// A short form of the event: a pinned token, or text such as `worker-1 take`.
     pub token: Arc<str>,
-    /// What happened: the event itself with its outcome on this stage, then each session that went
-    /// on because of it.
+    /// The event itself with its actual outcome, followed by an event for each session that it
+    /// unblocked.
     pub events: Vec<Event>,
-    /// Who waits after it.
+    /// The sessions that are blocked after the event.
     pub waiting: Vec<BlockedSession>,
-    /// How it compares.
+    /// The result of comparing the event with its expectation.
     pub verdict: StepVerdict,
 }
 
-/// A session that waits.
+/// A blocked session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockedSession {
-    /// Its label.
+    /// The label of the session.
     pub session: String,
-    /// The labels of those it waits for, sorted.
+    /// The labels of the sessions that block it, sorted.
     pub blockers: Vec<String>,
-    /// What it waits on, for people.
+    /// A human-readable description of the object that it waits for.
     pub object: String,
 }
 
-/// How a step compares with what is expected of it.
+/// The result of comparing a step with its expected outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepVerdict {
-    /// As expected; also where nothing is expected.
+    /// The step matches, or has no expectation.
     Same,
-    /// Otherwise.
+    /// The step does not match.
     Differs {
-        /// What is expected.
+        /// The expected outcome.
         expected: String,
-        /// What came.
+        /// The actual outcome.
         actual: String,
     },
-    /// The server chose another way where it is free to choose: another waiter went on first, or
-    /// another session was the victim of a deadlock.
+    /// The server produced a different permitted outcome: another waiter resumed first, or another
+    /// session was chosen as the deadlock victim.
     OtherBranch {
-        /// What is expected.
+        /// The expected outcome.
         expected: String,
-        /// What came.
+        /// The actual outcome.
         actual: String,
     },
 }
 
-/// What a run comes to.
+/// The overall result of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Conclusion {
-    /// Every step and the end are as expected.
+    /// Every step and every final query matched.
     Confirmed,
-    /// Every step is as expected, but the end is not: the violation does not show.
+    /// Every step matched but a final query did not, so the violation was not reproduced.
     Refuted,
-    /// The first step (index) that is not as expected. The run was ended there.
+    /// The step at this index was the first mismatch, and the replay stopped there.
     DivergedAt(usize),
 }
 
-/// A query at the end.
+/// A final query and its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinalQuery {
     /// The query.
     pub sql: Arc<str>,
-    /// What is expected.
+    /// The expected result.
     pub expected: String,
-    /// What came.
+    /// The actual result, as text.
     pub actual: String,
-    /// The same, with its types.
+    /// The actual result, with type information.
     pub outcome: rowlock_model::Outcome,
-    /// Whether that is the same.
+    /// Whether the actual result matches the expected one.
     pub matches: bool,
 }
 
-/// A run.
+/// The record of one replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replay {
     /// The server's name and version.
     pub server: String,
-    /// The steps, up to the first that is not as expected.
+    /// The steps, up to and including the first mismatch.
     pub steps: Vec<Step>,
-    /// The queries at the end, if the end was reached.
+    /// The final queries, if the replay reached the end.
     pub finals: Vec<FinalQuery>,
-    /// What it comes to.
+    /// The overall result.
     pub conclusion: Conclusion,
-    /// Numbers in it that stand for sessions and transactions, as far as the stage knows.
+    /// The server-assigned session and transaction IDs that occur in the replay, as far as the
+    /// harness can identify them.
     pub server_ids: Vec<(ServerIdKind, i64)>,
-    /// Why it ended early: the schedule asked for something that cannot be done in the branch that
-    /// the server took. Only where differences do not end a run.
+    /// The reason for stopping early, if an event could not be executed in the branch that the
+    /// server took. Set only when mismatches do not stop the replay.
     pub ended_early: Option<String>,
 }
 
-/// Runs a schedule on a stage, from a fresh database, up to the first step that is not as expected.
+/// Replays a schedule on a fresh database, stopping at the first step that does not match.
 ///
 /// # Errors
-/// The stage failed, or the schedule cannot be run at all.
+/// Fails if the harness fails or the schedule cannot be executed.
 pub fn replay(harness: &mut dyn Harness, script: ReplaySource<'_>) -> Result<Replay, ReplayError> {
     run(harness, script, true)
 }
 
-/// The lines a schedule consists of, for one stage: either kind of script.
+/// Replays either kind of schedule on one harness.
 fn run(
     harness: &mut dyn Harness,
     script: ReplaySource<'_>,
@@ -183,8 +184,8 @@ fn run(
 }
 
 impl Replay {
-    /// Whether the server took another branch where it is free to choose, so that another run may
-    /// come out otherwise.
+    /// Returns whether the first mismatch is a different permitted outcome, in which case a retry
+    /// may succeed.
     pub fn took_other_branch(&self) -> bool {
         let first = self
             .steps
@@ -193,8 +194,8 @@ impl Replay {
         first.is_some_and(|step| matches!(step.verdict, StepVerdict::OtherBranch { .. }))
     }
 
-    /// What the simulator says to the step that is not as expected: the server was free to take that
-    /// way, or it was not.
+    /// Reclassifies the first mismatch according to whether the simulator permits the server's
+    /// outcome.
     pub fn classify_divergence(&mut self, is_allowed: bool) {
         let Conclusion::DivergedAt(at) = self.conclusion else {
             return;
@@ -211,7 +212,7 @@ impl Replay {
         }
     }
 
-    /// The run ended before the schedule did.
+    /// Handles an error that ended the replay before the end of the schedule.
     fn ended_early(
         mut self,
         error: ReplayError,
@@ -226,7 +227,7 @@ impl Replay {
         }
     }
 
-    /// The conclusion of steps and queries.
+    /// Builds a replay record and derives its conclusion from the steps and final queries.
     fn conclude(server: String, steps: Vec<Step>, finals: Vec<FinalQuery>) -> Replay {
         let diverged = steps
             .iter()

@@ -1,20 +1,20 @@
-//! Numbers that a server gives by itself: the same session has another process id on another server.
-//! They are compared by what they stand for. The first time that one shows, it is paired with what
-//! the other side shows in its place; from then on each stands for the other, and for nothing else.
+//! Matches server-assigned IDs, such as backend process IDs and transaction IDs, between two runs.
+//! The same session has a different ID on each server, so IDs are compared up to a bijection: the
+//! first occurrence of an ID pairs it with the value in the same position of the other run.
 
 use rowlock_model::Value;
 
 use super::uuid::UuidMap;
 use rowlock_model::server_id::ServerIdKind;
 
-/// Pairs of numbers that stand for the same thing.
+/// A bijection between the server-assigned IDs of two runs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdMap {
-    /// Those of the simulator: only these are compared in this way.
+    /// The simulator's IDs. All other integers are compared literally.
     known: Vec<(ServerIdKind, i64)>,
-    /// What each of them is on the other side.
+    /// The pairs found so far, as kind, expected ID and actual ID.
     pairs: Vec<(ServerIdKind, i64, i64)>,
-    /// The same for random identifiers.
+    /// The corresponding mapping for generated UUIDs.
     uuids: UuidMap,
 }
 
@@ -32,8 +32,8 @@ impl IdMap {
         known.find(|(_, n)| *n == number).map(|(kind, _)| *kind)
     }
 
-    /// Whether two values are the same, or stand for the same. Makes a pair of numbers that were not
-    /// seen before.
+    /// Returns whether two values are equal up to the mapping. Pairs IDs that have not occurred
+    /// before.
     pub(super) fn unify(&mut self, expected: &Value, actual: &Value) -> bool {
         match (expected, actual) {
             (Value::Int(e), Value::Int(g)) => match self.kind(*e) {
@@ -60,10 +60,10 @@ impl IdMap {
         }
     }
 
-    /// An argument as the other side has to get it.
+    /// Maps an argument to the value that the other server expects.
     ///
     /// # Errors
-    /// A number or identifier that no reply has shown yet: what it is on the other side is not known.
+    /// Fails if the value contains an ID or UUID that no earlier result has paired.
     pub(super) fn translate(&self, value: &Value) -> Result<Value, String> {
         Ok(match value {
             Value::Int(number) if self.kind(*number).is_some() => {
@@ -106,11 +106,11 @@ mod tests {
         assert!(agree(&mut numbers, 101, 5001));
         assert!(
             !agree(&mut numbers, 101, 5002),
-            "one session, two process ids"
+            "one session cannot have two process IDs"
         );
         assert!(
             !agree(&mut numbers, 102, 5001),
-            "two sessions, one process id"
+            "two sessions cannot share a process ID"
         );
         assert!(agree(&mut numbers, 102, 5002));
     }

@@ -1,4 +1,5 @@
-//! The sessions of a run on a stage: who is open, who is busy with what, whose answer has come.
+//! Tracks the sessions of a replay: which are open, which have a statement in flight, and which
+//! have responded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,47 +10,48 @@ use rowlock_model::{BatchResult, DbError, Isolation, Outcome, QueryResult};
 use super::{BlockedSession, ReplayError};
 use crate::harness::{Completion, Harness, PausePlan, Paused, StatementResult};
 
-/// A session as a schedule names it.
+/// A session, as identified by the schedule.
 pub(super) struct SessionEntry {
     pub(super) label: String,
     pub(super) process: usize,
     isolation: Isolation,
     connect: Option<Arc<str>>,
-    /// The open session; `None` before it is opened, and after its client knows it to be lost.
+    /// The open session. `None` before it is opened and after its client has detected a lost
+    /// connection.
     id: Option<SessionId>,
-    /// What it is busy with.
+    /// The statement in flight.
     in_flight: Option<InFlight>,
-    /// A statement that the client believes lost and that has not run yet.
+    /// A statement that the client considers lost but that has not executed yet.
     delayed: Option<InFlight>,
-    /// Nobody listens to its answers any more.
+    /// Whether the client is gone, so that responses are discarded.
     client_gone: bool,
 }
 
-/// A statement on its way.
+/// A statement that has been sent and has not completed.
 #[derive(Clone, Debug)]
 pub(super) struct InFlight {
     /// The name of the step.
     pub(super) step: Option<Arc<str>>,
-    /// Index of the step in its program, for pinned schedules.
+    /// The index of the step in its program. Used only for pinned schedules.
     pub(super) index: usize,
     pub(super) statement: Statement,
 }
 
-/// An answer that came.
+/// A response from a session, with the statement that it belongs to.
 #[derive(Clone, Debug)]
 pub(super) struct Response {
-    /// Index of the member.
+    /// The index of the session in the session table.
     pub(super) slot: usize,
     pub(super) request: InFlight,
     pub(super) kind: ResponseKind,
 }
 
-/// What came from a session.
+/// The content of a response.
 #[derive(Clone, Debug)]
 pub(super) enum ResponseKind {
-    /// The answer to its statement.
+    /// The statement completed with this result.
     Completed(StatementResult),
-    /// Its statement, which waited before, pauses before a row lock.
+    /// The statement, previously blocked, is now paused before a row lock.
     Paused(String),
 }
 
@@ -62,19 +64,20 @@ impl Response {
     }
 }
 
-/// Everybody who takes part, and the stage.
+/// All sessions of a replay, and the harness that they run on.
 pub(super) struct SessionTable<'a> {
     pub(super) harness: &'a mut dyn Harness,
     pub(super) entries: Vec<SessionEntry>,
-    /// Sessions whose client is gone and that the server has not noticed: process and session.
+    /// The sessions whose client has disconnected without the server noticing yet, each with its
+    /// process index.
     orphans: Vec<(usize, SessionId)>,
     /// Whether statements pause before row locks.
     can_pause: bool,
-    /// Who pauses, and before which row, as far as the schedule was told.
+    /// The pauses already reported to the schedule, each as a session index and a row.
     paused: Vec<(usize, String)>,
 }
 
-/// What is known of a member before it is opened.
+/// The settings needed to open a session.
 pub(super) struct SessionConfig {
     pub(super) label: String,
     pub(super) process: usize,
@@ -83,7 +86,7 @@ pub(super) struct SessionConfig {
 }
 
 impl<'a> SessionTable<'a> {
-    /// Makes the initial state and opens the sessions, in this order.
+    /// Creates the initial database state and opens the sessions in the given order.
     pub(super) fn open(
         harness: &'a mut dyn Harness,
         setup: Option<&str>,
@@ -121,7 +124,7 @@ impl<'a> SessionTable<'a> {
         Ok(table)
     }
 
-    /// Adds a member that will be opened before its first use.
+    /// Registers a session that is opened on first use, and returns its index.
     pub(super) fn add(&mut self, config: SessionConfig) -> usize {
         self.entries.push(SessionEntry {
             label: config.label,
@@ -153,7 +156,7 @@ impl<'a> SessionTable<'a> {
             self.harness.send(id, &statement)?;
             for completion in self.harness.settle(None)? {
                 if let Outcome::Failed(error) = to_outcome(&completion.result) {
-                    let what = format!("the script that prepares {label}");
+                    let what = format!("the connect script of {label}");
                     return Err(ReplayError::ScriptFailed { what, error });
                 }
             }
@@ -172,7 +175,8 @@ impl<'a> SessionTable<'a> {
         self.entries[member].in_flight.is_some()
     }
 
-    /// Sends a statement and waits until everybody is at rest. What came is in the arrivals.
+    /// Sends a statement, waits until every session is idle or blocked, and returns the responses
+    /// received.
     pub(super) fn send(
         &mut self,
         member: usize,
@@ -188,7 +192,7 @@ impl<'a> SessionTable<'a> {
         self.settle(first)
     }
 
-    /// Waits until everybody is at rest.
+    /// Waits until every session is idle or blocked, and returns the responses received.
     pub(super) fn settle(&mut self, first: Option<usize>) -> Result<Vec<Response>, ReplayError> {
         let first = first.and_then(|member| self.id(member));
         let completions = self.harness.settle(first)?;
@@ -213,7 +217,7 @@ impl<'a> SessionTable<'a> {
             if let Outcome::Failed(error) = &outcome
                 && error.class == rowlock_model::ErrorClass::ConnectionLost
             {
-                // The client knows now, and connects again before the next statement.
+                // The client has detected the loss and reconnects before its next statement.
                 self.entries[member].id = None;
             }
             if !self.entries[member].client_gone {
@@ -227,7 +231,7 @@ impl<'a> SessionTable<'a> {
         responses
     }
 
-    /// Lets a member go on that pauses before a row lock.
+    /// Resumes a session that is paused before a row lock.
     pub(super) fn proceed(
         &mut self,
         member: usize,
@@ -240,7 +244,7 @@ impl<'a> SessionTable<'a> {
         self.settle(first)
     }
 
-    /// The pooler gives a member that waits for one this server connection.
+    /// Has the pooler assign the server connection `backend` to a waiting session.
     pub(super) fn route(
         &mut self,
         member: usize,
@@ -254,13 +258,13 @@ impl<'a> SessionTable<'a> {
         self.settle(first)
     }
 
-    /// These members do not go on yet, when they could.
+    /// Prevents these sessions from resuming, even if their locks become available.
     pub(super) fn hold(&mut self, slots: &[usize]) -> Result<(), ReplayError> {
         let ids: Vec<SessionId> = slots.iter().filter_map(|m| self.id(*m)).collect();
         Ok(self.harness.hold(&ids)?)
     }
 
-    /// Of those that can go on because of what is done next, this member is the first.
+    /// Makes this session resume first among those that the next action unblocks.
     pub(super) fn prioritize(&mut self, member: usize) -> Result<(), ReplayError> {
         match self.id(member) {
             Some(id) => Ok(self.harness.prioritize(id)?),
@@ -268,7 +272,7 @@ impl<'a> SessionTable<'a> {
         }
     }
 
-    /// Who has begun to pause since this was last asked.
+    /// Returns a response for each session that has paused since the last call.
     pub(super) fn new_pauses(&mut self) -> Result<Vec<Response>, ReplayError> {
         if !self.can_pause {
             return Ok(Vec::new());
@@ -296,7 +300,7 @@ impl<'a> SessionTable<'a> {
         Ok(new)
     }
 
-    /// Lets the deadlock check of a member fire.
+    /// Fires a session's deadlock check.
     pub(super) fn deadlock(&mut self, member: usize) -> Result<Vec<Response>, ReplayError> {
         let Some(id) = self.id(member) else {
             return Ok(Vec::new());
@@ -305,8 +309,8 @@ impl<'a> SessionTable<'a> {
         Ok(self.to_responses(completions))
     }
 
-    /// Waits for a timer of a member that is due. Servers look at their timers now and then: InnoDB
-    /// at those of lock waits once a second.
+    /// Waits for a session's expired timeout to fire. Servers check their timers periodically;
+    /// InnoDB checks lock wait timeouts once per second.
     pub(super) fn expire(&mut self, member: usize) -> Result<Vec<Response>, ReplayError> {
         const POLL_INTERVAL: Duration = Duration::from_millis(100);
         const MAX_POLLS: usize = 20;
@@ -325,7 +329,7 @@ impl<'a> SessionTable<'a> {
         self.settle(None)
     }
 
-    /// The clients of these members go away without a word.
+    /// Disconnects the clients of these sessions without notifying the server.
     pub(super) fn drop_clients(&mut self, slots: &[usize]) -> Result<(), ReplayError> {
         for member in slots {
             let member = &mut self.entries[*member];
@@ -339,12 +343,13 @@ impl<'a> SessionTable<'a> {
         Ok(())
     }
 
-    /// Whether the server has yet to notice that a client of this process is gone.
+    /// Returns whether the process has a disconnected client that the server has not detected yet.
     pub(super) fn has_orphans(&self, process: usize) -> bool {
         self.orphans.iter().any(|(owner, _)| *owner == process)
     }
 
-    /// The server notices the ghosts of a process, or one of them, and ends them.
+    /// Has the server detect and terminate the orphaned sessions of a process, or only the given
+    /// one.
     pub(super) fn detect_disconnect(
         &mut self,
         process: usize,
@@ -363,7 +368,7 @@ impl<'a> SessionTable<'a> {
         self.settle(first)
     }
 
-    /// The server ends a session. Its client learns it with its next answer.
+    /// Terminates a session on the server. Its client finds out from its next response.
     pub(super) fn kill(
         &mut self,
         member: usize,
@@ -375,7 +380,7 @@ impl<'a> SessionTable<'a> {
         self.settle(first)
     }
 
-    /// The client closes a session politely.
+    /// Closes a session gracefully from the client side.
     pub(super) fn close(
         &mut self,
         member: usize,
@@ -387,7 +392,7 @@ impl<'a> SessionTable<'a> {
         self.settle(first)
     }
 
-    /// The connection is lost over a statement.
+    /// Loses the connection during a statement, in the manner given by `loss`.
     pub(super) fn lose_connection(
         &mut self,
         member: usize,
@@ -408,7 +413,7 @@ impl<'a> SessionTable<'a> {
         self.settle(first)
     }
 
-    /// A held statement runs now; its client does not hear the answer, but the schedule does.
+    /// Executes a delayed statement. Its client never sees the result, but the schedule checks it.
     pub(super) fn run_delayed(
         &mut self,
         member: usize,
@@ -420,7 +425,7 @@ impl<'a> SessionTable<'a> {
         }
     }
 
-    /// Who waits now.
+    /// Returns the sessions that are currently blocked.
     pub(super) fn blocked_sessions(&mut self) -> Result<Vec<BlockedSession>, ReplayError> {
         let blocked = self.harness.blocked()?;
         let label = |id: SessionId| {
@@ -428,7 +433,7 @@ impl<'a> SessionTable<'a> {
             let orphan = || self.orphans.iter().find(|(_, orphan)| *orphan == id);
             match (member, orphan()) {
                 (Some(member), _) => member.label.clone(),
-                // A ghost goes by the label that it had.
+                // An orphaned session keeps its original label.
                 (None, Some((process, _))) => self
                     .entries
                     .iter()
@@ -456,7 +461,8 @@ impl<'a> SessionTable<'a> {
     }
 }
 
-/// The answer as files write it: of a script, its error or its last reply.
+/// Converts a result to the outcome that files record. For a batch, this is its error or its last
+/// result.
 pub(super) fn to_outcome(answer: &StatementResult) -> Outcome {
     match answer {
         StatementResult::Exec(result) => Outcome::from_result(result),

@@ -1,4 +1,4 @@
-//! `databases` and `isolation`: on what a case is explored.
+//! Parses the `databases` and `isolation` keys, which determine the cases of a variant.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,15 +9,15 @@ use super::default_isolation;
 use super::process::{check_isolation, parse_items, parse_list};
 use super::reader::{Item, Reader, Table};
 
-/// Each database of a variant with its levels. `is_own` says whether `isolation` stands in the same
-/// table as `databases`: an inherited one may name databases that this variant does not have.
+/// Returns each database of a variant with its isolation levels. `is_own` is false if `isolation`
+/// is inherited, in which case it may name databases that this variant does not use.
 pub(super) fn databases(
     table: &mut Table<'_>,
     is_own: bool,
     reader: &mut Reader,
 ) -> Vec<(Dialect, Vec<Isolation>)> {
     if !table.has("databases") {
-        reader.problem(table.span.clone(), "a scenario has no `databases`");
+        reader.problem(table.span.clone(), "missing key `databases` in a scenario");
     }
     let databases = parse_list::<Dialect>(table, "databases", reader).unwrap_or_default();
     let databases: Vec<Dialect> = databases
@@ -34,7 +34,7 @@ pub(super) fn databases(
             for database in parse_database_key(&item, &databases, is_own, reader) {
                 let given = parse_levels(&item, &[database], reader);
                 if levels.insert(database, given).is_some() {
-                    let message = format!("the levels of {database} stand here twice");
+                    let message = format!("isolation levels for {database} are specified twice");
                     reader.problem(item.key_span.clone(), message);
                 }
             }
@@ -53,7 +53,7 @@ pub(super) fn databases(
     databases.into_iter().map(of_database).collect()
 }
 
-/// The databases of a key: one, or several separated by commas.
+/// Parses a key that names one database or a comma-separated list.
 fn parse_database_key(
     item: &Item<'_>,
     databases: &[Dialect],
@@ -64,7 +64,7 @@ fn parse_database_key(
     for name in item.key.split(',').map(str::trim) {
         match name.parse::<Dialect>() {
             Ok(database) if is_own && !databases.contains(&database) => {
-                let message = format!("`{name}` is not among the `databases`");
+                let message = format!("`{name}` is not listed in `databases`");
                 reader.problem(item.key_span.clone(), message);
             }
             Ok(database) => found.push(database),
@@ -79,7 +79,7 @@ fn parse_levels(item: &Item<'_>, databases: &[Dialect], reader: &mut Reader) -> 
     let texts = texts.iter().filter_map(|item| item.text(reader)).collect();
     let given = parse_items::<Isolation>(texts, reader);
     if given.is_empty() {
-        reader.problem(item.value.span(), "no level");
+        reader.problem(item.value.span(), "expected at least one isolation level");
     }
     validate_levels(given, databases, reader)
 }

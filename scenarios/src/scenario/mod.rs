@@ -1,4 +1,4 @@
-//! A scenario, resolved: what `docs/scenario.md` describes, checked and ready to be run.
+//! The validated, resolved form of a scenario file. The format is described in `docs/scenario.md`.
 
 mod levels;
 mod parse;
@@ -25,87 +25,89 @@ use crate::source::{FileError, Source, Text};
 pub(crate) use process::unknown_name;
 pub use reader::parse_duration;
 
-/// A scenario file.
+/// A parsed scenario file.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// The file.
+    /// The source file.
     pub source: Source,
-    /// One line.
+    /// A one-line title.
     pub title: Arc<str>,
-    /// What it is about; may be empty.
+    /// A longer description, which may be empty.
     pub description: Arc<str>,
-    /// Where it comes from.
+    /// References to the origin of the scenario.
     pub sources: Vec<Arc<str>>,
-    /// Every (variant, database, isolation level), in the order of the file.
+    /// One case per combination of variant, database and isolation level, in file order.
     pub cases: Vec<Case>,
 }
 
 impl Scenario {
-    /// Reads and checks a scenario.
+    /// Parses and validates a scenario.
     ///
     /// # Errors
-    /// Everything that is wrong in the file, each with its place.
+    /// Returns every problem in the file, each with its location.
     pub fn parse(source: Source) -> Result<Scenario, FileError> {
         parse::scenario(source)
     }
 
-    /// Reads an isolation spec of PostgreSQL ([`crate::spec`]) as a scenario: each session is a
-    /// process that sends its set-up, its steps and its teardown, at each of `levels`. No error may
-    /// come up in any interleaving. `docs/isolation-suite.md` says what that means for
-    /// permutations and teardowns.
+    /// Converts a PostgreSQL isolation spec ([`crate::spec`]) into a scenario with one case per
+    /// level in `levels`. Each session becomes a process that runs its setup, steps and teardown,
+    /// and no interleaving may produce an error. See `docs/isolation-suite.md` for how permutations
+    /// and teardowns are treated.
     ///
     /// # Errors
-    /// What is wrong in the file, and names that a schedule cannot say, each with its place.
+    /// Returns every problem in the file with its location, including names that cannot be used in
+    /// a schedule.
     pub fn from_spec(source: Source, levels: &[Isolation]) -> Result<Scenario, FileError> {
         spec::scenario(source, levels)
     }
 }
 
-/// One question: a variant of the scenario on one database at one isolation level.
+/// One variant of a scenario on one database at one isolation level. This is the unit that is
+/// checked.
 #[derive(Clone, Debug)]
 pub struct Case {
-    /// The variant's name; empty for the top level.
+    /// The name of the variant, or empty for the top level.
     pub variant: Arc<str>,
-    /// The variant's description; may be empty.
+    /// The description of the variant, which may be empty.
     pub description: Arc<str>,
     /// The database.
     pub database: Dialect,
-    /// The default level of every session that does not have its own.
+    /// The isolation level of sessions that do not specify their own.
     pub isolation: Isolation,
-    /// The script that makes the initial state, one message; `None` if there is none.
+    /// The script that creates the initial state, sent as a single batch.
     pub setup: Option<Text>,
     /// The faults that an exploration may inject.
     pub bounds: Bounds,
-    /// Where statements give way, in the exploration and, unless they say otherwise, in pinned
-    /// schedules.
+    /// The points at which statements can be preempted. Applies to the exploration and is the
+    /// default for pinned schedules.
     pub granularity: Granularity,
-    /// Server connections of the pooler between processes and server; 0: there is none.
+    /// The number of server connections in the pooler, or 0 for no pooler.
     pub pooler: u8,
-    /// Clients count the rows that an `UPDATE` matches, not those that it changes, on MySQL and MariaDB
-    /// (`CLIENT_FOUND_ROWS`). The other databases always do.
+    /// Whether `UPDATE` reports matched rather than changed rows on MySQL and MariaDB
+    /// (`CLIENT_FOUND_ROWS`). The other databases always report matched rows.
     pub found_rows: bool,
-    /// False if the file says `contention = "none"`.
+    /// Whether some processes must conflict. False if the file sets `contention = "none"`.
     pub needs_contention: bool,
-    /// What is asked of every run without a property of its own.
+    /// The built-in checks to apply to every run.
     pub guarantees: Vec<Guarantee>,
-    /// The processes, one for each label; empty if the case is not explored.
+    /// The processes, one per label. Empty if the case is not explored.
     pub processes: Vec<Process>,
-    /// What must hold.
+    /// The properties to check.
     pub properties: Vec<Property>,
-    /// The fixed schedules that give outcomes for this database and level.
+    /// The pinned schedules that specify outcomes for this database and isolation level.
     pub pinned: Vec<Pinned>,
     /// The expected verdict.
     pub expect: Expectation,
 }
 
 impl Case {
-    /// `postgres/read committed`, the key that the file uses for it.
+    /// Returns the key that identifies this case in the file, such as `postgres/read committed`.
     pub fn key(&self) -> String {
         format!("{}/{}", self.database, self.isolation)
     }
 }
 
-/// The level that a server uses when nobody asks for one.
+/// Returns the server's default isolation level.
 pub fn default_isolation(database: Dialect) -> Isolation {
     match database {
         Dialect::Postgres => Isolation::ReadCommitted,
@@ -114,29 +116,29 @@ pub fn default_isolation(database: Dialect) -> Isolation {
     }
 }
 
-/// One client program.
+/// A client program.
 #[derive(Clone, Debug)]
 pub struct Process {
-    /// Its label: `worker-1`, or the name itself if there is one of it.
+    /// The label, such as `worker-1`, or the plain name if there is only one instance.
     pub label: Arc<str>,
-    /// The name in the file; processes with the same `group` differ only in their label.
+    /// The name in the file. Processes in the same group differ only in their labels.
     pub group: Arc<str>,
-    /// How many sessions it opens.
+    /// The number of sessions that the process opens.
     pub sessions: u8,
-    /// Its sessions' level.
+    /// The isolation level of its sessions.
     pub isolation: Isolation,
-    /// A script that is sent on each session after opening it.
+    /// A script to run on each session after it is opened.
     pub connect: Option<Text>,
-    /// Microseconds that its host's clock is ahead of the server's.
+    /// The offset of the host's clock ahead of the server's, in microseconds.
     pub skew_micros: i64,
-    /// What it runs.
+    /// The code that the process runs.
     pub body: Body,
-    /// What it tells the properties.
+    /// The property events that the process can emit.
     pub events: Arc<[Event]>,
 }
 
 impl Process {
-    /// Its steps; none if it is an actor.
+    /// Returns the steps of the process, which are empty for an actor.
     pub fn steps(&self) -> &[Step] {
         match &self.body {
             Body::Steps(program) => &program.steps,
@@ -145,16 +147,16 @@ impl Process {
     }
 }
 
-/// What a process runs.
+/// The code that a process runs.
 #[derive(Clone, Debug)]
 pub enum Body {
-    /// Steps of the file.
+    /// Steps defined in the file.
     Steps(Arc<Program>),
-    /// Code in Rust, by name.
+    /// Rust code, looked up by name.
     Actor {
-        /// The name.
+        /// The name of the actor.
         name: Text,
-        /// Its parameters.
+        /// The parameters passed to the actor.
         params: BTreeMap<Arc<str>, Value>,
     },
 }
@@ -164,133 +166,137 @@ pub enum Body {
 pub struct Program {
     /// The steps, in order.
     pub steps: Vec<Step>,
-    /// The variables' first values, by slot.
+    /// The initial values of the variables, by slot.
     pub vars: Vec<Value>,
-    /// Begin again after the last step.
+    /// Whether to start over after the last step.
     pub repeat: bool,
-    /// Ends a repeated program after a round.
+    /// The condition that ends a repeating program, evaluated after each round.
     pub until: Option<Expr>,
-    /// Which names stand in which slot of the local state.
+    /// The slots of the local state.
     pub layout: Layout,
     /// Whether an expression or binding reads `round`.
     pub reads_round: bool,
-    /// Times that the steps may be run (`bounds.rounds`); 0 = no bound.
+    /// The maximum number of rounds (`bounds.rounds`), or 0 for no limit.
     pub rounds: u32,
-    /// Times that its client may stop waiting for a reply (`bounds.cancels`).
+    /// The maximum number of times that the client may abandon a pending statement
+    /// (`bounds.cancels`).
     pub cancels: u32,
-    /// For each result slot the index of the last step that reads it: its value can be
-    /// forgotten when that one is over.
+    /// For each result slot, the index of the last step that reads it. The value can be discarded
+    /// after that step.
     pub(crate) last_use: Vec<usize>,
-    /// Where each variable first stands in the file.
+    /// The location of each variable's first occurrence in the file.
     pub(crate) var_spans: Vec<Range<usize>>,
-    /// The variables that the process itself reads.
+    /// The slots of the variables that the process itself reads.
     pub(crate) vars_read: BTreeSet<usize>,
 }
 
 /// One step of a process.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// Its name, unique in the process.
+    /// The name, unique within the process.
     pub name: Arc<str>,
-    /// What it does.
+    /// The action that the step performs.
     pub action: StepAction,
-    /// Left out unless this is true.
+    /// If set, the step is skipped unless this condition is true.
     pub when: Option<Expr>,
-    /// Variables (slots) set when the step is done without an error, in order.
+    /// Assignments to variable slots, performed in order if the step succeeds.
     pub set: Vec<(usize, Expr)>,
-    /// The session that sends it, from 0.
+    /// The zero-based index of the session that runs the step.
     pub session: u8,
-    /// Classes of errors that restart the process.
+    /// The error classes that restart the process.
     pub retry: Vec<ErrorClass>,
-    /// Whether any other error is passed over.
+    /// Whether to ignore all other errors.
     pub continue_on_error: bool,
-    /// Whether the client may stop waiting for the reply (`bounds.cancels`).
+    /// Whether the client may abandon the statement while it is pending (`bounds.cancels`).
     pub cancel: bool,
 }
 
-/// What a step does.
+/// The action that a step performs.
 #[derive(Clone, Debug)]
 pub enum StepAction {
     /// Sends one statement.
     Sql(BoundStatement),
-    /// Sends a script as one message.
+    /// Sends several statements as a single batch.
     Batch(Text),
-    /// Waits on the host's clock.
+    /// Sleeps on the host's clock.
     Sleep(Duration),
-    /// Does something by itself, described for people.
+    /// Performs application work that does not touch the database. Holds a human-readable
+    /// description.
     App(Arc<str>),
     /// Closes the session.
     Close,
 }
 
-/// Something that must hold.
+/// A property to check.
 #[derive(Clone, Debug)]
 pub struct Property {
-    /// Its name, unique in the case.
+    /// The name, unique within the case.
     pub name: Arc<str>,
-    /// When it is asked.
+    /// When the property is evaluated.
     pub when: When,
-    /// What is asked.
+    /// The condition to evaluate.
     pub test: Test,
-    /// Where it stands in the file.
+    /// The location of the property in the file.
     pub span: Range<usize>,
 }
 
-/// When a property is asked.
+/// The point at which a property is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// After every step.
+    /// It must hold after every step.
     Always,
-    /// At least once in the exploration.
+    /// It must hold at least once during the exploration.
     Sometimes,
-    /// At the end of every complete run.
+    /// It must hold at the end of every complete run.
     AtEnd,
 }
 
-/// What a property asks.
+/// The condition that a property checks.
 #[derive(Clone, Debug)]
 pub enum Test {
-    /// A query on the committed state: no row for always and at-end, a row for sometimes.
+    /// A query on the committed state. It must return no rows for `never` and `at_end` properties,
+    /// and a row for `sometimes` properties.
     Sql(Text),
-    /// A count of events.
+    /// A bound on the number of events.
     Event(EventTest),
 }
 
-/// A count of events: how often one of the [`Event`]s of this property happens, in any process.
+/// Bounds how often the property's [`Event`]s occur, summed over all processes.
 #[derive(Clone, Debug)]
 pub struct EventTest {
-    /// A query that is run on the committed state right after the event, with the event's arguments;
-    /// the event counts only if it returns a row.
+    /// A query to run on the committed state right after the event, with the event's arguments. The
+    /// event counts only if the query returns a row.
     pub query: Option<Query>,
-    /// Whether something ends what the event began; then the processes inside are counted.
+    /// Whether the property has an `until` event. If so, it counts the processes that are in the
+    /// critical section between the two events.
     pub has_end: bool,
-    /// It must happen so often in a run.
+    /// The minimum number of occurrences per run.
     pub at_least: Option<u32>,
-    /// It may happen so often in a run.
+    /// The maximum number of occurrences per run.
     pub at_most: Option<u32>,
 }
 
 /// A query with placeholders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
-    /// As the file has it.
+    /// The query as written in the file.
     pub text: Text,
-    /// As it is sent.
+    /// The query as sent to the database.
     pub sql: Arc<str>,
 }
 
-/// What a process tells a property: compiled for the names of one process.
+/// A property event, compiled against the names of one process.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// Index of the property in [`Case::properties`].
+    /// The index of the property in [`Case::properties`].
     pub property: usize,
-    /// It ends what the property's other event began.
+    /// Whether this is the `until` event, which leaves the critical section.
     pub ends: bool,
-    /// The steps after which it is asked, by name; empty for any step.
+    /// The names of the steps after which the condition is evaluated, or empty for all steps.
     pub steps: Vec<Arc<str>>,
-    /// What must be true.
+    /// The condition under which the event occurs.
     pub condition: Expr,
-    /// Counted for each value of this by itself.
+    /// If set, events are counted separately for each value of this expression.
     pub per: Option<Expr>,
     /// The arguments of the property's query.
     pub args: Vec<Name>,
@@ -301,13 +307,13 @@ pub struct Event {
 pub enum Expectation {
     /// Every property holds.
     Holds,
-    /// This property does not hold.
+    /// The named property is violated.
     Violated(Arc<str>),
-    /// Nothing contends, or a `sometimes` never happens.
+    /// No two processes conflict, or a `sometimes` property never holds.
     Vacuous,
-    /// A limit is hit.
+    /// A search limit is reached.
     Incomplete,
-    /// The simulator does not model something that the case uses.
+    /// The case uses a feature that the simulator does not support.
     Unsupported,
 }
 

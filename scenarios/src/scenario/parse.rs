@@ -1,4 +1,5 @@
-//! The file as a whole: top level, variants, cases, expectations.
+//! Parses the top level of a scenario file and expands its variants into cases with expected
+//! verdicts.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -16,7 +17,7 @@ use super::reader::{Reader, Table, nearest};
 use super::{Body, Case, Expectation, Process, Program, Property, Scenario, When, pinned};
 use crate::source::{FileError, Problem, Source};
 
-/// Keys that a variant may replace.
+/// The keys that a variant may override.
 const VARIANT_KEYS: [&str; 16] = [
     "databases",
     "isolation",
@@ -63,13 +64,13 @@ fn parse_file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
     let description = top.text(reader, "description");
     let sources = top.texts(reader, "source").unwrap_or_default();
     let variants = top.tables(reader, "variant", "a variant");
-    // The databases may all be in the variants.
+    // The top level may omit `databases` if the variants define it.
     let mut all = vec![(None, top.clone(), variants.is_empty())];
     for mut variant in variants {
         let name = variant.required_text(reader, "name");
         let description = variant.text(reader, "description");
         let merged = top.overridden(&variant, &VARIANT_KEYS, &["pinned", "expect"]);
-        // Only the keys that a variant may have; what they hold is read with the merged table.
+        // Only check for unknown keys here. The values are read from the merged table.
         let mut known = variant.clone();
         known.ignore(&VARIANT_KEYS);
         known.finish(reader);
@@ -83,7 +84,7 @@ fn parse_file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
         let mut header = (Arc::from(""), Arc::from(""));
         if let Some((name, description)) = variant {
             if !names.insert(name.text.clone()) || name.text.is_empty() {
-                let message = format!("two variants are named `{}`", name.text);
+                let message = format!("duplicate variant name `{}`", name.text);
                 reader.problem(name.span, message);
             }
             header = (name.text, description.map_or("".into(), |d| d.text));
@@ -91,7 +92,10 @@ fn parse_file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
         cases.extend(variant_cases(header, table, has_own_levels, reader));
     }
     if cases.is_empty() && reader.problems.is_empty() {
-        reader.problem(0..0, "nothing to do: no process and no pinned schedule");
+        reader.problem(
+            0..0,
+            "the scenario defines no process and no pinned schedule",
+        );
     }
     Some(Scenario {
         source: reader.source.clone(),
@@ -102,7 +106,7 @@ fn parse_file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
     })
 }
 
-/// The cases of one variant.
+/// Builds the cases of one variant.
 fn variant_cases(
     header: (Arc<str>, Arc<str>),
     mut table: Table<'_>,
@@ -123,7 +127,7 @@ fn variant_cases(
                 &databases,
                 reader,
             );
-            // A top level that only serves its variants is not a case.
+            // A top level that only provides defaults for its variants is not a case.
             cases.extend(case.filter(|_| !empty));
         }
     }
@@ -147,7 +151,7 @@ fn case(
         && matches!(database, Dialect::MySql | Dialect::MariaDb);
     let contention = table.text(reader, "contention");
     if let Some(contention) = contention.as_ref().filter(|c| &*c.text != "none") {
-        let message = format!("`{}` is not `none`", contention.text);
+        let message = format!("expected `none`, found `{}`", contention.text);
         reader.problem(contention.span.clone(), message);
     }
     let guarantees = guarantees(&mut table, reader);
@@ -168,7 +172,7 @@ fn case(
     if pooler > 0 {
         check_pooled(&processes, database, isolation, &mut table, reader);
     }
-    // Names that are missing because their process has a mistake are not worth a second message.
+    // Skip these if a process is invalid, to avoid follow-up errors about its names.
     let processes_are_valid = reader.problems.len() == problems_before;
     let properties = if processes_are_valid {
         properties(&mut table, database, &mut processes, reader)
@@ -182,7 +186,7 @@ fn case(
         table.ignore(&["pinned", "observer"]);
         Vec::new()
     };
-    // A property that could not be read is not missing.
+    // Do not report a property that failed to parse as unknown.
     let check = reader.problems.len() == problems_before && !processes.is_empty();
     let expect = expectations(&mut table, context, declared, &properties, check, reader);
     table.finish(reader);
@@ -205,7 +209,7 @@ fn case(
     })
 }
 
-/// `granularity`.
+/// Parses the `granularity` key.
 pub(super) fn granularity(table: &mut Table<'_>, reader: &mut Reader) -> Option<Granularity> {
     let text = table.text(reader, "granularity")?;
     let parsed = text.text.parse::<Granularity>();
@@ -214,13 +218,13 @@ pub(super) fn granularity(table: &mut Table<'_>, reader: &mut Reader) -> Option<
         .ok()
 }
 
-/// `guarantees`: names, and groups of them.
+/// Parses the `guarantees` key, which lists guarantee names and group names.
 fn guarantees(table: &mut Table<'_>, reader: &mut Reader) -> Vec<Guarantee> {
     let mut found = Vec::new();
     for text in table.texts(reader, "guarantees").unwrap_or_default() {
         match Guarantee::parse_list(&text.text) {
             Ok(list) if list.iter().all(|guarantee| found.contains(guarantee)) => {
-                reader.problem(text.span, format!("`{}` adds nothing", text.text));
+                reader.problem(text.span, format!("`{}` is redundant", text.text));
             }
             Ok(list) => found.extend(list),
             Err(message) => reader.problem(text.span, message),
@@ -255,13 +259,14 @@ fn check_labels(processes: &[Process], table: &mut Table<'_>, reader: &mut Reade
     let mut labels = BTreeSet::new();
     for process in processes {
         if !labels.insert(&process.label) {
-            let message = format!("two processes are labelled `{}`", process.label);
+            let message = format!("duplicate process label `{}`", process.label);
             reader.problem(table.span.clone(), message);
         }
     }
 }
 
-/// Behind a pooler a session has nothing of its own.
+/// Validates a case that uses a pooler. Pooled sessions cannot have their own connect script or
+/// isolation level.
 fn check_pooled(
     processes: &[Process],
     database: Dialect,
@@ -270,17 +275,20 @@ fn check_pooled(
     reader: &mut Reader,
 ) {
     if database != Dialect::Postgres {
-        let message = format!("there is no pooler for {database}");
+        let message = format!("`pooler` is not supported for {database}");
         reader.problem(table.span.clone(), message);
     }
     for process in processes {
         let label = &process.label;
         if let Some(connect) = &process.connect {
-            let message = format!("`connect` of `{label}` would prepare any session of the pooler");
+            let message = format!(
+                "`{label}` cannot use `connect` with a pooler, because the script would run on \
+             an arbitrary server connection"
+            );
             reader.problem(connect.span.clone(), message);
         }
         if process.isolation != isolation {
-            let message = format!("`{label}` has another level than the sessions of the pooler");
+            let message = format!("`{label}` cannot have its own isolation level with a pooler");
             reader.problem(table.span.clone(), message);
         }
     }
@@ -306,7 +314,7 @@ fn properties(
                 continue;
             };
             if found.iter().any(|known| known.name == property.name) {
-                let message = format!("two properties are named `{}`", property.name);
+                let message = format!("duplicate property name `{}`", property.name);
                 reader.problem(property.span.clone(), message);
             }
             found.push(property);
@@ -321,7 +329,7 @@ fn properties(
     found
 }
 
-/// A variable that nothing reads is a typing error or left over.
+/// Reports variables that are never read, which are usually typos or leftovers.
 fn check_variables(program: &Program, reader: &mut Reader) {
     for (slot, name) in program.layout.vars.iter().enumerate() {
         if !program.vars_read.contains(&slot) {
@@ -346,7 +354,7 @@ fn pinned_schedules(
             continue;
         };
         if found.iter().any(|known| known.name == pinned.name) {
-            let message = format!("two pinned schedules are named `{}`", pinned.name);
+            let message = format!("duplicate pinned schedule name `{}`", pinned.name);
             reader.problem(pinned.span.clone(), message);
         }
         found.push(pinned);
@@ -354,7 +362,7 @@ fn pinned_schedules(
     found
 }
 
-/// A key of `outcome` or `expect`: one or several databases, each with or without a level.
+/// A key of `outcome` or `expect`: one or more databases, each with an optional isolation level.
 pub(super) struct Selector {
     parts: Vec<(Dialect, Option<Isolation>)>,
 }
@@ -390,17 +398,17 @@ impl Selector {
             None => None,
         };
         let Some((_, levels)) = declared.iter().find(|(d, _)| *d == database) else {
-            return Err(format!("`{name}` is not among the `databases`"));
+            return Err(format!("`{name}` is not listed in `databases`"));
         };
         match level {
             Some(level) if !levels.contains(&level) => Err(format!(
-                "`{level}` is not among the levels that are checked on {database}"
+                "`{level}` is not one of the isolation levels checked on {database}"
             )),
             _ => Ok((database, level)),
         }
     }
 
-    /// Without a level: every level of the database.
+    /// Returns whether the selector matches. A database without a level matches all of its levels.
     pub(super) fn covers(&self, database: Dialect, isolation: Isolation) -> bool {
         let mut parts = self.parts.iter();
         parts.any(|(d, level)| *d == database && level.is_none_or(|level| level == isolation))
@@ -435,7 +443,7 @@ fn expectations(
         if selector.is_some_and(|s| s.covers(context.database, context.isolation)) {
             if found.is_some() {
                 let message = format!(
-                    "a second expectation for {}/{}",
+                    "duplicate expectation for {}/{}",
                     context.database, context.isolation
                 );
                 reader.problem(item.key_span, message);
@@ -446,7 +454,7 @@ fn expectations(
     found.unwrap_or(Expectation::Holds)
 }
 
-/// Properties that the explorer checks without being asked.
+/// The properties that the explorer always checks.
 const BUILT_IN: [&str; 1] = ["stuck"];
 
 fn expectation(
@@ -462,7 +470,8 @@ fn expectation(
         _ => {
             let name = text.strip_prefix("violated: ").ok_or_else(|| {
                 format!(
-                    "`{text}` is not a verdict; write holds, violated: NAME, vacuous, incomplete or unsupported"
+                    "unknown verdict `{text}`; expected holds, violated: NAME, vacuous, \
+                     incomplete or unsupported"
                 )
             })?;
             let mut names: Vec<&str> = properties.iter().map(|p| &*p.name).collect();
@@ -474,9 +483,9 @@ fn expectation(
             if check_name && !names.contains(&name) {
                 return Err(match nearest(name, &names) {
                     Some(near) => {
-                        format!("there is no property `{name}`; did you mean `{near}`?")
+                        format!("unknown property `{name}`; did you mean `{near}`?")
                     }
-                    None => format!("there is no property `{name}`"),
+                    None => format!("unknown property `{name}`"),
                 });
             }
             Expectation::Violated(name.into())

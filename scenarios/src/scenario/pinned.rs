@@ -1,4 +1,4 @@
-//! `[[pinned]]`.
+//! Parses the `[[pinned]]` and `[[observer]]` tables of a scenario.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +18,8 @@ use crate::pinned::{
 };
 use crate::source::Text;
 
-/// Reads a `[[pinned]]` for one case; `None` if it gives no outcomes for it.
+/// Parses a `[[pinned]]` table for one case. Returns `None` if it specifies no outcomes for that
+/// case.
 pub(super) fn pinned(
     mut table: Table<'_>,
     context: Context,
@@ -30,7 +31,10 @@ pub(super) fn pinned(
     let name = table.required_text(reader, "name");
     let schedule = table.required_text(reader, "schedule");
     if !table.has("outcome") {
-        reader.problem(table.span.clone(), "a pinned schedule has no `outcome`");
+        reader.problem(
+            table.span.clone(),
+            "missing key `outcome` in a pinned schedule",
+        );
     }
     let outcome = table.table(reader, "outcome", "outcome");
     let granularity = granularity(&mut table, reader).unwrap_or(context.granularity);
@@ -40,7 +44,8 @@ pub(super) fn pinned(
     let finals = finals(&mut table, context.database, reader);
     let own = !steps.is_empty();
     if !own && (connect.is_some() || levels.is_some()) {
-        let message = "`connect` and `isolation` here are for `[[pinned.step]]`";
+        let message = "`connect` and `isolation` can only be set on a pinned schedule that has \
+         `[[pinned.step]]` tables";
         reader.problem(table.span.clone(), message);
     }
     table.finish(reader);
@@ -53,7 +58,7 @@ pub(super) fn pinned(
         .any(|p| matches!(p.body, Body::Actor { .. }))
     {
         let span = schedule.as_ref().map_or(0..0, |s| s.span.clone());
-        reader.problem(span, "a schedule of Rust actors cannot be pinned here");
+        reader.problem(span, "a pinned schedule cannot refer to Rust actors");
         return None;
     }
     let processes = if own { &own_processes } else { processes };
@@ -73,7 +78,11 @@ pub(super) fn pinned(
             .filter_map(|item| item.text(reader))
             .collect();
         if texts.len() != tokens.len() {
-            let message = format!("{} outcomes for {} tokens", texts.len(), tokens.len());
+            let message = format!(
+                "found {} outcomes for {} schedule steps",
+                texts.len(),
+                tokens.len()
+            );
             reader.problem(item.value.span(), message);
         }
         let parsed = parse_outcomes(&texts, &names, &mut reader.problems);
@@ -106,7 +115,7 @@ pub(super) fn pinned(
     })
 }
 
-/// `[[observer]]`.
+/// Parses the `[[observer]]` tables.
 pub(super) fn observers(
     table: &mut Table<'_>,
     database: Dialect,
@@ -124,12 +133,12 @@ pub(super) fn observers(
         if !is_label(&name.text) {
             reader.problem(
                 name.span,
-                format!("`{}` cannot name an observer", name.text),
+                format!("`{}` is not a valid observer name", name.text),
             );
         } else if found.iter().any(|known| known.name == name.text) {
             reader.problem(
                 name.span,
-                format!("two observers are named `{}`", name.text),
+                format!("duplicate observer name `{}`", name.text),
             );
         } else {
             found.push(Observer {
@@ -164,7 +173,7 @@ fn finals(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Vec<
     finals
 }
 
-/// The processes of a schedule with steps of its own, in the order in which they first appear.
+/// Builds the processes of a schedule that defines its own steps, in order of first appearance.
 fn processes_from_steps(
     tables: Vec<Table<'_>>,
     connect: Option<Text>,
@@ -186,7 +195,7 @@ fn processes_from_steps(
             step.name = format!("{label}{}", steps.len() + 1).into();
         }
         if steps.iter().any(|known| known.name == step.name) {
-            reader.problem(span, format!("two steps are named `{}`", step.name));
+            reader.problem(span, format!("duplicate step name `{}`", step.name));
         }
         *sessions = (*sessions).max(step.session + 1);
         steps.push(step);
@@ -236,7 +245,7 @@ fn process_isolation_levels(
         if !labels.iter().any(|label| **label == *item.key) {
             reader.problem(
                 item.key_span.clone(),
-                format!("no step is of `{}`", item.key),
+                format!("no step belongs to process `{}`", item.key),
             );
         }
         let Some(text) = item.text(reader) else {
@@ -253,8 +262,8 @@ fn process_isolation_levels(
     found
 }
 
-/// A `[[pinned.step]]`: the label of its process, the place of its name, and the step (with an
-/// empty name if the file gives none).
+/// Parses a `[[pinned.step]]` table. Returns its process label, the location of its name, and the
+/// step, whose name is empty if the file gives none.
 fn step(
     mut table: Table<'_>,
     database: Dialect,
@@ -280,14 +289,14 @@ fn step(
         _ => {
             reader.problem(
                 span,
-                "a pinned step has one of `sql`, `batch`, `app`, `close`",
+                "a pinned step must have exactly one of `sql`, `batch`, `app` or `close`",
             );
             return None;
         }
     };
     let process = process?;
     if !is_label(&process.text) {
-        let message = format!("`{}` is not a process name", process.text);
+        let message = format!("`{}` is not a valid process name", process.text);
         reader.problem(process.span.clone(), message);
     }
     let name_span = name.as_ref().map_or(span, |name| name.span.clone());
@@ -296,7 +305,7 @@ fn step(
     {
         reader.problem(
             name_span.clone(),
-            format!("`{}` cannot name a step", name.text),
+            format!("`{}` is not a valid step name", name.text),
         );
     }
     let step = Step {

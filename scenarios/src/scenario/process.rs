@@ -1,4 +1,4 @@
-//! `[[process]]` and its steps: names resolved, SQL bound for one database.
+//! Parses `[[process]]` tables and their steps, resolving names and binding SQL for one database.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,13 +14,13 @@ use crate::binding::{bind, find_bindings};
 use crate::expr::{self, Attribute, Kind, Layout, Name, Path, is_word, is_word_start};
 use crate::source::Text;
 
-/// Words that cannot name a step or a variable, because expressions or schedules use them.
+/// Words that cannot name a step or variable because expressions or schedules use them.
 const RESERVED: [&str; 20] = [
     "process", "round", "now", "step", "rollback", "crash", "notice", "kill", "deadlock", "expire",
     "resume", "continue", "late", "and", "or", "not", "is", "true", "false", "null",
 ];
 
-/// What a case gives to its processes.
+/// The case-level settings that apply to its processes.
 #[derive(Clone, Copy)]
 pub(super) struct Context {
     pub(super) database: Dialect,
@@ -30,7 +30,7 @@ pub(super) struct Context {
     pub(super) granularity: Granularity,
 }
 
-/// Reads a `[[process]]`: as many processes as its `count`.
+/// Parses a `[[process]]` table into `count` processes.
 pub(super) fn processes(
     mut table: Table<'_>,
     context: Context,
@@ -51,7 +51,7 @@ pub(super) fn processes(
         return Vec::new();
     };
     if !is_label(&name.text) {
-        let message = format!("`{}` is not a process name", name.text);
+        let message = format!("`{}` is not a valid process name", name.text);
         reader.problem(name.span.clone(), message);
     }
     let label = |i: i64| match count {
@@ -72,7 +72,7 @@ pub(super) fn processes(
         .collect()
 }
 
-/// Letters, digits, `_` and `-`, beginning with a letter.
+/// Returns whether `name` starts with a letter and contains only letters, digits, `_` and `-`.
 pub(super) fn is_label(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name
@@ -80,7 +80,7 @@ pub(super) fn is_label(name: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
 }
 
-/// A level that the database has.
+/// Parses the `isolation` key and checks that the database supports the level.
 fn isolation(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Option<Isolation> {
     let span = table.key_span("isolation");
     let level = table.parse_value::<Isolation>(reader, "isolation")?;
@@ -88,7 +88,7 @@ fn isolation(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> O
     Some(level)
 }
 
-/// SQLite has one level; everything is serializable there.
+/// Reports an isolation level that the database does not support. SQLite is always serializable.
 pub(super) fn check_isolation(
     database: Dialect,
     level: Isolation,
@@ -96,7 +96,10 @@ pub(super) fn check_isolation(
     reader: &mut Reader,
 ) {
     if database == Dialect::Sqlite && level != Isolation::Serializable {
-        reader.problem(span, format!("sqlite has no isolation level `{level}`"));
+        reader.problem(
+            span,
+            format!("sqlite does not support isolation level `{level}`"),
+        );
     }
 }
 
@@ -109,7 +112,10 @@ fn skew(text: &Text, reader: &mut Reader) -> Option<i64> {
     match parse_duration(rest) {
         Ok(by) if sign != 0 => i64::try_from(by.as_micros()).ok().map(|by| sign * by),
         _ => {
-            let message = format!("`{}` is not a skew; write `+20s` or `-500ms`", text.text);
+            let message = format!(
+                "invalid clock skew `{}`; expected a signed duration such as `+20s` or `-500ms`",
+                text.text
+            );
             reader.problem(text.span.clone(), message);
             None
         }
@@ -132,21 +138,21 @@ fn body(
     let steps = table.tables(reader, "step", "a step");
     if let Some(name) = actor {
         if !steps.is_empty() || vars.is_some() || repeat || until.is_some() {
-            let message = "a process has an `actor` or steps, not both";
+            let message = "a process cannot have both an `actor` and steps";
             reader.problem(name.span.clone(), message);
         }
         let params = constants(params, reader);
         return Some(Body::Actor { name, params });
     }
     if let Some(params) = params {
-        reader.problem(params.span, "`params` are for an `actor`");
+        reader.problem(params.span, "`params` requires an `actor`");
     }
     if steps.is_empty() {
-        reader.problem(span, "a process has steps or an `actor`");
+        reader.problem(span, "a process must have steps or an `actor`");
         return None;
     }
     if until.is_some() && !repeat {
-        reader.problem(until_span, "`until` is for a process with `repeat = true`");
+        reader.problem(until_span, "`until` requires `repeat = true`");
     }
     let mut scope = Scope::new(vars, sessions, reader);
     let steps = scope.steps(steps, context.database, reader);
@@ -181,7 +187,7 @@ pub(super) fn constants(
     read.collect()
 }
 
-/// The names that the expressions and bindings of a process may use.
+/// The names that are visible to the expressions and bindings of a process.
 pub(super) struct Scope {
     layout: Layout,
     values: Vec<Value>,
@@ -215,7 +221,7 @@ impl Scope {
         scope
     }
 
-    /// The slot of a variable that is given or set.
+    /// Returns the slot of a variable, declaring it with the given initial value if it is new.
     fn declare_var(
         &mut self,
         name: &str,
@@ -233,7 +239,8 @@ impl Scope {
         self.layout.vars.len() - 1
     }
 
-    /// Reads the steps: first all names, because every step may name the ones before it.
+    /// Parses the steps in two passes. The first collects all names, so that expressions can be
+    /// resolved in the second.
     pub(super) fn steps(
         &mut self,
         tables: Vec<Table<'_>>,
@@ -252,7 +259,7 @@ impl Scope {
             };
             check_name(&name, &span, "a step", reader);
             if self.names.contains(&name) {
-                reader.problem(span, format!("two steps are named `{name}`"));
+                reader.problem(span, format!("duplicate step name `{name}`"));
             }
             self.names.push(name.clone());
             let set = table.table(reader, "set", "set");
@@ -291,14 +298,14 @@ impl Scope {
         let session_span = table.key_span("session");
         let session = table.integer(reader, "session", 1..=8).unwrap_or(1) as u8;
         if session > self.sessions {
-            let message = format!("the process has no session {session}; set `sessions`");
+            let message = format!("the process has no session {session}; increase `sessions`");
             reader.problem(session_span, message);
         }
         let action = self.action(index, &mut table, database, reader);
         let set = set
             .into_iter()
             .filter_map(|(slot, text)| {
-                // A step's own result is known by then.
+                // Assignments run after the step, so they may read its own result.
                 Some((
                     slot,
                     self.expr(&text?, Kind::Unknown, index + 1, index, reader)?,
@@ -315,7 +322,7 @@ impl Scope {
             None | Some("stop") => false,
             Some("continue") => true,
             Some(other) => {
-                let message = format!("`{other}` is neither `stop` nor `continue`");
+                let message = format!("expected `stop` or `continue`, found `{other}`");
                 reader.problem(on_error.map_or(0..0, |text| text.span), message);
                 false
             }
@@ -324,7 +331,10 @@ impl Scope {
         let cancel = table.boolean(reader, "cancel").unwrap_or(false);
         let sends = matches!(action, Some(StepAction::Sql(_) | StepAction::Batch(_)));
         if cancel && !sends && action.is_some() {
-            reader.problem(cancel_span, "`cancel` is for a step with `sql` or `batch`");
+            reader.problem(
+                cancel_span,
+                "`cancel` requires a step with `sql` or `batch`",
+            );
         }
         table.finish(reader);
         Some(Step {
@@ -352,8 +362,10 @@ impl Scope {
             .collect();
         if given.len() != 1 {
             let message = match given[..] {
-                [] => "a step has one of `sql`, `batch`, `sleep`, `app`, `close`".to_owned(),
-                [one, two, ..] => format!("a step has `{one}` or `{two}`, not both"),
+                [] => {
+                    "a step must have one of `sql`, `batch`, `sleep`, `app` or `close`".to_owned()
+                }
+                [one, two, ..] => format!("a step cannot have both `{one}` and `{two}`"),
                 _ => String::new(),
             };
             reader.problem(table.span.clone(), message);
@@ -379,7 +391,7 @@ impl Scope {
         }
         if let Some(batch) = batch {
             for binding in find_bindings(&batch.text, database) {
-                let message = "a batch has no bindings";
+                let message = "bindings are not allowed in a `batch`";
                 reader.problem(batch.locate(binding), message);
             }
             return Some(StepAction::Batch(batch));
@@ -393,8 +405,8 @@ impl Scope {
         app.map(|app| StepAction::App(app.text))
     }
 
-    /// Parses an expression where the steps before `before` are done, and which is evaluated last
-    /// when step `last_use` is.
+    /// Parses an expression that may read the results of steps before index `before`, and is last
+    /// evaluated at step `last_use`.
     fn expr(
         &mut self,
         text: &Text,
@@ -409,7 +421,7 @@ impl Scope {
         parsed.map_err(|problem| reader.problems.push(problem)).ok()
     }
 
-    /// The meaning of a name where the steps before `before` are done.
+    /// Resolves a name at a point where the steps before index `before` have run.
     fn resolve(
         &mut self,
         path: &Path<'_>,
@@ -424,7 +436,7 @@ impl Scope {
         };
         if step >= before {
             return Err(format!(
-                "the result of step `{}` is not known yet",
+                "the result of step `{}` is not available until that step has run",
                 path.first
             ));
         }
@@ -454,7 +466,7 @@ impl Scope {
                     Ok((Name::Var(slot), Kind::Unknown))
                 }
                 None if self.names.iter().any(|step| **step == *name) => Err(format!(
-                    "`{name}` is a step; say what of it, as in `{name}.rows`"
+                    "`{name}` is a step; select one of its attributes, as in `{name}.rows`"
                 )),
                 None => Err(unknown_name("variable", name, &self.layout.vars)),
             },
@@ -462,7 +474,8 @@ impl Scope {
     }
 }
 
-/// The slot of a result that is read until step `last_use` (an index), new if need be.
+/// Returns the slot for a step result, allocating it if needed, and keeps it live until step
+/// `last_use`.
 pub(super) fn result_slot(
     layout: &mut Layout,
     last_uses: &mut Vec<usize>,
@@ -481,33 +494,34 @@ pub(super) fn result_slot(
     slot
 }
 
-/// `there is no step `lok`; did you mean `look`?`
+/// Formats an error for an unknown name, suggesting a similar known name if there is one.
 pub(crate) fn unknown_name(what: &str, name: &str, known: &[Arc<str>]) -> String {
     let known: Vec<&str> = known.iter().map(|name| &**name).collect();
     match nearest(name, &known) {
-        Some(near) => format!("there is no {what} `{name}`; did you mean `{near}`?"),
-        None => format!("there is no {what} `{name}`"),
+        Some(near) => format!("unknown {what} `{name}`; did you mean `{near}`?"),
+        None => format!("unknown {what} `{name}`"),
     }
 }
 
 pub(super) fn check_name(name: &str, span: &Range<usize>, what: &str, reader: &mut Reader) {
     if !name.starts_with(is_word_start) || !name.chars().all(is_word) {
-        let message = format!("`{name}` cannot name {what}: letters, digits and `_` only");
+        let message =
+            format!("`{name}` is not a valid name for {what}: use only letters, digits and `_`");
         reader.problem(span.clone(), message);
     } else if RESERVED.contains(&name) {
-        let message = format!("`{name}` has a meaning of its own and cannot name {what}");
+        let message = format!("`{name}` is a reserved word and cannot name {what}");
         reader.problem(span.clone(), message);
     }
 }
 
-/// `sql` is one statement; several belong in a `batch`.
+/// Checks that `sql` contains exactly one statement.
 pub(super) fn check_statement(sql: &Text, database: Dialect, reader: &mut Reader) {
     let statements = crate::sql_text::statements(&sql.text, database);
     match &statements[..] {
-        [] => reader.problem(sql.span.clone(), "there is no statement here"),
+        [] => reader.problem(sql.span.clone(), "expected an SQL statement"),
         [_] => {}
         [_, second, ..] => {
-            let message = "a second statement; `sql` is one, several are a `batch`";
+            let message = "`sql` must be a single statement; use `batch` for several";
             reader.problem(sql.locate(second.clone()), message);
         }
     }
@@ -527,7 +541,7 @@ fn error_class(text: &Text, reader: &mut Reader) -> Option<ErrorClass> {
     found.map(|(_, class)| *class)
 }
 
-/// Reads a list of names that parse (`databases`, `isolation`).
+/// Parses a list of names, such as `databases` or `isolation`.
 pub(super) fn parse_list<T: FromStr<Err: ToString> + Ord + Copy>(
     table: &mut Table<'_>,
     key: &'static str,
@@ -537,7 +551,7 @@ pub(super) fn parse_list<T: FromStr<Err: ToString> + Ord + Copy>(
     Some(parse_items(texts, reader))
 }
 
-/// Names that parse, each once.
+/// Parses each name, and reports invalid names and duplicates.
 pub(super) fn parse_items<T: FromStr<Err: ToString> + Ord + Copy>(
     texts: Vec<Text>,
     reader: &mut Reader,
@@ -546,7 +560,7 @@ pub(super) fn parse_items<T: FromStr<Err: ToString> + Ord + Copy>(
     for text in texts {
         match text.text.parse::<T>() {
             Ok(value) if values.iter().any(|(v, _)| *v == value) => {
-                reader.problem(text.span, format!("`{}` stands here twice", text.text));
+                reader.problem(text.span, format!("`{}` is listed twice", text.text));
             }
             Ok(value) => values.push((value, text.span)),
             Err(error) => reader.problem(text.span, error.to_string()),

@@ -1,4 +1,4 @@
-//! `[[always]]`, `[[sometimes]]` and `[[at_end]]`.
+//! Parses the property tables: `[[never]]`, `[[sometimes]]` and `[[at_end]]`.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use crate::binding::{bind, find_bindings};
 use crate::expr::{self, Attribute, Kind, Name, Path};
 use crate::source::{Problem, Text};
 
-/// The processes of a case by group, while events are compiled for each of them.
+/// The process groups of a case, used while property events are compiled for each group.
 pub(super) struct Groups {
     groups: Vec<Group>,
 }
 
 struct Group {
     name: Arc<str>,
-    /// `None` for a Rust actor: it names its steps as it likes, and has no variables.
+    /// `None` for a Rust actor, which can use any step names and has no variables.
     program: Option<Program>,
     events: Vec<Event>,
 }
@@ -41,7 +41,8 @@ impl Groups {
         Groups { groups }
     }
 
-    /// Gives the programs, which events may have made larger, and the events to the processes.
+    /// Stores the compiled events in the processes, along with the programs, to which events may
+    /// have added result slots.
     pub(super) fn apply_to(self, processes: &mut [Process]) {
         for group in self.groups {
             let program = group.program.map(Arc::new);
@@ -71,15 +72,15 @@ impl Group {
     fn defines_all(&self, references: &References) -> bool {
         references.steps.iter().all(|(name, _)| self.has_step(name))
             && references.vars.iter().all(|(name, _)| self.has_var(name))
-            // An actor's earlier results are not kept.
+            // An actor does not retain the results of earlier steps.
             && (self.program.is_some() || references.steps.len() <= 1)
     }
 }
 
-/// The step that a retry sends by itself.
+/// The name of the implicit step that rolls back before a retry.
 const ROLLBACK: &str = "rollback";
 
-/// The texts of an event, all read with the eyes of one process.
+/// The source texts of an event property. All are resolved in the scope of one process.
 struct EventSource {
     event: Text,
     until: Option<Text>,
@@ -87,7 +88,7 @@ struct EventSource {
     query: Option<Text>,
 }
 
-/// Reads a property of the kind `when`, which will be number `index` of its case.
+/// Parses a property of kind `when`, which will have position `index` in its case.
 pub(super) fn property(
     mut table: Table<'_>,
     when: When,
@@ -106,7 +107,7 @@ pub(super) fn property(
     let test = match (sql, event) {
         (Some(sql), None) => {
             for binding in find_bindings(&sql.text, database) {
-                let message = "a query has bindings only together with an `event`";
+                let message = "a property query can only use bindings together with an `event`";
                 reader.problem(sql.locate(binding), message);
             }
             Some(Test::Sql(sql))
@@ -118,7 +119,7 @@ pub(super) fn property(
             test.map(Test::Event)
         }
         (None, None) => {
-            reader.problem(span, "a property has `sql`, an `event`, or both");
+            reader.problem(span, "a property must have `sql`, an `event`, or both");
             table.ignore(&["at_most", "at_least", "per", "until"]);
             None
         }
@@ -135,7 +136,7 @@ pub(super) fn property(
 
 #[expect(
     clippy::too_many_arguments,
-    reason = "one call, split off for its length"
+    reason = "split out of its only caller for length"
 )]
 fn event_test(
     table: &mut Table<'_>,
@@ -165,14 +166,14 @@ fn event_test(
         When::AtEnd => {
             at_least = table.integer(reader, "at_least", counts);
             if at_most.is_none() && at_least.is_none() {
-                let message = "an `event` here needs `at_most` or `at_least`";
+                let message = "an `event` in an `at_end` property requires `at_most` or `at_least`";
                 reader.problem(table.span.clone(), message);
             }
         }
         When::Sometimes => {}
     }
     if until.is_some() && (per.is_some() || query.is_some()) {
-        let message = "`until` counts processes; it does not go with `per` or `sql`";
+        let message = "`until` cannot be combined with `per` or `sql`, because it counts processes";
         reader.problem(until_span, message);
     }
     let texts = EventSource {
@@ -191,7 +192,8 @@ fn event_test(
     })
 }
 
-/// Compiles an event for each group that has all the names in it. `None` if there is a problem.
+/// Compiles an event for each group that defines all the names that it uses. Returns `None` on
+/// error.
 fn compile(
     texts: &EventSource,
     property: usize,
@@ -254,11 +256,11 @@ fn compile(
     (problems.len() == before).then_some(query)
 }
 
-/// The names that an event mentions, with their places.
+/// The step and variable names that an event refers to, with their locations.
 struct References {
     steps: Vec<(String, std::ops::Range<usize>)>,
     vars: Vec<(String, std::ops::Range<usize>)>,
-    /// It mentions `step`, or no step at all.
+    /// Whether the event applies to every step, because it refers to `step` or to no step at all.
     any_step: bool,
 }
 
@@ -276,7 +278,8 @@ impl References {
         };
         let before = problems.len();
         for text in texts.iter().flatten() {
-            // Places of names are found again when the event is compiled; here the text is enough.
+            // The span of the whole text suffices here. Exact locations are found when the event is
+            // compiled.
             let parsed = expr::parse(text, Kind::Unknown, &mut |path| {
                 found.add(path, &text.span);
                 Ok((Name::Process, Kind::Unknown))
@@ -320,7 +323,7 @@ impl References {
             .collect()
     }
 
-    /// An event that no process can tell is a mistake.
+    /// Reports an error if no process can emit the event.
     fn check_resolvable(&self, groups: &Groups, text: &Text, problems: &mut Vec<Problem>) {
         if groups.groups.iter().any(|group| group.defines_all(self)) {
             return;
@@ -339,7 +342,7 @@ impl References {
             }
         }
         if problems.len() == before {
-            let message = "no process has all the names in this event";
+            let message = "no single process defines all the names used in this event";
             problems.push(Problem::new(text.span.clone(), message));
         }
     }
@@ -362,7 +365,8 @@ impl Groups {
     }
 }
 
-/// Where a name stands in a text of the property; the text if the name stands in another one.
+/// Locates `name` in `text`. Returns `other` if the name occurs in a different text of the
+/// property.
 fn locate_name(text: &Text, name: &str, other: &std::ops::Range<usize>) -> std::ops::Range<usize> {
     if *other != text.span {
         return other.clone();
@@ -375,10 +379,11 @@ fn locate_name(text: &Text, name: &str, other: &std::ops::Range<usize>) -> std::
     found.map_or(other.clone(), |(at, _)| text.locate(at..at + name.len()))
 }
 
-/// Gives names their meaning for one group.
+/// Resolves the names in an event for one process group.
 struct Compiler<'a> {
     group: &'a mut Group,
-    /// Results that the event reads are kept until the last step after which it is asked.
+    /// The last step after which the event is evaluated. The results that it reads are kept until
+    /// then.
     last_use: usize,
 }
 
@@ -414,7 +419,7 @@ impl Compiler<'_> {
             return Ok((Name::CurrentStep(attribute), kind));
         };
         let Some(step) = program.steps.iter().position(|s| *s.name == *path.first) else {
-            // `rollback`, which is not among the steps.
+            // This is the implicit `rollback` step.
             return Ok((Name::CurrentStep(attribute), kind));
         };
         let slot = result_slot(
@@ -435,7 +440,7 @@ impl Compiler<'_> {
                 program.reads_round = true;
                 Ok((Name::Round, Kind::Number))
             }
-            ("round", None) => Err("a process with an `actor` has no rounds".into()),
+            ("round", None) => Err("`round` is not available in a process with an `actor`".into()),
             (_, Some(program)) => {
                 let slot = program.layout.vars.iter().position(|var| **var == *name);
                 let slot =

@@ -1,4 +1,4 @@
-//! Reading TOML tables key by key, with the place of everything and all problems collected.
+//! Reads TOML tables key by key, tracking source locations and collecting all errors.
 
 use std::ops::Range;
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue};
 
 use crate::source::{Problem, Source, Text};
 
-/// The file that is being read, and what was found wrong in it so far.
+/// The file being read and the problems found so far.
 pub(super) struct Reader {
     pub(super) source: Source,
     pub(super) problems: Vec<Problem>,
@@ -21,7 +21,7 @@ impl Reader {
         self.problems.push(Problem::new(span, message));
     }
 
-    /// A string value as a text that knows its place.
+    /// Wraps a string value with its location in the file.
     fn text(&self, value: &str, span: Range<usize>) -> Text {
         let token = &self.source.text[span.clone()];
         let quotes = ["'''", "\"\"\"", "'", "\""]
@@ -42,14 +42,15 @@ impl Reader {
     }
 }
 
-/// A table whose keys are taken one by one; what is left is unknown.
+/// A table whose keys are consumed one at a time. Keys that remain at the end are reported as
+/// unknown.
 #[derive(Clone)]
 pub(super) struct Table<'a> {
     entries: Vec<Entry<'a>>,
     taken: Vec<&'static str>,
-    /// The place of the header or of the inline table.
+    /// The location of the table header or inline table.
     pub(super) span: Range<usize>,
-    /// What the table is, for messages.
+    /// A description of the table, for error messages.
     description: &'static str,
 }
 
@@ -60,7 +61,7 @@ struct Entry<'a> {
     value: &'a Spanned<DeValue<'a>>,
 }
 
-/// A key with its value.
+/// A key and its value.
 pub(super) struct Item<'a> {
     pub(super) key: &'a str,
     pub(super) key_span: Range<usize>,
@@ -90,8 +91,8 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// The same table with each of `keys` that `over` has replaced by it, and without those in
-    /// `not_inherited` that it does not have.
+    /// Returns a copy in which each of `keys` is overridden by its value in `over`, if present.
+    /// Keys in `not_inherited` are taken only from `over`.
     pub(super) fn overridden(
         &self,
         over: &Table<'a>,
@@ -120,7 +121,7 @@ impl<'a> Table<'a> {
         })
     }
 
-    /// Every key that is left, in the order of the file.
+    /// Takes all remaining entries, in file order.
     pub(super) fn take_remaining(&mut self) -> Vec<Item<'a>> {
         let items = self.entries.drain(..).map(|entry| Item {
             key: entry.key,
@@ -130,13 +131,13 @@ impl<'a> Table<'a> {
         items.collect()
     }
 
-    /// Lets these keys stand unread; somebody else reads them.
+    /// Marks keys as known without reading them, because they are parsed elsewhere.
     pub(super) fn ignore(&mut self, keys: &[&'static str]) {
         self.taken.extend(keys);
         self.entries.retain(|entry| !keys.contains(&entry.key));
     }
 
-    /// Where a key stands; the table if it is not there.
+    /// Returns the location of a key, or of the table if the key is absent.
     pub(super) fn key_span(&self, key: &str) -> Range<usize> {
         let entry = self.entries.iter().find(|entry| entry.key == key);
         entry.map_or(self.span.clone(), |entry| entry.key_span.clone())
@@ -146,7 +147,7 @@ impl<'a> Table<'a> {
         self.entries.iter().any(|entry| entry.key == key)
     }
 
-    /// Whether a key is there and holds a table.
+    /// Returns whether `key` is present and holds a table.
     pub(super) fn holds_table(&self, key: &str) -> bool {
         let mut entries = self.entries.iter();
         entries.any(|e| e.key == key && matches!(e.value.get_ref(), DeValue::Table(_)))
@@ -157,8 +158,8 @@ impl<'a> Table<'a> {
         item.text(reader)
     }
 
-    /// A text that may differ between databases: one for all, or a table of databases (one, or several
-    /// separated by commas) with the text of each.
+    /// Reads a string that may vary by database. The value is either a string or a table whose keys
+    /// are comma-separated database names.
     pub(super) fn text_for_database(
         &mut self,
         reader: &mut Reader,
@@ -170,14 +171,11 @@ impl<'a> Table<'a> {
         }
         let item = self.take(key)?;
         let mut found: Option<Text> = None;
-        for text in item
-            .table(reader, "a text for each database")?
-            .take_remaining()
-        {
+        for text in item.table(reader, "a per-database value")?.take_remaining() {
             for name in text.key.split(',').map(str::trim) {
                 match name.parse::<Dialect>() {
                     Ok(named) if named == database && found.is_some() => {
-                        let message = format!("a second text for {database}");
+                        let message = format!("duplicate value for {database}");
                         reader.problem(text.key_span.clone(), message);
                     }
                     Ok(named) if named == database => found = text.text(reader),
@@ -187,7 +185,7 @@ impl<'a> Table<'a> {
             }
         }
         if found.is_none() {
-            let message = format!("`{key}` has no text for {database}");
+            let message = format!("`{key}` has no value for {database}");
             reader.problem(item.value.span(), message);
         }
         found
@@ -195,7 +193,7 @@ impl<'a> Table<'a> {
 
     pub(super) fn required_text(&mut self, reader: &mut Reader, key: &'static str) -> Option<Text> {
         if !self.has(key) {
-            let message = format!("{} has no `{key}`", self.description);
+            let message = format!("{} requires the key `{key}`", self.description);
             reader.problem(self.span.clone(), message);
         }
         self.text(reader, key)
@@ -209,12 +207,12 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// A key that is either absent or `true`.
+    /// Reads a flag that must be either `true` or absent.
     pub(super) fn is_true(&mut self, reader: &mut Reader, key: &'static str) -> bool {
         let span = self.key_span(key);
         let value = self.boolean(reader, key);
         if value == Some(false) {
-            reader.problem(span, format!("`{key}` is true or not there"));
+            reader.problem(span, format!("`{key}` must be `true` or omitted"));
         }
         value.is_some()
     }
@@ -228,14 +226,18 @@ impl<'a> Table<'a> {
         let item = self.take(key)?;
         let value = item.integer(reader)?;
         if !range.contains(&value) {
-            let message = format!("`{key}` must be from {} to {}", range.start(), range.end());
+            let message = format!(
+                "`{key}` must be between {} and {}",
+                range.start(),
+                range.end()
+            );
             reader.problem(item.value.span(), message);
             return None;
         }
         Some(value)
     }
 
-    /// A text that stands for one of a set of names.
+    /// Reads a string and parses it with `FromStr`.
     pub(super) fn parse_value<T: FromStr<Err: ToString>>(
         &mut self,
         reader: &mut Reader,
@@ -284,17 +286,20 @@ impl<'a> Table<'a> {
             .collect()
     }
 
-    /// Reports every key that nobody took.
+    /// Reports every unconsumed key as unknown.
     pub(super) fn finish(self, reader: &mut Reader) {
         for entry in &self.entries {
-            let message = format!("{} has no key `{}`", self.description, entry.key);
+            let message = format!(
+                "{} does not accept the key `{}`",
+                self.description, entry.key
+            );
             let mut problem = Problem::new(entry.key_span.clone(), message);
             let mut known: Vec<&str> = self.taken.clone();
             known.sort_unstable();
             known.dedup();
             problem.help = Some(match nearest(entry.key, &known) {
                 Some(key) => format!("did you mean `{key}`?"),
-                None => format!("its keys: {}", known.join(", ")),
+                None => format!("valid keys: {}", known.join(", ")),
             });
             reader.problems.push(problem);
         }
@@ -334,7 +339,7 @@ impl<'a> Item<'a> {
             return self.type_error(reader, "an integer", self.value.get_ref());
         };
         let parsed = i64::from_str_radix(integer.as_str(), integer.radix());
-        let message = "not an integer of 64 bits";
+        let message = "not a valid 64-bit integer";
         parsed
             .map_err(|_| reader.problem(self.value.span(), message))
             .ok()
@@ -367,7 +372,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// A constant of a scenario: integer, text or boolean.
+    /// Reads a scenario constant: an integer, a string or a Boolean.
     pub(super) fn constant(&self, reader: &mut Reader) -> Option<rowlock_model::Value> {
         match self.value.get_ref() {
             DeValue::Boolean(b) => Some((*b).into()),
@@ -378,10 +383,10 @@ impl<'a> Item<'a> {
     }
 }
 
-/// `15s`, `200ms`, `5min`, `1h`: a whole number and a unit.
+/// Parses a duration given as a whole number and a unit, such as `15s`, `200ms`, `5min` or `1h`.
 ///
 /// # Errors
-/// What is wrong with the text, for a person.
+/// Returns a human-readable message if the text is malformed or the duration exceeds one year.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text
         .find(|c: char| !c.is_ascii_digit())
@@ -393,11 +398,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         "h" => 3_600_000,
         _ => {
             return Err(format!(
-                "`{text}` is not a duration; write `15s`, `200ms`, `5min` or `1h`"
+                "invalid duration `{text}`; expected a value such as `15s`, `200ms`, `5min` \
+                 or `1h`"
             ));
         }
     };
-    // A day too long is a typing error, and this keeps microseconds far inside 64 bits.
+    // A longer duration is probably a typo, and the limit keeps microseconds well within 64 bits.
     let max_ms: u64 = 366 * 24 * 3_600_000;
     text[..digits]
         .parse::<u64>()
@@ -405,10 +411,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         .and_then(|n| n.checked_mul(unit_ms))
         .filter(|ms| *ms <= max_ms)
         .map(Duration::from_millis)
-        .ok_or_else(|| format!("`{text}` is not a duration of at most a year"))
+        .ok_or_else(|| {
+            format!("invalid duration `{text}`; expected a whole number and a unit, up to one year")
+        })
 }
 
-/// The known name that is nearest to a mistyped one, if one is near.
+/// Returns the known name that is most similar to `name`, if any is close enough.
 pub(crate) fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     let allowed = (name.chars().count() / 3).max(1);
     known
@@ -419,7 +427,7 @@ pub(crate) fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
         .map(|(_, candidate)| candidate)
 }
 
-/// Insertions, deletions and replacements between two names.
+/// Returns the Levenshtein distance between two names.
 fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

@@ -1,4 +1,5 @@
-//! An isolation spec as a scenario: every interleaving of what its sessions send.
+//! Converts a PostgreSQL isolation spec into a scenario that explores every interleaving of its
+//! sessions.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,8 +21,8 @@ use crate::source::{FileError, Problem, Source, Text};
 use crate::spec::{Spec, SpecSession, StepId};
 use crate::sql_text::statements;
 
-/// What no interleaving may come to: a name, and the event that must not happen. Each error is one
-/// of them, but for those of statements in a transaction that has failed before.
+/// The properties checked for a spec, each a name and a forbidden event. Together they cover every
+/// error except those of statements in an already aborted transaction.
 const ERROR_PROPERTIES: [(&str, &str); 5] = [
     ("no deadlock", "step.class == 'deadlock'"),
     ("no serialization failure", "step.class == 'serialization'"),
@@ -35,7 +36,7 @@ const ERROR_PROPERTIES: [(&str, &str); 5] = [
     ),
 ];
 
-/// Reads a spec as a scenario with a case for each variant and level.
+/// Builds a scenario from a spec, with one case per variant and isolation level.
 pub(super) fn scenario(source: Source, levels: &[Isolation]) -> Result<Scenario, FileError> {
     let spec = Spec::parse_unexpanded(&source)?;
     let mut reader = Reader {
@@ -63,14 +64,15 @@ pub(super) fn scenario(source: Source, levels: &[Isolation]) -> Result<Scenario,
     })
 }
 
-/// What each session sends between its set-up and its teardown.
+/// The steps that each session runs between its setup and its teardown.
 struct Variant {
     name: Arc<str>,
     steps: Vec<Vec<StepId>>,
 }
 
-/// Without permutations all steps. With permutations one variant for each choice of steps that
-/// some permutation makes; permutations that differ only in how sessions take turns are the same.
+/// Returns one variant with all steps if the spec lists no permutations. Otherwise returns one
+/// variant per distinct sequence of steps per session; permutations that differ only in their
+/// interleaving share a variant.
 fn variants(spec: &Spec) -> Vec<Variant> {
     let of_session = |session: usize, ids: &mut dyn Iterator<Item = StepId>| -> Vec<StepId> {
         ids.filter(|id| id.session == session).collect()
@@ -123,7 +125,8 @@ fn case(
         database: Dialect::Postgres,
         isolation,
         setup: join_setups(&spec.setups, &reader.source),
-        // A timeout of the file can run out; without one the clock has nowhere to go.
+        // Allow one clock advance so that a timeout set by the spec can expire. It has no effect
+        // otherwise.
         bounds: Bounds {
             clock: 1,
             ..Bounds::default()
@@ -144,13 +147,13 @@ fn processes(spec: &Spec, variant: &Variant, reader: &mut Reader) -> Vec<Process
     let mut processes: Vec<Process> = Vec::new();
     for (session, steps) in spec.sessions.iter().zip(&variant.steps) {
         if !is_label(&session.name) {
-            let message = format!("`{}` is not a process name", session.name);
+            let message = format!("`{}` is not a valid process name", session.name);
             let problem = Problem::new(session.span.clone(), message);
-            let help = "letters, digits, `_` and `-`, beginning with a letter";
+            let help = "start with a letter and use only letters, digits, `_` and `-`";
             reader.problems.push(problem.help(help));
         }
         if processes.iter().any(|p| *p.label == *session.name) {
-            let message = format!("two sessions are named `{}`", session.name);
+            let message = format!("duplicate session name `{}`", session.name);
             reader.problem(session.span.clone(), message);
         }
         let steps = program(spec, session, steps, reader);
@@ -184,7 +187,7 @@ fn processes(spec: &Spec, variant: &Variant, reader: &mut Reader) -> Vec<Process
     processes
 }
 
-/// The set-up of a session, its steps, its teardown.
+/// Builds the steps of a session's process: its setup, the given steps and its teardown.
 fn program(spec: &Spec, session: &SpecSession, ids: &[StepId], reader: &mut Reader) -> Vec<Step> {
     for id in ids {
         let step = spec.step(*id);
@@ -198,7 +201,7 @@ fn program(spec: &Spec, session: &SpecSession, ids: &[StepId], reader: &mut Read
     let mut unique = |name: &str| -> Arc<str> {
         let others = (2..).map(|number| format!("{name}_{number}"));
         let mut all = std::iter::once(name.to_owned()).chain(others);
-        // There is always a next number.
+        // The iterator is infinite, so a free name always exists.
         let free = all.find(|name| !names.contains(name)).unwrap_or_default();
         names.insert(free.clone());
         free.into()
@@ -214,22 +217,22 @@ fn program(spec: &Spec, session: &SpecSession, ids: &[StepId], reader: &mut Read
         set: Vec::new(),
         session: 0,
         retry: Vec::new(),
-        // The isolation tester goes on after an error, too.
+        // Like the isolation tester, continue after an error.
         continue_on_error: true,
         cancel: false,
     })
     .collect()
 }
 
-/// Set-ups as one message in which every byte keeps its distance from the others, so that places in
-/// it are places in the file: what stands between two of them becomes a `;` and blanks.
+/// Joins the setup blocks into one batch. The text between two blocks is replaced by a `;` and
+/// whitespace of the same length, so that offsets in the batch still map to the file.
 fn join_setups(setups: &[Text], source: &Source) -> Option<Text> {
     let (first, rest) = setups.split_first()?;
     let mut message = first.text.to_string();
     let mut span = first.span.clone();
     let start = first.verbatim?;
     for next in rest {
-        // It begins with `}` and ends with `{`. The line end closes a comment.
+        // The gap starts with `}` and ends with `{`. The newline terminates any trailing comment.
         let between = start + message.len()..next.verbatim?;
         message.push_str("\n;");
         let between = &source.text.as_bytes()[between][2..];
@@ -247,7 +250,7 @@ fn join_setups(setups: &[Text], source: &Source) -> Option<Text> {
     })
 }
 
-/// The properties, and the events by which every process tells them.
+/// Builds the error properties and the events through which every process reports them.
 fn error_properties(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
     let mut properties = Vec::new();
     let mut events = Vec::new();
@@ -275,7 +278,7 @@ fn error_properties(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
     (properties, events.into())
 }
 
-/// A condition over the class of the step that was just done.
+/// Parses a condition on the error class of the step that just completed.
 fn parse_condition(condition: &str, reader: &mut Reader) -> Option<Expr> {
     let text = Text {
         text: condition.into(),
@@ -304,7 +307,7 @@ mod tests {
         )
     }
 
-    /// `label: step step`, one line a process.
+    /// Summarizes a case as one `label: step step` line per process.
     fn outline(case: &Case) -> Vec<String> {
         let names = |process: &Process| {
             let names: Vec<&str> = process.steps().iter().map(|step| &*step.name).collect();
@@ -321,7 +324,7 @@ mod tests {
              step b { SELECT '1'; -- \u{e9}\n} teardown { COMMIT; }\n\
              session two step c { SELECT 2; SELECT 3 }",
         )
-        .expect("it is right");
+        .expect("the spec should be valid");
         let levels: Vec<String> = scenario.cases.iter().map(Case::key).collect();
         assert_eq!(levels, ["postgres/read committed", "postgres/serializable"]);
         for case in &scenario.cases {
@@ -338,7 +341,7 @@ mod tests {
             matches!(&steps[0].action, StepAction::Batch(text) if text.text.starts_with("BEGIN"))
         );
         let StepAction::Sql(bound) = &steps[2].action else {
-            panic!("one statement: {:?}", steps[2]);
+            panic!("expected a single statement: {:?}", steps[2]);
         };
         assert_eq!(&scenario.source.text[bound.locate(7)], "'");
         assert!(matches!(
@@ -353,7 +356,8 @@ mod tests {
                         session two step c { SELECT 3 } step d { SELECT 4 }\n\
                         session three step e { SELECT 5 }\n";
         let variants = |permutations: &str| {
-            let scenario = read(&format!("{sessions}{permutations}")).expect("it is right");
+            let scenario =
+                read(&format!("{sessions}{permutations}")).expect("the spec should be valid");
             let cases = scenario.cases.iter().step_by(2);
             let of = |case: &Case| (case.variant.to_string(), outline(case));
             cases.map(of).collect::<Vec<_>>()
@@ -381,7 +385,7 @@ mod tests {
             "setup { CREATE TABLE t (); -- \u{e9} }\n# \u{e9}\nsetup { CREATE TABLE u () }\n\
              session one step a { SELECT 1 }",
         )
-        .expect("it is right");
+        .expect("the spec should be valid");
         let setup = scenario.cases[0].setup.clone().expect("a set-up");
         let found = statements(&setup.text, Dialect::Postgres);
         let texts: Vec<&str> = found.iter().map(|at| &setup.text[at.clone()]).collect();
@@ -389,7 +393,10 @@ mod tests {
             texts.len() == 2 && texts[0].starts_with("CREATE TABLE t ()"),
             "{texts:?}"
         );
-        let at = setup.text.find("u ()").expect("the second one");
+        let at = setup
+            .text
+            .find("u ()")
+            .expect("the second setup should be present");
         assert_eq!(&scenario.source.text[setup.locate(at..at + 4)], "u ()");
     }
 
@@ -399,7 +406,7 @@ mod tests {
             "session \"1\" step a { SELECT 1 }\nsession two step \"a b\" { SELECT 1 }\n\
              session two step deadlock { SELECT 1 }",
         )
-        .expect_err("names that schedules cannot say");
+        .expect_err("names that schedules cannot use should be rejected");
         assert_eq!(
             error.to_string(),
             "a.spec:1:9: `1` is not a process name\n    \

@@ -1,4 +1,5 @@
-//! Values and texts as schedule files write them: exact, and readable where they can be.
+//! Reads and writes the literals of schedule files. The encoding is lossless, and human-readable
+//! where possible.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use rust_decimal::Decimal;
 
 use super::verb;
 
-/// A text in single quotes: quotes doubled, control characters and backslashes escaped.
+/// Encloses text in single quotes, doubling quotes and escaping control characters and backslashes.
 pub(super) fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('\'');
@@ -30,12 +31,12 @@ pub(super) fn quote(text: &str) -> String {
     quoted
 }
 
-/// Characters that an editor or terminal would not show as they are.
+/// Returns whether an editor or terminal would not display `c` faithfully.
 pub(super) fn is_unprintable(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}')
 }
 
-/// A name: bare if it is a plain word, else quoted.
+/// Formats a name, quoting it unless it is a plain word.
 pub(super) fn word(name: &str) -> String {
     match is_plain(name) {
         true => name.to_owned(),
@@ -54,7 +55,7 @@ pub(super) fn is_plain_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_-./+".contains(c)
 }
 
-/// A value, in a form that says its type.
+/// Formats a value in a form that identifies its type.
 pub(super) fn write(value: &Value) -> String {
     match value {
         Value::Null => "NULL".to_owned(),
@@ -93,7 +94,7 @@ pub(super) fn write(value: &Value) -> String {
     }
 }
 
-/// Whether the year of a day (since 1970-01-01) has four digits.
+/// Returns whether a day, counted from 1970-01-01, falls in the years 1 to 9999.
 fn has_four_digit_year(day: i64) -> bool {
     (1..=9999).contains(&civil::from_days(day).0)
 }
@@ -105,13 +106,13 @@ fn format_timestamp(micros: i64) -> String {
     }
 }
 
-/// Reads what the functions above write, from one line.
+/// A parser for the literals in one line of a schedule file.
 pub(super) struct Cursor<'a> {
     pub(super) line: &'a str,
     pub(super) at: usize,
 }
 
-/// What was expected, at the cursor.
+/// A parse error message for the current cursor position.
 pub(super) type ParseMessage = String;
 
 impl<'a> Cursor<'a> {
@@ -131,7 +132,7 @@ impl<'a> Cursor<'a> {
         self.at = self.line.len() - self.rest().trim_start_matches(' ').len();
     }
 
-    /// Takes `text` if it comes next.
+    /// Consumes `text` if it comes next, and returns whether it did.
     pub(super) fn take(&mut self, text: &str) -> bool {
         let found = self.rest().starts_with(text);
         if found {
@@ -140,7 +141,7 @@ impl<'a> Cursor<'a> {
         found
     }
 
-    /// Takes a plain word if it is `word`.
+    /// Consumes the next plain word if it equals `word`, and returns whether it did.
     pub(super) fn take_word(&mut self, word: &str) -> bool {
         let found = self.peek_plain() == word;
         if found {
@@ -149,7 +150,7 @@ impl<'a> Cursor<'a> {
         found
     }
 
-    /// The plain word that comes next; empty if none does.
+    /// Returns the next plain word without consuming it, or an empty string if there is none.
     pub(super) fn peek_plain(&self) -> &'a str {
         let rest = self.rest();
         let length = rest.find(|c| !is_plain_char(c)).unwrap_or(rest.len());
@@ -162,7 +163,7 @@ impl<'a> Cursor<'a> {
         word
     }
 
-    /// A name, plain or quoted.
+    /// Parses a plain or quoted name.
     pub(super) fn word(&mut self) -> Result<Arc<str>, ParseMessage> {
         if self.rest().starts_with('\'') {
             return self.quoted().map(Into::into);
@@ -175,12 +176,12 @@ impl<'a> Cursor<'a> {
 
     pub(super) fn quoted(&mut self) -> Result<String, ParseMessage> {
         if !self.take("'") {
-            return Err("expected a text in single quotes".into());
+            return Err("expected a string in single quotes".into());
         }
         let mut text = String::new();
         loop {
             let Some(c) = self.rest().chars().next() else {
-                return Err("the quote is not closed".into());
+                return Err("unterminated quoted string".into());
             };
             self.at += c.len_utf8();
             match c {
@@ -214,11 +215,12 @@ impl<'a> Cursor<'a> {
         let start = self.at;
         self.plain().parse().map_err(|_| {
             self.at = start;
-            "expected a number in its range".into()
+            "expected a number within the valid range".into()
         })
     }
 
-    /// Values separated by commas, up to `close` (which is taken); or up to the end of the line.
+    /// Parses comma-separated values up to and including `close`, or to the end of the line if it
+    /// is `None`.
     pub(super) fn values(&mut self, close: Option<&str>) -> Result<Vec<Value>, ParseMessage> {
         let mut values = Vec::new();
         let ended = |cursor: &mut Self| match close {
@@ -261,7 +263,7 @@ impl<'a> Cursor<'a> {
         value.ok_or_else(|| "expected a value".into())
     }
 
-    /// A value whose type is said by the word before it.
+    /// Parses a value that is prefixed with the type name `kind`.
     fn typed(&mut self, kind: &str, start: usize) -> Result<Value, ParseMessage> {
         if !self.take(" ") {
             self.at = start;
@@ -291,7 +293,7 @@ impl<'a> Cursor<'a> {
             }
             _ => {
                 self.at = start;
-                return Err(format!("`{kind}` is not a type of values"));
+                return Err(format!("unknown value type `{kind}`"));
             }
         })
     }
@@ -321,7 +323,7 @@ impl<'a> Cursor<'a> {
         bytes.ok_or_else(|| invalid.into())
     }
 
-    /// A number of exactly so many digits.
+    /// Parses a number with exactly `count` digits.
     fn digits(&mut self, count: usize) -> Result<i64, ParseMessage> {
         let digits = self.rest().get(..count);
         let digits = digits.filter(|d| d.bytes().all(|b| b.is_ascii_digit()));
@@ -330,7 +332,7 @@ impl<'a> Cursor<'a> {
         digits.parse().map_err(|_| "expected digits".into())
     }
 
-    /// Days since 1970-01-01 of a date that exists.
+    /// Parses a valid date and returns the days since 1970-01-01.
     fn date(&mut self) -> Result<i64, ParseMessage> {
         let start = self.at;
         let year = self.digits(4)?;
@@ -339,12 +341,12 @@ impl<'a> Cursor<'a> {
         let days = civil::days(year, month, day);
         if civil::from_days(days) != (year, month, day) {
             self.at = start;
-            return Err("there is no such day".into());
+            return Err("invalid date".into());
         }
         Ok(days)
     }
 
-    /// Microseconds since midnight.
+    /// Parses a time of day and returns the microseconds since midnight.
     fn time(&mut self) -> Result<i64, ParseMessage> {
         let start = self.at;
         let hour = self.digits(2)?;
@@ -352,7 +354,7 @@ impl<'a> Cursor<'a> {
         let second = self.after(":", |c| c.digits(2))?;
         if hour > 23 || minute > 59 || second > 59 {
             self.at = start;
-            return Err("there is no such time".into());
+            return Err("invalid time of day".into());
         }
         let mut micros = 0;
         if self.take(".") {

@@ -1,7 +1,8 @@
-//! Schedule files: one schedule with everything that is needed to run it again, as text for people.
+//! Schedule files: a human-readable text format for one schedule and everything needed to replay
+//! it.
 //!
-//! `docs/schedule.md` describes the format. Writing and reading are inverse to each other for every
-//! value, so a schedule can be kept, mailed and replayed without the program that found it.
+//! The format is described in `docs/schedule.md`. Every value round-trips exactly, so a schedule
+//! can be stored, shared and replayed without the program that produced it.
 
 mod literal;
 mod read;
@@ -19,70 +20,71 @@ use rowlock_model::server_id::ServerIdKind;
 /// The first line of a schedule file.
 pub const HEADER: &str = "rowlock schedule 1";
 
-/// A schedule with its world.
+/// A schedule, with the database setup and process definitions needed to replay it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduleFile {
-    /// The title of the scenario; empty if there is none.
+    /// The title of the scenario, or empty.
     pub title: Arc<str>,
-    /// The variant of the scenario; empty for the top level.
+    /// The variant of the scenario, or empty for the top level.
     pub variant: Arc<str>,
-    /// The property that does not hold; empty if the schedule shows none.
+    /// The violated property, or empty if the schedule is not a counterexample.
     pub property: Arc<str>,
-    /// What was seen of it.
+    /// A description of the violation.
     pub detail: Arc<str>,
-    /// The property's query, if it has one that must return no row at the end of this schedule.
+    /// The property's query, if it is one that must return no rows. A replay runs it at the end of
+    /// the schedule.
     pub check: Option<Arc<str>>,
     /// The database.
     pub database: Dialect,
-    /// The default level of the sessions.
+    /// The default isolation level of the sessions.
     pub isolation: Isolation,
-    /// The faults that the exploration might inject.
+    /// The faults that the exploration was allowed to inject.
     pub bounds: Bounds,
     /// Whether statements pause before row locks.
     pub granularity: Granularity,
-    /// Server connections of the pooler between processes and server; 0: there is none.
+    /// The number of server connections in the pooler, or 0 for no pooler.
     pub pooler: u8,
-    /// Clients count the rows that an `UPDATE` matches, not those that it changes, on MySQL and MariaDB.
+    /// Whether `UPDATE` reports matched rather than changed rows on MySQL and MariaDB.
     pub found_rows: bool,
-    /// The processes, by their position.
+    /// The processes, indexed by process ID.
     pub processes: Vec<ScheduleProcess>,
-    /// The script that makes the initial state.
+    /// The script that creates the initial state.
     pub setup: Option<Arc<str>>,
-    /// The events.
+    /// The sequence of events.
     pub schedule: Schedule,
-    /// Which events make up the violation, ascending.
+    /// The indices of the events that are relevant to the violation, in ascending order.
     pub matters: Vec<usize>,
-    /// Numbers in arguments and replies that stand for sessions and transactions: another server has
-    /// other ones.
+    /// The server-assigned session and transaction IDs that occur in arguments and results. They
+    /// differ on every server.
     pub server_ids: Vec<(ServerIdKind, i64)>,
 }
 
-/// A process of a schedule.
+/// A process declared in a schedule file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduleProcess {
-    /// Its label.
+    /// The label of the process.
     pub label: Arc<str>,
-    /// Sessions that are open when it starts.
+    /// The number of sessions that are open at the start.
     pub sessions: u8,
-    /// Another level than the schedule's.
+    /// The isolation level, if it differs from the schedule's default.
     pub isolation: Option<Isolation>,
-    /// Microseconds that its clock is ahead of the server's.
+    /// The offset of the process's clock ahead of the server's, in microseconds.
     pub skew_micros: i64,
-    /// A script that is sent on each session after opening it.
+    /// A script to run on each session after it is opened.
     pub connect: Option<Arc<str>>,
 }
 
 impl ScheduleFile {
-    /// Reads a schedule file.
+    /// Parses a schedule file.
     ///
     /// # Errors
-    /// The first thing that is wrong, with its place.
+    /// Returns the first problem in the file, with its location.
     pub fn parse(source: Source) -> Result<ScheduleFile, FileError> {
         read::schedule(&source).map_err(|problem| FileError::new(source, vec![problem]))
     }
 
-    /// The session number that events of a session label have by default: those that are open at
-    /// the start are numbered in the order of the processes.
+    /// Returns the default session number for a session label. Sessions that are open at the start
+    /// are numbered in process order.
     fn default_session(&self, actor: &str) -> Option<u8> {
         let (label, number) = match actor.rsplit_once('/') {
             Some((label, number)) => (label, number.parse::<u8>().ok()?),
@@ -96,20 +98,20 @@ impl ScheduleFile {
         u8::try_from(before + usize::from(number.checked_sub(1)?)).ok()
     }
 
-    /// The process that a label, or the label of one of its sessions, belongs to.
+    /// Returns the index of the process that a process label or session label belongs to.
     fn process_index(&self, actor: &str) -> Option<usize> {
         let find = |label: &str| self.processes.iter().position(|p| *p.label == *label);
         find(actor).or_else(|| find(actor.rsplit_once('/')?.0))
     }
 }
 
-/// The headers that list [`ScheduleFile::numbers`].
+/// The headers that list [`ScheduleFile::server_ids`].
 const ID_HEADERS: [(&str, ServerIdKind); 2] = [
     ("process-ids", ServerIdKind::Process),
     ("transaction-ids", ServerIdKind::Transaction),
 ];
 
-/// Words that say what an event is; a name that is one of them is quoted.
+/// The keywords that identify the kind of an event. A name that equals one of them must be quoted.
 mod verb {
     pub(super) const RESUMES: &str = "resumes";
     pub(super) const CONTINUES: &str = "continues";

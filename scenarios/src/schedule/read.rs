@@ -1,4 +1,4 @@
-//! Text to [`ScheduleFile`]: the inverse of `write.rs`.
+//! Parses text into a [`ScheduleFile`]. This is the inverse of the `write` module.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,22 +16,22 @@ use super::write::default_tag;
 use super::{HEADER, ID_HEADERS, ScheduleFile, ScheduleProcess, verb};
 use crate::source::{Problem, Source};
 
-/// Reads a whole file.
+/// Parses a complete schedule file.
 pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
     let mut lines = Lines::new(&source.text);
     let first = lines.next_raw();
     match first {
         Some(line) if line.text == HEADER => {}
         Some(line) if line.text.starts_with("rowlock schedule ") => {
-            let message = "a schedule file of another version";
+            let message = "unsupported schedule file version";
             return Err(line
                 .problem(message)
-                .help(format!("this program reads `{HEADER}`")));
+                .help(format!("this version of rowlock reads `{HEADER}`")));
         }
         _ => {
             return Err(Problem::new(
                 0..0,
-                format!("the first line is not `{HEADER}`"),
+                format!("expected `{HEADER}` on the first line"),
             ));
         }
     }
@@ -57,7 +57,10 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
     loop {
         let Some(line) = lines.next() else {
             let end = source.text.len();
-            return Err(Problem::new(end..end, "the file ends before `events`"));
+            return Err(Problem::new(
+                end..end,
+                "unexpected end of file; expected `events`",
+            ));
         };
         if line.text == "events" {
             seen.check(&line)?;
@@ -75,12 +78,12 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
             .iter()
             .any(|n| *n >= file.schedule.events.len())
     {
-        return Err(Problem::new(line, "there are fewer events than that"));
+        return Err(Problem::new(line, "event number is out of range"));
     }
     Ok(file)
 }
 
-/// One line without its end.
+/// A line without its line terminator.
 #[derive(Clone)]
 struct Line<'a> {
     text: &'a str,
@@ -92,7 +95,7 @@ impl Line<'_> {
         Problem::new(self.start..self.start + self.text.len(), message)
     }
 
-    /// What is wrong where a cursor stands.
+    /// Builds a problem located at the cursor.
     fn problem_at(&self, cursor: &Cursor<'_>, message: ParseMessage) -> Problem {
         let next = cursor.rest().chars().next().map_or(0, char::len_utf8);
         let end = cursor.at + cursor.peek_plain().len().max(next);
@@ -116,8 +119,8 @@ impl<'a> Lines<'a> {
             return None;
         }
         let length = rest.find('\n').unwrap_or(rest.len());
-        // An editor or a checkout may have changed the line ends; a carriage return of a text
-        // stands escaped.
+        // An editor or checkout may have converted line endings. Carriage returns in values are
+        // always escaped.
         let text = rest[..length].strip_suffix('\r').unwrap_or(&rest[..length]);
         let line = Line {
             text,
@@ -132,7 +135,7 @@ impl<'a> Lines<'a> {
         Some(line)
     }
 
-    /// The next line that is neither blank nor a remark.
+    /// Returns the next line that is not blank or a comment.
     fn next(&mut self) -> Option<Line<'a>> {
         loop {
             let line = self.next_raw()?;
@@ -142,7 +145,7 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// The next line if it belongs to the one before: its text without the indent.
+    /// Returns the next line, without its indentation, if it continues the previous one.
     fn next_indented(&mut self) -> Option<Line<'a>> {
         let (line, next) = self.peek_raw()?;
         let text = line.text.strip_prefix("  ")?;
@@ -156,7 +159,7 @@ impl<'a> Lines<'a> {
         })
     }
 
-    /// The lines of a block: `  | text`.
+    /// Reads a text block, whose lines have the form `  | text`.
     fn block(&mut self) -> Option<String> {
         let mut found: Option<String> = None;
         while let Some((line, next)) = self.peek_raw() {
@@ -177,7 +180,7 @@ impl<'a> Lines<'a> {
     }
 }
 
-/// Which headers were seen that a file must have.
+/// Tracks the headers that are validated after they have all been read.
 #[derive(Default)]
 struct SeenHeaders {
     database: bool,
@@ -189,8 +192,8 @@ impl SeenHeaders {
     fn check(&self, line: &Line<'_>) -> Result<(), Problem> {
         match (self.database, self.isolation) {
             (true, true) => Ok(()),
-            (false, _) => Err(line.problem("no `database:` before the events")),
-            (_, false) => Err(line.problem("no `isolation:` before the events")),
+            (false, _) => Err(line.problem("missing `database:` header before `events`")),
+            (_, false) => Err(line.problem("missing `isolation:` header before `events`")),
         }
     }
 }
@@ -251,21 +254,26 @@ fn header<'a>(
             })?;
             let script = text(line, &mut cursor, lines)?;
             let found = file.processes.iter_mut().find(|p| p.label == label);
-            let process = found
-                .ok_or_else(|| line.problem(format!("no process `{label}` above this line")))?;
+            let process = found.ok_or_else(|| {
+                line.problem(format!(
+                    "process `{label}` must be declared before this line"
+                ))
+            })?;
             process.connect = Some(script);
         }
         _ => {
-            let message = format!("`{key}` is not a header");
+            let message = format!("unknown header `{key}`");
             return Err(line.problem(message).help(
-                "headers: title, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup; then `events`",
+                "valid headers: title, variant, property, detail, check, database, \
+                 isolation, bounds, granularity, pooler, found-rows, matters, process-ids, \
+                 transaction-ids, process, connect, setup; followed by `events`",
             ));
         }
     }
     Ok(())
 }
 
-/// Reads with `read`, which must come to the end of the line.
+/// Runs `read` and requires it to consume the rest of the line.
 fn parse_to_end<T>(
     line: &Line<'_>,
     cursor: &mut Cursor<'_>,
@@ -286,7 +294,7 @@ fn parse_prefix<T>(
     read(cursor).map_err(|message| line.problem_at(cursor, message))
 }
 
-/// `: text`, `:= 'text'`, or `:` and a block.
+/// Parses a text value: `: text`, `:= 'text'`, or `:` followed by a block.
 fn text(
     line: &Line<'_>,
     cursor: &mut Cursor<'_>,
@@ -301,7 +309,7 @@ fn text(
             return Ok(rest.into());
         }
     } else if !cursor.take(":") {
-        return Err(line.problem_at(cursor, "expected `: ` and a text".into()));
+        return Err(line.problem_at(cursor, "expected `: ` followed by text".into()));
     }
     let block = lines.block();
     block
@@ -310,7 +318,7 @@ fn text(
         .ok_or_else(|| {
             line.problem_at(
                 cursor,
-                "expected a text, or lines that begin with `  | `".into(),
+                "expected text, or lines that begin with `  | `".into(),
             )
         })
 }
@@ -342,7 +350,7 @@ fn bounds(cursor: &mut Cursor<'_>) -> Result<Bounds, ParseMessage> {
             "rounds" => &mut bounds.rounds,
             other => {
                 cursor.at = at;
-                return Err(format!("`{other}` is not a bound"));
+                return Err(format!("unknown bound `{other}`"));
             }
         };
         cursor.skip_spaces();
@@ -359,11 +367,11 @@ fn relevant_events(cursor: &mut Cursor<'_>) -> Result<Vec<usize>, ParseMessage> 
     loop {
         let at = cursor.at;
         let number: usize = cursor.number()?;
-        // Kept from 0, written from 1.
+        // The file numbers events from 1, but they are stored from 0.
         let ascending = numbers.last().is_none_or(|last| last + 1 < number);
         if number == 0 || !ascending {
             cursor.at = at;
-            return Err("event numbers are ascending, from 1".into());
+            return Err("event numbers must start at 1 and be in ascending order".into());
         }
         numbers.push(number - 1);
         if !cursor.take(", ") {
@@ -372,7 +380,7 @@ fn relevant_events(cursor: &mut Cursor<'_>) -> Result<Vec<usize>, ParseMessage> 
     }
 }
 
-/// Numbers of sessions or transactions.
+/// Parses a list of session or transaction IDs.
 fn server_ids(cursor: &mut Cursor<'_>) -> Result<Vec<i64>, ParseMessage> {
     let mut numbers: Vec<i64> = Vec::new();
     cursor.take(": ");
@@ -415,10 +423,10 @@ fn process(cursor: &mut Cursor<'_>) -> Result<ScheduleProcess, ParseMessage> {
     Ok(process)
 }
 
-/// `+30s`, `-500ms`, `+12us`.
+/// Parses a signed duration such as `+30s`, `-500ms` or `+12us` into microseconds.
 fn duration(cursor: &mut Cursor<'_>) -> Result<i64, ParseMessage> {
     let at = cursor.at;
-    let invalid = "expected a duration as in `+30s`, `-500ms` or `+12us`";
+    let invalid = "expected a duration such as `+30s`, `-500ms` or `+12us`";
     let word = cursor.plain();
     let digits = word.get(1..).unwrap_or_default();
     let length = digits
@@ -450,7 +458,7 @@ fn event<'a>(
     file: &ScheduleFile,
 ) -> Result<Event, Problem> {
     if line.text.starts_with(' ') {
-        return Err(line.problem("this line belongs to no event"));
+        return Err(line.problem("this indented line does not belong to an event"));
     }
     let mut cursor = Cursor::new(line.text);
     let head = parse_prefix(line, &mut cursor, |cursor| head(cursor, file))?;
@@ -505,7 +513,7 @@ struct Head {
     step: Option<Arc<str>>,
 }
 
-/// Everything of an event's line before the statement.
+/// Parses the part of an event line that precedes the statement.
 fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessage> {
     if cursor.rest().starts_with(['+', '-']) {
         let choice = Choice::Advance(duration(cursor)?);
@@ -522,7 +530,7 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessa
     }
     let actor = cursor.word()?;
     if !cursor.take(" ") {
-        return Err("expected a step, or what happens".into());
+        return Err("expected a step name or an event keyword".into());
     }
     let verb_at = cursor.at;
     let verb = cursor.plain();
@@ -575,13 +583,13 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessa
         false => {
             let step = cursor.word()?;
             if !cursor.take(" ") {
-                return Err("expected ` #` and the number of the request".into());
+                return Err("expected ` #` and the request number".into());
             }
             Some(step)
         }
     };
     if !cursor.take("#") {
-        return Err("expected `#` and the number of the request".into());
+        return Err("expected `#` and the request number".into());
     }
     let request = RequestId(cursor.number()?);
     let process = process_number(cursor, &actor, file)?;
@@ -605,10 +613,10 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessa
 }
 
 fn unknown_actor(actor: &str, what: &str, mark: &str) -> ParseMessage {
-    format!("`{actor}` is not in the table of processes; say the {what} with `{mark}`")
+    format!("`{actor}` is not a declared process; specify the {what} number with `{mark}`")
 }
 
-/// The name that comes next, if one does and not something else.
+/// Parses a step name if one comes next.
 fn optional_step(cursor: &mut Cursor<'_>) -> Result<Option<Arc<str>>, ParseMessage> {
     let rest = cursor.rest();
     let follows = rest.strip_prefix(' ').is_some_and(|rest| {
@@ -636,7 +644,7 @@ fn process_number(
     })
 }
 
-/// What follows `-> `.
+/// Parses the outcome that follows `-> `.
 fn read_outcome(
     cursor: &mut Cursor<'_>,
     statement: Option<&Statement>,
@@ -683,14 +691,14 @@ fn read_outcome(
         rows.push(cursor.values(Some(")"))?.into());
     }
     if rows.len() as u64 != count {
-        return Err(format!("{} rows stand here, not {count}", rows.len()));
+        return Err(format!("found {} rows, expected {count}", rows.len()));
     }
     reply.affected = count;
     reply.rows = rows.into();
     Ok(Outcome::Done(reply))
 }
 
-/// `23505 unique: message`.
+/// Parses an error such as `23505 unique: message`.
 fn error(cursor: &mut Cursor<'_>) -> Result<DbError, ParseMessage> {
     cursor.skip_spaces();
     let code = cursor.word()?;
@@ -700,7 +708,7 @@ fn error(cursor: &mut Cursor<'_>) -> Result<DbError, ParseMessage> {
     let class = ErrorClass::NAMED.iter().find(|(known, _)| *known == name);
     let Some((_, class)) = class else {
         cursor.at = at;
-        return Err(format!("`{name}` is not an error class"));
+        return Err(format!("unknown error class `{name}`"));
     };
     let message: Arc<str> = if cursor.take(":= ") {
         cursor.quoted()?.into()
@@ -714,7 +722,7 @@ fn error(cursor: &mut Cursor<'_>) -> Result<DbError, ParseMessage> {
     Ok(DbError::new(*class, &code, message))
 }
 
-/// A line below an outcome; the cursor is after its key.
+/// Parses a detail line under an outcome. The cursor is positioned after the key.
 fn detail(key: &str, cursor: &mut Cursor<'_>, outcome: &mut Outcome) -> Result<(), ParseMessage> {
     cursor.skip_spaces();
     match (key, outcome) {
@@ -746,7 +754,7 @@ fn detail(key: &str, cursor: &mut Cursor<'_>, outcome: &mut Outcome) -> Result<(
         ("position", Outcome::Failed(error)) => error.position = Some(cursor.number()?),
         _ => {
             cursor.at = 0;
-            return Err("this does not belong to the outcome above".into());
+            return Err("this line is not valid for the preceding outcome".into());
         }
     }
     Ok(())

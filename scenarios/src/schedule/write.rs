@@ -1,4 +1,4 @@
-//! [`ScheduleFile`] to text.
+//! Serializes a [`ScheduleFile`] as text.
 
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl fmt::Display for ScheduleFile {
             writeln!(f, "found-rows: true")?;
         }
         if !self.matters.is_empty() {
-            // Events are numbered from 1 for people.
+            // The file numbers events from 1.
             let matters: Vec<String> = self.matters.iter().map(|n| (n + 1).to_string()).collect();
             writeln!(f, "matters: {}", matters.join(", "))?;
         }
@@ -115,7 +115,7 @@ impl ScheduleFile {
                 line += &self.session_event(event, verb::CONTINUES, session)
             }
             Choice::Route(session, backend) => {
-                // Numbered from 1 for people.
+                // The file numbers server connections from 1.
                 let verb = format!("{} {}", verb::ROUTED, u16::from(backend) + 1);
                 line += &self.session_event(event, &verb, session);
             }
@@ -155,7 +155,7 @@ impl ScheduleFile {
         line
     }
 
-    /// The number of a process, if its label does not say it.
+    /// Formats an explicit process number, or nothing if the label implies it.
     fn process(&self, event: &Event, process: ProcessId) -> String {
         match self.process_index(&event.actor) == Some(usize::from(process.0)) {
             true => String::new(),
@@ -164,13 +164,13 @@ impl ScheduleFile {
     }
 }
 
-/// The step's name, after a blank.
+/// Formats the step name with a leading space, or nothing if there is none.
 fn step(event: &Event) -> String {
     let step = event.step.as_ref();
     step.map_or(String::new(), |name| format!(" {}", word(name)))
 }
 
-/// What follows a head: `: text` on the line, a block of lines, or an escaped text.
+/// Formats a text value as `: text` on the same line, as a block of lines, or as a quoted string.
 pub(super) fn text(text: &str) -> String {
     let needs_escape = |c: char| is_unprintable(c) && c != '\n' && c != '\t';
     if text.contains(needs_escape) || text.is_empty() {
@@ -187,7 +187,7 @@ pub(super) fn text(text: &str) -> String {
     format!(":{}", lines.concat())
 }
 
-/// What follows a head, always on its line.
+/// Formats a text value that must stay on the same line.
 fn inline(text: &str) -> String {
     match !text.is_empty() && text.trim() == text && !text.contains(is_unprintable) {
         true => format!(": {text}"),
@@ -307,12 +307,12 @@ fn write_reply(
     Ok(())
 }
 
-/// Whether a tag is one of a statement that counts rows.
+/// Returns whether a command tag belongs to a statement that reports affected rows.
 pub(super) fn reports_affected_rows(tag: &str) -> bool {
     matches!(tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "REPLACE")
 }
 
-/// The command tag that most replies to a statement have: its first word.
+/// Returns the default command tag of a statement, which is its first word.
 pub(super) fn default_tag(statement: Option<&Statement>) -> Arc<str> {
     let sql = statement.map_or("", |statement| &*statement.sql);
     let sql = sql.trim_start();

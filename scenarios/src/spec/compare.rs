@@ -1,18 +1,18 @@
-//! What a run printed against what was expected.
+//! Compares the output of a spec run with its expected output.
 
-/// Where two outputs part.
+/// The first line at which two outputs differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// The line of the permutation's output, from 1.
+    /// The line number within the permutation's output, starting at 1.
     pub line: usize,
-    /// What was expected there; `None`: nothing more.
+    /// The expected line, or `None` at the end of the output.
     pub expected: Option<String>,
-    /// What came; `None`: nothing more.
+    /// The actual line, or `None` at the end of the output.
     pub actual: Option<String>,
 }
 
 impl Difference {
-    /// The first difference of two texts, if they differ.
+    /// Returns the first difference between two texts, if any.
     pub fn first(expected: &str, actual: &str) -> Option<Difference> {
         if expected == actual {
             return None;
@@ -33,7 +33,7 @@ impl Difference {
     }
 }
 
-/// The output of each permutation in a whole output, and what stands before the first.
+/// Splits a spec's output into its header and the output of each permutation.
 pub fn split_permutations(output: &str) -> (&str, Vec<&str>) {
     let start = "\nstarting permutation:";
     let mut starts: Vec<usize> = output.match_indices(start).map(|(at, _)| at).collect();
@@ -43,16 +43,17 @@ pub fn split_permutations(output: &str) -> (&str, Vec<&str>) {
     (head, parts.collect())
 }
 
-/// The outputs of one file that count as right: the first, and its alternatives.
+/// The accepted outputs of a spec: the primary one and its alternatives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expected {
-    /// Whole outputs.
+    /// The complete text of each accepted output.
     pub outputs: Vec<String>,
 }
 
 impl Expected {
-    /// The differences of the alternative that fits best: for each run, by its number from 1, `None`
-    /// if it is equal. The permutations of one run are all compared with the same alternative.
+    /// Compares runs, each given with its permutation number starting at 1, with the alternative
+    /// that matches best. Returns the first difference per run, or `None` where it matches. All
+    /// runs are compared with the same alternative.
     pub fn compare(&self, head: &str, runs: &[(usize, &str)]) -> Vec<Option<Difference>> {
         let against = |output: &String| -> Vec<Option<Difference>> {
             let (expected_head, parts) = split_permutations(output);
@@ -66,7 +67,7 @@ impl Expected {
             runs.iter().map(compare).collect()
         };
         let count = |found: &Vec<Option<Difference>>| found.iter().filter(|d| d.is_some()).count();
-        // The first of those with the fewest differences.
+        // Choose the first alternative with the fewest differences.
         let best = self.outputs.iter().map(against).min_by_key(count);
         best.unwrap_or_default()
     }

@@ -1,112 +1,115 @@
-//! The server under test, as the tester of `.spec` files needs it.
+//! The interface through which the isolation spec runner drives a server.
 
 use rowlock_model::Notice;
 
 use crate::harness::HarnessError;
 
-/// A connection: 0 is for set-up and tear-down, the sessions of the file follow in their order.
+/// The index of a connection. 0 is the control connection for setup and teardown, and the spec's
+/// sessions follow in order.
 pub type ConnectionIndex = usize;
 
-/// How a query stands when waiting for it ends.
+/// The state of a query after waiting for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueryStatus {
-    /// It is answered.
+    /// The query has completed.
     Finished,
-    /// Another session under test blocks it.
+    /// The query is blocked by another session of the spec.
     Blocked,
-    /// It will never be answered, and nothing is left to wait for. Says why.
+    /// The query can never complete. Holds the reason.
     Stuck(String),
 }
 
-/// Rows as text, as the simple protocol sends them.
+/// A result set in text format, as the simple query protocol returns it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     /// The names of the columns.
     pub columns: Vec<String>,
-    /// The rows; `None` is `NULL`.
+    /// The rows, with `None` for `NULL`.
     pub rows: Vec<Vec<Option<String>>>,
 }
 
-/// An error as the tester prints it.
+/// An error, with the fields that the tester prints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorReport {
-    /// `ERROR`, `FATAL`.
+    /// The severity, such as `ERROR` or `FATAL`.
     pub severity: String,
     /// The message.
     pub message: String,
-    /// Not an answer of a server: the simulator does not model what was asked for.
+    /// Whether the error means that the simulator does not support the statement, as opposed to a
+    /// server error.
     pub is_unsupported: bool,
 }
 
-/// What one message to the server was answered with.
+/// The response to one simple query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Results {
-    /// The rows of each statement that returned any columns.
+    /// The result set of each statement that returned columns.
     pub tables: Vec<Table>,
-    /// The error that ended it.
+    /// The error that terminated the query, if any.
     pub error: Option<ErrorReport>,
 }
 
-/// A `NOTIFY` that reached a session.
+/// A notification that a session received from `NOTIFY`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notification {
     /// The channel.
     pub channel: String,
-    /// The payload; may be empty.
+    /// The payload, which may be empty.
     pub payload: String,
-    /// The connection that sent it; `Err` with its process id if it is none of ours.
+    /// The sending connection, or `Err` with its process ID if it does not belong to the spec.
     pub from: Result<ConnectionIndex, i64>,
 }
 
-/// A server with a connection for set-up and one for each session, all kept for every permutation
-/// of a file.
+/// A server with a control connection and one connection per session. The connections are reused
+/// for all permutations of a spec.
 pub trait SpecHarness {
-    /// Starts with an empty database, and connects. `names` are the application names, one a seat.
+    /// Creates an empty database and opens one connection per entry of `names`, which are used as
+    /// application names.
     ///
     /// # Errors
-    /// The server cannot be reached or used.
+    /// Fails if the server is unreachable or unusable.
     fn open(&mut self, names: &[String]) -> Result<(), HarnessError>;
 
-    /// A text that will be sent later, told before anything is sent: a simulated server keeps what
-    /// only some texts can see.
+    /// Declares SQL that will be sent later. It is called before anything is sent, so that a
+    /// simulator can keep state that only some statements observe.
     fn declare_sql(&mut self, sql: &str) {
         let _ = sql;
     }
 
-    /// A permutation begins, with the connections and the database as they are. `more`: it is not the
-    /// last. A server that can tell that it has been here before may answer what it is sent from
-    /// memory, as long as it is sent the same as then.
+    /// Starts a permutation with the current connections and database. `more` is false for the last
+    /// one. A harness that recognizes the current state may return memoized results for as long as
+    /// it receives the same queries as before.
     fn begin_permutation(&mut self, more: bool) {
         let _ = more;
     }
 
-    /// Sends a text as one message to a connection that has nothing to do.
+    /// Sends `sql` as one simple query on an idle connection.
     ///
     /// # Errors
-    /// The connection is busy, or the server is lost.
+    /// Fails if the connection is busy or the server is unreachable.
     fn send(&mut self, connection: ConnectionIndex, sql: &str) -> Result<(), HarnessError>;
 
-    /// Waits for the answer to what was sent. With `patient`, time passes until it is there: server
-    /// timers (deadlock check, timeouts) go off. Without, the wait also ends when the server says
-    /// that another session under test blocks this one.
+    /// Waits for the pending query. If `until_done` is set, time advances until it completes, so
+    /// that server timers (deadlock checks and timeouts) fire. Otherwise the wait also ends when
+    /// the server reports that another session of the spec blocks it.
     ///
     /// # Errors
-    /// The server is lost.
+    /// Fails if the server is unreachable.
     fn wait(
         &mut self,
         connection: ConnectionIndex,
         until_done: bool,
     ) -> Result<QueryStatus, HarnessError>;
 
-    /// The answer, once it is there. May be asked for once.
+    /// Takes the results of the completed query. They can be taken only once.
     ///
     /// # Errors
-    /// There is no answer.
+    /// Fails if no results are available.
     fn results(&mut self, connection: ConnectionIndex) -> Result<Results, HarnessError>;
 
-    /// Notices that the connection has received since the last call.
+    /// Returns the notices that the connection has received since the last call.
     fn notices(&mut self, connection: ConnectionIndex) -> Vec<Notice>;
 
-    /// Notifications that the connection has received since the last call.
+    /// Returns the notifications that the connection has received since the last call.
     fn notifications(&mut self, connection: ConnectionIndex) -> Vec<Notification>;
 }

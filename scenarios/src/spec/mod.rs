@@ -1,9 +1,10 @@
-//! PostgreSQL's isolation specs: files that say in which order sessions send their steps.
+//! Parses and runs PostgreSQL isolation specs, which list the steps of several sessions and the
+//! orders to run them in.
 //!
-//! The format, the order in which steps are launched and reported, and the text that a run prints
-//! are those of PostgreSQL's own isolation tester, byte for byte; so a specification written for it
-//! runs here as it is, on the simulator and on a live server, and its expected output is compared as
-//! it is. What a server must offer for that is a [`Bench`].
+//! The file format, the order in which steps are launched and reported, and the output all match
+//! PostgreSQL's `isolationtester` byte for byte. Existing specs therefore run unmodified, on the
+//! simulator or a live server, and can be compared with their expected output. A server is accessed
+//! through a [`SpecHarness`].
 
 mod compare;
 mod harness;
@@ -21,49 +22,50 @@ use std::ops::Range;
 
 use crate::source::{FileError, Source, Text};
 
-/// A step of a session: a text that is sent as one message.
+/// A step of a session, whose SQL is sent as one simple query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Its name, unique in the file.
+    /// The name, unique within the file.
     pub name: String,
-    /// Where the name stands in the file.
+    /// The location of the name in the file.
     pub span: Range<usize>,
-    /// The SQL, byte for byte, blanks around it left out.
+    /// The SQL, verbatim except for surrounding whitespace.
     pub sql: Text,
 }
 
-/// A session of a file.
+/// A session defined in a spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SpecSession {
-    /// Its name.
+    /// The name of the session.
     pub name: String,
-    /// Where the name stands in the file.
+    /// The location of the name in the file.
     pub span: Range<usize>,
-    /// Sent before the steps of each permutation.
+    /// SQL to run before the steps of each permutation.
     pub setup: Option<Text>,
-    /// The steps in the order of the file.
+    /// The steps, in file order.
     pub steps: Vec<Step>,
-    /// Sent after the steps of each permutation.
+    /// SQL to run after the steps of each permutation.
     pub teardown: Option<Text>,
 }
 
-/// A step by its place in the file.
+/// Identifies a step by its position in the spec.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StepId {
-    /// The session, from 0.
+    /// The zero-based index of the session.
     pub session: usize,
-    /// The step in it, from 0.
+    /// The zero-based index of the step within the session.
     pub index: usize,
 }
 
-/// Holds back the report of a step.
+/// A marker on a permutation entry, which delays reporting the step as complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marker {
-    /// `*`: it is reported as waiting at first, whatever the server says.
+    /// `*`: the step is first reported as waiting, regardless of its actual state.
     Once,
-    /// Not reported as completed while that step of another session is unreported.
+    /// The step is not reported as complete while the given step of another session is unreported.
     Step(StepId),
-    /// Not reported as completed before so many more notices came from that step's session.
+    /// The step is not reported as complete until the given step's session has received this many
+    /// more notices.
     Notices(StepId, u32),
 }
 
@@ -72,51 +74,50 @@ pub enum Marker {
 pub struct Entry {
     /// The step.
     pub step: StepId,
-    /// What holds back its report.
+    /// The markers that delay its completion report.
     pub markers: Vec<Marker>,
 }
 
-/// An order in which steps are sent.
+/// An order in which to run steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permutation {
-    /// The steps; one may be missing or occur twice.
+    /// The steps in order. A step may be omitted or repeated.
     pub entries: Vec<Entry>,
 }
 
-/// A file.
+/// A parsed isolation spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
-    /// Sent before each permutation, one after the other.
+    /// The setup blocks, run in order before each permutation.
     pub setups: Vec<Text>,
-    /// Sent after each permutation.
+    /// SQL to run after each permutation.
     pub teardown: Option<Text>,
     /// The sessions.
     pub sessions: Vec<SpecSession>,
-    /// Those of the file; if it has none, every interleaving.
+    /// The permutations listed in the file or, if it lists none, every interleaving.
     pub permutations: Vec<Permutation>,
-    /// The permutations stand in the file.
+    /// Whether the file lists its permutations explicitly.
     pub is_explicit: bool,
 }
 
 impl Spec {
-    /// Reads a file.
+    /// Parses a spec.
     ///
     /// # Errors
-    /// The first thing that is wrong, with its place.
+    /// Returns the first problem in the file, with its location.
     pub fn parse(source: &Source) -> Result<Spec, FileError> {
         parse::parse(source)
     }
 
-    /// Reads a file without adding the interleavings that a file without permutations means: there
-    /// may be millions of them.
+    /// Parses a spec without generating its implicit permutations, of which there may be millions.
     ///
     /// # Errors
-    /// The first thing that is wrong, with its place.
+    /// Returns the first problem in the file, with its location.
     pub(crate) fn parse_unexpanded(source: &Source) -> Result<Spec, FileError> {
         parse::parse_unexpanded(source)
     }
 
-    /// Every text that is sent, set-ups and teardowns included.
+    /// Returns all SQL in the spec, including setups and teardowns.
     pub fn sql_texts(&self) -> Vec<&str> {
         let mut texts: Vec<&Text> = Vec::new();
         texts.extend(&self.setups);
@@ -129,7 +130,7 @@ impl Spec {
         texts.into_iter().map(|text| &*text.text).collect()
     }
 
-    /// Every step with its place, in the order of the file.
+    /// Returns every step with its ID, in file order.
     pub fn steps(&self) -> impl Iterator<Item = (StepId, &Step)> {
         self.sessions.iter().enumerate().flat_map(|(session, of)| {
             let steps = of.steps.iter().enumerate();
@@ -137,12 +138,12 @@ impl Spec {
         })
     }
 
-    /// The step at a place.
+    /// Returns the step with the given ID.
     pub fn step(&self, id: StepId) -> &Step {
         &self.sessions[id.session].steps[id.index]
     }
 
-    /// What the tester prints before the first permutation, warnings included.
+    /// Returns the output that precedes the first permutation, including warnings.
     pub fn header(&self) -> String {
         let mut head = String::new();
         for step in self.unused_steps() {
@@ -155,7 +156,8 @@ impl Spec {
         head
     }
 
-    /// Steps that no permutation of the file uses, as the tester warns of them: by name.
+    /// Returns the sorted names of the steps that no explicit permutation uses. The tester warns
+    /// about these.
     pub fn unused_steps(&self) -> Vec<&str> {
         let entries = || self.permutations.iter().flat_map(|p| &p.entries);
         let mut unused: Vec<&str> = self

@@ -1,4 +1,4 @@
-//! The grammar of `.spec` files.
+//! The lexer and parser for `.spec` files.
 
 use std::ops::Range;
 
@@ -34,7 +34,7 @@ fn is_name_byte(byte: u8) -> bool {
     is_name_start(byte) || byte.is_ascii_digit() || byte == b'$'
 }
 
-/// Cuts a text into tokens.
+/// Splits spec text into tokens.
 struct Lexer<'a> {
     text: &'a str,
     at: usize,
@@ -70,7 +70,7 @@ impl Lexer<'_> {
                 self.at += digits;
                 let number = rest[..digits].parse();
                 Token::Number(
-                    number.map_err(|_| Problem::new(start..self.at, "too large a number"))?,
+                    number.map_err(|_| Problem::new(start..self.at, "number is too large"))?,
                 )
             }
             byte if is_name_start(byte) => {
@@ -88,27 +88,24 @@ impl Lexer<'_> {
             }
             _ => {
                 let length = rest.chars().next().map_or(1, char::len_utf8);
-                return Err(Problem::new(
-                    start..start + length,
-                    "this character has no meaning here",
-                ));
+                return Err(Problem::new(start..start + length, "unexpected character"));
             }
         };
         Ok((token, start..self.at))
     }
 
-    /// SQL ends at the first `}`; there is no way to have one in it.
+    /// Reads an SQL block. It ends at the first `}`, which cannot be escaped.
     fn block(&mut self) -> Result<Token, Problem> {
         let start = self.at;
         let rest = &self.text[start + 1..];
         let Some(length) = rest.find('}') else {
             return Err(Problem::new(
                 self.at..self.at + 1,
-                "this SQL has no closing `}`",
+                "unterminated SQL block; expected `}`",
             ));
         };
         self.at += length + 2;
-        // Line ends are kept: they are part of what is echoed.
+        // Keep newlines, because they are echoed in the output.
         let is_space = |c: char| matches!(c, ' ' | '\t' | '\r' | '\u{c}');
         let inside = rest[..length].trim_start_matches(is_space);
         Ok(Token::Block(Text {
@@ -133,7 +130,7 @@ impl Lexer<'_> {
                 None | Some(b'\n') => {
                     return Err(Problem::new(
                         start..self.at,
-                        "this name has no closing `\"`",
+                        "unterminated quoted name; expected `\"`",
                     ));
                 }
                 Some(byte) => {
@@ -143,12 +140,12 @@ impl Lexer<'_> {
             }
         }
         self.at += 1;
-        // It was cut out of valid text at ASCII characters.
+        // The bytes are valid UTF-8, because they were split at ASCII characters.
         Ok(Token::Name(String::from_utf8_lossy(&name).into_owned()))
     }
 }
 
-/// An entry of a permutation as written: names, not yet looked up.
+/// A permutation entry whose names have not been resolved yet.
 struct UnresolvedEntry {
     name: (String, Range<usize>),
     markers: Vec<(UnresolvedMarker, Range<usize>)>,
@@ -207,19 +204,19 @@ impl Parser<'_> {
     }
 
     fn session(&mut self) -> Result<SpecSession, Problem> {
-        let (name, span) = self.name("the name of a session")?;
+        let (name, span) = self.name("a session name")?;
         let setup = match self.eat_keyword("setup")? {
             true => Some(self.sql()?),
             false => None,
         };
         let mut steps = Vec::new();
         while self.eat_keyword("step")? {
-            let (name, span) = self.name("the name of a step")?;
+            let (name, span) = self.name("a step name")?;
             let sql = self.sql()?;
             steps.push(Step { name, span, sql });
         }
         if steps.is_empty() {
-            return Err(Problem::new(span, "a session needs a step"));
+            return Err(Problem::new(span, "a session must have at least one step"));
         }
         let teardown = match self.eat_keyword("teardown")? {
             true => Some(self.sql()?),
@@ -237,11 +234,11 @@ impl Parser<'_> {
     fn permutation(&mut self) -> Result<Vec<UnresolvedEntry>, Problem> {
         let mut entries = Vec::new();
         while matches!(self.token, Token::Name(_)) {
-            let name = self.name("the name of a step")?;
+            let name = self.name("a step name")?;
             let mut markers = Vec::new();
             if self.token == Token::Punctuation('(') {
                 loop {
-                    // The bracket or the comma.
+                    // Skip the opening parenthesis or the comma.
                     self.advance()?;
                     markers.push(self.marker()?);
                     if self.token != Token::Punctuation(',') {
@@ -256,7 +253,7 @@ impl Parser<'_> {
             entries.push(UnresolvedEntry { name, markers });
         }
         match entries.is_empty() {
-            true => self.expected("the name of a step"),
+            true => self.expected("a step name"),
             false => Ok(entries),
         }
     }
@@ -267,7 +264,7 @@ impl Parser<'_> {
             self.advance()?;
             return Ok((UnresolvedMarker::Once, span));
         }
-        let (name, span) = self.name("`*` or the name of a step")?;
+        let (name, span) = self.name("`*` or a step name")?;
         if !self.eat_keyword("notices")? {
             return Ok((UnresolvedMarker::Step(name), span));
         }
@@ -281,7 +278,7 @@ impl Parser<'_> {
     }
 }
 
-/// Reads a file; without permutations it means every interleaving.
+/// Parses a spec, generating every interleaving if it lists no permutations.
 pub(super) fn parse(source: &Source) -> Result<Spec, FileError> {
     let mut spec = parse_unexpanded(source)?;
     if !spec.is_explicit {
@@ -290,7 +287,7 @@ pub(super) fn parse(source: &Source) -> Result<Spec, FileError> {
     Ok(spec)
 }
 
-/// Reads a file; only the permutations that stand in it.
+/// Parses a spec, keeping only the permutations that it lists.
 pub(super) fn parse_unexpanded(source: &Source) -> Result<Spec, FileError> {
     read(&source.text).map_err(|problem| FileError::new(source.clone(), vec![problem]))
 }
@@ -342,7 +339,7 @@ fn check_unique_names(spec: &Spec) -> Result<(), Problem> {
         if steps[..i].iter().any(|before| before.name == step.name) {
             return Err(Problem::new(
                 step.span.clone(),
-                format!("a second step with the name `{}`", step.name),
+                format!("duplicate step name `{}`", step.name),
             ));
         }
     }
@@ -352,12 +349,9 @@ fn check_unique_names(spec: &Spec) -> Result<(), Problem> {
 fn resolve(spec: &Spec, unresolved: Vec<UnresolvedEntry>) -> Result<Permutation, Problem> {
     let find = |name: &str, span: &Range<usize>| {
         let found = spec.steps().find(|(_, step)| step.name == name);
-        found.map(|(id, _)| id).ok_or_else(|| {
-            Problem::new(
-                span.clone(),
-                format!("there is no step `{name}` in this file"),
-            )
-        })
+        found
+            .map(|(id, _)| id)
+            .ok_or_else(|| Problem::new(span.clone(), format!("unknown step `{name}`")))
     };
     let mut entries = Vec::new();
     for entry in &unresolved {
@@ -369,7 +363,7 @@ fn resolve(spec: &Spec, unresolved: Vec<UnresolvedEntry>) -> Result<Permutation,
                 if other.session == step.session {
                     return Err(Problem::new(
                         span.clone(),
-                        format!("`{name}` is a step of the same session"),
+                        format!("a marker cannot refer to `{name}`, which is in the same session"),
                     ));
                 }
                 if !unresolved.iter().any(|entry| entry.name.0 == name) {
@@ -391,7 +385,7 @@ fn resolve(spec: &Spec, unresolved: Vec<UnresolvedEntry>) -> Result<Permutation,
     Ok(Permutation { entries })
 }
 
-/// Every interleaving of the sessions' steps, depth first, sessions in the order of the file.
+/// Generates every interleaving of the sessions' steps, depth first, trying sessions in file order.
 fn all_permutations(sessions: &[SpecSession]) -> Vec<Permutation> {
     fn extend(
         sessions: &[SpecSession],

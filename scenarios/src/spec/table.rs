@@ -1,8 +1,9 @@
-//! Rows of a result as the tester prints them: libpq's aligned format without outer borders.
+//! Formats result sets as the isolation tester does, in libpq's aligned format without outer
+//! borders.
 
 use super::harness::Table;
 
-/// Whether a value makes its column count as text: it would not pass for a number.
+/// Returns whether a value does not look like a number, which makes its column left-aligned.
 fn is_text(value: &str) -> bool {
     let bytes = value.as_bytes();
     let number =
@@ -15,7 +16,7 @@ fn is_text(value: &str) -> bool {
     }
 }
 
-/// Prints a table, its row count and an empty line. A table without columns prints nothing.
+/// Prints a table, its row count and an empty line. Prints nothing for a table without columns.
 pub(super) fn print(table: &Table, out: &mut String) {
     if table.columns.is_empty() {
         return;

@@ -1,8 +1,9 @@
-//! Runs the permutations of a file: what is launched when, and what is reported when.
+//! Runs the permutations of a spec, launching and reporting steps in the same order as
+//! `isolationtester`.
 //!
-//! A step is launched as soon as its session is free, and reported when it is known to be done or to
-//! wait. A session that is busy when its next step comes is waited for, and only then, and at the
-//! end, does time pass.
+//! A step is launched as soon as its session is free, and is reported once it is known to have
+//! completed or blocked. Time advances only while waiting for a busy session whose next step is
+//! due, and at the end of a permutation.
 
 use super::harness::{ErrorReport, QueryStatus, Results, SpecHarness};
 use super::{Entry, Marker, Permutation, Spec, StepId, table};
@@ -11,44 +12,45 @@ use crate::harness::HarnessError;
 /// How a permutation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PermutationStatus {
-    /// To its end.
+    /// The permutation ran to completion.
     Complete,
-    /// The simulator does not model something in it. Nothing of its output may be compared.
+    /// The permutation uses a feature that the simulator does not support. Its output must not be
+    /// compared.
     Unsupported(String),
-    /// It cannot go on; says why.
+    /// The permutation cannot make progress. Holds the reason.
     Stuck(String),
 }
 
-/// What running one permutation gave.
+/// The result of running one permutation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PermutationResult {
-    /// Its number in the file, from 1.
+    /// The number of the permutation in the spec, starting at 1.
     pub number: usize,
-    /// What the tester prints for it, from the empty line before it on.
+    /// The output of the permutation, starting with the empty line that precedes it.
     pub output: String,
-    /// How it ended.
+    /// How the permutation ended.
     pub status: PermutationStatus,
 }
 
-/// Why a file could not be run to its end.
+/// An error that aborts a spec run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    /// The server.
+    /// The harness failed.
     #[error(transparent)]
     Harness(#[from] HarnessError),
-    /// A set-up was refused.
+    /// The server rejected a setup block.
     #[error("setup failed: {0}")]
     Setup(String),
 }
 
-/// Runs those permutations of a file whose numbers, from 1, `wanted` accepts, and hands each to
-/// `each` when it has ended.
+/// Runs the permutations whose numbers, starting at 1, satisfy `is_selected`, and passes each
+/// result to `on_result`.
 ///
-/// The connections are kept for all of them, except after one that did not end: it may have left
-/// anything behind, so the next starts from an empty database.
+/// Connections are reused between permutations. A permutation that does not complete may leave
+/// arbitrary state, so the next one starts with an empty database.
 ///
 /// # Errors
-/// The server is lost, or a set-up was refused.
+/// Fails if the server is unreachable or rejects a setup block.
 pub fn run(
     spec: &Spec,
     name: &str,
@@ -94,14 +96,14 @@ pub fn run(
     Ok(())
 }
 
-/// Why a permutation ends early.
+/// The reason that a permutation stops early.
 enum Stop {
     Unsupported(String),
     Stuck(String),
     Error(SpecError),
 }
 
-/// After so many looks at a step in vain, what it waits for is taken not to come.
+/// The number of consecutive polls without progress after which a step is considered stuck.
 const MAX_POLL_ROUNDS: u32 = 10_000;
 
 impl From<HarnessError> for Stop {
@@ -110,12 +112,12 @@ impl From<HarnessError> for Stop {
     }
 }
 
-/// A step that was launched.
+/// A step that has been launched but not reported as complete.
 #[derive(Clone, Debug)]
 struct ActiveStep {
-    /// Its place in the permutation.
+    /// The index of the step in the permutation.
     index: usize,
-    /// For each marker that counts notices, the number that must be reached.
+    /// For each `notices` marker, the notice count that must be reached.
     targets: Vec<u32>,
 }
 
@@ -124,11 +126,11 @@ struct Tester<'a> {
     harness: &'a mut dyn SpecHarness,
     permutation: &'a Permutation,
     out: String,
-    /// The step that each session is busy with, by its place in the permutation.
+    /// The active step of each session.
     active: Vec<Option<ActiveStep>>,
-    /// Notices that came from each session.
+    /// The number of notices that each session has received.
     notices: Vec<u32>,
-    /// Steps that were reported as waiting, in that order, by their place in the permutation.
+    /// The permutation indices of the steps reported as waiting, in the order reported.
     waiting: Vec<usize>,
 }
 
@@ -189,7 +191,7 @@ impl<'a> Tester<'a> {
                 };
                 if rounds > MAX_POLL_ROUNDS {
                     return Err(Stop::Stuck(
-                        "a step waits for notices that do not come".to_owned(),
+                        "a step is waiting for notices that never arrive".to_owned(),
                     ));
                 }
                 if !self.poll(older.index, true, true)? {
@@ -231,8 +233,8 @@ impl<'a> Tester<'a> {
         Ok(())
     }
 
-    /// Looks at every step that waits; returns when none of them is held back any more by
-    /// something that this round has changed.
+    /// Polls every waiting step, and repeats as long as a round makes progress that could satisfy a
+    /// marker.
     fn poll_all(&mut self, until_done: bool) -> Result<(), Stop> {
         loop {
             let mut progress = false;
@@ -254,7 +256,7 @@ impl<'a> Tester<'a> {
         }
     }
 
-    /// Looks at a launched step and reports what there is to report. Whether it still waits.
+    /// Polls a launched step and prints any new output. Returns whether it is still waiting.
     fn poll(&mut self, at: usize, is_retry: bool, until_done: bool) -> Result<bool, Stop> {
         let entry = self.entry(at);
         let session = entry.step.session;
@@ -298,7 +300,7 @@ impl<'a> Tester<'a> {
         Ok(false)
     }
 
-    /// Whether a marker of a step is unmet.
+    /// Returns whether any marker of the step is unsatisfied.
     fn has_unsatisfied_marker(&self, at: usize) -> bool {
         let entry = self.entry(at);
         let launched = self.active[entry.step.session].as_ref();
@@ -355,21 +357,19 @@ impl<'a> Tester<'a> {
         Ok(())
     }
 
-    /// Sends a text and waits for its end.
+    /// Sends SQL and waits for it to complete.
     fn run_to_end(&mut self, connection: usize, sql: &str) -> Result<Results, Stop> {
         self.harness.send(connection, sql)?;
         let status = self.harness.wait(connection, true)?;
         match connection {
-            // Those of the control connection are not printed.
+            // Notices on the control connection are not printed.
             0 => drop(self.harness.notices(0)),
             _ => self.take_notices(connection - 1),
         }
         match status {
             QueryStatus::Finished => Ok(self.harness.results(connection)?),
-            QueryStatus::Blocked => Err(Stop::Stuck("a set-up or tear-down is blocked".to_owned())),
-            QueryStatus::Stuck(reason) => {
-                Err(Stop::Stuck(format!("a set-up or tear-down {reason}")))
-            }
+            QueryStatus::Blocked => Err(Stop::Stuck("a setup or teardown is blocked".to_owned())),
+            QueryStatus::Stuck(reason) => Err(Stop::Stuck(format!("a setup or teardown {reason}"))),
         }
     }
 
@@ -388,7 +388,8 @@ impl<'a> Tester<'a> {
         }
     }
 
-    /// A tear-down that is refused is only told of, on the other channel.
+    /// Runs a teardown block. Its errors are omitted from the output, because `isolationtester`
+    /// writes them to standard error.
     fn run_teardown(&mut self, connection: usize, sql: &str) -> Result<(), Stop> {
         let mut results = self.run_to_end(connection, sql)?;
         if results.error.as_ref().is_some_and(|e| !e.is_unsupported) {

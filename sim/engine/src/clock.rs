@@ -1,25 +1,26 @@
-//! Who sees what time it is.
+//! Tracks whether a statement depends on absolute time.
 //!
-//! Most programs only compare times with each other and with now. To them, states that differ in nothing
-//! but a shift of all times are one. What does anything else with a time says so with [`see`]: reads one
-//! from a text, prints one, takes its day or its hour, adds months to it. The server asks afterwards whether
-//! somebody did. So who adds such a function to an engine adds a call of [`see`]; what only compares times,
-//! stores them, or adds and subtracts spans of fixed length needs none.
+//! Most programs only compare timestamps with each other and with the current time. For them,
+//! states that differ only by a shift of all timestamps are equivalent. Any other use of a
+//! timestamp must call [`mark_observed`]: parsing it, printing it, extracting its day or hour, or
+//! adding months to it. The server checks the flag afterwards. Every new engine function of this
+//! kind must therefore call [`mark_observed`]. Functions that only compare or store timestamps, or
+//! add and subtract fixed-length intervals, need not.
 
 use std::cell::Cell;
 
 thread_local! {
-    /// In functions of values there is no server to be told.
+    /// Thread-local because scalar functions have no reference to the server.
     static SEEN: Cell<bool> = const { Cell::new(false) };
 }
 
-/// What happens now would go otherwise at another time.
+/// Marks the current statement as dependent on absolute time.
 #[inline]
 pub fn mark_observed() {
     SEEN.set(true);
 }
 
-/// Whether somebody has called [`see`] since this was last asked.
+/// Returns whether [`mark_observed`] was called since the last check, and clears the flag.
 #[inline]
 pub fn take_observed() -> bool {
     SEEN.replace(false)

@@ -1,8 +1,8 @@
-//! What the explorer sees of a simulated database server.
+//! The interface between the explorer and a simulated database server.
 //!
-//! The server is a value that changes only through the calls of [`Database`], can be put back
-//! to an earlier [`Mark`], and knows its own canonical fingerprint and the footprint of its last
-//! step. Everything above it (processes, clients, faults, budgets) belongs to the explorer.
+//! A server is a value that changes only through the methods of [`Database`] and can be rolled back
+//! to an earlier [`Mark`]. It reports its canonical fingerprint and the footprint of its last step.
+//! Everything above that (processes, clients, faults, budgets) belongs to the explorer.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -18,30 +18,30 @@ pub use crate::world::Renaming;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(pub usize);
 
-/// A statement text that was prepared once; cheap to copy and to compare.
+/// The handle of a prepared statement. Cheap to copy and compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StatementId(pub u32);
 
-/// What a session is asked to run.
+/// A request for a session to execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
     /// One prepared statement with its arguments.
     Exec(StatementId, Arc<[Value]>),
-    /// A script sent as one message: implicit transaction rules of the server apply.
+    /// A multi-statement script sent as one message. The server's implicit transaction rules apply.
     Batch(Arc<str>),
 }
 
-/// The answer to a [`Request`], of the matching kind.
+/// The response to a [`Request`]. Its variant matches that of the request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Response {
-    /// To [`Request::Exec`].
+    /// The result of a [`Request::Exec`].
     Exec(Result<QueryResult, DbError>),
-    /// To [`Request::Batch`]; `Err` only when the connection is gone.
+    /// The result of a [`Request::Batch`]. It is `Err` only if the connection is lost.
     Batch(Result<BatchResult, DbError>),
 }
 
 impl Response {
-    /// The error, of the statement or of the script.
+    /// Returns the error of the statement or script, if any.
     pub fn error(&self) -> Option<&DbError> {
         match self {
             Response::Exec(Err(error)) | Response::Batch(Err(error)) => Some(error),
@@ -51,82 +51,86 @@ impl Response {
     }
 }
 
-/// How far a session got.
+/// The status of a request after the server has run it as far as possible.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// The request is answered; the session is idle, or gone after a fatal error.
+    /// The request completed. The session is idle, or terminated after a fatal error.
     Done(Response),
-    /// The session waits; it may appear in [`Database::pending`] later.
+    /// The session is blocked. It may appear in [`Database::pending`] later.
     Blocked,
-    /// The session pauses before a row lock ([`Granularity::Row`]); it can go on at any time.
+    /// The session is paused before a row lock ([`Granularity::Row`]) and can continue at any time.
     Paused,
 }
 
-/// What became of a request, where the server may answer by number.
+/// The outcome of submitting a request to a server that may intern its responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SubmitResult {
-    /// It is answered, without an error, with what [`Database::known_answer`] has under this number.
+    /// The request succeeded. [`Database::interned_response`] returns the response for this number.
     Interned(u32),
-    /// Anything else.
+    /// Any other outcome.
     Other(Progress),
 }
 
-/// Something that the server may do by itself, without a client asking.
+/// An event that the server may perform spontaneously, without a client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ServerEvent {
-    /// A waiting session was granted what it waits for and goes on. Several at once: open order.
+    /// A blocked session whose lock was granted resumes. If several are ready, their order is
+    /// nondeterministic.
     Resume(SessionId),
-    /// A session that pauses before a row lock goes on. What comes next is open: nothing has to.
+    /// A session paused before a row lock continues. This event is never forced to happen next.
     Continue(SessionId),
-    /// A pooler in front of the server gives the transaction of this session one of its server
-    /// connections, by its place from 0.
+    /// The pooler assigns this session's transaction to the server connection with this zero-based
+    /// index.
     Route(SessionId, u8),
-    /// The deadlock check of a waiting session would find a cycle through itself now.
+    /// The deadlock check of a blocked session runs and finds a cycle through that session.
     Deadlock(SessionId),
-    /// A server timer of this session is due at the present time.
+    /// A server timer of this session expires at the current time.
     Expire(SessionId),
 }
 
-/// Why a session waits, for schedules and reports.
+/// Describes a blocked session, for schedules and reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// The session that waits.
+    /// The blocked session.
     pub session: SessionId,
-    /// The sessions that it waits for, ascending, as `pg_blocking_pids` would give them.
+    /// The sessions that block it, in ascending order, as `pg_blocking_pids` would return them.
     pub blockers: Vec<SessionId>,
-    /// What it waits on, for a person: `row job (0,1)`, `transaction of session 2`, `advisory 7`.
+    /// A human-readable description of the lock object: `row job (0,1)`,
+    /// `transaction of session 2`, `advisory 7`.
     pub object: String,
-    /// Granted already, but not yet resumed.
+    /// Whether the lock has been granted, although the session has not resumed yet.
     pub granted: bool,
 }
 
-/// Where a session pauses, for schedules and reports.
+/// Describes a paused session, for schedules and reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pause {
-    /// The session.
+    /// The paused session.
     pub session: SessionId,
-    /// The row that it will lock next, for a person: `job (0,1)`.
+    /// A human-readable description of the row that the session will lock next: `job (0,1)`.
     pub before: String,
 }
 
-/// The objects that one step read and wrote, as 64-bit names. Two steps of different sessions that
-/// do not conflict commute: same state, same answers, same footprints.
+/// The objects that one step read and wrote, as 64-bit identifiers. Two steps of different sessions
+/// that do not conflict commute: either order gives the same state, responses and footprints.
 ///
-/// Names below [`Footprint::SHARED_BELOW`] are things of the whole server (the order of commits, the
-/// clock, the schema) that everybody writes: two processes that meet there do not contend.
+/// Identifiers below [`Footprint::SHARED_BELOW`] denote server-wide objects that all sessions write
+/// (the commit order, the clock, the schema). A conflict on one of them does not count as
+/// contention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Footprint {
-    /// Objects read, ascending, without those written.
+    /// The objects that were read but not written, in ascending order.
     pub reads: Vec<u64>,
-    /// Objects written, ascending.
+    /// The objects that were written, in ascending order.
     pub writes: Vec<u64>,
 }
 
 impl Footprint {
-    /// See [`Footprint`].
+    /// The exclusive upper bound of the identifiers of server-wide objects. See [`Footprint`].
     pub const SHARED_BELOW: u64 = 0x400;
 
-    /// Whether the two steps depend on each other.
+    /// Returns whether the two steps are dependent: one writes an object that the other reads or
+    /// writes.
     pub fn conflicts(&self, other: &Footprint) -> bool {
         intersects(&self.writes, &other.writes)
             || intersects(&self.writes, &other.reads)
@@ -146,224 +150,237 @@ fn intersects(a: &[u64], b: &[u64]) -> bool {
     false
 }
 
-/// Whether something counts that few programs can see: the order in which tables keep their rows, or
-/// what time it is.
+/// Whether the fingerprint includes physical row order or absolute time. Leaving them out merges
+/// more states, and is sound only while no program observes them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Abstraction {
-    /// It is part of the state.
+    /// The property is part of the state.
     #[default]
     Exact,
-    /// So it is, and the server notes where some program has seen it.
+    /// The property is part of the state, and the server records where a program observes it.
     ExactTracked,
-    /// It is part of the state only where some program has seen it.
+    /// The property is part of the state only where a program has observed it.
     UntilObserved,
-    /// It is no part of the state, whoever sees it. Wrong, for tests that must then fail.
+    /// The property is never part of the state, even if observed. Unsound; used by tests that must
+    /// detect the error.
     AlwaysUnsound,
 }
 
-/// Whether a server looks up what it did before in an equal state.
+/// Whether a server memoizes steps, reusing the result of the same step in an equal state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemoMode {
-    /// It does not.
+    /// Every step is executed.
     #[default]
     Off,
-    /// It does.
+    /// Steps are memoized by state.
     On,
-    /// It does not look at the state. Wrong, for tests that must then fail.
+    /// Steps are memoized without regard to the state. Unsound; used by tests that must detect the
+    /// error.
     IgnoreState,
 }
 
-/// One simulated database server. Sessions are numbered from 0 in the order of [`connect`](Self::connect).
+/// A simulated database server. Sessions are numbered from 0 in the order of the calls to
+/// [`connect`](Self::connect).
 pub trait Database {
-    /// Which product this behaves like.
+    /// Returns the database product that this server simulates.
     fn dialect(&self) -> Dialect;
 
-    /// Opens a session whose default isolation level is `isolation` (the server's default if `None`).
+    /// Opens a session with the default isolation level `isolation`, or the server's default if it
+    /// is `None`.
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId;
 
-    /// The client of a session says its name while it connects (PostgreSQL: `application_name`).
-    /// Servers that know no such thing ignore it.
+    /// Sets the name that a session's client sends when it connects (`application_name` in
+    /// PostgreSQL). Servers without this concept ignore it.
     fn set_client_name(&mut self, session: SessionId, name: &str);
 
-    /// A client connects: [`connect`](Self::connect) and [`name_client`](Self::name_client). Behind a
-    /// pooler this is a session of the pooler.
+    /// Connects a client by calling [`connect`](Self::connect) and
+    /// [`set_client_name`](Self::set_client_name). With a pooler, the result is a session of the
+    /// pooler.
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId;
 
-    /// Prepares a text: parsed once, planned when first run and again when the catalogue changes.
-    /// Unsupported or wrong texts are accepted here and answered with their error when run, as a
-    /// server would.
+    /// Prepares a statement. It is parsed once, planned at its first execution, and replanned when
+    /// the catalog changes. Invalid or unsupported SQL is accepted here and fails when executed, as
+    /// on a real server.
     fn prepare(&mut self, sql: &str) -> StatementId;
 
-    /// The text that was prepared as `statement`.
+    /// Returns the SQL text of `statement`.
     fn text(&self, statement: StatementId) -> Arc<str>;
 
-    /// Gives a request to an idle session and runs it until it is answered or waits. A session that
-    /// is gone answers with the error that ended it.
+    /// Submits a request to an idle session and runs it until it completes or blocks. A terminated
+    /// session responds with the error that terminated it.
     ///
     /// # Panics
-    /// If the session is busy; the explorer must not do that.
+    /// Panics if the session is busy.
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress;
 
-    /// Carries out one internal event that [`pending`](Self::pending) listed.
+    /// Performs one server event listed by [`pending`](Self::pending).
     fn apply_event(&mut self, event: ServerEvent) -> Progress;
 
-    /// Everything that the server may do by itself now, ascending.
+    /// Collects all currently enabled server events in `out`, in ascending order.
     fn pending(&self, out: &mut Vec<ServerEvent>);
 
-    /// Ends a session from the server's side: rollback, all its locks released, its request (if one
-    /// is running or waiting) abandoned. Used for kills, and for clients whose loss is noticed.
+    /// Terminates a session on the server side: rolls back its transaction, releases all its locks
+    /// and abandons any running or blocked request. Used for kills and for detected client
+    /// disconnects.
     fn terminate(&mut self, session: SessionId);
 
-    /// Whether the session has a request that is running or waiting.
+    /// Returns whether the session has a running or blocked request.
     fn is_busy(&self, session: SessionId) -> bool;
 
-    /// Whether the session is gone (terminated, or ended by a fatal error).
+    /// Returns whether the session was terminated, explicitly or by a fatal error.
     fn is_terminated(&self, session: SessionId) -> bool;
 
-    /// Who waits for whom, ascending by session.
+    /// Returns the blocked sessions and their blockers, in ascending order of session.
     fn waits(&self) -> Vec<Wait>;
 
-    /// Where sessions pause, ascending by session.
+    /// Returns the paused sessions, in ascending order of session.
     fn pauses(&self) -> Vec<Pause>;
 
-    /// What the server told besides the last answer of a session, as a line (`mysql_info`); empty if
-    /// nothing, `None` where that is not known.
+    /// Returns the information string that accompanied the session's last response (`mysql_info`).
+    /// It is empty if there was none, and `None` if it is unknown.
     fn info(&self, session: SessionId) -> Option<String>;
 
-    /// The server's clock: microseconds since 1970-01-01 00:00:00 UTC.
+    /// Returns the server's clock, in microseconds since 1970-01-01 00:00:00 UTC.
     fn now_micros(&self) -> i64;
 
-    /// Moves the server's clock forward to `now_micros`.
+    /// Advances the server's clock to `now_micros`.
     fn set_now_micros(&mut self, now_micros: i64);
 
-    /// Instants after now at which something could change by time alone: server timers, and values
-    /// of time-typed columns (a lease's expiry). Unsorted, may repeat.
+    /// Collects the future timestamps at which the passage of time alone could change behavior:
+    /// server timers and values in time-typed columns, such as a lease's expiry. They are unsorted
+    /// and may repeat.
     fn deadlines(&self, out: &mut Vec<i64>);
 
-    /// Whether a timer of the server may end this session's statement, transaction or session at
-    /// some time. A server that cannot tell says yes.
+    /// Returns whether a server timer may eventually end this session's statement, its transaction
+    /// or the session itself. Returns `true` if unknown.
     fn has_timeouts(&self, session: SessionId) -> bool;
 }
 
 /// Server and connection options that a scenario sets before the search starts.
 pub trait Configure {
-    /// Clients that connect from now on do so through a pooler with so many server connections;
-    /// 0: directly. Before the first client connects.
+    /// Routes clients through a pooler with `size` server connections, or connects them directly if
+    /// `size` is 0. Must be called before the first client connects.
     ///
     /// # Errors
-    /// There is no pooler in front of this server.
+    /// Fails if `size` is not 0 and this server has no pooler.
     fn set_pool_size(&mut self, size: u8) -> Result<(), DbError>;
 
-    /// Server connections of the pooler in front of this server; 0: there is none.
+    /// Returns the number of server connections in the pool, or 0 if there is no pooler.
     fn pool_size(&self) -> u8;
 
-    /// Clients that connect from now on count the rows that an `UPDATE` matches, or those that it
-    /// changes: `CLIENT_FOUND_ROWS` of MySQL and MariaDB. Other servers always count matched rows, and
-    /// ignore it.
+    /// Sets whether an `UPDATE` reports matched rows instead of changed rows to clients that
+    /// connect later (`CLIENT_FOUND_ROWS` in MySQL and MariaDB). Other servers always report
+    /// matched rows and ignore the setting.
     fn set_found_rows(&mut self, found_rows: bool);
 
-    /// What [`count_found_rows`](Self::count_found_rows) said last.
+    /// Returns the last value passed to [`set_found_rows`](Self::set_found_rows).
     fn counts_found_rows(&self) -> bool;
 
-    /// Somebody may look at the server's own views (locks, sessions) at any time: from now on the
-    /// server keeps what they show. Not undone. A database that keeps it anyway, or prepares texts
-    /// that look at views, needs no telling.
+    /// Makes the server maintain the data for its system views (locks, sessions), so that they can
+    /// be queried at any time. Not affected by undo. The call is unnecessary if the server always
+    /// maintains the data, or if a statement that reads the views is prepared.
     fn enable_system_views(&mut self);
 
-    /// From now on statements pause, or do not pause, between two row locks. Not undone.
+    /// Sets whether statements pause between two row locks. Not affected by undo.
     ///
     /// # Errors
-    /// The engine has no such points.
+    /// Fails if the engine does not support row granularity.
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError>;
 }
 
 /// Read access for properties: committed data, held resources, and traces of reads and writes.
 pub trait Audit {
-    /// Whether a transaction block is open in a session: what it did so far is neither committed nor
-    /// rolled back.
+    /// Returns whether the session has an open transaction block, whose work is neither committed
+    /// nor rolled back.
     fn has_transaction(&self, session: SessionId) -> bool;
 
-    /// What a session that has nothing to do any more keeps from others, for a person: an open
-    /// transaction, locks of the session.
+    /// Describes the resources that a finished session still holds, such as an open transaction or
+    /// session-level locks.
     fn held_resources(&self, session: SessionId) -> Vec<String>;
 
-    /// The same of the server connections of a pooler that work for nobody.
+    /// Describes the resources still held by the pooler's idle server connections.
     fn pool_held_resources(&self) -> Vec<String>;
 
-    /// The committed tables of users, each as a query may name it, in a fixed order; temporary ones
-    /// left out.
+    /// Returns the committed user tables in a fixed order, by names that are valid in a query.
+    /// Temporary tables are excluded.
     fn tables(&self) -> Vec<String>;
 
-    /// Where the server tells what statements read and write; `None` if it cannot tell.
+    /// Returns the tracer that records the reads and writes of statements, or `None` if the server
+    /// does not support tracing.
     fn tracer(&mut self) -> Option<&mut Tracer>;
 
-    /// The next request of an idle session is given what one was given in another run, whose trace has told it.
-    /// No other session has a transaction open.
+    /// Makes the next request of an idle session use the volatile inputs recorded in the trace of
+    /// another run. No other session may have an open transaction.
     fn replay_inputs(&mut self, session: SessionId, chance: VolatileInputs);
 
-    /// Runs a query on the committed state as of now, outside every session. For properties.
+    /// Runs a query on the current committed state, outside all sessions. Used to evaluate
+    /// invariants.
     ///
-    /// A lock on a table does not keep it out: it is asked as if whoever is in the way were gone, which changes
-    /// nothing that is committed.
+    /// Table locks do not block the query. It runs as if the blocking sessions had been terminated,
+    /// which leaves the committed state unchanged.
     ///
     /// # Errors
-    /// What the server would answer; `unsupported` if it waits and looks at more than what is committed.
+    /// Returns the error that the server would report, or `unsupported` if the query blocks and
+    /// also observes uncommitted state.
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError>;
 
-    /// As [`query`](Self::query), for whoever asks only whether there is a row: the order of the rows
-    /// does not count as seen.
+    /// Like [`query`](Self::query), for callers that only test whether a row exists. The row order
+    /// does not count as observed.
     ///
     /// # Errors
-    /// What the server would answer.
+    /// Returns the error that the server would report.
     fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError>;
 
-    /// A name for the committed state that [`query`](Self::query) can see: equal while no commit
-    /// and no clock move happened. Lets a caller skip queries.
+    /// Returns a version of the committed state visible to [`query`](Self::query). It stays the
+    /// same until a commit or a clock advance, so callers can skip repeated queries.
     fn committed_version(&self) -> u64;
 }
 
 /// The operations that a depth-first search needs: undo, state fingerprints and step footprints.
 pub trait Backtrack {
-    /// The present position in the undo log.
+    /// Returns the current position in the undo log.
     fn mark(&self) -> Mark;
 
-    /// Puts everything back to `mark`, sessions opened since included. Prepared texts stay.
+    /// Restores the state at `mark`, removing any sessions opened since. Prepared statements are
+    /// kept.
     fn undo_to(&mut self, mark: Mark);
 
-    /// The canonical fingerprint of the whole server state: equal for states that no client can
-    /// tell apart (transaction ids by role, times relative to now where programs cannot see them).
+    /// Returns the canonical fingerprint of the whole server state. It is equal for states that no
+    /// client can distinguish: transaction IDs are hashed by role, and timestamps relative to the
+    /// current time unless programs observe them.
     fn fingerprint(&mut self) -> u128;
 
-    /// Everything that the fingerprint is made of, for whoever looks for a difference: the digest of each
-    /// object, and the object for a person.
+    /// Returns the components of the fingerprint, for debugging differences: the digest and a
+    /// human-readable description of each object.
     fn fingerprint_parts(&self) -> Vec<(u128, String)>;
 
-    /// What kind of object has this name in a footprint, for a person.
+    /// Describes the kind of object that has this identifier in a footprint.
     fn object_kind(&self, name: u64) -> String;
 
-    /// Which numbers new tables and indexes would get, if the fingerprint does not say. No client can tell, but
-    /// the fingerprints and footprints of later steps follow from it.
+    /// Summarizes the identifiers that new tables and indexes would get, if the fingerprint does
+    /// not determine them. Clients cannot observe them, but they affect the fingerprints and
+    /// footprints of later steps.
     fn next_object_ids(&self) -> u64;
 
-    /// Which rules the fingerprint and the footprints follow. It grows when a program turns out to
-    /// see what programs normally cannot (a transaction id, say), and then what was recorded before
-    /// is not to be compared with what is recorded after.
+    /// Returns the version of the rules that fingerprints and footprints follow. It increases when
+    /// a program observes something that is normally hidden, such as a transaction ID. Values
+    /// recorded under different versions are not comparable.
     fn rules_version(&self) -> u64;
 
-    /// Which rules the fingerprint follows. Where it has changed, fingerprints taken before and after are not
-    /// to be compared, nor the names in footprints.
+    /// Returns the version of the rules that the fingerprint follows. Neither fingerprints nor
+    /// footprint identifiers are comparable across versions.
     fn fingerprint_rules(&self) -> u64;
 
-    /// Forgets the recorded footprint and records from now on; call before a step.
+    /// Clears the recorded footprint and starts recording. Call this before a step.
     fn begin_footprint(&mut self);
 
-    /// Stops recording: steps whose footprint nobody asks for should not pay for it.
+    /// Stops recording, so that steps whose footprint is not needed avoid the overhead.
     fn end_footprint(&mut self);
 
-    /// The footprint recorded since [`begin_footprint`](Self::begin_footprint).
+    /// Returns the footprint recorded since [`begin_footprint`](Self::begin_footprint).
     fn footprint(&self) -> Footprint;
 
-    /// The same in place of `footprint`, whose memory a server may use again.
+    /// Like `footprint`, but overwrites the argument so that the server can reuse its allocations.
     fn footprint_into(&self, footprint: &mut Footprint);
 }
 
@@ -373,63 +390,68 @@ pub trait Backtrack {
 /// A server that does not support a reduction must return the conservative value that the method
 /// documents. A wrong value here can make the search skip a violation.
 pub trait Reduce {
-    /// Whether the footprints of this engine were shown to be whole: random programs come to the same
-    /// ends with and without leaving out what commutes. Unless they were, the explorer does not rely
-    /// on them and tries every order.
+    /// Returns whether this engine's footprints have been verified to be complete, meaning that
+    /// random programs reach the same final states with and without partial-order reduction. If
+    /// not, the explorer ignores them and tries every interleaving.
     fn has_verified_footprints(&self) -> bool;
 
-    /// What the order of rows counts for from now on. Not undone; a server whose rows have no order
-    /// but that of their keys, or that cannot tell who sees it, ignores it.
+    /// Sets how the fingerprint treats physical row order. Not affected by undo. A server ignores
+    /// it if its rows are ordered only by key, or if it cannot detect when the order is observed.
     fn set_row_order(&mut self, order: Abstraction);
 
-    /// See [`set_row_order`](Self::set_row_order).
+    /// Returns the value set by [`set_row_order`](Self::set_row_order).
     fn row_order(&self) -> Abstraction;
 
-    /// What the time counts for from now on. Where it does not count, the fingerprint has all times
-    /// relative to now. Not undone; a server that cannot tell who sees it ignores it.
+    /// Sets how the fingerprint treats absolute time. If it is abstracted away, the fingerprint
+    /// uses timestamps relative to the current time. Not affected by undo. A server ignores it if
+    /// it cannot detect when the time is observed.
     fn set_clock_abstraction(&mut self, clock: Abstraction);
 
-    /// See [`set_clock`](Self::set_clock).
+    /// Returns the value set by [`set_clock_abstraction`](Self::set_clock_abstraction).
     fn clock_abstraction(&self) -> Abstraction;
 
-    /// Somebody has seen what time it is, outside of the server.
+    /// Records that code outside the server has observed the absolute time.
     fn mark_clock_observed(&mut self);
 
-    /// Whether the fingerprint has times relative to now at present.
+    /// Returns whether the fingerprint currently uses timestamps relative to the current time.
     fn uses_relative_time(&self) -> bool;
 
-    /// What the fingerprint would be if sessions had other numbers; `None` from a server that cannot
-    /// tell, or in a state in which it cannot. Programs must not see the numbers then, nor anything
-    /// that depends on them: see [`shows_sessions`](Self::shows_sessions).
+    /// Returns the fingerprint that the state would have if its sessions were renumbered, or `None`
+    /// if the server cannot compute it in this state. The result is meaningful only if programs
+    /// observe neither session IDs nor anything derived from them; see
+    /// [`exposes_session_ids`](Self::exposes_session_ids).
     fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128>;
 
-    /// A hash of how a session stands in the server, whatever numbers it and others have; `alone`
-    /// gives it the number 1 and all others 0. The better it tells apart sessions that differ, the
-    /// more symmetric states are recognised.
+    /// Returns a hash of the session's role in the server state that does not depend on session
+    /// numbering. `alone` maps this session to 1 and all others to 0. The better the hash
+    /// distinguishes different sessions, the more symmetric states are recognized.
     fn session_color(&mut self, session: SessionId, alone: &Renaming) -> u128;
 
-    /// Whether some text that was prepared or run may tell sessions apart by their numbers or the
-    /// names of their clients.
+    /// Returns whether any prepared or executed statement may distinguish sessions by ID or client
+    /// name.
     fn exposes_session_ids(&self) -> bool;
 
-    /// Whether a search looks up what this server did before in an equal state, instead of asking it again.
-    /// What a step answers, touches and leaves must follow from the [`fingerprint`](Self::fingerprint),
-    /// the names in its footprint included, and statements must cost more than to look them up.
+    /// Whether a search memoizes the steps of this server instead of executing them again in an
+    /// equal state. This requires that the [`fingerprint`](Self::fingerprint) determines the
+    /// response, the successor state and the footprint of a step, including the footprint's
+    /// identifiers. It pays off only if executing a statement costs more than a lookup.
     fn is_memoizable(&self) -> bool;
 
-    /// Whether what was done in an equal state is looked up from now on; then so many sessions are open.
-    /// What it knew is forgotten. No mark is valid on both sides of this call but those of the state in which it
-    /// is made, and of those before. Most servers remember nothing.
+    /// Sets the memoization mode and clears the memo table. `sessions` is the number of sessions
+    /// open at that point. Only marks of the current state and of earlier states remain valid
+    /// across this call. Most servers do not memoize.
     fn set_memo_mode(&mut self, memory: MemoMode, sessions: u8);
 
-    /// How many steps were asked of a server that remembers, and how many it has carried out.
+    /// Returns the number of steps requested from a memoizing server and the number that it
+    /// actually executed.
     fn memo_stats(&self) -> (u64, u64);
 
-    /// As [`submit`](Self::submit). A server that gives few different answers may number them: whoever
-    /// has seen a number before need not look at the answer again.
+    /// Like [`submit`](Self::submit), but a server with few distinct responses may return an
+    /// interned one by number. A caller that has seen the number before need not inspect the
+    /// response again.
     fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult;
 
-    /// The answer that was given by number.
+    /// Returns the interned response with this number.
     fn interned_response(&self, number: u32) -> Response;
 }
 
@@ -475,7 +497,7 @@ pub fn query_committed<D: Database + Backtrack>(
     let mark = db.mark();
     let mut terminated = Vec::new();
     let progress = loop {
-        // A session of its own that leaves no trace.
+        // Use a temporary session that is undone afterwards.
         let before = db.mark();
         let session = db.connect(None);
         let request = Request::Exec(query, args.into());
@@ -503,7 +525,7 @@ pub fn query_committed<D: Database + Backtrack>(
     db.undo_to(mark);
     match progress {
         Progress::Done(Response::Exec(result)) => Ok(result?.rows.to_vec()),
-        Progress::Done(Response::Batch(_)) => unreachable!("a statement was sent"),
+        Progress::Done(Response::Batch(_)) => unreachable!("the request was a single statement"),
         Progress::Blocked | Progress::Paused => Err(DbError::unsupported(
             "a property's query that waits for a lock",
             None,

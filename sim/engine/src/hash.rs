@@ -1,11 +1,11 @@
-//! The hash functions that programs derive advisory lock keys from. Their values are part of the
-//! interface: two programs must get the same key.
+//! The hash functions from which programs derive advisory lock keys. The exact values matter,
+//! because separate programs must compute the same key.
 
 use sha2::{Digest as _, Sha224, Sha256, Sha384, Sha512};
 
 const INIT: u32 = 0x9e37_79b9 + 3_923_095;
 
-/// Three words of state, mixed as in Bob Jenkins' lookup3.
+/// The three-word state of Bob Jenkins' lookup3 hash.
 struct State {
     a: u32,
     b: u32,
@@ -77,18 +77,18 @@ impl State {
     }
 }
 
-/// `hashtext`.
+/// Implements PostgreSQL's `hashtext`.
 pub fn hash_text(bytes: &[u8]) -> i32 {
     State::from_bytes(bytes, 0).c as i32
 }
 
-/// `hashtextextended`.
+/// Implements PostgreSQL's `hashtextextended`.
 pub fn hash_text_extended(bytes: &[u8], seed: i64) -> i64 {
     let state = State::from_bytes(bytes, seed as u64);
     ((u64::from(state.b) << 32) | u64::from(state.c)) as i64
 }
 
-/// A hash of the SHA-2 family, by its number of bits.
+/// Returns the SHA-2 digest with the given length in bits.
 pub fn sha(bits: u16, bytes: &[u8]) -> Vec<u8> {
     match bits {
         224 => Sha224::digest(bytes).to_vec(),
@@ -98,7 +98,7 @@ pub fn sha(bits: u16, bytes: &[u8]) -> Vec<u8> {
     }
 }
 
-/// `md5`, as 32 hexadecimal digits (RFC 1321).
+/// Returns the MD5 digest as 32 hexadecimal digits (RFC 1321).
 pub fn md5(bytes: &[u8]) -> String {
     const SHIFTS: [[u32; 4]; 4] = [
         [7, 12, 17, 22],
@@ -149,7 +149,7 @@ pub fn md5(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// `SHA1`, as 40 hexadecimal digits (RFC 3174).
+/// Returns the SHA-1 digest as 40 hexadecimal digits (RFC 3174).
 pub fn sha1(bytes: &[u8]) -> String {
     let mut message = bytes.to_vec();
     message.push(0x80);

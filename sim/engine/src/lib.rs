@@ -1,14 +1,15 @@
-//! What every simulated server stands on.
+//! The foundation shared by all simulated database servers.
 //!
-//! * [`database`] is the interface between a server and whoever drives it.
-//! * [`world`] keeps the state of a server: copied, undone, hashed and watched by one access layer.
-//! * [`clock`] is told who sees what time it is.
-//! * [`uncommitted`] is told who sees more than what is committed.
-//! * [`trace`] is what servers tell of the rows that statements read and write.
-//! * [`numbers`] has the ranges of the numbers that a server gives by itself.
-//! * [`hash`] has the hash functions of SQL, whose values programs rely on.
-//! * [`stamp`] names versions of what is worked out from a state.
-//! * [`pooler`] shares the sessions of a server between transactions of clients.
+//! * [`database`] is the interface between a server and its driver.
+//! * [`world`] stores the server state behind one access layer that handles copying, undo, hashing
+//!   and footprints.
+//! * [`clock`] tracks whether a statement depends on absolute time.
+//! * [`uncommitted`] tracks whether a statement observes uncommitted state.
+//! * [`trace`] records the rows that statements read and write.
+//! * [`numbers`] defines the ranges of server-assigned identifiers.
+//! * [`hash`] implements the SQL hash functions whose exact values programs rely on.
+//! * [`stamp`] provides version stamps for data derived from a state.
+//! * [`pooler`] multiplexes client transactions onto server sessions.
 
 pub mod clock;
 pub mod database;

@@ -1,15 +1,15 @@
-//! A pooler in transaction mode between clients and a server, as PgBouncer is with
-//! `pool_mode = transaction`.
+//! A connection pooler in transaction mode, like PgBouncer with `pool_mode = transaction`.
 //!
-//! A client is given a server connection (a *backend*) when its transaction begins, and gives it back
-//! when the transaction ends; a statement outside of a transaction is one of its own. What belongs to
-//! a session stays with the backend, and the next client finds it there: session-level advisory
-//! locks, prepared statements, settings, temporary tables.
+//! A client is assigned a server connection (a *backend*) when its transaction begins and releases
+//! it when the transaction ends. A statement outside a transaction block is its own transaction.
+//! Session state stays with the backend and is visible to the next client: session-level advisory
+//! locks, prepared statements, settings and temporary tables.
 //!
-//! Which of several free backends a transaction gets is open ([`Internal::Route`]): a real pooler
-//! decides by who was idle last, by age, by connections that come and go. Clients that wait are served in the
-//! order of arrival. A client that goes away in a transaction takes its backend with it; a backend
-//! that ends takes its client with it, and a new one comes in its place.
+//! The choice among free backends is nondeterministic ([`ServerEvent::Route`]), because a real
+//! pooler's choice depends on idle order, connection age and connection churn. Waiting clients are
+//! served in arrival order. If a client disconnects during a transaction, its backend is
+//! terminated. If a backend is terminated, its client is disconnected. In both cases a new backend
+//! replaces it.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -32,18 +32,19 @@ use crate::database::{
 };
 use crate::trace::{TraceEvent, Tracer, VolatileInputs};
 
-/// A server that can stand behind a pooler.
+/// A server that can be used with a pooler.
 pub trait Poolable: Engine + Clone {
-    /// Whether a session that is not busy is inside a transaction, as it tells its client.
+    /// Returns the transaction status that a session without a running request reports to its
+    /// client.
     fn transaction_status(&self, session: SessionId) -> TransactionStatus;
 }
 
-/// What a client is told when the server connection of its transaction ends.
+/// Returns the error that a client receives when the backend of its transaction is terminated.
 fn server_lost() -> DbError {
     DbError::connection_lost("server conn crashed?")
 }
 
-/// Settings that the pooler knows for each client and sets on the backend that it gives to it.
+/// The settings that the pooler tracks per client and applies to each backend that it assigns.
 const TRACKED_SETTINGS: [&str; 6] = [
     "application_name",
     "client_encoding",
@@ -53,62 +54,63 @@ const TRACKED_SETTINGS: [&str; 6] = [
     "timezone",
 ];
 
-/// A session as clients and the explorer see it.
+/// A session as seen by clients and the explorer.
 #[derive(Clone, Debug, Hash)]
 enum Client {
-    /// Not by way of the pooler: set-up, queries of properties.
+    /// A connection that bypasses the pooler, for setup and invariant queries.
     Direct(SessionId),
     Pooled(PooledClient),
 }
 
-/// A client of the pooler.
+/// A client connected through the pooler.
 #[derive(Clone, Debug, Hash)]
 struct PooledClient {
     name: Arc<str>,
-    /// The backend of its transaction, by its place.
+    /// The index of the backend that runs its transaction.
     backend: Option<u8>,
-    /// What it wants to run, while it has no backend.
+    /// The request that is waiting for a backend.
     waiting: Option<Request>,
     terminated: bool,
 }
 
-/// A connection of the pooler to the server.
+/// A connection from the pooler to the server.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Backend {
     session: SessionId,
-    /// Nobody has used it yet: it is like any other such backend.
+    /// Whether the backend has never been used. All unused backends are interchangeable.
     unused: bool,
 }
 
-/// Who has which backend.
+/// The assignment of backends to clients.
 #[derive(Clone, Debug, Default, Hash)]
 struct Pool {
     clients: Vec<Client>,
     backends: Vec<Backend>,
-    /// Clients that wait for a backend, in the order of arrival.
+    /// The clients waiting for a backend, in arrival order.
     queue: Vec<u8>,
-    /// Of the backends; that of the first client.
+    /// The default isolation level of the backends, taken from the first client.
     isolation: Option<Isolation>,
 }
 
-/// A database behind a pooler with so many server connections; with none, the database itself.
+/// A database accessed through a pooler. With a pool size of 0, it behaves like the database
+/// itself.
 #[derive(Clone, Debug)]
 pub struct Pooler<D> {
     db: D,
     size: u8,
     pool: Pool,
-    /// The pool before each change.
+    /// The undo log: a copy of the pool before each change.
     journal: Vec<Pool>,
-    /// Texts that set what the pooler follows.
+    /// The prepared statements that change a tracked setting, which is unsupported.
     rejected: Vec<StatementId>,
     trace: Tracer,
 }
 
-/// Bits of a [`Mark`] for the changes of the pool.
+/// The number of low bits of a [`Mark`] that hold the position in the pool's undo log.
 const JOURNAL_BITS: u32 = 20;
 
 impl<D: Poolable> Pooler<D> {
-    /// A database behind a pooler with `size` server connections, all of them open.
+    /// Wraps `db` in a pooler with `size` server connections, all of them open.
     pub fn new(db: D, size: u8) -> Pooler<D> {
         Pooler {
             db,
@@ -124,7 +126,7 @@ impl<D: Poolable> Pooler<D> {
         &self.pool.clients[usize::from(session.0)]
     }
 
-    /// Changes who has what, so that it can be undone.
+    /// Modifies the pool and logs the previous state for undo.
     fn change<R>(&mut self, change: impl FnOnce(&mut Pool) -> R) -> R {
         self.journal.push(self.pool.clone());
         change(&mut self.pool)
@@ -137,7 +139,7 @@ impl<D: Poolable> Pooler<D> {
         });
     }
 
-    /// The session of the server that works for a client now.
+    /// Returns the server session currently assigned to a client.
     fn server_session(&self, session: SessionId) -> Option<SessionId> {
         match self.client(session) {
             Client::Direct(inner) => Some(*inner),
@@ -148,15 +150,15 @@ impl<D: Poolable> Pooler<D> {
         }
     }
 
-    /// The client for which a session of the server works.
+    /// Returns the client to which a server session is assigned.
     fn client_session(&self, inner: SessionId) -> Option<SessionId> {
         let at = (0..self.pool.clients.len())
             .find(|at| self.server_session(SessionId(*at as u8)) == Some(inner))?;
         Some(SessionId(at as u8))
     }
 
-    /// The backends among which the pooler may choose now: those that are free, of the fresh ones
-    /// only the first.
+    /// Returns the backends that the pooler may choose now: all free ones, but only the first of
+    /// the unused ones.
     fn free_backends(&self) -> Vec<u8> {
         let bound = |index: u8| {
             self.pool.clients.iter().any(
@@ -175,21 +177,21 @@ impl<D: Poolable> Pooler<D> {
             .collect()
     }
 
-    /// Lets the server work, and tells what it does as done by the clients that it works for.
+    /// Runs `work` on the server and attributes the resulting trace events to the clients.
     fn with_tracing<R>(&mut self, work: impl FnOnce(&mut D) -> R) -> R {
         if let Some(tracer) = self.db.tracer() {
             tracer.begin(self.trace.detail());
         }
         let result = work(&mut self.db);
         for (inner, trace) in self.db.tracer().map(Tracer::end).unwrap_or_default() {
-            // A prepared transaction is nobody's.
+            // A prepared transaction belongs to no client.
             self.trace
                 .push(self.client_session(inner).unwrap_or(inner), trace);
         }
         result
     }
 
-    /// Gives a client a backend; which session that is, and what the client waits with.
+    /// Assigns a backend to a client. Returns the server session and the client's waiting request.
     fn assign(&mut self, client: SessionId, index: u8) -> (SessionId, Option<Request>) {
         let Client::Pooled(PooledClient { name, waiting, .. }) = self.client(client).clone() else {
             unreachable!("only clients of the pooler are routed");
@@ -203,15 +205,15 @@ impl<D: Poolable> Pooler<D> {
             pooled.backend = Some(index);
             pooled.waiting = None;
         });
-        // What the pooler follows, as far as it is modelled.
+        // Apply the tracked settings. Only the client name is modeled.
         self.db.set_client_name(inner, &name);
         (inner, waiting)
     }
 
-    /// Gives a client a backend and runs what it waits with.
+    /// Assigns a backend to a client and runs its waiting request.
     fn route(&mut self, client: SessionId, index: u8) -> Progress {
         let (inner, waiting) = self.assign(client, index);
-        let request = waiting.expect("a client waits with a request");
+        let request = waiting.expect("a queued client has a request");
         self.trace.push(client, TraceEvent::Routed(index));
         self.trace
             .push(client, TraceEvent::Began(self.db.now_micros()));
@@ -219,7 +221,8 @@ impl<D: Poolable> Pooler<D> {
         self.finish_request(client, progress)
     }
 
-    /// What a client is given, and what becomes of its backend.
+    /// Releases or replaces the client's backend, as needed, once its request has completed.
+    /// Returns `progress` unchanged.
     fn finish_request(&mut self, client: SessionId, progress: Progress) -> Progress {
         let Client::Pooled(PooledClient {
             backend: Some(index),
@@ -244,7 +247,7 @@ impl<D: Poolable> Pooler<D> {
         progress
     }
 
-    /// A new connection in the place of one that has ended.
+    /// Replaces a terminated backend with a new connection.
     fn replace_backend(&mut self, index: u8) {
         let session = self.db.connect(self.pool.isolation);
         self.change(|pool| {
@@ -263,7 +266,7 @@ impl<D: Poolable> Pooler<D> {
     }
 }
 
-/// Whether a text sets something that the pooler would take along from backend to backend.
+/// Returns whether `text` changes a setting that the pooler would carry from backend to backend.
 fn changes_tracked_setting(text: &str) -> bool {
     text.split(';').any(|statement| {
         let mut words = statement.split(|c: char| c.is_whitespace() || c == '=');
@@ -297,7 +300,9 @@ impl<D: Poolable> Database for Pooler<D> {
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
         if self.size == 0 {
             let session = self.connect(isolation);
-            let inner = self.server_session(session).expect("it is direct");
+            let inner = self
+                .server_session(session)
+                .expect("a direct client has a server session");
             self.db.set_client_name(inner, name);
             return session;
         }
@@ -342,8 +347,7 @@ impl<D: Poolable> Database for Pooler<D> {
         };
         let is_pooled = matches!(self.client(session), Client::Pooled(_));
         if is_pooled && !self.is_terminated(session) && self.is_rejected(request) {
-            let feature =
-                "a setting that a pooler takes along from one server connection to another";
+            let feature = "changing a setting that the pooler tracks across server connections";
             return reject(DbError::unsupported(feature, None));
         }
         if let Some(inner) = self.server_session(session) {
@@ -373,7 +377,7 @@ impl<D: Poolable> Database for Pooler<D> {
             | ServerEvent::Deadlock(client)
             | ServerEvent::Expire(client) => (client, self.server_session(client)),
         };
-        let inner = inner.expect("the event of a session that has a backend");
+        let inner = inner.expect("a session with a server event has a backend");
         let event = match event {
             ServerEvent::Resume(_) | ServerEvent::Route(..) => ServerEvent::Resume(inner),
             ServerEvent::Continue(_) => ServerEvent::Continue(inner),
@@ -392,9 +396,9 @@ impl<D: Poolable> Database for Pooler<D> {
                 ServerEvent::Resume(s) => ServerEvent::Resume(self.client_session(s)?),
                 ServerEvent::Continue(s) => ServerEvent::Continue(self.client_session(s)?),
                 ServerEvent::Deadlock(s) => ServerEvent::Deadlock(self.client_session(s)?),
-                // What ends an idle connection of the pooler is seen by nobody.
+                // No client observes a timeout on an idle backend.
                 ServerEvent::Expire(s) => ServerEvent::Expire(self.client_session(s)?),
-                ServerEvent::Route(..) => unreachable!("a server has no pooler in it"),
+                ServerEvent::Route(..) => unreachable!("the wrapped server has no pooler"),
             })
         }));
         if let Some(first) = self.pool.queue.first() {
@@ -455,7 +459,7 @@ impl<D: Poolable> Database for Pooler<D> {
             .filter_map(|wait| {
                 Some(Wait {
                     session: self.client_session(wait.session)?,
-                    // A lock that was left on an idle backend is nobody's.
+                    // A lock left on an idle backend belongs to no client.
                     blockers: of(&wait.blockers),
                     ..wait
                 })
@@ -611,7 +615,7 @@ impl<D: Poolable> Backtrack for Pooler<D> {
         let mut hasher = Xxh3::new();
         self.db.fingerprint().hash(&mut hasher);
         self.pool.hash(&mut hasher);
-        // Of a hasher with 64 bits both halves are asked for.
+        // Query the 64-bit hasher twice to get 128 bits.
         let low = hasher.finish();
         hasher.write_u8(1);
         u128::from(hasher.finish()) << 64 | u128::from(low)

@@ -1,6 +1,6 @@
-//! Numbers that a server gives by itself. Their values are nobody's business, so the simulator takes
-//! them from ranges that data hardly has by chance: a replay can tell what they are, and compares
-//! them by what they stand for.
+//! Server-assigned identifiers and random values. Their exact values are arbitrary, so the
+//! simulator draws them from ranges that user data is unlikely to contain. A replay can then
+//! recognize them and compare them by the object that they identify.
 
 use std::ops::Range;
 
@@ -9,25 +9,25 @@ use rowlock_model::schedule::{Schedule, SessionId};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::server_id::{UUID_NODE, collect_server_ids};
 
-/// Process ids of PostgreSQL: the last ones that Linux gives (`pid_max` is 4,194,304).
+/// PostgreSQL process IDs: the highest ones that Linux assigns (`pid_max` is 4,194,304).
 pub const POSTGRES_PROCESS: Range<i64> = 4_190_001..4_190_257;
 
-/// Transaction ids of PostgreSQL.
+/// PostgreSQL transaction IDs.
 pub const POSTGRES_TRANSACTION: Range<i64> = 3_041_000_001..3_042_000_000;
 
-/// Connection ids of MySQL and MariaDB.
+/// MySQL and MariaDB connection IDs.
 pub const INNODB_PROCESS: Range<i64> = 4_191_001..4_191_257;
 
-/// Threads of MySQL's performance schema, each the server's side of a connection.
+/// Thread IDs in MySQL's performance schema, one per connection.
 pub const INNODB_THREAD: Range<i64> = 4_192_001..4_192_257;
 
-/// Transaction ids of InnoDB.
+/// InnoDB transaction IDs.
 pub const INNODB_TRANSACTION: Range<i64> = 4_193_001..4_193_257;
 
-/// The n-th random number that a session is given. A server's are random; here they are the same in each
-/// run, and differ from all others, which is what programs rely on.
+/// Returns the `n`th random number of a session. Unlike on a real server, it is the same in every
+/// run. It is distinct from all others, which is the property that programs rely on.
 pub fn random(session: SessionId, n: u64) -> u64 {
-    // A step of SplitMix64, so that the values are in no order.
+    // One SplitMix64 step, so that the values are not ordered.
     let seed = ((u64::from(session.0) + 1) << 40) | n;
     let mut z = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -35,8 +35,8 @@ pub fn random(session: SessionId, n: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The n-th random identifier (`uuid`) that a session is given, of version 4. It ends with [`UUID_NODE`], by which
-/// a replay knows that a server gives another one.
+/// Returns the `n`th version 4 (random) UUID of a session. It ends with [`UUID_NODE`], so that a
+/// replay knows that a live server will return a different value.
 pub fn random_uuid(session: SessionId, n: u64) -> String {
     let (high, low) = (random(session, 2 * n), random(session, 2 * n + 1));
     format!(
@@ -48,13 +48,14 @@ pub fn random_uuid(session: SessionId, n: u64) -> String {
     )
 }
 
-/// The n-th identifier of version 1 that a session is given: it begins with the time, so those of a session ascend.
+/// Returns the `n`th version 1 UUID of a session. It starts with the time, so the UUIDs of one
+/// session ascend.
 pub fn time_based_uuid(session: SessionId, n: u64) -> String {
     let time = (u64::from(session.0) + 1) << 20 | n;
     format!("{time:08x}-7a1e-11f0-8{:03x}-{UUID_NODE}", session.0)
 }
 
-/// What a number in a reply stands for, if the simulated server gave it by itself.
+/// Returns the kind of identifier that `number` is, if the simulated server assigned it.
 pub fn server_id_kind(dialect: Dialect, number: i64) -> Option<ServerIdKind> {
     let (processes, transactions): (&[Range<i64>], _) = match dialect {
         Dialect::Postgres => (&[POSTGRES_PROCESS], POSTGRES_TRANSACTION),
@@ -69,13 +70,15 @@ pub fn server_id_kind(dialect: Dialect, number: i64) -> Option<ServerIdKind> {
         .then_some(ServerIdKind::Transaction)
 }
 
-/// The numbers of a simulated schedule that are others on a server.
+/// Returns the server-assigned identifiers in a simulated schedule, which will differ on a live
+/// server.
 pub fn server_ids_in(dialect: Dialect, schedule: &Schedule) -> Vec<(ServerIdKind, i64)> {
     collect_server_ids(&schedule.events, |number| server_id_kind(dialect, number))
 }
 
-/// Whether a client was given a random value. Such a value follows from the number of its session, so it
-/// tells identical workers apart. No part of the state, and not undone.
+/// Tracks whether a client has drawn a random value. Such values depend on the session ID, so they
+/// distinguish otherwise identical workers. This is not part of the state and is not affected by
+/// undo.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RandomUsage {
     has_clients: bool,
@@ -83,17 +86,18 @@ pub struct RandomUsage {
 }
 
 impl RandomUsage {
-    /// A client connects. What the set-up has drawn before is the same for all of them.
+    /// Records that a client has connected. Values drawn earlier, during setup, are the same for
+    /// all clients.
     pub fn record_client(&mut self) {
         self.has_clients = true;
     }
 
-    /// A value is drawn.
+    /// Records that a random value was drawn.
     pub fn record_draw(&mut self) {
         self.is_observed |= self.has_clients;
     }
 
-    /// Whether one was drawn since the first client connected.
+    /// Returns whether a value was drawn after the first client connected.
     pub fn exposes_session_ids(self) -> bool {
         self.is_observed
     }

@@ -1,8 +1,8 @@
-//! What statements read and write, row version by row version, for who wants to know which
-//! transactions depend on which.
+//! Traces the row versions that statements read and write, so that dependencies between
+//! transactions can be computed.
 //!
-//! Engines tell it while they work, if they are asked to. A version is known by its image: the
-//! allocation that holds its values. Whoever follows a trace keeps the images, so none is used twice.
+//! Engines emit trace events on request. A version is identified by its image, the allocation that
+//! holds its values. Consumers keep the images alive, so no address is reused.
 
 use std::fmt;
 use std::rc::Rc;
@@ -11,20 +11,21 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
 
-/// What a search learns of each row of one table, with everything else in its conditions bound.
+/// The predicate of a scan as a function of the rows of one table, with all other inputs bound.
 #[derive(Clone)]
 pub struct ScanPredicate {
-    /// Conditions with the same name say the same of every row.
+    /// Identifies the predicate. Predicates with the same name give the same result for every row.
     name: u128,
     evaluate: Rc<dyn Fn(&Row) -> PredicateResult>,
 }
 
-/// `None` of a row that a search does not ask for. Otherwise the values that it looks at in ways that the row
-/// alone does not decide: columns that it joins by, or gives to a function.
+/// The result of applying a scan predicate to a row. It is `None` if the row does not match.
+/// Otherwise it holds the values whose effect the row alone does not determine: join columns and
+/// function arguments.
 pub type PredicateResult = Option<Vec<Value>>;
 
 impl ScanPredicate {
-    /// A condition that `shown` describes completely.
+    /// Creates a predicate. `description` must identify it completely.
     pub fn new(
         description: &str,
         evaluate: impl Fn(&Row) -> PredicateResult + 'static,
@@ -35,7 +36,8 @@ impl ScanPredicate {
         }
     }
 
-    /// The same for a part of the table, which `shown` describes completely.
+    /// Restricts the predicate to the rows that satisfy `part`. `description` must identify `part`
+    /// completely.
     #[must_use]
     pub fn restrict(
         self,
@@ -47,12 +49,13 @@ impl ScanPredicate {
         })
     }
 
-    /// What it is known by.
+    /// Returns the hash that identifies the predicate.
     pub fn name(&self) -> u128 {
         self.name
     }
 
-    /// What is learned of a row. A search depends on the changes of a row that change this.
+    /// Applies the predicate to a row. A scan depends on exactly those changes to a row that alter
+    /// this result.
     pub fn evaluate(&self, row: &Row) -> PredicateResult {
         (self.evaluate)(row)
     }
@@ -64,112 +67,114 @@ impl fmt::Debug for ScanPredicate {
     }
 }
 
-/// What a search for rows sees.
+/// The row versions that are visible to a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanVisibility {
-    /// Commits up to this number.
+    /// Versions committed up to this commit number.
     UpTo(u64),
-    /// All that is committed now.
+    /// All currently committed versions.
     Committed,
-    /// Also what is not committed.
+    /// All versions, including uncommitted ones.
     Uncommitted,
 }
 
-/// A search for the rows of a table; told when it has ended, or as far as it has come.
+/// A scan of a table, traced when it ends or up to the point that it has reached.
 #[derive(Clone, Debug)]
 pub struct TracedScan {
-    /// The table, by the engine's number.
+    /// The engine's ID of the table.
     pub table: u32,
-    /// What it asks for.
+    /// The scan predicate.
     pub predicate: ScanPredicate,
-    /// What it sees.
+    /// The versions that are visible to the scan.
     pub visibility: ScanVisibility,
-    /// It passes over what others have locked: the rows of the [`Trace::Skipped`] before it.
+    /// Whether the scan skips locked rows. The preceding [`TraceEvent::Skipped`] events list them.
     pub skips_locked: bool,
-    /// It has found a row.
+    /// Whether the scan found a row.
     pub found_row: bool,
-    /// Rows, each by one of its images, of which it has seen the newest version, whatever it sees of others.
+    /// The rows whose latest version the scan read regardless of its visibility rule, each
+    /// identified by one of its images.
     pub rechecked: Vec<Row>,
 }
 
-/// One thing that a session did, or that befell it.
+/// An action of a session, or an event that affected it.
 #[derive(Clone, Debug)]
 pub enum TraceEvent {
-    /// It has searched.
+    /// The session scanned a table.
     Scan(TracedScan),
-    /// It has read a version of a row.
+    /// The session read a row version.
     Read {
-        /// The table.
-        table: u32,
-        /// The image.
-        row: Row,
-    },
-    /// It has passed over a row that somebody has locked (`SKIP LOCKED`).
-    Skipped {
-        /// The table.
-        table: u32,
-        /// One of its images.
-        row: Row,
-    },
-    /// It has made, replaced or ended a row.
-    Write {
-        /// The table.
-        table: u32,
-        /// The version that was there.
-        old: Option<Row>,
-        /// The version that is there now.
-        new: Option<Row>,
-    },
-    /// A write is taken back: of this new version, or of the end of this old one. Behind a rollback it need be
-    /// told only where others can read what is not committed.
-    Undone {
-        /// The table.
+        /// The ID of the table.
         table: u32,
         /// The image of the version.
         row: Row,
-        /// The version was ended, not made.
+    },
+    /// The session skipped a row locked by another session (`SKIP LOCKED`).
+    Skipped {
+        /// The ID of the table.
+        table: u32,
+        /// One of the row's images.
+        row: Row,
+    },
+    /// The session inserted, updated or deleted a row.
+    Write {
+        /// The ID of the table.
+        table: u32,
+        /// The previous version, or `None` for an insert.
+        old: Option<Row>,
+        /// The new version, or `None` for a delete.
+        new: Option<Row>,
+    },
+    /// A write was undone: either the creation of a new version or the deletion of an old one.
+    /// After a rollback, this event is required only if other sessions can read uncommitted data.
+    Undone {
+        /// The ID of the table.
+        table: u32,
+        /// The image of the version.
+        row: Row,
+        /// Whether the undone write deleted the version rather than created it.
         deleted: bool,
     },
-    /// Its transaction is committed; the number of the commit, if it wrote something.
+    /// The transaction committed. Holds the commit number if the transaction wrote anything.
     Committed(Option<u64>),
-    /// Its statement has committed what was open, and is no part of that: `BEGIN` and DDL on MySQL.
+    /// The statement implicitly committed the open transaction and is not part of it, like `BEGIN`
+    /// and DDL in MySQL.
     ImplicitCommit,
-    /// Its transaction is rolled back.
+    /// The transaction was rolled back.
     RolledBack,
-    /// Its transaction is prepared, and goes on under this number, which is that of no session.
+    /// The transaction was prepared and continues under this ID, which belongs to no session.
     Prepared(SessionId),
-    /// Its request has begun later than it was sent: microseconds since 1970.
+    /// The request started later than it was sent, at this time in microseconds since 1970.
     Began(i64),
-    /// A pooler has given it a server connection, by its place from 0.
+    /// The pooler assigned the server connection with this zero-based index.
     Routed(u8),
-    /// It draws random values, after so many others.
+    /// The session draws random values, having drawn this many before.
     RandomDraw(u64),
-    /// Rows were changed in a way that is not traced.
+    /// Rows were changed by an operation that is not traced.
     Untraced(&'static str),
 }
 
-/// What a request was given that it would not be given each time.
+/// The inputs of a request that can vary between runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VolatileInputs {
-    /// See [`Trace::Routed`].
+    /// The assigned server connection. See [`TraceEvent::Routed`].
     pub backend: Option<u8>,
-    /// See [`Trace::Draws`].
+    /// The number of random values drawn earlier. See [`TraceEvent::RandomDraw`].
     pub drawn: Option<u64>,
 }
 
-/// How much somebody wants to know.
+/// The level of detail of a trace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TraceLevel {
-    /// Nothing.
+    /// Tracing is off.
     #[default]
     Off,
-    /// What becomes of requests and transactions; searches, reads and writes may be left out.
+    /// The outcomes of requests and transactions. Scans, reads and writes may be omitted.
     Transactions,
-    /// Everything.
+    /// All events, including scans, reads and writes.
     Rows,
 }
 
-/// Collects what sessions do. Off, it costs one branch.
+/// Collects the trace events of sessions. When tracing is off, it costs one branch per event.
 #[derive(Clone, Debug, Default)]
 pub struct Tracer {
     detail: TraceLevel,
@@ -177,30 +182,30 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    /// Starts with nothing collected.
+    /// Clears the collected events and starts tracing.
     pub fn begin(&mut self, detail: TraceLevel) {
         self.detail = detail;
         self.events.clear();
     }
 
-    /// Stops, and gives what was collected.
+    /// Stops tracing and returns the collected events.
     pub fn end(&mut self) -> Vec<(SessionId, TraceEvent)> {
         self.detail = TraceLevel::Off;
         std::mem::take(&mut self.events)
     }
 
-    /// How much is collected.
+    /// Returns the current level of detail.
     pub fn detail(&self) -> TraceLevel {
         self.detail
     }
 
-    /// Whether searches, reads and writes are to be collected.
+    /// Returns whether scans, reads and writes are being traced.
     #[inline]
     pub fn traces_rows(&self) -> bool {
         self.detail == TraceLevel::Rows
     }
 
-    /// Adds something.
+    /// Records an event if tracing is on.
     #[inline]
     pub fn push(&mut self, session: SessionId, trace: TraceEvent) {
         if self.detail != TraceLevel::Off {
@@ -209,7 +214,7 @@ impl Tracer {
     }
 }
 
-/// Whether two images are the same version.
+/// Returns whether two images are the same row version.
 pub fn is_same_version(a: &Row, b: &Row) -> bool {
     Arc::ptr_eq(a, b)
 }

@@ -1,30 +1,31 @@
-//! Who sees more than what is committed.
+//! Tracks whether a query observes anything other than committed data.
 //!
-//! The query of a property need not be asked again until something is committed or the clock moves, unless it
-//! looks at something else: a lock, a session, a sequence, a row in the making. An engine says so with [`see`]
-//! where that happens, so it does not matter through which view or function. A query that did not get there
-//! does not get there either as long as the same is committed.
+//! An invariant query need not be repeated until a commit or a clock advance, unless it reads
+//! something else, such as a lock, a session, a sequence or an uncommitted row. An engine calls
+//! [`mark_observed`] at the point of such a read, so it does not matter which view or function
+//! leads there. A query that did not reach such a point will not reach one while the committed
+//! state stays the same.
 
 use std::cell::Cell;
 
 thread_local! {
-    /// Here and not in a server, so that nothing which stands in front of one can forget to hand it on.
+    /// Thread-local rather than part of the server, so that a wrapper cannot forget to forward it.
     static SEEN: Cell<bool> = const { Cell::new(false) };
 }
 
-/// What happens now may go otherwise although nothing is committed and no time passes.
+/// Marks the current query as one whose result may change without a commit or a clock advance.
 #[inline]
 pub fn mark_observed() {
     SEEN.set(true);
 }
 
-/// What `ask` gives, and whether it has called [`see`].
+/// Runs `ask` and returns its result and whether it called [`mark_observed`].
 pub fn track<T>(ask: impl FnOnce() -> T) -> (T, bool) {
     SEEN.set(false);
     (ask(), SEEN.get())
 }
 
-/// Does something that is no part of what is being asked.
+/// Runs `work` without affecting the flag of the current query.
 pub fn untracked<T>(work: impl FnOnce() -> T) -> T {
     let seen = SEEN.get();
     let done = work();

@@ -1,63 +1,64 @@
-//! What can go wrong with an exploration itself.
+//! Errors that prevent an exploration from running.
 
-/// The exploration could not be carried out. Not a verdict about the code's properties.
+/// An error that prevented the exploration. It is not a verdict about the code under test.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExploreError {
-    /// An actor did different things after the same history: iteration over a `HashMap`, real
-    /// time, thread-local randomness, a static counter. Nothing can be concluded then.
+    /// A process behaved differently after the same history, so no conclusion is possible. Typical
+    /// causes are `HashMap` iteration, real time, thread-local randomness and static counters.
     #[error("process `{process}` is not deterministic: {detail}")]
     Nondeterministic {
-        /// The process.
+        /// The process name.
         process: String,
-        /// The history, and what it did in either run.
+        /// The history, and the behavior in each of the two runs.
         detail: String,
     },
-    /// An actor awaits something that the explorer does not know, or never rests.
+    /// A process awaits something that the explorer does not control, or never yields.
     #[error("process `{process}` cannot be explored: {detail}")]
     Actor {
-        /// The process.
+        /// The process name.
         process: String,
-        /// What it does.
+        /// A description of the behavior.
         detail: String,
     },
-    /// The text that a process interprets is wrong, in a way that shows only with the data: an
-    /// expression of a scenario's step has no value.
+    /// The source text that a process interprets has an error that appears only at run time, such
+    /// as an expression in a scenario step that has no value.
     #[error("{message}")]
     Text {
-        /// What is wrong.
+        /// The error message.
         message: String,
-        /// Where, in bytes of the text.
+        /// The location, as a byte range of the text.
         span: std::ops::Range<usize>,
     },
-    /// The set-up failed, or a property's query does.
+    /// A setup script or a property's query failed.
     #[error("{context}: {error}")]
     Sql {
-        /// What was run.
+        /// A description of the SQL that was run.
         context: String,
-        /// What the server said.
+        /// The server's error.
         error: rowlock_model::DbError,
     },
-    /// Something is not modelled, and what was asked for has no verdict that could say so: a survey.
+    /// An unsupported feature was encountered by an operation that has no verdict to report it in,
+    /// such as collecting outcomes.
     #[error("unsupported: {0}")]
     Unsupported(rowlock_model::verdict::Unsupported),
-    /// There is nothing to survey: this is the verdict before the first step.
+    /// There is nothing to explore, because this verdict was reached before the first step.
     #[error("before the first step: {0}")]
     Start(String),
-    /// A schedule does not fit the model.
+    /// A schedule contains an event that is not enabled in the model.
     #[error("event {number} of the schedule, {event}, is not possible here; possible: {enabled}")]
     Schedule {
-        /// The event's number, from 1.
+        /// The event's position in the schedule, starting at 1.
         number: usize,
         /// The event.
         event: String,
-        /// What is possible at this point.
+        /// The events that are enabled at this point.
         enabled: String,
     },
-    /// A checkpoint does not belong to the exploration, or is damaged.
+    /// A checkpoint is corrupt or belongs to a different exploration.
     #[error("the checkpoint cannot be used: {0}")]
     Checkpoint(String),
-    /// Too many processes or sessions.
+    /// There are too many processes or sessions.
     #[error("{0}")]
     TooMany(String),
 }

@@ -1,4 +1,5 @@
-//! The front: what is explored, within which bounds, and what must hold.
+//! The [`Explorer`] builder, which configures the processes, the bounds and the properties, and
+//! runs the search.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -32,17 +33,17 @@ use crate::state::trie::Trie;
 use rowlock_engine::database::{Abstraction, Progress as Reached, Request, Response, StatementId};
 use rowlock_engine::trace::TraceLevel;
 
-/// Explores what processes do to each other in one database.
+/// A model checker for concurrent processes that share one database.
 ///
 /// ```
-/// # use crate::Explorer;
-/// # use crate::toy::{self, Toy};
+/// # use rowlock_sim::explore::Explorer;
+/// # use rowlock_sim::toy::{self, Toy};
 /// let exploration = Explorer::new(Toy::new(2))
 ///     .steps("worker", (), toy::worker)
 ///     .count(3)
 ///     .run()?;
 /// assert_eq!(exploration.verdict, rowlock_model::verdict::Verdict::Holds);
-/// # Ok::<(), crate::ExploreError>(())
+/// # Ok::<(), rowlock_sim::explore::ExploreError>(())
 /// ```
 pub struct Explorer {
     db: BoxedEngine,
@@ -63,18 +64,18 @@ pub struct Explorer {
     guarantees: Vec<Guarantee>,
 }
 
-/// What an exploration found, beyond its verdict.
+/// The result of an exploration, with additional statistics.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DetailedExploration {
-    /// The conclusion.
+    /// The verdict, bounds and counts.
     pub exploration: Exploration,
-    /// Exact number of interleavings covered, if it is finite and everything was explored, without
-    /// reductions: what they leave out is not counted.
+    /// The exact number of interleavings covered. Present only if the number is finite and the
+    /// search was complete and used no reductions, since pruned interleavings are not counted.
     pub interleavings: Option<f64>,
-    /// Polls spent on rebuilding processes and on auditing them.
+    /// The number of polls spent on rebuilding processes and checking them for determinism.
     pub rebuild_polls: u64,
-    /// Steps of the server that were asked for, and those of them that it has carried out, where it may look
-    /// up what it did before; see [`Reductions::repeated_statements`].
+    /// The number of server steps requested and the number actually executed, if the server
+    /// memoizes steps. See [`Reductions::repeated_statements`].
     pub server_steps: (u64, u64),
 }
 
@@ -89,7 +90,7 @@ impl Debug for Explorer {
 }
 
 impl Explorer {
-    /// Explores processes of this database, whose tables may have been set up already.
+    /// Creates an explorer for `db`, which may already contain tables.
     pub fn new(db: impl Engine) -> Explorer {
         Explorer::from_boxed(Box::new(db))
     }
@@ -115,7 +116,7 @@ impl Explorer {
         }
     }
 
-    /// Runs a script before anything else, sent as one message.
+    /// Adds a setup script. It runs before any process, as one multi-statement query.
     #[must_use]
     pub fn setup(mut self, sql: impl Into<String>) -> Explorer {
         self.setup.push(sql.into());
@@ -133,7 +134,7 @@ impl Explorer {
         self.add(ProcessSpec::new(name, main))
     }
 
-    /// Adds a process that calls `step` again and again; see [`ProcessSpec::steps`].
+    /// Adds a process that calls `step` repeatedly. See [`ProcessSpec::steps`].
     #[must_use]
     pub fn steps<L, F, Fut>(self, name: impl Into<String>, local: L, step: F) -> Explorer
     where
@@ -149,7 +150,7 @@ impl Explorer {
     #[must_use]
     #[expect(
         clippy::should_implement_trait,
-        reason = "a builder's method, not a sum"
+        reason = "a builder method, not addition"
     )]
     pub fn add(mut self, spec: ProcessSpec) -> Explorer {
         self.specs.push(spec);
@@ -162,44 +163,45 @@ impl Explorer {
         self
     }
 
-    /// So many of the process that was added last.
+    /// Runs `count` instances of the most recently added process.
     #[must_use]
     pub fn count(self, count: usize) -> Explorer {
         self.map_last(|spec| spec.count(count))
     }
 
-    /// So many sessions for the process that was added last.
+    /// Sets the number of sessions of the most recently added process.
     #[must_use]
     pub fn sessions(self, sessions: usize) -> Explorer {
         self.map_last(|spec| spec.sessions(sessions))
     }
 
-    /// The isolation level of the process that was added last.
+    /// Sets the isolation level of the most recently added process.
     #[must_use]
     pub fn isolation(self, isolation: Isolation) -> Explorer {
         self.map_last(|spec| spec.isolation(isolation))
     }
 
-    /// How far the clock of the process that was added last is ahead of the server's.
+    /// Sets how far the clock of the most recently added process is ahead of the server's, in
+    /// microseconds.
     #[must_use]
     pub fn skew_micros(self, skew_micros: i64) -> Explorer {
         self.map_last(|spec| spec.skew_micros(skew_micros))
     }
 
-    /// The process that was added last may be cancelled; see [`ProcessSpec::cancellable`].
+    /// Allows the most recently added process to be canceled. See [`ProcessSpec::cancellable`].
     #[must_use]
     pub fn cancellable(self) -> Explorer {
         self.map_last(ProcessSpec::cancellable)
     }
 
-    /// How many faults may happen.
+    /// Sets the fault budgets.
     #[must_use]
     pub fn bounds(mut self, bounds: Bounds) -> Explorer {
         self.bounds = bounds;
         self
     }
 
-    /// What the search may use.
+    /// Sets the resource limits of the search.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Explorer {
         self.limits = limits;
@@ -223,38 +225,39 @@ impl Explorer {
         self
     }
 
-    /// In every committed state, this query returns no row.
+    /// Adds an invariant: the query must return no rows in any committed state.
     #[must_use]
     pub fn never(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer {
         self.property(name, PropertyKind::Never, sql)
     }
 
-    /// In at least one committed state, this query returns a row.
+    /// Adds a reachability property: the query must return a row in at least one committed state.
     #[must_use]
     pub fn sometimes(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer {
         self.property(name, PropertyKind::Sometimes, sql)
     }
 
-    /// When nothing is left to do, this query returns no row.
+    /// Adds an end condition: the query must return no rows once all processes have finished.
     #[must_use]
     pub fn at_end(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer {
         self.property(name, PropertyKind::AtEnd, sql)
     }
 
-    /// A property that watches events.
+    /// Adds a monitor, which checks a property over the events of an execution.
     #[must_use]
     pub fn monitor(mut self, monitor: impl Monitor + 'static) -> Explorer {
         self.monitors.push(Box::new(InternedMonitor::new(monitor)));
         self
     }
 
-    /// No statement ends as the victim of a deadlock.
+    /// Checks that no statement fails as a deadlock victim.
     #[must_use]
     pub fn no_deadlock(self) -> Explorer {
         self.monitor(NoDeadlock)
     }
 
-    /// What every run has to keep, whatever the program is about. Asked for twice is asked for once.
+    /// Enables a built-in check that applies to any program. Enabling it twice has no further
+    /// effect.
     #[must_use]
     pub fn guarantee(mut self, guarantee: Guarantee) -> Explorer {
         if self.guarantees.contains(&guarantee) {
@@ -267,51 +270,52 @@ impl Explorer {
         }
     }
 
-    /// Nothing needs to contend: switches the verdict `vacuous` for lack of contention off.
+    /// Disables the `vacuous` verdict that is otherwise reported when no two processes conflict.
     #[must_use]
     pub fn allow_no_contention(mut self) -> Explorer {
         self.contention_expected = false;
         self
     }
 
-    /// Processes that wait for ever are no violation.
+    /// Allows processes to stay blocked forever without that being a violation.
     #[must_use]
     pub fn allow_blocked_forever(mut self) -> Explorer {
         self.allow_blocked_forever = true;
         self
     }
 
-    /// Where one statement may give way to another: with [`Granularity::Row`] every switch between
-    /// two row locks of a statement is explored too.
+    /// Sets where a statement can be preempted. With [`Granularity::Row`], context switches between
+    /// two row locks of one statement are explored too.
     #[must_use]
     pub fn granularity(mut self, granularity: Granularity) -> Explorer {
         self.granularity = granularity;
         self
     }
 
-    /// The server notices a crash at once. Hides what half-open connections do.
+    /// Makes the server detect a client crash immediately. This hides the effects of half-open
+    /// connections.
     #[must_use]
     pub fn detect_crashes_immediately(mut self) -> Explorer {
         self.detect_crashes_immediately = true;
         self
     }
 
-    /// What the exhaustive search may leave out because it would find nothing new.
+    /// Selects the state-space reductions that the exhaustive search applies.
     #[must_use]
     pub fn reductions(mut self, reductions: Reductions) -> Explorer {
         self.reductions = reductions;
         self
     }
 
-    /// Breaks a rule of the reductions on purpose, for tests that must then fail.
+    /// Injects a bug into the reductions, for tests that must then fail.
     #[must_use]
     pub fn injected_bug(mut self, injected_bug: InjectedBug) -> Explorer {
         self.injected_bug = injected_bug;
         self
     }
 
-    /// Tries the choices of each state in an order that follows from the state and from `salt`, for tests
-    /// of the reductions. Without any reduction nothing depends on the order.
+    /// Tries the choices of each state in an order derived from the state and `salt`, to test the
+    /// reductions. Without reductions, the result does not depend on the order.
     #[doc(hidden)]
     #[must_use]
     pub fn shuffled(mut self, salt: u64) -> Explorer {
@@ -319,7 +323,8 @@ impl Explorer {
         self
     }
 
-    /// Everything that the interleavings come to, violations or not: for comparing reductions.
+    /// Collects all outcomes of the interleavings, including violations. Used to compare
+    /// reductions.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -330,14 +335,14 @@ impl Explorer {
         }
     }
 
-    /// The same exploration of a server that can remember what it did.
+    /// Wraps the database in a layer that memoizes its steps.
     fn memoized(mut self) -> Explorer {
         self.db = Box::new(Memoized::new(self.db));
         self
     }
 
-    /// As [`start`](Self::start), for whoever cannot answer with a verdict. To have seen nothing must not look
-    /// like having found nothing.
+    /// Like [`start`](Self::start), for callers that cannot return a verdict. An early verdict
+    /// becomes an error, so that exploring nothing cannot be mistaken for finding nothing.
     pub(crate) fn start_without_verdict(self) -> Result<ActiveExploration, ExploreError> {
         self.start()?.map_err(|over| match over.verdict {
             Verdict::Unsupported(what) => ExploreError::Unsupported(*what),
@@ -350,7 +355,8 @@ impl Explorer {
             (self.limits.clone(), self.reductions, self.injected_bug);
         let shuffled = self.shuffled;
         let mut run = self.start_without_verdict()?;
-        // Ends are compared without the order of rows and the time, if nobody sees them.
+        // Compare terminal states without row order and absolute time, unless a program observes
+        // them.
         run.global.db.set_row_order(Abstraction::ExactTracked);
         run.global
             .db
@@ -376,8 +382,8 @@ impl Explorer {
         Ok(outcomes)
     }
 
-    /// The same by running every interleaving from beginning to end; `None` if that takes more than
-    /// `transitions_max` steps, which it soon does.
+    /// Collects all outcomes by running every interleaving from start to finish. Returns `None` if
+    /// that takes more than `transitions_max` steps, which happens for all but tiny programs.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -398,8 +404,8 @@ impl Explorer {
         enumeration.run()
     }
 
-    /// Looks for two steps that depend on each other although their footprints do not say so, in the
-    /// first `states_max` states: every reduction relies on there being none.
+    /// Searches the first `states_max` states for two steps that are dependent although their
+    /// footprints do not conflict. Every reduction assumes that there are none.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -410,8 +416,9 @@ impl Explorer {
         self.dependence(states_max, true)
     }
 
-    /// The same of an engine whose states tell more than what can happen from there on: whether one of two steps keeps
-    /// from happening what the other makes possible, although their footprints do not say so.
+    /// A weaker independence check for engines whose states hold more information than affects
+    /// future behavior. Searches only for a step that disables something another step enables,
+    /// although their footprints do not conflict.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -438,11 +445,11 @@ impl Explorer {
         checker.run().or_else(ignore_unsupported)
     }
 
-    /// Looks for two states that count as one and are not, among the first `states_max`: from there on a
-    /// search would lose something. For tests of engines.
+    /// Searches the first `states_max` states for two that have the same fingerprint but different
+    /// successors, which would make a search miss behavior. Intended for engine tests.
     ///
     /// # Errors
-    /// The exploration cannot be carried out; see [`ExploreError`].
+    /// Fails if the exploration cannot run. See [`ExploreError`].
     pub fn find_false_merge(self, states_max: usize) -> Result<Option<FalseMerge>, ExploreError> {
         let injected_bug = self.injected_bug;
         let mut run = self.start_without_verdict()?;
@@ -462,12 +469,12 @@ impl Explorer {
     /// Explores every interleaving within the bounds.
     ///
     /// # Errors
-    /// The exploration cannot be carried out; see [`ExploreError`].
+    /// Fails if the exploration cannot run. See [`ExploreError`].
     pub fn run(self) -> Result<Exploration, ExploreError> {
         self.run_with(&mut |_| ControlFlow::Continue(()))
     }
 
-    /// As [`run`](Self::run), and reports its progress.
+    /// Like [`run`](Self::run), but reports progress to a callback.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -475,7 +482,7 @@ impl Explorer {
         Ok(self.search(progress, false)?.exploration)
     }
 
-    /// As [`run_with`](Self::run_with), with more figures.
+    /// Like [`run_with`](Self::run_with), but returns additional statistics.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -509,7 +516,7 @@ impl Explorer {
         }
     }
 
-    /// Runs interleavings at random.
+    /// Runs randomly sampled interleavings.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -549,11 +556,11 @@ impl Explorer {
         Ok(run.exploration(verdict, counts))
     }
 
-    /// Runs the choices of a schedule.
+    /// Replays a schedule.
     ///
     /// # Errors
-    /// [`ExploreError::Schedule`] names the first event that is not possible; else see
-    /// [`run`](Self::run).
+    /// Returns [`ExploreError::Schedule`] for the first event that is not enabled. For other
+    /// errors, see [`run`](Self::run).
     pub fn replay(self, schedule: &Schedule) -> Result<ReplayResult, ExploreError> {
         let choices: Vec<Choice> = schedule.events.iter().map(|event| event.choice).collect();
         match self.start()? {
@@ -569,8 +576,8 @@ impl Explorer {
         }
     }
 
-    /// Sets up and starts the processes. What is violated or not modelled before the first choice
-    /// is a conclusion already.
+    /// Runs the setup and starts the processes. The inner `Err` is the final result if a violation
+    /// or an unsupported feature occurs before the first choice.
     pub(crate) fn start(mut self) -> Result<Result<ActiveExploration, Exploration>, ExploreError> {
         let conclude = |abort, bounds| {
             let verdict = match abort {
@@ -602,12 +609,13 @@ impl Explorer {
             allow_blocked_forever: self.allow_blocked_forever,
         };
         checks.prepare(&mut self.db);
-        // SQLite has no server: the system frees the locks of a process that is gone.
+        // SQLite has no server. The operating system releases the locks of a dead process.
         let prompt = self.detect_crashes_immediately || self.db.dialect() == Dialect::Sqlite;
         let global = GlobalState::new(self.db, &self.specs, &self.bounds, self.monitors, prompt);
         let granularity = self.granularity;
         let started = global.and_then(|mut global| {
-            // Only what the processes send pauses, not what prepares their sessions.
+            // Set this late, so that the processes' statements yield but session initialization
+            // does not.
             let set = global.db.set_granularity(granularity);
             set.map_err(|error| PathAbort::from_sql_error("the granularity".to_owned(), error))?;
             global.memo_mode = self.reductions.memo_mode(self.injected_bug);
@@ -638,29 +646,29 @@ impl Explorer {
     }
 }
 
-/// What was asked, for reports.
+/// Accessors for the configuration, used by reports.
 impl Explorer {
-    /// The database.
+    /// Returns the database.
     pub fn database(&self) -> &dyn Engine {
         &*self.db
     }
 
-    /// The scripts that are run before anything else.
+    /// Returns the setup scripts.
     pub fn setup_scripts(&self) -> &[String] {
         &self.setup
     }
 
-    /// The processes.
+    /// Returns the process specifications.
     pub fn specs(&self) -> &[ProcessSpec] {
         &self.specs
     }
 
-    /// Where statements give way.
+    /// Returns the granularity at which statements can be preempted.
     pub fn current_granularity(&self) -> Granularity {
         self.granularity
     }
 
-    /// How many faults may happen.
+    /// Returns the fault budgets.
     pub fn fault_bounds(&self) -> &Bounds {
         &self.bounds
     }
@@ -675,7 +683,7 @@ fn without_details(exploration: Exploration) -> DetailedExploration {
     }
 }
 
-/// Runs a script in a session of its own.
+/// Runs a setup script in a dedicated session.
 fn run_setup(db: &mut BoxedEngine, sql: &str) -> Result<(), PathAbort> {
     let session = db.connect(None);
     let error = match db.submit(session, &Request::Batch(sql.into())) {
@@ -683,22 +691,22 @@ fn run_setup(db: &mut BoxedEngine, sql: &str) -> Result<(), PathAbort> {
         Reached::Done(Response::Batch(Err(error)) | Response::Exec(Err(error))) => Some(error),
         Reached::Done(Response::Exec(Ok(_))) => None,
         Reached::Blocked | Reached::Paused => {
-            Some(DbError::unsupported("a set-up that waits", None))
+            Some(DbError::unsupported("a setup script that blocks", None))
         }
     };
     if !db.is_terminated(session) {
         db.terminate(session);
     }
-    // What time has passed by itself does not count against the processes.
+    // Time that elapsed during setup does not count against the processes.
     let now = db.now_micros();
     db.set_now_micros(now);
     match error {
-        Some(error) => Err(PathAbort::from_sql_error("the set-up".to_owned(), error)),
+        Some(error) => Err(PathAbort::from_sql_error("the setup".to_owned(), error)),
         None => Ok(()),
     }
 }
 
-/// An exploration under way.
+/// An exploration whose setup has run and whose processes have started.
 pub(crate) struct ActiveExploration {
     pub(crate) global: GlobalState,
     pub(crate) checks: PropertyChecker,
@@ -727,7 +735,7 @@ impl ActiveExploration {
         }
     }
 
-    /// The exhaustive search.
+    /// Runs the exhaustive search.
     pub(crate) fn search(
         mut self,
         limits: &Limits,
@@ -736,7 +744,7 @@ impl ActiveExploration {
     ) -> Result<DetailedExploration, ExploreError> {
         let reducer = self.reducer(self.reductions, self.injected_bug);
         let reduced = reducer.is_some();
-        // Without the graph of states, which only questions of detail and violations need.
+        // Skip the state graph, which is needed only for detailed statistics and counterexamples.
         let quick = reduced || !detailed;
         let until = match quick {
             true => StopCondition::AnyViolation,
@@ -746,7 +754,8 @@ impl ActiveExploration {
         let mut found = search.run(progress)?;
         self.global.db.set_clock_abstraction(Abstraction::Exact);
         if quick && !found.violations.is_empty() {
-            // The smallest schedule may be among what was left out.
+            // The reductions may have pruned the smallest counterexample, so search again without
+            // them.
             (self.global.statements, self.global.waits) = (0, 0);
             self.global.db.set_row_order(Abstraction::Exact);
             let witness = std::mem::take(&mut found.witness);
@@ -770,7 +779,7 @@ impl ActiveExploration {
         Ok(detailed)
     }
 
-    /// What a search uses to leave things out.
+    /// Builds the reducer for a search, or returns `None` if no reduction applies.
     fn reducer(
         &mut self,
         mut reductions: Reductions,
@@ -784,7 +793,8 @@ impl ActiveExploration {
             self.global.db.set_row_order(order);
             reductions.row_order = self.global.db.row_order() == order;
         }
-        // Histories have the times of their reads and writes; and a clock that stands never differs.
+        // Histories record the times of reads and writes, and a clock that never advances leaves
+        // nothing to merge.
         reductions.relative_times &= self.bounds.clock > 0 && !self.global.is_tracing();
         if reductions.relative_times {
             self.global
@@ -805,7 +815,7 @@ impl ActiveExploration {
         any.then(|| Reducer::new(reductions, injected_bug, symmetry))
     }
 
-    /// A violation whose smallest schedule was not found within the limits.
+    /// Reports a violation whose smallest counterexample was not found within the limits.
     fn conclude_witness(
         mut self,
         witness: Vec<Choice>,
@@ -865,12 +875,12 @@ impl ActiveExploration {
         })
     }
 
-    /// Runs a violating path again and writes down what it did.
+    /// Replays a violating path and records it as a counterexample.
     pub(crate) fn counterexample(&mut self, path: &[Choice]) -> Result<Violation, ExploreError> {
         let replayed = self.global.replay(&mut self.checks, path)?;
         let (property, detail) = replayed
             .violation
-            .expect("a path to a violation violates again");
+            .expect("replaying a counterexample should reproduce the violation");
         Ok(Violation {
             property,
             detail,
@@ -879,7 +889,7 @@ impl ActiveExploration {
         })
     }
 
-    /// Why the question was empty, if it was.
+    /// Returns the reason why the result is vacuous, if it is.
     pub(crate) fn vacuity_reason(&self, ends: u64) -> Option<String> {
         for (at, property) in self.checks.properties.iter().enumerate() {
             if property.kind == PropertyKind::Sometimes && !self.checks.occurred[at] {
@@ -913,14 +923,14 @@ impl ActiveExploration {
     }
 }
 
-/// Why a question about the ends of runs may be empty.
-pub(crate) const NO_END: &str = "no run came to its end within the bounds";
+/// The reason reported when a property of terminal states was never evaluated.
+pub(crate) const NO_END: &str = "no execution finished within the bounds";
 
-/// Behind what is not modelled nothing is left out.
+/// Treats an unsupported feature as no finding, since no search continues past one.
 fn ignore_unsupported<T>(abort: PathAbort) -> Result<Option<T>, ExploreError> {
     match abort {
         PathAbort::Error(error) => Err(error),
         PathAbort::Unsupported(_) => Ok(None),
-        PathAbort::Violation { .. } => unreachable!("a step that violates something ends its path"),
+        PathAbort::Violation { .. } => unreachable!("a violating step ends its path"),
     }
 }

@@ -1,29 +1,31 @@
-//! The explorer: every interleaving of processes over one simulated database, with crashes, lost
-//! connections, moving clocks and cancellation.
+//! The explorer, a model checker. It explores every interleaving of processes that share one
+//! simulated database, including crashes, lost connections, clock advances and cancellation.
 //!
 //! Layers, bottom up:
 //!
-//! 1. [`crate::runtime`] runs the code under test, one process at a time, until it asks for something.
-//! 2. A *trie* keeps what a program does after each history, so that code is polled once a history.
-//! 3. The *world* is one server and the processes around it: choices, undo, fingerprint.
-//! 4. The *search* visits every state once, the *random* mode runs seeded executions, *replay* runs
-//!    one schedule.
-//! 5. The *graph* of states answers questions after the search: the smallest violating schedule,
-//!    the number of interleavings covered.
-//! 6. [`Explorer`] is the front.
+//! 1. [`crate::host`] runs the code under test, one process at a time, until it makes a request.
+//! 2. A *trie* caches a program's behavior after each history, so the code is polled once per
+//!    history.
+//! 3. The *global state* is one server and its client processes. It provides choices, undo and a
+//!    fingerprint.
+//! 4. The *search* visits every state once, the *random* mode runs seeded executions, and *replay*
+//!    runs one schedule.
+//! 5. The state *graph* is analyzed after the search to find the smallest counterexample and to
+//!    count the interleavings covered.
+//! 6. [`Explorer`] is the public entry point.
 //!
-//! # What is a choice
+//! # Choices
 //!
-//! See [`rowlock_model::schedule::Choice`]. A statement that waits is two events, or more: it is
-//! sent, and it resumes after its lock was granted; other sessions may be faster in between. A
-//! crash is two events as well: the process is gone, and later the server notices, unless one of
-//! its statements still waits. The clock moves only to instants at which something changes, and to
-//! 1 ms after each.
+//! See [`rowlock_model::schedule::Choice`]. A statement that blocks takes two or more transitions:
+//! it is sent, and it resumes after its lock is granted. Other sessions may run in between. A crash
+//! also takes two transitions: the process dies, and later the server detects the disconnect,
+//! though not while a statement of that session is still waiting. The clock advances only to times
+//! at which something changes, and to 1 ms after each.
 //!
-//! # What must be true of the code under test
+//! # Requirements on the code under test
 //!
-//! It is deterministic, awaits nothing but its sessions, its host and its own tasks, and shares no
-//! memory with other processes. The first two are checked.
+//! The code must be deterministic, await only its sessions, its host and its own tasks, and share
+//! no memory with other processes. The first two requirements are checked.
 
 mod error;
 mod explorer;

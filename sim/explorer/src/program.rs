@@ -1,4 +1,4 @@
-//! The code under test as the explorer is given it.
+//! Describes the code under test to the explorer: process specifications and their return types.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -13,20 +13,20 @@ use rowlock_model::{Host, Isolation};
 
 use crate::runtime::{Completion, Program, SimHost, SimSession, Start};
 
-/// What one process is given to work with.
+/// The resources given to one process.
 #[derive(Debug)]
 pub struct Worker {
-    /// The process around the code.
+    /// The process's runtime environment.
     pub host: SimHost,
-    /// The sessions that the harness opened for it, as many as were declared.
+    /// The sessions that the harness opened for the process, as many as it declared.
     pub sessions: Vec<SimSession>,
 }
 
 impl Worker {
-    /// The first session that is left. Most processes have exactly one.
+    /// Takes the first remaining session. Most processes have exactly one.
     ///
     /// # Panics
-    /// If the process was declared with fewer sessions than it takes.
+    /// Panics if the process takes more sessions than it declared.
     pub fn session(&mut self) -> SimSession {
         assert!(
             !self.sessions.is_empty(),
@@ -35,24 +35,25 @@ impl Worker {
         self.sessions.remove(0)
     }
 
-    /// The name of the process.
+    /// Returns the name of the process.
     pub fn name(&self) -> Arc<str> {
         self.host.process_name()
     }
 }
 
-/// What one call of a step function says.
+/// The result of one call of a step function.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Control<L> {
-    /// Call again with this local state, which is all that the process remembers.
+    /// Call the function again with this local state, which is the only state that the process
+    /// keeps.
     Again(L),
-    /// The process is done.
+    /// The process has finished.
     Done,
 }
 
-/// What a process may return: `()`, or a `Result` whose error means that the process failed.
+/// The return type of a process: `()`, or a `Result` whose error means that the process failed.
 pub trait ProcessResult {
-    /// The error text, if the process failed.
+    /// Returns the error text if the process failed.
     fn failure(self) -> Option<String>;
 }
 
@@ -68,22 +69,22 @@ impl<T, E: Debug> ProcessResult for Result<T, E> {
     }
 }
 
-/// What a step function may return: a [`Control`], or a `Result` with one.
+/// The return type of a step function: a [`Control`], or a `Result` that contains one.
 pub trait StepResult<L> {
-    /// The control, or why there is none.
+    /// Converts the value into a `Control` or a failure.
     fn control(self) -> Result<Control<L>, Failure>;
 }
 
-/// Why a step function comes to nothing.
+/// The reason why a step function failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The process failed, with the error's text: that is a violation.
+    /// The process failed with this error text, which counts as a violation.
     Failed(String),
-    /// The text that the process interprets is wrong: nothing can be concluded.
+    /// The source text that the process interprets has an error, so no conclusion is possible.
     Text {
-        /// What is wrong.
+        /// The error message.
         message: String,
-        /// Where, in bytes of the text.
+        /// The location, as a byte range of the text.
         span: Range<usize>,
     },
 }
@@ -100,24 +101,25 @@ impl<L, E: Debug> StepResult<L> for Result<Control<L>, E> {
     }
 }
 
-/// One process, or several identical ones.
+/// The specification of one process, or of several identical ones.
 #[derive(Clone)]
 pub struct ProcessSpec {
-    /// Its name; with a count above 1, `name-1`, `name-2`, ...
+    /// The process name. With a count above 1, the instances are named `name-1`, `name-2` and so
+    /// on.
     pub name: String,
-    /// How many of them.
+    /// The number of instances.
     pub count: usize,
-    /// Sessions that are open when it starts.
+    /// The number of sessions that are open when the process starts.
     pub sessions: usize,
     /// Host clock minus server clock, in microseconds.
     pub skew_micros: i64,
-    /// The isolation level of its sessions; the server's default if `None`.
+    /// The isolation level of its sessions, or `None` for the server's default.
     pub isolation: Option<Isolation>,
-    /// Whether its main task may be cancelled at an await.
+    /// Whether its main task may be canceled at an await point.
     pub cancellable: bool,
-    /// A script that is sent on each session right after it was opened.
+    /// A script that runs on each session right after it is opened.
     pub connect: Option<Arc<str>>,
-    /// Whether sessions that were lost are replaced before the next round of a step function.
+    /// Whether lost sessions are replaced before the next round of a step function.
     pub reconnects: bool,
     pub(crate) program: Program,
 }
@@ -147,7 +149,7 @@ impl ProcessSpec {
         }
     }
 
-    /// A process that runs `main` once.
+    /// Creates a process that runs `main` once.
     pub fn new<F, Fut>(name: impl Into<String>, main: F) -> ProcessSpec
     where
         F: Fn(Worker) -> Fut + 'static,
@@ -169,8 +171,8 @@ impl ProcessSpec {
         )
     }
 
-    /// A process that calls `step` again and again, beginning with `local`. Between two calls its
-    /// history is replaced by the local state, so that a loop over jobs has few states.
+    /// Creates a process that calls `step` repeatedly, starting with the state `local`. Between
+    /// calls, the local state replaces the process's history, so a loop over jobs has few states.
     pub fn steps<L, F, Fut>(name: impl Into<String>, local: L, step: F) -> ProcessSpec
     where
         L: Clone + Eq + Hash + Debug + 'static,
@@ -200,44 +202,44 @@ impl ProcessSpec {
         )
     }
 
-    /// So many identical processes.
+    /// Runs `count` identical instances.
     #[must_use]
     pub fn count(mut self, count: usize) -> ProcessSpec {
         self.count = count;
         self
     }
 
-    /// So many sessions, open from the start.
+    /// Sets the number of sessions that are open from the start.
     #[must_use]
     pub fn sessions(mut self, sessions: usize) -> ProcessSpec {
         self.sessions = sessions;
         self
     }
 
-    /// The isolation level of its sessions.
+    /// Sets the isolation level of the process's sessions.
     #[must_use]
     pub fn isolation(mut self, isolation: Isolation) -> ProcessSpec {
         self.isolation = Some(isolation);
         self
     }
 
-    /// How far its clock is ahead of the server's, in microseconds.
+    /// Sets how far the process's clock is ahead of the server's, in microseconds.
     #[must_use]
     pub fn skew_micros(mut self, skew_micros: i64) -> ProcessSpec {
         self.skew_micros = skew_micros;
         self
     }
 
-    /// Sends a script on each session right after it was opened, as pools do.
+    /// Runs a script on each session right after it is opened, as connection pools do.
     #[must_use]
     pub fn connect(mut self, sql: impl Into<Arc<str>>) -> ProcessSpec {
         self.connect = Some(sql.into());
         self
     }
 
-    /// Its main task may be cancelled at an await, as a web framework does when a client goes away.
-    /// A step function is then called again, with the local state that it had; any other process is
-    /// done.
+    /// Allows the main task to be canceled at an await point, as a web framework does when a client
+    /// disconnects. A step function is then called again with its previous local state. Any other
+    /// process finishes.
     #[must_use]
     pub fn cancellable(mut self) -> ProcessSpec {
         self.cancellable = true;
@@ -245,7 +247,7 @@ impl ProcessSpec {
     }
 }
 
-/// Local states by number, in the order in which they were first seen.
+/// Interns local states in order of discovery.
 struct LocalStates<L> {
     list: Vec<L>,
     ids: HashMap<L, u32>,

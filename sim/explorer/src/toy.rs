@@ -1,18 +1,19 @@
-//! A database of four statements, to test and to measure the explorer without an SQL engine.
+//! A toy database with four statements, used to test and benchmark the explorer without an SQL
+//! engine.
 //!
-//! It has a table of jobs and the statements of a queue that claims with a lock-skip:
+//! It has one table of jobs and the statements of a queue that claims rows by skipping locked ones:
 //!
 //! | text | meaning |
 //! | --- | --- |
-//! | `claim` | locks the first pending row that nobody has locked and returns its number, if any |
-//! | `update $1` | marks the locked row as running; seen by others after `commit` |
+//! | `claim` | locks the first pending, unlocked row and returns its number, if there is one |
+//! | `update $1` | marks the locked row as running; visible to others after `commit` |
 //! | `commit` | publishes the mark and unlocks the row |
-//! | `done $1` | marks the running row as done, if it is still this session's |
+//! | `done $1` | marks the running row as done, if this session still owns it |
 //!
-//! Ending a session unlocks its row. A row that is running for a session that is gone becomes
-//! pending again: its lease ends ([`Internal::Expire`] of the gone session).
+//! Ending a session unlocks its row. A running row whose session is gone becomes pending again when
+//! its lease expires ([`Internal::Expire`] for that session).
 //!
-//! With [`Mutant`]s it also misbehaves, so that tests can see the explorer find it.
+//! A [`Mutant`] injects a bug, so that tests can check that the explorer finds it.
 
 use std::sync::Arc;
 
@@ -38,20 +39,20 @@ use rowlock_engine::database::{
     SubmitResult, Wait,
 };
 
-/// A seeded error of the toy.
+/// A bug injected into the toy database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Mutant {
-    /// None.
+    /// No bug.
     #[default]
     None,
     /// `claim` takes the first pending row even if it is locked.
     ClaimIgnoresLocks,
-    /// `done` does not look whose the row is.
+    /// `done` does not check the row's owner.
     DoneWithoutOwner,
-    /// `claim` waits for a locked row instead of passing it over.
+    /// `claim` waits for a locked row instead of skipping it.
     ClaimWaits,
-    /// As [`DoneWithoutOwner`](Mutant::DoneWithoutOwner), and the end of a session does not say that it depends
-    /// on whose each row is.
+    /// Like [`DoneWithoutOwner`](Mutant::DoneWithoutOwner), and the footprint of ending a session
+    /// omits its read of each row's owner.
     EndHidesOwners,
 }
 
@@ -62,9 +63,9 @@ enum JobState {
     Done,
 }
 
-/// A row. Owner and lock are session numbers, one up; 0 = nobody.
+/// A row. `owner` and `lock` are session ids plus 1, or 0 for none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-// Copied as one word.
+// Aligned so that it is copied as one word.
 #[repr(align(4))]
 struct Job {
     state: JobState,
@@ -72,11 +73,11 @@ struct Job {
     lock: u8,
 }
 
-/// What a session is doing.
+/// The state of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 struct Client {
     gone: bool,
-    /// Waits for a row, one up.
+    /// The index of the awaited row plus 1, or 0 for none.
     waits_for: u8,
 }
 
@@ -89,7 +90,7 @@ enum UndoEntry {
     Version(u64),
 }
 
-/// Numbers of answers.
+/// The ids of the interned responses.
 const NONE: u32 = 0;
 const ONE: u32 = 1;
 const ZERO: u32 = 2;
@@ -113,20 +114,20 @@ pub struct Toy {
     journal: Vec<UndoEntry>,
     mutant: Mutant,
     texts: Vec<Arc<str>>,
-    /// Every answer that is no error: see [`NONE`] and what follows, then the rows by number.
+    /// All successful responses: the fixed ones starting at [`NONE`], then one per row.
     responses: Vec<QueryResult>,
-    /// Rows read and written since the footprint was begun, a bit each.
+    /// Bit sets of the rows read and written since the footprint began.
     read: u64,
     written: u64,
-    /// The sum of each row and each session as a number, times the factor of its place. With random factors that is
-    /// a universal hash, and a change costs one multiplication.
+    /// The sum over all rows and sessions of their encoded state times a per-index factor. With
+    /// random factors this is a universal hash, and an update costs one multiplication.
     hash: u128,
     job_factors: Vec<u128>,
     client_factors: Vec<u128>,
 }
 
 impl Toy {
-    /// A table of so many pending jobs.
+    /// Creates a table with `jobs` pending jobs.
     pub fn new(jobs: u8) -> Toy {
         let columns: Arc<[Column]> = Arc::new([Column {
             name: "row".into(),
@@ -177,7 +178,7 @@ impl Toy {
         }
     }
 
-    /// With a seeded error.
+    /// Injects a bug.
     #[must_use]
     pub fn with(mut self, mutant: Mutant) -> Toy {
         self.mutant = mutant;
@@ -214,7 +215,7 @@ impl Toy {
         );
     }
 
-    /// The answer itself, for who does not know it by number.
+    /// Materializes a response that was returned by id.
     fn materialize(&self, submitted: SubmitResult) -> Progress {
         match submitted {
             SubmitResult::Interned(number) => Progress::Done(self.interned_response(number)),
@@ -274,7 +275,8 @@ impl Toy {
             UPDATE => SubmitResult::Interned(ONE),
             COMMIT => {
                 if self.mutant == Mutant::ClaimIgnoresLocks {
-                    // Others may have taken what was locked: whose it is counts.
+                    // Other sessions may have taken over a locked row, so this reads every row's
+                    // lock.
                     self.read |= (1 << self.jobs.len()) - 1;
                 }
                 for at in 0..self.jobs.len() {
@@ -323,20 +325,20 @@ impl Toy {
 }
 
 impl Job {
-    /// 0 at the beginning.
+    /// Encodes the row as a number, which is 0 in the initial state.
     fn encode(self) -> i64 {
         self.state as i64 | i64::from(self.owner) << 8 | i64::from(self.lock) << 16
     }
 }
 
 impl Client {
-    /// Never 0, which is a session that was not opened.
+    /// Encodes the session as a number. It is never 0, which denotes an unopened session.
     fn encode(self) -> i64 {
         1 + (i64::from(self.gone) | i64::from(self.waits_for) << 8)
     }
 }
 
-/// The factor of a place among things of a kind.
+/// Returns the hash factor for an index among objects of one kind.
 fn factor(kind: u64, at: usize) -> u128 {
     crate::state::hash::mix(kind, at as u64, u64::MAX)
 }
@@ -425,7 +427,9 @@ impl Database for Toy {
                 let claimed = self.claim(session.0 + 1);
                 self.materialize(claimed)
             }
-            ServerEvent::Deadlock(_) => unreachable!("one lock at a time makes no deadlock"),
+            ServerEvent::Deadlock(_) => {
+                unreachable!("a session holds one lock at a time, so there are no deadlocks")
+            }
         }
     }
 
@@ -451,7 +455,7 @@ impl Database for Toy {
 
     fn terminate(&mut self, session: SessionId) {
         let me = session.0 + 1;
-        // Whose each row is decides whether a lease may run out from now on.
+        // The owner of each row determines whether a lease can expire from now on.
         if self.mutant != Mutant::EndHidesOwners {
             self.read |= (1 << self.jobs.len()) - 1;
         }
@@ -580,8 +584,8 @@ impl Audit for Toy {
 
     fn replay_inputs(&mut self, _session: SessionId, _chance: VolatileInputs) {}
 
-    /// `running` returns the rows that are running, with their owners; `pending` and `done` the
-    /// rows in that state.
+    /// `running` returns the running rows with their owners. `pending` and `done` return the rows
+    /// in those states.
     fn query(&mut self, query: StatementId, _: &[Value]) -> Result<Vec<Row>, DbError> {
         let state = match &*self.texts[query.0 as usize] {
             "running" => JobState::Running,
@@ -688,7 +692,7 @@ impl Backtrack for Toy {
 
 impl Reduce for Toy {
     fn has_verified_footprints(&self) -> bool {
-        // By `tests/reductions`.
+        // Verified by `tests/reductions`.
         true
     }
 
@@ -753,7 +757,7 @@ impl Reduce for Toy {
     }
 
     fn exposes_session_ids(&self) -> bool {
-        // Rows with their owners are shown to properties only, which hold for all or for none.
+        // Owners are visible only to properties, and those treat all sessions alike.
         false
     }
 
@@ -792,10 +796,10 @@ impl Reduce for Toy {
     }
 }
 
-/// The step function of a worker: claims one job and finishes it; done when nothing is left.
+/// The step function of a worker. It claims and finishes one job, and ends when none is left.
 ///
 /// # Errors
-/// What the database answered.
+/// Returns any database error.
 pub async fn worker(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     let mut session = worker.session();
     match work_once(&mut session).await? {
@@ -804,20 +808,20 @@ pub async fn worker(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> 
     }
 }
 
-/// The same worker as one future with its loop inside.
+/// The same worker, written as a single future with a loop.
 ///
 /// # Errors
-/// What the database answered.
+/// Returns any database error.
 pub async fn looping_worker(mut worker: Worker) -> Result<(), DbError> {
     let mut session = worker.session();
     while work_once(&mut session).await?.is_some() {}
     Ok(())
 }
 
-/// Claims a job and finishes it; the job, if there was one.
+/// Claims and finishes one job. Returns the job, if there was one.
 ///
 /// # Errors
-/// What the database answered.
+/// Returns any database error.
 pub async fn work_once(session: &mut impl Session) -> Result<Option<Value>, DbError> {
     let claimed = session.execute("claim", &[]).await?;
     let Some(row) = claimed.scalar().cloned() else {

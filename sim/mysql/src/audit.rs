@@ -1,4 +1,4 @@
-//! What the explorer asks of a server about transactions and leftovers, beside running statements.
+//! Read-only queries that the explorer makes about open transactions, held resources and tables.
 
 use std::sync::Arc;
 
@@ -10,17 +10,18 @@ use crate::lock::global_read::GLOBAL;
 use rowlock_engine::database::StatementId;
 
 impl MySql {
-    /// The text of a prepared statement.
+    /// Returns the SQL text of a prepared statement.
     pub(super) fn statement_text(&self, statement: StatementId) -> Arc<str> {
         Arc::clone(&self.texts[statement.0 as usize])
     }
 
-    /// Whether a transaction is open: begun, or by a statement without autocommit.
+    /// Returns whether a transaction is open, either explicitly or implicitly with autocommit off.
     pub(super) fn is_in_transaction(&self, session: SessionId) -> bool {
         self.store.session(session).status() != TransactionStatus::Idle
     }
 
-    /// An open transaction, locks of `GET_LOCK`, `LOCK TABLES` and `FLUSH TABLES`.
+    /// Describes the resources that the session holds: an open transaction and locks from
+    /// `GET_LOCK`, `LOCK TABLES` and `FLUSH TABLES`.
     pub(super) fn resources_held_by(&self, session: SessionId) -> Vec<String> {
         let mut held = Vec::new();
         if self.is_in_transaction(session) {
@@ -39,7 +40,7 @@ impl MySql {
         held
     }
 
-    /// The stored tables that everybody sees.
+    /// Returns the quoted names of all non-temporary base tables.
     pub(super) fn user_tables(&self) -> Vec<String> {
         let tables = self.store.schema().tables_by_name();
         tables

@@ -1,4 +1,5 @@
-//! The simulated server as the explorer sees it.
+//! The simulated server and its implementation of the `Database` trait, through which the explorer
+//! drives it.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,29 +33,30 @@ use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_sql_mysql_sqlite::parse;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
-/// What a text was parsed to: its statements up to the first syntax error, and that error.
+/// A parsed SQL string: its statements up to the first syntax error, followed by that error.
 pub(super) type Script = Rc<[Result<Rc<ParsedStatement>, DbError>]>;
 
 /// A simulated MySQL or MariaDB server with one database.
 #[derive(Clone, Debug)]
 pub struct MySql {
     pub(super) store: Store,
-    /// Prepared texts; they are no part of the state.
+    /// Prepared statements. They are not part of the server state.
     prepared: Vec<Script>,
-    /// Their texts.
+    /// The SQL text of each prepared statement.
     pub(super) texts: Vec<Arc<str>>,
     ids: FxHashMap<Arc<str>, StatementId>,
     scripts: FxHashMap<Arc<str>, Script>,
-    /// New sessions count matched rows; the same for a whole exploration.
+    /// Whether new sessions report matched rows instead of changed rows. Constant during an
+    /// exploration.
     reports_found_rows: bool,
 }
 
-/// Where the clock of a new server stands: 2030-01-01 00:00:00 UTC.
+/// The initial clock value of a new server: 2030-01-01 00:00:00 UTC.
 const START_MICROS: i64 = 1_893_456_000_000_000;
 
-/// Whether a text may look at views of the whole server, tell sessions apart by their numbers, or reach
-/// into another session. May be wrong in one direction only: with a text that merely looks so, every
-/// order is tried.
+/// Returns whether the SQL may read server-wide views, distinguish sessions by ID, or act on
+/// another session. The check is conservative: a false positive only causes every order to be
+/// explored.
 pub(super) fn may_observe_sessions(sql: &str) -> bool {
     const SIGNS: [&str; 9] = [
         "performance_schema",
@@ -70,8 +72,8 @@ pub(super) fn may_observe_sessions(sql: &str) -> bool {
     SIGNS.iter().any(|sign| sql.contains(sign))
 }
 
-/// Whether a text may see what a session was told besides the last answer: how many rows, which number was
-/// given, which warnings. Wrong in one direction only, as [`shows_views`].
+/// Returns whether the SQL may read session diagnostics beyond the last result: row counts, the
+/// insert ID or warnings. The check is conservative, like [`shows_views`].
 fn may_observe_diagnostics(sql: &str) -> bool {
     const SIGNS: [&str; 8] = [
         "row_count",
@@ -86,22 +88,22 @@ fn may_observe_diagnostics(sql: &str) -> bool {
     SIGNS.iter().any(|sign| sql.contains(sign))
 }
 
-/// A request being carried out.
+/// A request that is being executed.
 struct ActiveRequest {
     request: Request,
-    /// How many statements of a script are done.
+    /// The number of completed statements of a multi-statement request.
     statement: usize,
     results: Vec<QueryResult>,
     journal: StatementJournal,
 }
 
 impl MySql {
-    /// An empty database called `test` on a server of this flavour.
+    /// Creates a server of the given flavor with an empty database called `test`.
     pub fn new(flavor: Flavor) -> MySql {
         MySql::with_database(flavor, "test")
     }
 
-    /// An empty database with this name.
+    /// Creates a server with an empty database of the given name.
     pub fn with_database(flavor: Flavor, database: &str) -> MySql {
         MySql {
             store: Store::new(flavor, database, START_MICROS),
@@ -113,18 +115,18 @@ impl MySql {
         }
     }
 
-    /// The same server, whose clients ask for the number of matched rows instead of that of changed ones
-    /// (`CLIENT_FOUND_ROWS`, which many drivers do).
+    /// Makes the server report matched rows instead of changed rows, as for clients that set
+    /// `CLIENT_FOUND_ROWS`. Many drivers do.
     #[must_use]
     pub fn with_found_rows(mut self) -> MySql {
         self.reports_found_rows = true;
         self
     }
 
-    /// The same server, started with these options (`--innodb_lock_wait_timeout=2`).
+    /// Applies server startup options such as `--innodb_lock_wait_timeout=2`.
     ///
     /// # Errors
-    /// `unsupported` for options that would matter and are not modelled.
+    /// Returns an `unsupported` error for an option that affects behavior but is not modeled.
     pub fn started_with(mut self, options: &[String]) -> Result<MySql, DbError> {
         for option in options {
             crate::session::variables::apply_startup_option(&mut self.store, option)?;
@@ -132,8 +134,8 @@ impl MySql {
         Ok(self)
     }
 
-    /// The same server, whose `RAND()` gives the numbers that follow from a seed. Without one it is refused:
-    /// what is found with one sequence of numbers says nothing of others.
+    /// Seeds `RAND()`. Without a seed the function is rejected, because a result for one random
+    /// sequence says nothing about others.
     #[must_use]
     pub fn with_random_numbers(mut self, seed: u32) -> MySql {
         let seed = u64::from(seed);
@@ -141,18 +143,18 @@ impl MySql {
         self
     }
 
-    /// Which server it behaves like.
+    /// Returns the server flavor that is simulated.
     pub fn flavor(&self) -> Flavor {
         self.store.flavor
     }
 
-    /// The explicit locks of a session, as `performance_schema.data_locks` lists them.
+    /// Returns the explicit locks of a session, as listed in `performance_schema.data_locks`.
     pub fn locks(&self, session: SessionId) -> Vec<ListedLock> {
         self.store.listed_locks(session)
     }
 
-    /// For whom a session waits, as the server's own view shows it. MariaDB's view has later requests of
-    /// the same queue as well.
+    /// Returns the sessions that block `session` according to the server's own lock wait view.
+    /// MariaDB's view also includes later requests in the same queue.
     pub fn reported_blockers(&self, session: SessionId) -> Vec<SessionId> {
         let rows = self.store.reported_blockers(session);
         if rows.is_empty() {
@@ -162,18 +164,20 @@ impl MySql {
         }
     }
 
-    /// What kind of thing a session waits for.
+    /// Returns the reason why a session is waiting, if it is.
     pub fn wait_reason(&self, session: SessionId) -> Option<WaitReason> {
         let pending = self.store.session(session).pending.as_ref()?;
         Some(pending.waiting.clone())
     }
 
-    /// The automatic number that the server reported to the client with its last reply; 0 if none.
+    /// Returns the insert ID that the server sent with the session's last result, or 0 if there was
+    /// none.
     pub fn reported_id(&self, session: SessionId) -> i64 {
         self.store.session(session).reported_id
     }
 
-    /// The line that came with the last answer of a session; empty if there was none.
+    /// Returns the info message of the session's last result: empty if there was none, `None` if it
+    /// is not modeled.
     fn info_message(&self, session: SessionId) -> Option<String> {
         Some(match self.store.session(session).info_message {
             InfoMessage::Empty => String::new(),
@@ -203,7 +207,8 @@ impl MySql {
         script
     }
 
-    /// Sees what a text may show of the state that others do not.
+    /// Checks whether the SQL can observe state that is otherwise abstracted away, and makes that
+    /// state observable if so.
     pub(super) fn record_observed_state(&mut self, text: &str) {
         let text = text.to_ascii_lowercase();
         self.store.views_observed |= may_observe_sessions(&text);
@@ -222,8 +227,8 @@ impl MySql {
             if result != Err(WaitReason::Row) || !wait.is_some_and(|wait| wait.granted) {
                 break result;
             }
-            // The victim of a deadlock made way. Its rollback changed records that the statement had looked
-            // at: it goes on as after every other wait.
+            // A deadlock victim released the lock. Its rollback changed records that this statement
+            // had read, so resume as after any other wait.
             self.store.trx_mut(session).wait = None;
             active.journal.rewind();
         };
@@ -273,7 +278,7 @@ impl MySql {
         }));
     }
 
-    /// Between steps, as soon as nobody is about to go on, the server purges.
+    /// Runs the work between steps: the server purges once no session is ready to resume.
     fn after_step(&mut self, session: SessionId) {
         self.store.keep_view(session);
         self.store
@@ -301,9 +306,13 @@ impl MySql {
                 }
             }
             [_, second, ..] => {
-                // One statement only, as a server takes it without multi-statements.
+                // Only one statement is allowed, as on a connection without multi-statement
+                // support.
                 let at = second.as_ref().map_or(0, |s| s.tree.offset);
-                Err(DbError::unsupported("several statements at once", Some(at)))
+                Err(DbError::unsupported(
+                    "multiple statements in one request",
+                    Some(at),
+                ))
             }
         };
         Ok(Response::Exec(self.record_outcome(
@@ -313,7 +322,7 @@ impl MySql {
         )))
     }
 
-    /// What an error means for the session, beyond the transaction.
+    /// Records the outcome of a statement in the session's diagnostics and row count.
     fn record_outcome(
         &mut self,
         session: SessionId,
@@ -327,8 +336,8 @@ impl MySql {
         result
     }
 
-    /// Keeps what `SHOW WARNINGS` will tell. Statements that use no table and have nothing to tell leave
-    /// what is there.
+    /// Updates the diagnostics area that `SHOW WARNINGS` reads. A statement that uses no table and
+    /// raises no condition leaves it unchanged.
     pub(super) fn update_diagnostics(
         &mut self,
         session: SessionId,
@@ -434,7 +443,7 @@ impl MySql {
         self.run_request(session, active)
     }
 
-    /// Before which record lock a session pauses.
+    /// Returns a description of the record lock before which the session is paused.
     fn pause_point(&self, session: SessionId) -> Option<&str> {
         match &self.store.session(session).pending.as_ref()?.waiting {
             WaitReason::Pause(before) => Some(before),
@@ -442,7 +451,7 @@ impl MySql {
         }
     }
 
-    /// `KILL QUERY`: the statement that waits ends.
+    /// Implements `KILL QUERY`: aborts the session's waiting statement.
     pub(super) fn interrupt(&mut self, session: SessionId) {
         let Some(pending) = self.store.session(session).pending.clone() else {
             return;
@@ -467,7 +476,8 @@ impl MySql {
         self.store.session_mut(session).pending = Some(Rc::new(pending));
     }
 
-    /// Ends a session: rollback, all its locks released. A request in flight is answered with `error`.
+    /// Terminates a session, rolling back its transaction and releasing all its locks. A pending
+    /// request fails with `error`.
     pub(super) fn end_session(&mut self, session: SessionId, error: DbError) {
         if self.store.session(session).closed_error.is_some() {
             return;
@@ -558,7 +568,9 @@ impl Database for MySql {
         if let Some(id) = self.ids.get(sql) {
             return *id;
         }
-        let id = StatementId(u32::try_from(self.prepared.len()).expect("fewer than 2^32 texts"));
+        let id = StatementId(
+            u32::try_from(self.prepared.len()).expect("fewer than 2^32 prepared statements"),
+        );
         let script = self.parse_script(sql);
         self.prepared.push(script);
         let text: Arc<str> = sql.into();
@@ -574,7 +586,7 @@ impl Database for MySql {
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
         assert!(
             !self.is_busy(session),
-            "session {} is given a request while it has one",
+            "session {} received a request while another is pending",
             session.0
         );
         if let Some(error) = &self.store.session(session).closed_error {
@@ -600,11 +612,11 @@ impl Database for MySql {
             }
             ServerEvent::Expire(session) => self.resume(session, true),
             ServerEvent::Route(session, _) => {
-                panic!("session {} goes through no pooler", session.0)
+                panic!("session {} is not connected through a pooler", session.0)
             }
             ServerEvent::Deadlock(session) => {
                 panic!(
-                    "deadlocks are resolved when they arise; session {} is in none",
+                    "deadlocks are resolved immediately, so session {} cannot be in one",
                     session.0
                 )
             }
@@ -628,7 +640,7 @@ impl Database for MySql {
     fn terminate(&mut self, session: SessionId) {
         self.store.record_resume(session);
         self.end_session(session, errors::connection_lost());
-        // Its client is told by whoever ends it: no answer is left to be given.
+        // The caller notifies the client, so no response remains to be delivered.
         self.store.session_mut(session).pending = None;
         self.after_step(session);
     }
@@ -718,7 +730,7 @@ impl Database for MySql {
     }
 
     fn has_timeouts(&self, _: SessionId) -> bool {
-        // Timers end waits, never a session between two statements.
+        // Timeouts only end waits. They never terminate an idle session.
         false
     }
 }
@@ -847,7 +859,7 @@ impl Backtrack for MySql {
 
 impl Reduce for MySql {
     fn has_verified_footprints(&self) -> bool {
-        // By the random programs of `tests/reductions`.
+        // Verified by the random programs in `tests/reductions`.
         true
     }
 

@@ -1,4 +1,4 @@
-//! Errors as MySQL and MariaDB word them.
+//! Constructors for errors with the codes and messages of MySQL and MariaDB.
 
 use rowlock_model::{DbError, Value};
 
@@ -6,16 +6,17 @@ use crate::flavor::Flavor;
 pub use rowlock_sql_mysql_sqlite::errors::mysql;
 use rowlock_sql_mysql_sqlite::value::mysql_text;
 
-/// How serious a warning is, as `SHOW WARNINGS` says it.
+/// Returns the `Level` that `SHOW WARNINGS` reports for a warning code.
 pub fn level(code: u16) -> &'static str {
     match code {
-        // There is (no) such table, database, routine.
+        // Mostly "already exists" and "does not exist" conditions for tables, databases and
+        // routines.
         1008 | 1050 | 1060 | 1061 | 1091 | 1051 | 1305 | 1592 | 4092 => "Note",
         _ => "Warning",
     }
 }
 
-/// The SQLSTATE of a warning.
+/// Returns the SQLSTATE of a warning.
 pub fn warning_state(code: u16) -> &'static str {
     match code {
         1329 => "02000",
@@ -23,7 +24,7 @@ pub fn warning_state(code: u16) -> &'static str {
     }
 }
 
-/// 1205: a lock was not to be had in time.
+/// Error 1205: a lock wait timed out.
 pub fn lock_wait_timeout() -> DbError {
     mysql(
         1205,
@@ -32,7 +33,7 @@ pub fn lock_wait_timeout() -> DbError {
     )
 }
 
-/// A lock was not to be had at once.
+/// The error for a lock that is not available under `NOWAIT`.
 pub fn nowait(flavor: Flavor) -> DbError {
     match flavor.nowait_code() {
         3572 => mysql(
@@ -44,7 +45,7 @@ pub fn nowait(flavor: Flavor) -> DbError {
     }
 }
 
-/// 1213.
+/// Error 1213: the transaction was chosen as a deadlock victim.
 pub fn deadlock() -> DbError {
     mysql(
         1213,
@@ -53,7 +54,7 @@ pub fn deadlock() -> DbError {
     )
 }
 
-/// 3058, or 1213 on MariaDB.
+/// A deadlock on a user-level lock: error 3058, or 1213 on MariaDB.
 pub fn user_lock_deadlock(flavor: Flavor) -> DbError {
     if flavor.is_mariadb() {
         return deadlock();
@@ -66,7 +67,7 @@ pub fn user_lock_deadlock(flavor: Flavor) -> DbError {
     )
 }
 
-/// 1020: snapshot isolation, a record is newer than the read view.
+/// Error 1020: under snapshot isolation, a record is newer than the read view.
 pub fn record_changed(table: &str) -> DbError {
     mysql(
         1020,
@@ -77,7 +78,7 @@ pub fn record_changed(table: &str) -> DbError {
     )
 }
 
-/// 1062.
+/// Error 1062: duplicate key.
 pub fn duplicate(flavor: Flavor, table: &str, index: &str, key: &str) -> DbError {
     let index = if flavor.is_mariadb() {
         index.to_owned()
@@ -88,7 +89,7 @@ pub fn duplicate(flavor: Flavor, table: &str, index: &str, key: &str) -> DbError
     mysql(1062, "23000", message).with_constraint(index)
 }
 
-/// 1452 and 1451.
+/// A foreign key violation: error 1452 for a child row, 1451 for a parent row.
 pub fn foreign_key(is_child: bool, constraint: &str) -> DbError {
     if is_child {
         mysql(
@@ -109,7 +110,7 @@ pub fn foreign_key(is_child: bool, constraint: &str) -> DbError {
     }
 }
 
-/// 1792.
+/// Error 1792: write in a read-only transaction.
 pub fn read_only(flavor: Flavor) -> DbError {
     let end = if flavor.is_mariadb() { "" } else { "." };
     mysql(
@@ -119,7 +120,7 @@ pub fn read_only(flavor: Flavor) -> DbError {
     )
 }
 
-/// 1568.
+/// Error 1568: `SET TRANSACTION` inside a transaction.
 pub fn transaction_characteristics() -> DbError {
     mysql(
         1568,
@@ -128,22 +129,22 @@ pub fn transaction_characteristics() -> DbError {
     )
 }
 
-/// 1305: there is no such savepoint.
+/// Error 1305: the savepoint does not exist.
 pub fn no_savepoint(name: &str) -> DbError {
     mysql(1305, "42000", format!("SAVEPOINT {name} does not exist"))
 }
 
-/// 1317.
+/// Error 1317: the query was interrupted.
 pub fn interrupted() -> DbError {
     mysql(1317, "70100", "Query execution was interrupted")
 }
 
-/// 2006: the session is gone.
+/// Error 2006: the session is already closed.
 pub fn server_gone() -> DbError {
     mysql(2006, "HY000", "MySQL server has gone away")
 }
 
-/// 2013: the session was ended while a statement ran.
+/// Error 2013: the session was terminated during a statement.
 pub fn connection_lost() -> DbError {
     mysql(
         2013,
@@ -152,7 +153,7 @@ pub fn connection_lost() -> DbError {
     )
 }
 
-/// 1412: the read view is older than the index.
+/// Error 1412: the read view is older than the index.
 pub fn table_changed() -> DbError {
     mysql(
         1412,
@@ -161,7 +162,7 @@ pub fn table_changed() -> DbError {
     )
 }
 
-/// 3057.
+/// Error 3057: invalid user-level lock name.
 pub fn wrong_lock_name(shown: &str) -> DbError {
     let message = format!(
         "Incorrect user-level lock name '{shown}'. The name is empty, NULL, or can not be expressed in the \
@@ -170,19 +171,19 @@ pub fn wrong_lock_name(shown: &str) -> DbError {
     mysql(3057, "42000", message)
 }
 
-/// 1193.
+/// Error 1193: unknown system variable.
 pub fn unknown_variable(name: &str) -> DbError {
     mysql(1193, "HY000", format!("Unknown system variable '{name}'"))
 }
 
-/// 1229.
+/// Error 1229: the variable can only be set with `SET GLOBAL`.
 pub fn only_global_variable(name: &str) -> DbError {
     let message =
         format!("Variable '{name}' is a GLOBAL variable and should be set with SET GLOBAL");
     mysql(1229, "HY000", message)
 }
 
-/// 1238: it has no value for the whole server.
+/// Error 1238: the variable has no global value.
 pub fn only_session_variable(name: &str) -> DbError {
     mysql(
         1238,
@@ -191,7 +192,7 @@ pub fn only_session_variable(name: &str) -> DbError {
     )
 }
 
-/// 1238: it cannot be set.
+/// Error 1238: the variable is read-only.
 pub fn read_only_variable(name: &str) -> DbError {
     mysql(
         1238,
@@ -200,7 +201,7 @@ pub fn read_only_variable(name: &str) -> DbError {
     )
 }
 
-/// 1231.
+/// Error 1231: invalid value for a variable.
 pub fn wrong_value(name: &str, value: &str) -> DbError {
     mysql(
         1231,
@@ -209,7 +210,7 @@ pub fn wrong_value(name: &str, value: &str) -> DbError {
     )
 }
 
-/// A value as messages show it.
+/// Formats a value for an error message.
 pub fn display_value(value: &Value) -> String {
     match value {
         Value::Null => "NULL".to_owned(),
@@ -217,7 +218,7 @@ pub fn display_value(value: &Value) -> String {
     }
 }
 
-/// 1192: not under `LOCK TABLES`.
+/// Error 1192: the statement is not allowed under `LOCK TABLES`.
 pub(crate) fn tables_are_locked() -> DbError {
     let message = "Can't execute the given command because you have active locked tables or an active transaction";
     mysql(1192, "HY000", message)

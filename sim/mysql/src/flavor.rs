@@ -1,20 +1,20 @@
-//! Every difference between the servers that share InnoDB, in one place.
+//! All behavioral differences between the simulated MySQL and MariaDB versions.
 
 use rowlock_model::{Dialect, Isolation};
 
 use rowlock_sql_mysql_sqlite::exec::storage::TieOrder;
 use rowlock_sql_mysql_sqlite::types::Collation;
 
-/// Which server, and how it is configured where that decides about concurrency.
+/// The simulated server version, plus the configuration that affects concurrency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Flavor {
-    /// Product and version.
+    /// The product and version.
     pub server: Server,
     /// MariaDB's `innodb_snapshot_isolation`.
     pub snapshot_isolation: bool,
 }
 
-/// Product and version.
+/// A server product and version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Server {
     /// MySQL 9.7.
@@ -25,23 +25,24 @@ pub enum Server {
     MariaDb118,
 }
 
-/// How waiting requests are granted when a lock is released.
+/// The order in which waiting lock requests are granted when a lock is released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GrantOrder {
-    /// In the order in which they came.
+    /// In arrival order.
     Fifo,
-    /// MySQL's contention-aware scheduling: who blocks more transactions goes first, ties in the order
-    /// in which they came.
+    /// MySQL's contention-aware transaction scheduling (CATS): the transaction that blocks the most
+    /// others goes first, with ties in arrival order.
     ContentionAware,
 }
 
-/// Who dies of several transactions of a cycle that weigh least, if the one that closed the cycle
-/// is not among them: counted along the chain of waits that begins at the one that closed it.
+/// Selects the deadlock victim when several transactions have the lowest weight and the one that
+/// closed the cycle is not among them. Positions are counted along the wait chain that starts at
+/// the transaction that closed the cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TieBreak {
-    /// The first of the chain.
+    /// The first in the chain.
     First,
-    /// The last of the chain.
+    /// The last in the chain.
     Last,
 }
 
@@ -51,18 +52,18 @@ impl Flavor {
         server: Server::MySql97,
         snapshot_isolation: false,
     };
-    /// MariaDB 10.11 as it is delivered.
+    /// MariaDB 10.11 with its default configuration.
     pub const MARIADB_10_11: Flavor = Flavor {
         server: Server::MariaDb1011,
         snapshot_isolation: false,
     };
-    /// MariaDB 11.8 as it is delivered.
+    /// MariaDB 11.8 with its default configuration.
     pub const MARIADB_11_8: Flavor = Flavor {
         server: Server::MariaDb118,
         snapshot_isolation: true,
     };
 
-    /// The same server with `innodb_snapshot_isolation` set.
+    /// Returns this flavor with `innodb_snapshot_isolation` set to `on`. Has no effect on MySQL.
     #[must_use]
     pub fn with_snapshot_isolation(self, on: bool) -> Flavor {
         Flavor {
@@ -71,28 +72,29 @@ impl Flavor {
         }
     }
 
-    /// Whether it is MariaDB.
+    /// Returns whether the server is MariaDB.
     pub fn is_mariadb(self) -> bool {
         self.server != Server::MySql97
     }
 
-    /// Whether `NOW()` is described as a `TIMESTAMP` (since 11.7; seen on 11.8).
+    /// Returns whether `NOW()` has type `TIMESTAMP` (since MariaDB 11.7; observed on 11.8).
     pub fn clock_is_timestamp(self) -> bool {
         self.server == Server::MariaDb118
     }
 
-    /// Whether a session finds its temporary tables in `SHOW TABLES` and `information_schema.tables` (since 11.2;
-    /// seen on 11.8).
+    /// Returns whether `SHOW TABLES` and `information_schema.tables` list the session's temporary
+    /// tables (since MariaDB 11.2; observed on 11.8).
     pub fn lists_temporary_tables(self) -> bool {
         self.server == Server::MariaDb118
     }
 
-    /// Whether `MIN` and `MAX` are looked up at an end of a descending index as well (seen on MariaDB 11.8).
+    /// Returns whether the `MIN`/`MAX` index optimization also applies to descending indexes
+    /// (observed on MariaDB 11.8).
     pub fn min_max_uses_descending_index(self) -> bool {
         self.server == Server::MariaDb118
     }
 
-    /// Whose SQL it speaks.
+    /// Returns the server's SQL dialect.
     pub fn dialect(self) -> Dialect {
         match self.server {
             Server::MySql97 => Dialect::MySql,
@@ -100,7 +102,7 @@ impl Flavor {
         }
     }
 
-    /// What `VERSION()` says.
+    /// Returns the result of `VERSION()`.
     pub fn version(self) -> &'static str {
         match self.server {
             Server::MySql97 => "9.7.4",
@@ -109,12 +111,12 @@ impl Flavor {
         }
     }
 
-    /// The collation of columns that name none.
+    /// Returns the default column collation.
     pub fn collation(self) -> Collation {
         Collation::default_for(self.dialect())
     }
 
-    /// How waiting requests are granted.
+    /// Returns the order in which waiting lock requests are granted.
     pub fn grant_order(self) -> GrantOrder {
         if self.is_mariadb() {
             GrantOrder::Fifo
@@ -132,87 +134,92 @@ impl Flavor {
         }
     }
 
-    /// A transaction that holds a lock may strengthen it past those who wait for that lock. MariaDB
-    /// 10.11 lets it queue behind them, which is a deadlock at once.
+    /// Returns whether a lock holder may upgrade its lock ahead of the transactions that wait for
+    /// it. MariaDB 10.11 queues the upgrade behind them, which deadlocks immediately.
     pub fn upgrade_passes_waiters(self) -> bool {
         self.server != Server::MariaDb1011
     }
 
-    /// `UPDATE` and `DELETE` compute a derived table inside a sub-select when the first row is tested: its
-    /// value is not known when the way to the rows is chosen.
+    /// Returns whether `UPDATE` and `DELETE` materialize a derived table in a subquery only when
+    /// the first row is tested, so that its value is unknown when the access path is chosen.
     pub fn materializes_derived_late(self) -> bool {
         self.is_mariadb()
     }
 
-    /// `UPDATE` and `DELETE` of one table test `IN (SELECT ..)` row by row, and do not look rows up by it.
+    /// Returns whether single-table `UPDATE` and `DELETE` evaluate `IN (SELECT ..)` per row instead
+    /// of using it for index lookups.
     pub fn evaluates_subqueries_per_row(self) -> bool {
         self.server == Server::MariaDb1011
     }
 
-    /// Locking a record that one has written oneself makes its implicit lock explicit.
+    /// Returns whether locking a record that the transaction itself wrote converts its implicit
+    /// lock to an explicit one.
     pub fn own_record_becomes_explicit(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// The check for duplicates of a plain `INSERT` locks the record behind the equal ones as a gap only.
+    /// Returns whether the duplicate check of a plain `INSERT` takes only a gap lock on the record
+    /// after the equal ones.
     pub fn duplicate_check_locks_gap_only(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// REPEATABLE READ: an equality on all columns of a unique secondary index locks the record
-    /// without the gap before it.
+    /// Returns whether, at REPEATABLE READ, an equality on all columns of a unique secondary index
+    /// locks the record without the gap before it.
     pub fn unique_secondary_without_gap(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// REPEATABLE READ: on the clustered index, the first record past the end of a range is locked as
-    /// a gap only, and not at all if the end itself was met.
+    /// Returns whether, at REPEATABLE READ, a clustered index scan takes only a gap lock on the
+    /// first record past the range, and no lock if it found the end key itself.
     pub fn clustered_range_end_is_gap(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// READ COMMITTED gives back locks of records that do not match also when the scan is through a
-    /// secondary index.
+    /// Returns whether READ COMMITTED also releases locks on non-matching records in a secondary
+    /// index scan.
     pub fn releases_on_secondary_scans(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// Undoing inserts inside a transaction that stays open leaves gap locks where the records
-    /// were (above READ COMMITTED).
+    /// Returns whether a partial rollback leaves gap locks in place of the inserted records (only
+    /// above READ COMMITTED).
     pub fn partial_rollback_leaves_gaps(self, level: Isolation) -> bool {
         !self.is_mariadb() && level > Isolation::ReadCommitted
     }
 
-    /// UPDATE at READ COMMITTED looks at the committed version of a locked row before it waits.
+    /// Returns whether `UPDATE` uses semi-consistent reads: at READ COMMITTED it checks the
+    /// committed version of a locked row before waiting.
     pub fn reads_semi_consistently(self, level: Isolation) -> bool {
         level <= Isolation::ReadCommitted && !self.snapshot_isolation
     }
 
-    /// Touching a record that is newer than the read view is error 1020. Below REPEATABLE READ that is a
-    /// view which the statement itself opened, by reading another table (or the same one) consistently
-    /// first.
+    /// Returns whether locking a record that is newer than the read view raises error 1020. Below
+    /// REPEATABLE READ, this applies to a view that the statement itself opened with an earlier
+    /// consistent read of any table.
     pub fn checks_snapshot(self) -> bool {
         self.snapshot_isolation
     }
 
-    /// Locking reads and changes open the read view as well.
+    /// Returns whether locking reads and writes also open the read view.
     pub fn locking_read_opens_view(self, level: Isolation) -> bool {
         self.snapshot_isolation && level == Isolation::Serializable
     }
 
-    /// A record past the end of a range that is read backwards is looked up in the clustered index.
+    /// Returns whether a backward range scan looks up the first record past the range in the
+    /// clustered index.
     pub fn looks_up_past_reverse_range(self) -> bool {
         self.is_mariadb()
     }
 
-    /// A whole small table is read through an index that has the wanted order for any `LIMIT`; otherwise for
-    /// that of one row, and more rows are sorted.
+    /// Returns whether a full scan of a small table uses an index that provides the order for any
+    /// `LIMIT`. Otherwise it does so only for `LIMIT 1` and sorts for larger limits.
     pub fn sorts_by_index_for_any_limit(self) -> bool {
         self.server == Server::MariaDb118
     }
 
-    /// Which of equal rows a query that sorts for the sake of a limit gives first. MySQL sorts a few rows as
-    /// they were found; for more of them it has a queue as well, if it thinks that they are many.
+    /// Returns how `ORDER BY .. LIMIT` orders rows with equal keys. MySQL keeps a few rows in scan
+    /// order; it also uses a priority queue when it expects many rows.
     pub fn tie_order(self) -> TieOrder {
         match self.server {
             Server::MySql97 => TieOrder::ScanOrder,
@@ -221,48 +228,50 @@ impl Flavor {
         }
     }
 
-    /// Which error a busy row is under `NOWAIT`.
+    /// Returns the error code for a locked row under `NOWAIT`.
     pub fn nowait_code(self) -> u16 {
         if self.is_mariadb() { 1205 } else { 3572 }
     }
 
-    /// Whether metadata locks protect the parents of a table that is changed, and the children of one that is
-    /// altered.
+    /// Returns whether metadata locks extend to the parents of a modified table and the children of
+    /// an altered table.
     pub fn locks_parents(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// Whether `NOWAIT` holds for metadata locks as well.
+    /// Returns whether `NOWAIT` also applies to metadata locks.
     pub fn nowait_covers_metadata(self) -> bool {
         self.is_mariadb()
     }
 
-    /// `REPLACE` changes a row in place, if its last unique index has the duplicate, even if other tables refer
-    /// to it.
+    /// Returns whether `REPLACE` updates a row in place, when the duplicate is in its last unique
+    /// index, even if other tables reference it.
     pub fn replaces_parents_in_place(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// Foreign keys are checked before the row is written, not with the record of their index.
+    /// Returns whether foreign keys are checked before the row is written, instead of when the
+    /// record of their index is inserted.
     pub fn checks_foreign_keys_first(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// Whether a row goes into the parents' locks of a cascade in shared mode (the child's index
-    /// record), its row being locked when it is changed.
+    /// Returns whether a cascade locks the child's index record in shared mode, and locks the child
+    /// row only when it modifies it.
     pub fn cascade_reads_child_shared(self) -> bool {
         self.is_mariadb()
     }
 
-    /// A row that `REPLACE` puts in the place of another one keeps its children where it has the
-    /// same referenced key. MySQL 9.7 does so (foreign keys are those of the server, not of InnoDB:
-    /// `innodb_native_foreign_keys` is off); MariaDB deletes the old row and all that depends on it.
+    /// Returns whether `REPLACE` keeps the child rows if the new row has the same referenced key.
+    /// MySQL 9.7 does, because the SQL layer handles foreign keys instead of InnoDB
+    /// (`innodb_native_foreign_keys` is off). MariaDB deletes the old row and all rows that depend
+    /// on it.
     pub fn keeps_children_of_replaced(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// Whether a variable that one of the products has exists here: MariaDB got the names of MySQL for
-    /// the characteristics of transactions with 11.1.
+    /// Returns whether a variable of the product exists in this version. MariaDB adopted MySQL's
+    /// names for the transaction characteristics in 11.1.
     pub fn has_variable(self, name: &str) -> bool {
         match name {
             "transaction_isolation" | "transaction_read_only" => self.server != Server::MariaDb1011,
@@ -270,17 +279,17 @@ impl Flavor {
         }
     }
 
-    /// `CREATE TABLE .. SELECT .. FOR UPDATE` is refused.
+    /// Returns whether `CREATE TABLE .. SELECT .. FOR UPDATE` is rejected.
     pub fn rejects_locking_source(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// Setting the variable leaves a warning that a later version will not have it.
+    /// Returns whether setting the variable raises a deprecation warning.
     pub fn deprecates_variable(self, name: &str) -> bool {
         !self.is_mariadb() && name == "binlog_format"
     }
 
-    /// The least and the greatest `innodb_lock_wait_timeout`, in seconds.
+    /// Returns the minimum and maximum of `innodb_lock_wait_timeout`, in seconds.
     pub fn row_timeout_range_s(self) -> (i64, i64) {
         if self.is_mariadb() {
             (0, 100_000_000)
@@ -289,7 +298,7 @@ impl Flavor {
         }
     }
 
-    /// The least and the greatest `lock_wait_timeout`, in seconds.
+    /// Returns the minimum and maximum of `lock_wait_timeout`, in seconds.
     pub fn metadata_timeout_range_s(self) -> (i64, i64) {
         if self.is_mariadb() {
             (0, 31_536_000)
@@ -298,7 +307,7 @@ impl Flavor {
         }
     }
 
-    /// `lock_wait_timeout` (metadata locks), in seconds.
+    /// Returns the default `lock_wait_timeout` (for metadata locks), in seconds.
     pub fn metadata_timeout_s(self) -> i64 {
         if self.is_mariadb() {
             86_400
@@ -307,22 +316,22 @@ impl Flavor {
         }
     }
 
-    /// The longest name of a user lock: in characters on MySQL, in bytes on MariaDB.
+    /// Returns the maximum length of a user lock name: in characters on MySQL, in bytes on MariaDB.
     pub fn user_lock_name_limit(self) -> usize {
         if self.is_mariadb() { 192 } else { 64 }
     }
 
-    /// The read of a data-dictionary view is a consistent read.
+    /// Returns whether reading a data dictionary view is a consistent read.
     pub fn dictionary_is_transactional(self) -> bool {
         !self.is_mariadb()
     }
 
-    /// Ranges of an index are read through it even if they have all rows of the table.
+    /// Returns whether an index range scan is used even if the ranges cover all rows of the table.
     pub fn reads_ranges_of_all_rows(self) -> bool {
         self.server != Server::MariaDb1011
     }
 
-    /// What is said of a view that is not there: number and message.
+    /// Returns the error code and message for a view that does not exist.
     pub fn unknown_view(self, database: &str, name: &str) -> (u16, String) {
         if self.is_mariadb() {
             (4092, format!("Unknown VIEW: '{database}.{name}'"))
@@ -331,12 +340,12 @@ impl Flavor {
         }
     }
 
-    /// `DROP TABLE IF EXISTS` leaves one note for all tables that are not there.
+    /// Returns whether `DROP TABLE IF EXISTS` raises a single note for all missing tables.
     pub fn combines_missing_table_notes(self) -> bool {
         self.is_mariadb()
     }
 
-    /// The stage of the session that reads the process list.
+    /// Returns the process list state of the session that reads the process list.
     pub fn reading_stage(self) -> &'static str {
         if self.is_mariadb() {
             "Filling schema table"
@@ -345,7 +354,7 @@ impl Flavor {
         }
     }
 
-    /// The stage of a query that waits for a row.
+    /// Returns the process list state of a query that waits for a row lock.
     pub fn locking_read_stage(self) -> &'static str {
         if self.is_mariadb() {
             "Sending data"
@@ -354,7 +363,7 @@ impl Flavor {
         }
     }
 
-    /// The stage of an insert that waits for a row.
+    /// Returns the process list state of an `INSERT` that waits for a row lock.
     pub fn inserting_stage(self) -> &'static str {
         if self.is_mariadb() {
             "Update"
@@ -363,7 +372,7 @@ impl Flavor {
         }
     }
 
-    /// The stage of an update that waits for a row.
+    /// Returns the process list state of an `UPDATE` that waits for a row lock.
     pub fn updating_stage(self) -> &'static str {
         if self.is_mariadb() {
             "Updating"
@@ -372,7 +381,7 @@ impl Flavor {
         }
     }
 
-    /// The stage of a delete that waits for a row.
+    /// Returns the process list state of a `DELETE` that waits for a row lock.
     pub fn deleting_stage(self) -> &'static str {
         if self.is_mariadb() {
             "Updating"
@@ -381,7 +390,7 @@ impl Flavor {
         }
     }
 
-    /// The lock list shows which records are marked as deleted.
+    /// Returns whether the lock listing shows which records are delete-marked.
     pub fn shows_delete_marks(self) -> bool {
         self.is_mariadb()
     }

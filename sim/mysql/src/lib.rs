@@ -1,18 +1,19 @@
-//! Simulated InnoDB: MySQL and MariaDB.
+//! A simulated MySQL or MariaDB server with the InnoDB storage engine.
 //!
-//! See the `README.md` of this crate for how it locks, waits and sees. In short:
+//! The `README.md` of this crate describes locking, lock waits and visibility. The main modules
+//! are:
 //!
-//! | question | file |
+//! | Topic | Module |
 //! | --- | --- |
-//! | What differs between MySQL 9.7, MariaDB 10.11 and 11.8? | [`flavour`] |
-//! | How is a table stored? Who sees which version? | [`shape`], [`records`], [`key`] |
-//! | What can be locked, what conflicts, who is next, who dies? | [`lock`] |
-//! | What does a scan lock? | [`scan`] |
-//! | What does a write lock, and how are duplicates found? | [`write`](mod@write), [`foreign_key`] |
-//! | What does the end of a transaction or statement undo? | [`end`] |
-//! | Through which index is a table read? | [`access`] |
-//! | How does a statement go on after a wait? | [`run`], [`handler`] |
-//! | Procedures, functions, triggers? | [`program`] |
+//! | Differences between MySQL 9.7, MariaDB 10.11 and 11.8 | [`flavour`] |
+//! | Table storage and row version visibility | [`shape`], [`records`], [`key`] |
+//! | Lock modes, conflicts, grant order and deadlock victims | [`lock`] |
+//! | Locks taken by scans | [`scan`] |
+//! | Locks taken by writes, and duplicate key checks | [`write`](mod@write), [`foreign_key`] |
+//! | Commit and rollback of transactions and statements | [`end`] |
+//! | Access path selection | [`access`] |
+//! | Resuming a statement after a lock wait | [`run`], [`handler`] |
+//! | Stored procedures, functions and triggers | [`program`] |
 
 mod audit;
 mod database;

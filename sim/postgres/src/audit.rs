@@ -1,4 +1,5 @@
-//! What the explorer asks of a server about transactions and leftovers, beside running statements.
+//! Introspection for the explorer: open transactions, resources that sessions still hold, user
+//! tables and write traces.
 
 use std::sync::Arc;
 
@@ -13,17 +14,18 @@ use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
 
 impl Postgres {
-    /// The text of a prepared statement.
+    /// Returns the text of a prepared statement.
     pub(super) fn statement_sql(&self, statement: StatementId) -> Arc<str> {
         Arc::clone(&self.texts[statement.0 as usize])
     }
 
-    /// Whether a transaction block is open, failed or not.
+    /// Returns whether the session is in a transaction block, including a failed one.
     pub(super) fn is_in_transaction(&self, session: SessionId) -> bool {
         self.store.session(session).status() != TransactionStatus::Idle
     }
 
-    /// An open transaction, and advisory locks of the session.
+    /// Describes the resources that a session holds: an open transaction and session-level advisory
+    /// locks.
     pub(super) fn describe_held_resources(&self, session: SessionId) -> Vec<String> {
         let mut held = Vec::new();
         if self.is_in_transaction(session) {
@@ -34,7 +36,7 @@ impl Postgres {
             locks.push(match tag {
                 Tag::Advisory(AdvisoryKey::Big(key)) => format!("the advisory lock {key}"),
                 Tag::Advisory(AdvisoryKey::Pair(a, b)) => format!("the advisory lock ({a}, {b})"),
-                _ => "a lock of the session".to_owned(),
+                _ => "a session-level lock".to_owned(),
             });
         }
         locks.sort_unstable();
@@ -43,7 +45,7 @@ impl Postgres {
         held
     }
 
-    /// Tables that have rows of their own.
+    /// Returns the quoted names of the permanent tables that store rows, each prefixed with `ONLY`.
     pub(super) fn user_tables(&self) -> Vec<String> {
         let (schema, _) = self.store.catalog_unrecorded().view(None);
         let tables = schema.tables.values();
@@ -63,7 +65,7 @@ impl Postgres {
 }
 
 impl Store {
-    /// A row is deleted.
+    /// Traces the deletion of a row.
     pub(super) fn trace_delete(&mut self, session: SessionId, version: VersionId) {
         if self.world.trace.traces_rows() {
             let table = self.version(version).table.0;
@@ -79,7 +81,8 @@ impl Store {
         }
     }
 
-    /// Levels of a transaction are rolled back: what they did to these versions is undone.
+    /// Traces the changes to `versions` that are undone by rolling back nesting level `depth` and
+    /// deeper.
     pub(super) fn trace_undone(&mut self, session: SessionId, depth: u8, versions: &[VersionId]) {
         if !self.world.trace.traces_rows() {
             return;

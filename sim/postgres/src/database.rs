@@ -1,4 +1,5 @@
-//! The simulated server as the explorer sees it.
+//! The simulated server and its implementation of the `Database` trait, through which the explorer
+//! submits requests and drives server events.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,46 +31,47 @@ use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_sql_postgres::parse;
 use rowlock_sql_postgres::plan::types::Type;
 
-/// What a text was parsed to: its statements, or the syntax error.
+/// The result of parsing an SQL text: its statements or a syntax error.
 type Script = Result<Rc<[Rc<Parsed>]>, DbError>;
 
 /// A simulated PostgreSQL server with one database.
 #[derive(Clone, Debug)]
 pub struct Postgres {
     pub(super) store: Store,
-    /// Prepared texts; they are no part of the state.
+    /// The parsed prepared statements. Not part of the state.
     prepared: Vec<Script>,
-    /// Their texts.
+    /// The SQL text of each prepared statement.
     pub(super) texts: Vec<Arc<str>>,
     ids: FxHashMap<Arc<str>, StatementId>,
     scripts: FxHashMap<Arc<str>, Script>,
-    /// Notices as they are sent, for who wants them before the reply; no part of the state.
+    /// Notices in the order sent, for callers that need them before the result. Not part of the
+    /// state.
     outbox: FxHashMap<SessionId, Vec<Notice>>,
-    /// Notifications likewise.
+    /// Delivered notifications. Not part of the state.
     notifications: FxHashMap<SessionId, Vec<Message>>,
-    /// Whether anybody takes them.
+    /// Whether notices and notifications are retained for the caller.
     keeps_notices: bool,
-    /// See [`Database::shows_sessions`].
+    /// See [`Database::exposes_session_ids`].
     exposes_session_ids: bool,
-    /// Whoever sends the statement only asks whether there is a row.
+    /// Whether the caller only checks if the statement returns a row.
     pub(super) existence_only: bool,
     replies: ResultInterner,
-    /// That of the last request, for its memory.
+    /// The `Attempt` of the previous request, kept to reuse its allocations.
     spare_attempt: Option<Box<Attempt>>,
 }
 
-/// When the deadlock check of a waiting session is due.
+/// The time at which a waiting session's deadlock check is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeadlockTimer {
-    /// The session.
+    /// The waiting session.
     pub session: SessionId,
-    /// Its wait; waits are numbered by their beginning. Each is checked once.
+    /// The sequence number of the wait, assigned when it starts. Each wait is checked once.
     pub wait: u64,
-    /// `deadlock_timeout` after the wait began: microseconds since 1970.
+    /// The start of the wait plus `deadlock_timeout`, in microseconds since the Unix epoch.
     pub at_micros: i64,
 }
 
-/// Where the clock of a new server stands: 2030-01-01 00:00:00 UTC.
+/// The initial clock value of a new server: 2030-01-01 00:00:00 UTC.
 const START_MICROS: i64 = 1_893_456_000_000_000;
 
 impl Default for Postgres {
@@ -78,7 +80,7 @@ impl Default for Postgres {
     }
 }
 
-/// A request being carried out.
+/// A request that is being executed.
 struct ActiveRequest<'a> {
     request: &'a Request,
     replies: Vec<QueryResult>,
@@ -86,7 +88,8 @@ struct ActiveRequest<'a> {
 }
 
 impl Postgres {
-    /// An empty database on a server whose clock shows `now_micros`.
+    /// Creates a server with an empty database and its clock set to `now_micros` (microseconds
+    /// since the Unix epoch).
     pub fn new(now_micros: i64) -> Postgres {
         Postgres {
             store: Store::new(now_micros),
@@ -104,29 +107,29 @@ impl Postgres {
         }
     }
 
-    /// Keeps notices and notifications from now on, for [`take_notices`](Self::take_notices) and
+    /// Starts retaining notices and notifications for [`take_notices`](Self::take_notices) and
     /// [`take_notifications`](Self::take_notifications).
     pub fn keep_notices(&mut self) {
         self.keeps_notices = true;
     }
 
-    /// The notices that a session was sent since the last call, those of a statement that still
-    /// runs included.
+    /// Returns the notices sent to a session since the last call, including those of a statement
+    /// that is still running.
     pub fn take_notices(&mut self, session: SessionId) -> Vec<Notice> {
         self.outbox.remove(&session).unwrap_or_default()
     }
 
-    /// The notifications that a session was sent since the last call.
+    /// Returns the notifications sent to a session since the last call.
     pub fn take_notifications(&mut self, session: SessionId) -> Vec<Message> {
         self.notifications.remove(&session).unwrap_or_default()
     }
 
-    /// Whether some session was sent notifications that were not taken yet.
+    /// Returns whether any session has notifications that have not been taken.
     pub fn has_notifications(&self) -> bool {
         !self.notifications.is_empty()
     }
 
-    /// Sends notifications to those who listen and can hear them.
+    /// Delivers pending notifications to the listening sessions that can receive them.
     #[inline(never)]
     fn deliver_notifications(&mut self) {
         for (session, message) in self.store.take_deliverable_notifications() {
@@ -145,7 +148,7 @@ impl Postgres {
         }
     }
 
-    /// When the deadlock check of each waiting session is due, ascending by session.
+    /// Returns the deadlock timer of each waiting session, ordered by session.
     pub fn deadlock_timers(&self) -> Vec<DeadlockTimer> {
         let timer = |session: SessionId| {
             let state = self.store.session(session);
@@ -160,8 +163,8 @@ impl Postgres {
         self.sessions().filter_map(timer).collect()
     }
 
-    /// Instants after now at which a timer of the server goes off, deadlock checks left out.
-    /// Unsorted, may repeat.
+    /// Appends the future times at which a server timer fires, excluding deadlock checks. The times
+    /// are unsorted and may repeat.
     pub fn upcoming_timers(&self, out: &mut Vec<i64>) {
         let now = self.now_micros();
         for session in self.sessions() {
@@ -179,12 +182,13 @@ impl Postgres {
         }
     }
 
-    /// A text will be run later: keeps what it can see from now on.
+    /// Declares that `sql` will run later, so that the server tracks from now on all state that it
+    /// can observe.
     pub fn expect_text(&mut self, sql: &str) {
         self.scan_sql_text(sql);
     }
 
-    /// Notes what a text may show to whoever runs it.
+    /// Records which internal state an SQL text may expose.
     #[inline(never)]
     fn scan_sql_text(&mut self, sql: &str) {
         let sql = sql.to_ascii_lowercase();
@@ -196,7 +200,7 @@ impl Postgres {
         }
     }
 
-    /// The statements of a text, parsed once.
+    /// Parses an SQL text, caching the result.
     pub(super) fn script(&mut self, text: &str) -> Script {
         if let Some(script) = self.scripts.get(text) {
             return script.clone();
@@ -209,7 +213,8 @@ impl Postgres {
     #[inline(always)]
     fn drive_request(&mut self, session: SessionId, work: &mut ActiveRequest<'_>) -> Progress {
         if !work.attempt.fresh {
-            // Others have seen its transaction, which may end now: see `Store::leave_instant`.
+            // Other sessions have observed this transaction, which may end now. See
+            // `Store::record_start_time_dependency`.
             self.store.now_micros();
         }
         match self.run_request(session, work) {
@@ -221,7 +226,7 @@ impl Postgres {
         }
     }
 
-    /// A request cannot go on: its session keeps how far it has got.
+    /// Suspends a blocked or paused request and saves its progress in the session.
     #[inline(never)]
     fn suspend(
         &mut self,
@@ -251,7 +256,7 @@ impl Postgres {
         }
     }
 
-    /// A request has ended: the session is idle from now on.
+    /// Marks the session idle after a request has completed.
     #[inline(always)]
     fn mark_idle(&mut self, session: SessionId) {
         if self.store.tracks_views() {
@@ -322,7 +327,7 @@ impl Postgres {
         ))
     }
 
-    /// After a statement: an error undoes what it must.
+    /// Finishes a statement. On error, rolls back as much as the error requires.
     #[inline(always)]
     fn finish_statement_result(
         &mut self,
@@ -331,7 +336,7 @@ impl Postgres {
     ) -> Result<QueryResult, DbError> {
         if let Err(error) = &result {
             if error.code == errors::terminated().code {
-                // The session has terminated itself.
+                // The session terminated itself.
                 self.store.terminate_session(session, error.clone());
                 return result;
             }
@@ -382,7 +387,7 @@ impl Postgres {
                     return Ok(self.batch_response(session, replies, Some(error)));
                 }
             }
-            // Statements of one message have one `statement_timestamp()`.
+            // All statements of a message share one `statement_timestamp()`.
             attempt.reset(session, attempt.start_micros);
         }
         self.leave_implicit(session);
@@ -390,7 +395,7 @@ impl Postgres {
         Ok(self.batch_response(session, replies, None))
     }
 
-    /// The end of a message ends an implicit block that has no transaction.
+    /// Closes an implicit block that has no transaction at the end of a message.
     fn leave_implicit(&mut self, session: SessionId) {
         if self.store.session(session).block == BlockState::Implicit {
             self.store.session_mut(session).block = BlockState::Idle;
@@ -410,7 +415,8 @@ impl Postgres {
         }))
     }
 
-    /// The answer to a request that ends with an error while it waits.
+    /// Fails a waiting request with `error` and returns the response. A `fatal` error also ends the
+    /// session.
     fn fail_request(&mut self, session: SessionId, error: DbError, fatal: bool) -> Response {
         let pending = self.store.session(session).pending.clone();
         if fatal {
@@ -433,7 +439,8 @@ impl Postgres {
         }
     }
 
-    /// An error ends the wait of a statement inside a block that may catch it: the statement goes on.
+    /// Ends a lock wait with an error and resumes the statement, if it is in a block that may catch
+    /// the error. Returns `None` otherwise.
     fn fail_wait(&mut self, session: SessionId, error: &DbError) -> Option<Progress> {
         let pending = self.store.session(session).pending.as_ref()?;
         if !matches!(pending.waiting, WaitReason::Lock) || !pending.journal.may_catch() {
@@ -474,7 +481,7 @@ impl Postgres {
         self.drive_request(session, &mut work)
     }
 
-    /// The timers of a session: when each is due, and the error that it raises.
+    /// Returns the session's timers as tuples of due time, error, and whether the error is fatal.
     fn timers(&self, session: SessionId) -> Vec<(i64, DbError, bool)> {
         let state = self.store.session(session);
         let settings = state.settings.get();
@@ -510,7 +517,7 @@ impl Postgres {
         timers
     }
 
-    /// Something that the server does by itself.
+    /// Executes a server-initiated event.
     fn handle_event(&mut self, event: ServerEvent) -> Progress {
         self.store.record_view_write();
         match event {
@@ -530,11 +537,11 @@ impl Postgres {
                     self.store.reorder_queues(&orders);
                     Progress::Blocked
                 }
-                DeadlockCheck::None => panic!("session {} is in no deadlock", session.0),
+                DeadlockCheck::None => panic!("session {} is not deadlocked", session.0),
             },
             ServerEvent::Expire(session) => self.expire(session),
             ServerEvent::Route(session, _) => {
-                panic!("session {} goes through no pooler", session.0)
+                panic!("session {} does not use a pooler", session.0)
             }
         }
     }
@@ -542,7 +549,7 @@ impl Postgres {
     fn expire(&mut self, session: SessionId) -> Progress {
         let now = self.now_micros();
         let timers = self.timers(session);
-        // The earliest names the error; at the same time, the lock's.
+        // The earliest timer determines the error. On a tie, the lock timeout wins.
         let due = timers.into_iter().filter(|(at, ..)| *at <= now);
         let Some((_, error, fatal)) = due.min_by_key(|(at, ..)| *at) else {
             panic!("no timer of session {} is due", session.0)
@@ -557,7 +564,7 @@ impl Postgres {
         (0..self.store.session_count()).map(SessionId)
     }
 
-    /// The name of a relation, for messages.
+    /// Returns the name of a relation for use in messages.
     pub(super) fn relation_name(&self, rel: crate::RelId) -> String {
         let (schema, _) = self.store.catalog_unrecorded().view(None);
         schema
@@ -650,7 +657,7 @@ impl Database for Postgres {
         let state = self.store.session(session);
         assert!(
             state.pending.is_none(),
-            "session {} is given a request while it has one",
+            "session {} already has a request in flight",
             session.0
         );
         if let Some(error) = &state.terminated {
@@ -966,7 +973,7 @@ impl Backtrack for Postgres {
 
 impl Reduce for Postgres {
     fn has_verified_footprints(&self) -> bool {
-        // By `tests/reductions`.
+        // Verified by `tests/reductions`.
         true
     }
 
@@ -996,7 +1003,7 @@ impl Reduce for Postgres {
     }
 
     fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
-        // The bookkeeping of SERIALIZABLE is kept in an order that depends on sessions.
+        // The SSI state is stored in an order that depends on session IDs.
         (!self.store.ssi_in_use()).then(|| self.store.world.fingerprint_renamed(renaming))
     }
 
@@ -1034,8 +1041,8 @@ impl Reduce for Postgres {
     }
 }
 
-/// Whether a text may tell sessions apart. May be wrong in one direction only: a text that merely
-/// looks so makes symmetric states count apart.
+/// Returns whether an SQL text may distinguish sessions. The test is conservative: a false positive
+/// only keeps symmetric states from being merged.
 fn may_expose_sessions(sql: &str) -> bool {
     const SIGNS: [&str; 15] = [
         "backend",
@@ -1057,8 +1064,8 @@ fn may_expose_sessions(sql: &str) -> bool {
     SIGNS.iter().any(|sign| sql.contains(sign))
 }
 
-/// Whether a text may show or compare transaction ids or places of rows. May be wrong in one
-/// direction only: a text that merely looks so makes the fingerprint finer than necessary.
+/// Returns whether an SQL text may expose or compare transaction IDs or tuple locations. The test
+/// is conservative: a false positive only makes the fingerprint finer than necessary.
 fn may_expose_ids(sql: &str) -> bool {
     const SIGNS: [&str; 11] = [
         "pg_notification_queue",
@@ -1076,8 +1083,8 @@ fn may_expose_ids(sql: &str) -> bool {
     SIGNS.iter().any(|sign| sql.contains(sign))
 }
 
-/// Whether a text may look at views of the whole server; wrong in one direction only, as
-/// [`shows_numbers`].
+/// Returns whether an SQL text may read server-wide views. The test is conservative, like
+/// [`may_expose_ids`].
 fn may_read_system_views(sql: &str) -> bool {
     const SIGNS: [&str; 7] = [
         "pg_locks",
@@ -1086,7 +1093,7 @@ fn may_read_system_views(sql: &str) -> bool {
         "pgrowlocks",
         "blocking_pids",
         "session_is_blocked",
-        // What `CREATE INDEX CONCURRENTLY` waits for is a look at everybody.
+        // `CREATE INDEX CONCURRENTLY` inspects all sessions to decide which ones to wait for.
         "concurrently",
     ];
     SIGNS.iter().any(|sign| sql.contains(sign))

@@ -1,11 +1,12 @@
-//! PostgreSQL's errors, word for word: SQLSTATE, message, DETAIL and constraint name as a server of
-//! version 15 sends them. One function an error, so that a wording exists in one place.
+//! Constructors for PostgreSQL errors. The SQLSTATE, message, DETAIL and constraint name match a
+//! version 15 server exactly. There is one function per error, so that each wording exists in one
+//! place.
 
 use std::fmt::Display;
 
 use rowlock_model::DbError;
 
-/// 40001 of an UPDATE, DELETE or row lock that meets a version newer than its snapshot.
+/// 40001: an `UPDATE`, `DELETE` or row lock found a version newer than its snapshot.
 pub(crate) fn concurrent_update() -> DbError {
     DbError::postgres(
         "40001",
@@ -13,8 +14,8 @@ pub(crate) fn concurrent_update() -> DbError {
     )
 }
 
-/// 40001 of an UPDATE or DELETE whose row was deleted after its snapshot. (A row lock on such a row
-/// says "update".)
+/// 40001: the target row of an `UPDATE` or `DELETE` was deleted after the snapshot. A row lock on
+/// such a row reports "update" instead.
 pub(crate) fn concurrent_delete() -> DbError {
     DbError::postgres(
         "40001",
@@ -30,33 +31,33 @@ fn rw_dependency_failure(reason: String) -> DbError {
     .with_detail(format!("Reason code: {reason}"))
 }
 
-/// 40001 of SERIALIZABLE: the transaction itself is the pivot, found out during `what`.
+/// 40001 at SERIALIZABLE: the transaction was identified as the pivot during the named operation.
 pub(crate) fn serialization_pivot(what: &str) -> DbError {
     rw_dependency_failure(format!(
         "Canceled on identification as a pivot, during {what}."
     ))
 }
 
-/// 40001 of SERIALIZABLE: the reader has met a pivot that has committed already.
+/// 40001 at SERIALIZABLE: a read has a conflict out to a pivot that has already committed.
 pub(crate) fn serialization_old_pivot(xid: u32) -> DbError {
     rw_dependency_failure(format!(
         "Canceled on conflict out to pivot {xid}, during read."
     ))
 }
 
-/// 40001 of SERIALIZABLE: at a commit, the pivot is prepared already.
+/// 40001 at SERIALIZABLE: a commit has a conflict in from a pivot that is already prepared.
 pub(crate) fn serialization_prepared_pivot() -> DbError {
     rw_dependency_failure(
         "Canceled on commit attempt with conflict in from prepared pivot.".to_owned(),
     )
 }
 
-/// 40P01, with the edges of the cycle as DETAIL.
+/// 40P01: a deadlock. `detail` lists the edges of the cycle.
 pub(crate) fn deadlock_detected(detail: String) -> DbError {
     DbError::postgres("40P01", "deadlock detected").with_detail(detail)
 }
 
-/// 55P03 of `NOWAIT` on a row.
+/// 55P03: a row lock with `NOWAIT` is not available.
 pub(crate) fn row_lock_not_available(table: &str) -> DbError {
     DbError::postgres(
         "55P03",
@@ -64,7 +65,7 @@ pub(crate) fn row_lock_not_available(table: &str) -> DbError {
     )
 }
 
-/// 55P03 of `LOCK TABLE ... NOWAIT`.
+/// 55P03: the lock of `LOCK TABLE ... NOWAIT` is not available.
 pub(crate) fn table_lock_not_available(table: &str) -> DbError {
     DbError::postgres(
         "55P03",
@@ -72,22 +73,22 @@ pub(crate) fn table_lock_not_available(table: &str) -> DbError {
     )
 }
 
-/// 55P03 after `lock_timeout`.
+/// 55P03: `lock_timeout` expired.
 pub(crate) fn lock_timeout() -> DbError {
     DbError::postgres("55P03", "canceling statement due to lock timeout")
 }
 
-/// 57014 after `statement_timeout`.
+/// 57014: `statement_timeout` expired.
 pub(crate) fn statement_timeout() -> DbError {
     DbError::postgres("57014", "canceling statement due to statement timeout")
 }
 
-/// 57014 after `pg_cancel_backend`.
+/// 57014: the statement was canceled by `pg_cancel_backend`.
 pub(crate) fn canceled_by_user() -> DbError {
     DbError::postgres("57014", "canceling statement due to user request")
 }
 
-/// 57P01: `pg_terminate_backend`, or a kill from outside.
+/// 57P01: the session was terminated by `pg_terminate_backend` or killed externally.
 pub(crate) fn terminated() -> DbError {
     DbError::postgres(
         "57P01",
@@ -95,7 +96,7 @@ pub(crate) fn terminated() -> DbError {
     )
 }
 
-/// 25P03 after `idle_in_transaction_session_timeout`.
+/// 25P03: `idle_in_transaction_session_timeout` expired.
 pub(crate) fn idle_in_transaction_timeout() -> DbError {
     DbError::postgres(
         "25P03",
@@ -103,7 +104,7 @@ pub(crate) fn idle_in_transaction_timeout() -> DbError {
     )
 }
 
-/// 57P05 after `idle_session_timeout`.
+/// 57P05: `idle_session_timeout` expired.
 pub(crate) fn idle_session_timeout() -> DbError {
     DbError::postgres(
         "57P05",
@@ -111,7 +112,7 @@ pub(crate) fn idle_session_timeout() -> DbError {
     )
 }
 
-/// 25P02: everything but the end of the transaction is refused after an error.
+/// 25P02: after an error, all commands are rejected until the transaction ends.
 pub(crate) fn transaction_aborted() -> DbError {
     DbError::postgres(
         "25P02",
@@ -119,7 +120,7 @@ pub(crate) fn transaction_aborted() -> DbError {
     )
 }
 
-/// 25006: `command` (a tag such as `INSERT`) in a read-only transaction.
+/// 25006: `command` (a tag such as `INSERT`) is not allowed in a read-only transaction.
 pub(crate) fn read_only_transaction(command: &str) -> DbError {
     DbError::postgres(
         "25006",
@@ -127,7 +128,7 @@ pub(crate) fn read_only_transaction(command: &str) -> DbError {
     )
 }
 
-/// 25P01: `what` (`SAVEPOINT`, `LOCK TABLE`, ...) outside a transaction block.
+/// 25P01: a command such as `SAVEPOINT` or `LOCK TABLE` was used outside a transaction block.
 pub(crate) fn only_in_transaction_block(what: &str) -> DbError {
     DbError::postgres(
         "25P01",
@@ -135,7 +136,7 @@ pub(crate) fn only_in_transaction_block(what: &str) -> DbError {
     )
 }
 
-/// 25001: `what` inside a transaction block.
+/// 25001: the command cannot run inside a transaction block.
 pub(crate) fn not_in_transaction_block(what: &str) -> DbError {
     DbError::postgres(
         "25001",
@@ -180,7 +181,8 @@ pub(crate) fn no_savepoint(name: &str) -> DbError {
     DbError::postgres("3B001", format!("savepoint \"{name}\" does not exist"))
 }
 
-/// 23502: `row` is the failing row as the server prints it, without parentheses.
+/// 23502: a not-null violation. `row` is the failing row as the server prints it, without
+/// parentheses.
 pub(crate) fn not_null(table: &str, column: &str, row: &str) -> DbError {
     DbError::postgres(
         "23502",
@@ -191,7 +193,7 @@ pub(crate) fn not_null(table: &str, column: &str, row: &str) -> DbError {
     .with_detail(format!("Failing row contains ({row})."))
 }
 
-/// 23514: `row` is the failing row as the server prints it, without parentheses.
+/// 23514: a check violation. `row` is the failing row as the server prints it, without parentheses.
 pub(crate) fn check(table: &str, constraint: &str, row: &str) -> DbError {
     DbError::postgres(
         "23514",
@@ -201,13 +203,13 @@ pub(crate) fn check(table: &str, constraint: &str, row: &str) -> DbError {
     .with_constraint(constraint)
 }
 
-/// XX000: a row of the catalogue that was waited for was changed, or is not there any more.
+/// XX000: a catalog row was updated or deleted while the statement waited for it.
 pub(crate) fn concurrent_change(still_exists: bool) -> DbError {
     let what = if still_exists { "updated" } else { "deleted" };
     DbError::postgres("XX000", format!("tuple concurrently {what}"))
 }
 
-/// 23505 of an index whose key is not told.
+/// 23505: a unique violation without the DETAIL that shows the key.
 pub(crate) fn unique_without_key(constraint: &str) -> DbError {
     DbError {
         detail: None,
@@ -215,7 +217,7 @@ pub(crate) fn unique_without_key(constraint: &str) -> DbError {
     }
 }
 
-/// 23505: `columns` and `values` are comma-separated lists.
+/// 23505: a unique violation. `columns` and `values` are comma-separated lists.
 pub(crate) fn unique(constraint: &str, columns: &str, values: &str) -> DbError {
     DbError::postgres(
         "23505",
@@ -225,7 +227,7 @@ pub(crate) fn unique(constraint: &str, columns: &str, values: &str) -> DbError {
     .with_constraint(constraint)
 }
 
-/// 23P01: a row that another one excludes.
+/// 23P01: an exclusion constraint violation.
 pub(crate) fn exclusion_violation(
     constraint: &str,
     columns: &str,
@@ -242,7 +244,7 @@ pub(crate) fn exclusion_violation(
     .with_constraint(constraint)
 }
 
-/// 23505 of `CREATE UNIQUE INDEX` on a table with duplicates.
+/// 23505: `CREATE UNIQUE INDEX` found duplicate keys.
 pub(crate) fn unique_build(index: &str, columns: &str, values: &str) -> DbError {
     DbError::postgres(
         "23505",
@@ -252,7 +254,7 @@ pub(crate) fn unique_build(index: &str, columns: &str, values: &str) -> DbError 
     .with_constraint(index)
 }
 
-/// 23503 of the referencing side: the parent does not exist.
+/// 23503 on the referencing side: the referenced row does not exist.
 pub(crate) fn foreign_key_missing(
     table: &str,
     constraint: &str,
@@ -272,7 +274,7 @@ pub(crate) fn foreign_key_missing(
     .with_constraint(constraint)
 }
 
-/// 23503 of the referenced side: a child still points at the row.
+/// 23503 on the referenced side: the row is still referenced.
 pub(crate) fn foreign_key_still_referenced(
     parent: &str,
     constraint: &str,
@@ -292,7 +294,7 @@ pub(crate) fn foreign_key_still_referenced(
     .with_constraint(constraint)
 }
 
-/// 21000: ON CONFLICT DO UPDATE meets a row that the same command has inserted or updated.
+/// 21000: `ON CONFLICT DO UPDATE` found a row that the same command inserted or updated.
 pub(crate) fn upsert_twice() -> DbError {
     DbError::postgres(
         "21000",
@@ -300,7 +302,7 @@ pub(crate) fn upsert_twice() -> DbError {
     )
 }
 
-/// 21000: a scalar sub-select returned more than one row.
+/// 21000: a scalar subquery returned more than one row.
 pub(crate) fn more_than_one_row() -> DbError {
     DbError::postgres(
         "21000",
@@ -308,7 +310,7 @@ pub(crate) fn more_than_one_row() -> DbError {
     )
 }
 
-/// 27000: the row was changed by a trigger or foreign key action of the current command itself.
+/// 27000: the row was already modified by a trigger or foreign key action of the current command.
 pub(crate) fn modified_by_current_command(verb: &str) -> DbError {
     DbError::postgres(
         "27000",
@@ -323,12 +325,12 @@ pub(crate) fn undefined_table(name: &str) -> DbError {
     DbError::postgres("42P01", format!("relation \"{name}\" does not exist"))
 }
 
-/// 42809: the relation is no sequence.
+/// 42809: the relation is not a sequence.
 pub(crate) fn not_a_sequence(name: &str) -> DbError {
     DbError::postgres("42809", format!("\"{name}\" is not a sequence"))
 }
 
-/// 42501: the role may not do this with a `kind` of thing.
+/// 42501: the role lacks the required privilege on an object of type `kind`.
 pub(crate) fn permission_denied(kind: &str, name: &str) -> DbError {
     DbError::postgres("42501", format!("permission denied for {kind} {name}"))
 }
@@ -338,12 +340,12 @@ pub(crate) fn undefined_role(name: &str) -> DbError {
     DbError::postgres("42704", format!("role \"{name}\" does not exist"))
 }
 
-/// 42P07: the relation exists already.
+/// 42P07: the relation already exists.
 pub(crate) fn duplicate_table(name: &str) -> DbError {
     DbError::postgres("42P07", format!("relation \"{name}\" already exists"))
 }
 
-/// 42710: the type exists.
+/// 42710: the type already exists.
 pub(crate) fn duplicate_type(name: &str) -> DbError {
     DbError::postgres("42710", format!("type \"{name}\" already exists"))
 }
@@ -359,7 +361,7 @@ pub(crate) fn unknown_setting(name: &str) -> DbError {
     )
 }
 
-/// 22023: the value does not suit the setting.
+/// 22023: the value is invalid for the setting.
 pub(crate) fn invalid_setting(name: &str, value: impl Display) -> DbError {
     DbError::postgres(
         "22023",
@@ -367,7 +369,7 @@ pub(crate) fn invalid_setting(name: &str, value: impl Display) -> DbError {
     )
 }
 
-/// 2200H: the sequence has no next value.
+/// 2200H: the sequence has reached its maximum value.
 pub(crate) fn sequence_exhausted(name: &str, maximum: i64) -> DbError {
     DbError::postgres(
         "2200H",
@@ -388,7 +390,7 @@ pub(crate) fn lastval_undefined() -> DbError {
     DbError::postgres("55000", "lastval is not yet defined in this session")
 }
 
-/// 23503 of `MATCH FULL`.
+/// 23503: a `MATCH FULL` foreign key mixes null and non-null values.
 pub(crate) fn foreign_key_mixed_nulls(table: &str, constraint: &str) -> DbError {
     DbError::postgres(
         "23503",
@@ -400,7 +402,7 @@ pub(crate) fn foreign_key_mixed_nulls(table: &str, constraint: &str) -> DbError 
     .with_constraint(constraint)
 }
 
-/// 2201W, 2201X: a negative `LIMIT` or `OFFSET` (`what`).
+/// 2201W or 2201X: `LIMIT` or `OFFSET` is negative.
 pub(crate) fn negative_count(what: &str) -> DbError {
     DbError::postgres(
         if what == "LIMIT" { "2201W" } else { "2201X" },
@@ -408,7 +410,7 @@ pub(crate) fn negative_count(what: &str) -> DbError {
     )
 }
 
-/// 2200H: a descending sequence has no next value.
+/// 2200H: a descending sequence has reached its minimum value.
 pub(crate) fn sequence_reached_minimum(name: &str, minimum: i64) -> DbError {
     DbError::postgres(
         "2200H",
@@ -437,10 +439,10 @@ pub(crate) fn undefined_constraint(name: &str) -> DbError {
     DbError::postgres("42704", format!("constraint \"{name}\" does not exist"))
 }
 
-/// What `NOTIFY` refuses: no channel, a long name, a long payload.
+/// Validates the channel and payload of `NOTIFY`.
 ///
 /// # Errors
-/// 22023.
+/// Returns 22023 if the channel name is empty or too long, or if the payload is too long.
 pub(crate) fn check_notification(channel: &str, payload: &str) -> Result<(), DbError> {
     let message = match (channel.len(), payload.len()) {
         (0, _) => "channel name cannot be empty",
@@ -464,7 +466,7 @@ pub(crate) fn constraint_not_deferrable(name: &str) -> DbError {
     DbError::postgres("42809", format!("constraint \"{name}\" is not deferrable"))
 }
 
-/// 22023: the identifier of a transaction to be prepared.
+/// 22023: the identifier of a prepared transaction is too long.
 pub(crate) fn long_identifier(identifier: &str) -> DbError {
     DbError::postgres(
         "22023",
@@ -472,7 +474,7 @@ pub(crate) fn long_identifier(identifier: &str) -> DbError {
     )
 }
 
-/// 42710: a transaction is prepared under this identifier already.
+/// 42710: a prepared transaction with this identifier already exists.
 pub(crate) fn identifier_in_use(identifier: &str) -> DbError {
     DbError::postgres(
         "42710",
@@ -480,12 +482,12 @@ pub(crate) fn identifier_in_use(identifier: &str) -> DbError {
     )
 }
 
-/// 53200: `max_prepared_transactions`.
+/// 53200: `max_prepared_transactions` is exceeded.
 pub(crate) fn too_many_prepared() -> DbError {
     DbError::postgres("53200", "maximum number of prepared transactions reached")
 }
 
-/// 0A000: what a transaction says to others cannot be prepared.
+/// 0A000: a transaction that ran `LISTEN`, `UNLISTEN` or `NOTIFY` cannot be prepared.
 pub(crate) fn prepare_with_notifications() -> DbError {
     DbError::postgres(
         "0A000",
@@ -493,7 +495,8 @@ pub(crate) fn prepare_with_notifications() -> DbError {
     )
 }
 
-/// 0A000: an advisory key is locked at session level and at transaction level.
+/// 0A000: a transaction that holds the same advisory lock at session and transaction level cannot
+/// be prepared.
 pub(crate) fn prepare_with_both_locks() -> DbError {
     DbError::postgres(
         "0A000",
@@ -525,12 +528,13 @@ pub(crate) fn wrong_parameter_count(name: &str) -> DbError {
     )
 }
 
-/// 2F005: a function in PL/pgSQL came to its end.
+/// 2F005: a PL/pgSQL function ended without `RETURN`.
 pub(crate) fn no_return() -> DbError {
     DbError::postgres("2F005", "control reached end of function without RETURN")
 }
 
-/// 0A000: what `refused` says about a read-only transaction, about a function that is not volatile.
+/// 0A000: a command is not allowed in a non-volatile function. The command name is taken from the
+/// given read-only transaction error.
 pub(crate) fn not_allowed_in_non_volatile(read_only_error: &DbError) -> DbError {
     let command = read_only_error
         .message
@@ -543,14 +547,14 @@ pub(crate) fn not_allowed_in_non_volatile(read_only_error: &DbError) -> DbError 
     )
 }
 
-/// 0A000: `ON CONFLICT DO UPDATE` would take the row into another partition.
+/// 0A000: `ON CONFLICT DO UPDATE` would move the row to another partition.
 pub(crate) fn upsert_changes_partition() -> DbError {
     DbError::postgres("0A000", "invalid ON UPDATE specification").with_detail(
         "The result tuple would appear in a different partition than the original tuple.",
     )
 }
 
-/// 40001: the row is in another partition now.
+/// 40001: the row was concurrently moved to another partition.
 pub(crate) fn moved_to_another_partition() -> DbError {
     DbError::postgres(
         "40001",

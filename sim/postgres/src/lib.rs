@@ -1,7 +1,7 @@
-//! PostgreSQL 15.
+//! A deterministic simulator of PostgreSQL 15.
 //!
-//! The lower half, [`Store`], keeps rows, transactions and locks; see the `README.md` of this crate
-//! for its rules. The upper half runs statements on it.
+//! The lower layer, [`Store`], manages rows, transactions and locks. Its rules are described in
+//! this crate's `README.md`. The upper layer executes SQL statements on the store.
 
 mod audit;
 mod database;
@@ -42,6 +42,6 @@ pub use self::txn::two_phase::Prepared;
 pub use self::txn::xact::{Level, Owner, Xact};
 pub use rowlock_sql_postgres::plan::catalog::RelationId as RelId;
 
-/// A transaction id. Handed out at a transaction's or savepoint's first write.
+/// A transaction ID, assigned at the first write of a transaction or subtransaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Xid(pub u32);

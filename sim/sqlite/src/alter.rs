@@ -1,4 +1,5 @@
-//! `ALTER TABLE`: the texts that `sqlite_master` keeps are changed and read again, as SQLite does it.
+//! Implements `ALTER TABLE` as SQLite does, by editing the SQL text stored in `sqlite_master` and
+//! parsing it again.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ use rowlock_sql_mysql_sqlite::plan::expr::{Expr, Unary};
 use rowlock_sql_mysql_sqlite::plan::{Ddl, PlanKind, Redefinition};
 use rowlock_sql_mysql_sqlite::value::truth;
 
-/// What SQLite takes for a constant default of a column that is added: a literal, with a sign or a cast.
+/// Returns whether SQLite accepts `expr` as the constant default of an added column: a literal,
+/// optionally with a sign or a cast.
 fn is_literal(expr: &Expr) -> bool {
     match expr {
         Expr::Const(_) => true,
@@ -30,7 +32,8 @@ fn is_literal(expr: &Expr) -> bool {
     }
 }
 
-/// An error in a text that was read again: `error in view v after drop column: no such column: z`.
+/// Adds the schema entry to an error from reparsing, as in `error in view v after drop column: no
+/// such column: z`.
 fn with_entry_context(entry: &SchemaEntry, after: &str, stop: Stop) -> Stop {
     match stop {
         Stop::Error(error) if error.class != ErrorClass::Unsupported => {
@@ -61,7 +64,7 @@ impl Exec<'_> {
         }
     }
 
-    /// What a stored text defines.
+    /// Parses and binds a stored definition.
     pub(super) fn reparse(&self, text: &str) -> Result<Ddl, Stop> {
         let mut parsed = rowlock_sql_mysql_sqlite::parse(text, Dialect::Sqlite).into_iter();
         let Some(parsed) = parsed.next() else {
@@ -69,12 +72,12 @@ impl Exec<'_> {
         };
         match rowlock_sql_mysql_sqlite::bind(&parsed?, &self.image, &[])?.kind {
             PlanKind::Ddl(ddl) => Ok(*ddl),
-            other => panic!("a stored text is a change of the schema, not {other:?}"),
+            other => panic!("a stored definition should be DDL, not {other:?}"),
         }
     }
 
-    /// Reads the texts of a table and of its indexes again. `after` says in messages what was changed;
-    /// without it they are as if the text had been written so.
+    /// Rebuilds a table and its indexes from their stored SQL. `after` names the change in error
+    /// messages. Without it, errors read as if the edited text had been submitted directly.
     fn reload(&mut self, old: &Table, name: &str, after: Option<&str>) -> Result<Arc<Table>, Stop> {
         let entries = self.image.schema.entries.clone();
         let own = |entry: &&SchemaEntry| {
@@ -98,7 +101,7 @@ impl Exec<'_> {
                     grown.indexes.push(*index);
                     grown
                 }
-                other => panic!("a table or an index, not {other:?}"),
+                other => panic!("expected a table or an index, not {other:?}"),
             };
             changed.id = old.id;
             changed.temporary = old.temporary;
@@ -106,13 +109,13 @@ impl Exec<'_> {
             let schema = &self.image.schema;
             table = match schema.table_in(name, old.temporary) {
                 Some(table) => Arc::clone(table),
-                None => panic!("{name} was put there just now"),
+                None => panic!("table {name} was just stored"),
             };
         }
         Ok(table)
     }
 
-    /// Views have to be right before and after a change.
+    /// Checks that all views still bind. They must be valid both before and after a change.
     fn check_views(&self, after: &str) -> Result<(), Stop> {
         for entry in &self.image.schema.entries {
             if entry.kind == "view"
@@ -125,7 +128,7 @@ impl Exec<'_> {
                 let mut parsed =
                     rowlock_sql_mysql_sqlite::parse(&view.query, Dialect::Sqlite).into_iter();
                 let Some(Ok(parsed)) = parsed.next() else {
-                    panic!("the query of a view cannot be read again")
+                    panic!("the stored query of a view does not parse")
                 };
                 rowlock_sql_mysql_sqlite::bind(&parsed, &self.image, &[])
                     .map_err(|error| with_entry_context(entry, after, error.into()))?;
@@ -145,7 +148,7 @@ impl Exec<'_> {
             };
             let Some(changed) = change(entry, text) else {
                 let (kind, name) = (entry.kind, &entry.name);
-                let what = format!("renaming what the {kind} {name} may mention");
+                let what = format!("renaming an object that the {kind} {name} may reference");
                 return Err(DbError::unsupported(what, None).into());
             };
             entry.sql = Some(changed.into());
@@ -181,7 +184,7 @@ impl Exec<'_> {
             return Err(sql_error(format!("Cannot add a {kind} column")));
         }
         let rows = self.image.data(table.id).rows.clone();
-        // The rows that are there are not written: they get the default when they are read.
+        // SQLite does not rewrite existing rows. They get the default when they are read.
         let mut value = Value::Null;
         if !rows.is_empty() && column.generated.is_none() {
             let refers = changed.foreign_keys.len() > table.foreign_keys.len();
@@ -286,7 +289,7 @@ impl Exec<'_> {
                 Some(rewrite::rename_index_column(text, (from, to), quoted))
             }
             "index" => Some(text.to_owned()),
-            // Whose column it is would have to be resolved.
+            // Renaming here would require resolving which table the column belongs to.
             _ => (!rewrite::mentions(text, from)).then(|| text.to_owned()),
         })?;
         self.reload_all(" after rename")
@@ -324,7 +327,7 @@ impl Exec<'_> {
         self.reload_all(" after rename")
     }
 
-    /// Reads everything again: names in it may have changed.
+    /// Reparses all stored definitions, since names in them may have changed.
     fn reload_all(&mut self, after: &str) -> Result<(), Stop> {
         let tables: Vec<Arc<Table>> = self.image.schema.tables.values().cloned().collect();
         for table in tables {
@@ -338,7 +341,7 @@ impl Exec<'_> {
             match entry.kind {
                 "trigger" => {
                     let Ddl::CreateTrigger { trigger, .. } = self.reparse(text)? else {
-                        panic!("the text of a trigger is one")
+                        panic!("the stored text of a trigger should define a trigger")
                     };
                     let triggers = &mut self.schema_mut().triggers;
                     if let Some(old) = triggers.iter_mut().find(|t| t.name == trigger.name) {
@@ -347,7 +350,7 @@ impl Exec<'_> {
                 }
                 "view" => {
                     let Ddl::CreateView { view, .. } = self.reparse(text)? else {
-                        panic!("the text of a view is one")
+                        panic!("the stored text of a view should define a view")
                     };
                     let lower = view.name.to_ascii_lowercase();
                     self.schema_mut().views.insert(lower, view);

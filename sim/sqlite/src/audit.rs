@@ -1,4 +1,4 @@
-//! What the explorer asks of a database about transactions and leftovers, beside running statements.
+//! Provides the explorer with information about transactions, held locks and tables.
 
 use std::sync::Arc;
 
@@ -9,17 +9,18 @@ use crate::session::Lock;
 use rowlock_engine::database::StatementId;
 
 impl Sqlite {
-    /// The text of a prepared statement.
+    /// Returns the text of a prepared statement.
     pub(super) fn statement_text(&self, statement: StatementId) -> Arc<str> {
         Arc::clone(&self.texts[statement.0 as usize])
     }
 
-    /// Whether a transaction is open.
+    /// Returns whether the session has an open transaction.
     pub(super) fn is_in_transaction(&self, session: SessionId) -> bool {
         self.session(session).in_transaction
     }
 
-    /// An open transaction, or the lock that outlasts one.
+    /// Describes the resources that a session holds: an open transaction, or a lock that outlives
+    /// one.
     pub(super) fn resources_held_by(&self, session: SessionId) -> Vec<String> {
         match self.is_in_transaction(session) {
             true => vec!["an open transaction".to_owned()],
@@ -30,7 +31,7 @@ impl Sqlite {
         }
     }
 
-    /// The number of the commit whose image a session reads.
+    /// Returns the number of the commit whose image the session reads.
     pub(super) fn snapshot_number(&self, session: SessionId) -> u64 {
         let snapshot = &self.session(session).snapshot;
         snapshot
@@ -38,7 +39,7 @@ impl Sqlite {
             .map_or(self.file().version, |(_, number)| *number)
     }
 
-    /// The tables of the committed schema.
+    /// Returns the quoted names of the non-temporary tables in the committed schema.
     pub(super) fn user_tables(&self) -> Vec<String> {
         let tables = self.file().image.schema.tables.values();
         tables

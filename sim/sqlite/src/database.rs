@@ -1,4 +1,4 @@
-//! The simulated file as the explorer sees it: one connection is one session.
+//! Implements the `Database` trait for the simulated SQLite file. Each connection is one session.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::plan::PlanKind;
 
-/// A request being carried out.
+/// The progress of a request that is being executed.
 struct RequestState {
     request: Request,
     replies: Vec<QueryResult>,
@@ -40,7 +40,7 @@ struct RequestState {
     since_micros: Option<i64>,
 }
 
-/// The statements of a text, up to the first syntax error.
+/// The parsed statements of a text, up to the first syntax error.
 pub(super) type Script = Rc<[Result<Rc<Parsed>, DbError>]>;
 
 impl Sqlite {
@@ -72,7 +72,7 @@ impl Sqlite {
         }
     }
 
-    /// `Err` is what it waits for.
+    /// Runs a request. `Err` holds the lock that it must wait for.
     fn run_request(
         &mut self,
         session: SessionId,
@@ -118,7 +118,7 @@ impl Sqlite {
         }
     }
 
-    /// One statement, or what is left of it after a wait.
+    /// Runs one statement, or its remainder after a wait.
     fn run_one(
         &mut self,
         session: SessionId,
@@ -155,19 +155,19 @@ impl Sqlite {
         self.drive_request(session, request_state)
     }
 
-    /// The busy timeout of a waiting connection has run out.
+    /// Handles the expiry of a waiting connection's busy timeout.
     fn expire(&mut self, session: SessionId) -> Progress {
         let Some(pending) = self.session_mut(session).pending.take() else {
-            panic!("session {} waits for nothing", session.0)
+            panic!("session {} is not waiting", session.0)
         };
-        // A statement that is a transaction of its own is undone; so is BEGIN EXCLUSIVE, which holds
-        // a lock already. A transaction stays open, also after a COMMIT that was busy.
+        // An autocommit statement is rolled back, as is BEGIN EXCLUSIVE, which already holds a
+        // lock. An explicit transaction stays open, even after a busy COMMIT.
         if !self.session(session).in_transaction {
             self.rollback(session);
         }
         let pending = Rc::unwrap_or_clone(pending);
         if let LockRequest::Checkpoint(_) = pending.lock_request {
-            // It ends as far as it came, and says that somebody was in the way.
+            // A checkpoint stops where it is and reports that it was blocked.
             self.session_mut(session).checkpoint_timed_out = true;
             self.session_mut(session).pending = Some(Rc::new(pending));
             return self.resume(session);
@@ -182,14 +182,14 @@ impl Sqlite {
         })
     }
 
-    /// When the busy timeout of a waiting connection runs out.
+    /// Returns the time at which a waiting connection's busy timeout expires.
     fn deadline(&self, session: SessionId) -> Option<i64> {
         let state = self.session(session);
         let pending = state.pending.as_ref()?;
         Some(pending.since_micros + state.settings.busy_timeout_ms * 1_000)
     }
 
-    /// A waiting connection would get what it polls for.
+    /// Returns whether a waiting connection would now get the lock that it polls for.
     fn is_ready(&self, session: SessionId) -> bool {
         let state = self.session(session);
         let Some(pending) = &state.pending else {
@@ -197,7 +197,7 @@ impl Sqlite {
         };
         let free = |need| self.blockers(session, need).is_empty();
         match pending.lock_request {
-            // Who writes begins to read first.
+            // A writer acquires a read lock first.
             LockRequest::Write => free(LockRequest::Read) && free(LockRequest::Write),
             need => free(need),
         }
@@ -259,7 +259,7 @@ impl Database for Sqlite {
         }
         assert!(
             !self.is_busy(session),
-            "session {} is given a request while it has one",
+            "session {} received a request while another is in flight",
             session.0
         );
         if let Some(error) = &self.session(session).gone {
@@ -285,10 +285,10 @@ impl Database for Sqlite {
             ServerEvent::Resume(session) => self.resume(session),
             ServerEvent::Expire(session) => self.expire(session),
             ServerEvent::Continue(session) | ServerEvent::Route(session, _) => {
-                panic!("session {} does not pause", session.0)
+                panic!("session {} is not paused", session.0)
             }
             ServerEvent::Deadlock(session) => {
-                panic!("SQLite detects no deadlock, of session {}", session.0)
+                panic!("SQLite has no deadlock detection (session {})", session.0)
             }
         }
     }
@@ -449,7 +449,7 @@ impl Audit for Sqlite {
             [Err(error), ..] => return Err(error.clone()),
             _ => {
                 return Err(DbError::unsupported(
-                    "a property of several statements",
+                    "a property with several statements",
                     None,
                 ));
             }
@@ -460,14 +460,14 @@ impl Audit for Sqlite {
             return Err(DbError::unsupported("a property that changes data", None));
         }
         let (now, settings) = (self.now(), Settings::default());
-        // Nobody's session asks: what is drawn here is drawn by no other.
+        // The query belongs to no session, so it uses a random stream of its own.
         let drawn = (SessionId(u8::MAX), 0);
         let counts = Counts::default();
         let mut exec = Exec::new((*image).clone(), args, now, settings, counts, drawn);
         match Executor::new(&mut exec, Dialect::Sqlite).run(&plan) {
             Ok(outcome) => Ok(outcome.rows),
             Err(Stop::Error(error)) => Err(*error),
-            Err(Stop::Wait) => panic!("a query of SQLite does not wait"),
+            Err(Stop::Wait) => panic!("a read-only SQLite query never waits"),
         }
     }
 
@@ -532,7 +532,7 @@ impl Backtrack for Sqlite {
 
 impl Reduce for Sqlite {
     fn has_verified_footprints(&self) -> bool {
-        // By the random programs of `tests/reductions`.
+        // Verified by the random programs in `tests/reductions`.
         true
     }
 
@@ -586,7 +586,7 @@ impl Reduce for Sqlite {
 }
 
 impl Sqlite {
-    /// Programs that ask for counts can see them, and then they belong to the state.
+    /// Makes the counters part of the fingerprint if a statement may observe them.
     fn track_counter_reads(&mut self, text: &str) {
         let lower = text.to_ascii_lowercase();
         let names = [
@@ -601,7 +601,8 @@ impl Sqlite {
         }
     }
 
-    /// Times to come that stand in rows as texts, as `datetime()` writes them: leases that expire.
+    /// Collects future timestamps stored in rows, such as lease expiries. They may be integers or
+    /// text in the format of `datetime()`.
     fn collect_row_timestamps(&self, now: i64, out: &mut Vec<i64>) {
         let image = &self.file().image;
         for table in image.schema.tables.values() {
@@ -619,9 +620,9 @@ impl Sqlite {
     }
 }
 
-/// SQLite has no type for instants: programs keep them as numbers, seconds, milliseconds or
-/// microseconds since 1970. A number that is one of these within the next day is taken for one; if it
-/// is none, the clock moves once more often than it had to.
+/// Interprets an integer as a timestamp within the next day, if possible. SQLite has no timestamp
+/// type, so programs store seconds, milliseconds or microseconds since 1970. A false match only
+/// causes an unnecessary clock advance.
 fn as_timestamp(number: i64, now: i64) -> Option<i64> {
     const DAY_MICROS: i64 = 24 * 3_600 * 1_000_000;
     let units = [1_000_000, 1_000, 1];
@@ -629,5 +630,5 @@ fn as_timestamp(number: i64, now: i64) -> Option<i64> {
     timestamps.find(|at| *at > now && *at <= now + DAY_MICROS)
 }
 
-/// A text and its number.
+/// Maps SQL text to its prepared statement id.
 pub(super) type StatementIds = rustc_hash::FxHashMap<Arc<str>, StatementId>;

@@ -1,4 +1,4 @@
-//! Changes of the schema, which are part of the transaction like any other.
+//! Implements DDL statements. In SQLite they are transactional like any other write.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,8 +22,9 @@ pub(super) fn sql_error(message: impl Into<String>) -> Stop {
     errors::sqlite(1, message).into()
 }
 
-/// Whether there is nothing to write, as the names are: `Some(true)` where that is as it should be (`IF
-/// [NOT] EXISTS`), `Some(false)` where it is an error.
+/// Determines from the names alone whether a DDL statement has nothing to write. Returns
+/// `Some(true)` for a no-op (`IF [NOT] EXISTS`), `Some(false)` for an error, and `None` if it must
+/// run.
 pub(super) fn precheck(schema: &Schema, ddl: &Ddl) -> Option<bool> {
     let lower = |name: &str| name.to_ascii_lowercase();
     let is_view = |name: &str| schema.views.contains_key(&lower(name));
@@ -84,7 +85,7 @@ pub(super) fn precheck(schema: &Schema, ddl: &Ddl) -> Option<bool> {
     writes_nothing.then_some(*is_allowed)
 }
 
-/// The text of a table that was made from a query.
+/// Generates the stored SQL of a table made by `CREATE TABLE ... AS SELECT`.
 fn create_table_sql(table: &Table) -> String {
     let plain = |name: &str| {
         let mut letters = name.chars();
@@ -194,7 +195,8 @@ impl Exec<'_> {
         }
     }
 
-    /// Something with this name exists already, in the file or among the temporary tables.
+    /// Returns the error message if the name is already used in the main or, if `temporary` is set,
+    /// the temporary schema.
     pub(super) fn name_conflict(&self, name: &str, temporary: bool) -> Option<String> {
         let lower = name.to_ascii_lowercase();
         if self.image.schema.table_in(name, temporary).is_some() {
@@ -306,7 +308,8 @@ impl Exec<'_> {
             keys.any(|key| key.parent.eq_ignore_ascii_case(name))
         };
         if self.settings.foreign_keys && self.image.schema.tables.values().any(is_parent) {
-            // As if its rows were deleted: children go along, or refuse. No trigger fires.
+            // Dropping acts like deleting all rows: foreign key actions cascade or fail. No trigger
+            // fires.
             let rowids: Vec<i64> = self.image.data(table.id).rows.keys().copied().collect();
             for rowid in rowids {
                 self.delete_row(&table, rowid)?;
@@ -359,7 +362,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// No two rows may agree in the keys of a new unique index.
+    /// Checks that no two existing rows have the same key in a new unique index.
     fn check_unique(&mut self, table: &Table, index: &Index) -> Result<(), Stop> {
         if !index.unique {
             return Ok(());

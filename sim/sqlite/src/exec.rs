@@ -1,4 +1,5 @@
-//! One statement over one image: rows, constraints, conflicts.
+//! Executes one statement on a database image: reads and writes rows, checks constraints and
+//! resolves conflicts.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -34,11 +35,11 @@ use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time};
 use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
 use rowlock_sql_mysql_sqlite::value::{as_int_truncated, compare, sqlite_text, truth};
 
-/// Milliseconds from the beginning of Julian days to 1970-01-01.
+/// The number of milliseconds from Julian day 0 to 1970-01-01.
 const EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
 
-/// What a statement works on. It is given an image and changes it; whoever gave it decides what
-/// becomes of it.
+/// The execution context of a statement. It modifies its own image, and the caller decides whether
+/// to keep the result.
 #[derive(Debug)]
 pub(super) struct Exec<'a> {
     pub(super) image: Image,
@@ -46,28 +47,28 @@ pub(super) struct Exec<'a> {
     pub(super) now_micros: i64,
     pub(super) settings: Settings,
     pub(super) counts: Counts,
-    /// Whose statement it is, and how many random numbers that session was given.
+    /// The session that runs the statement, and how many random numbers it has drawn.
     pub(super) drawn: (SessionId, u64),
-    /// What the constraint that refused asks for.
+    /// The conflict resolution of the constraint that failed.
     pub(super) conflict_action: Option<ConflictAction>,
     /// Tables read and written.
     pub(super) reads: BTreeSet<TableId>,
     pub(super) writes: BTreeSet<TableId>,
-    /// The clock was read.
+    /// Whether the statement read the clock.
     pub(super) read_clock: bool,
-    /// How deep actions of foreign keys are nested.
+    /// The nesting depth of foreign key actions.
     pub(super) depth: u32,
-    /// What it reads and writes, if somebody wants to know.
+    /// The recorder of row reads and writes, if tracing is enabled.
     pub(super) tracing: Option<StatementTrace>,
-    /// Rows that the statement has written so far.
+    /// The number of rows that the statement has written so far.
     pub(super) rows_written: i64,
-    /// The triggers that run, outermost first.
+    /// The running triggers, outermost first.
     pub(super) firing: Vec<Arc<str>>,
-    /// A trigger ended with `RAISE(IGNORE)`.
+    /// Whether a trigger ended with `RAISE(IGNORE)`.
     pub(super) ignored: bool,
 }
 
-/// A scan: the rowids in their order, and how many are read.
+/// A scan: the rowids in scan order, and the current position.
 #[derive(Debug)]
 pub(super) struct Cursor {
     table: TableId,
@@ -75,7 +76,7 @@ pub(super) struct Cursor {
     at: usize,
 }
 
-/// A child, its foreign key, and the parent's columns that it refers to.
+/// A child table, its foreign key, and the parent columns that the key references.
 pub(super) type ChildReference = (Arc<Table>, ForeignKey, Vec<usize>);
 
 impl<'a> Exec<'a> {
@@ -113,7 +114,7 @@ impl<'a> Exec<'a> {
     }
 
     fn random_blob(&mut self, args: &[Value]) -> Result<Value, Stop> {
-        // `SQLITE_MAX_LENGTH`; less than one byte is one.
+        // `SQLITE_MAX_LENGTH`. A length below 1 is treated as 1.
         const LONGEST: i64 = 1_000_000_000;
         let length = args.first().map_or(0, as_int_truncated).max(1);
         if length > LONGEST {
@@ -128,7 +129,7 @@ impl<'a> Exec<'a> {
         Ok(Value::Bytes(bytes.into()))
     }
 
-    /// The value of an expression over one row.
+    /// Evaluates an expression on one row.
     pub(super) fn eval_on_row(
         &mut self,
         expr: &Expr,
@@ -142,7 +143,7 @@ impl<'a> Exec<'a> {
         Executor::new(self, Dialect::Sqlite).value_for_row(expr, tuple)
     }
 
-    /// The keys of a row in an index; `None` if a partial index leaves it out.
+    /// Returns a row's key in an index, or `None` if a partial index excludes the row.
     pub(super) fn index_keys(
         &mut self,
         index: &Index,
@@ -164,7 +165,7 @@ impl<'a> Exec<'a> {
         Ok(Some(keys))
     }
 
-    /// The rowids of a table in the order of an access path.
+    /// Returns the rowids of a table in the order of an access path.
     fn ordered_rowids(&mut self, table: &Table, access: &AccessPath) -> Result<Vec<i64>, Stop> {
         let rows: Vec<(i64, Row)> = self
             .image
@@ -207,7 +208,7 @@ impl<'a> Exec<'a> {
         })
     }
 
-    /// Another row with the same keys in a unique index.
+    /// Finds another row with the same key in a unique index.
     fn find_duplicate(
         &mut self,
         table: &Table,
@@ -240,7 +241,8 @@ impl<'a> Exec<'a> {
         Ok(None)
     }
 
-    /// A new rowid: one more than the largest; with `AUTOINCREMENT`, than the largest ever.
+    /// Returns the next rowid: one more than the current maximum or, with `AUTOINCREMENT`, than the
+    /// largest ever used.
     fn next_rowid(&self, table: &Table) -> Result<i64, Stop> {
         let data = self.image.data(table.id);
         let largest = data.rows.last_key_value().map_or(0, |(rowid, _)| *rowid);
@@ -254,7 +256,11 @@ impl<'a> Exec<'a> {
             None if table.autoincrement => {
                 Err(errors::sqlite(13, "database or disk is full").into())
             }
-            None => Err(DbError::unsupported("a random rowid after the largest", None).into()),
+            None => Err(DbError::unsupported(
+                "choosing a random rowid after the maximum rowid",
+                None,
+            )
+            .into()),
         }
     }
 
@@ -276,8 +282,8 @@ impl<'a> Exec<'a> {
         self.writes.insert(table.id);
     }
 
-    /// What a duplicate does: `Err` refuses, `Ok(true)` means that the row in the way is deleted,
-    /// `Ok(false)` that the new one is skipped.
+    /// Resolves a uniqueness conflict. `Ok(true)` means delete the conflicting row, `Ok(false)`
+    /// means skip the new row, and `Err` rejects the statement.
     fn on_duplicate(
         &mut self,
         table: &Table,
@@ -292,7 +298,7 @@ impl<'a> Exec<'a> {
         }
     }
 
-    /// Deletes a row, with what foreign keys ask for.
+    /// Deletes a row and applies the foreign key actions.
     pub(super) fn delete_row(&mut self, table: &Arc<Table>, rowid: i64) -> Result<(), Stop> {
         let Some(old) = self.image.row(table.id, rowid).cloned() else {
             return Ok(());
@@ -305,7 +311,7 @@ impl<'a> Exec<'a> {
     }
 }
 
-/// The error of a duplicate; `None` is the rowid.
+/// Returns the error for a uniqueness violation. An `index` of `None` means the rowid.
 pub(super) fn duplicate_error(table: &Table, index: Option<&Index>) -> DbError {
     let column = |c: usize| format!("{}.{}", table.name, table.columns[c].name);
     match index {
@@ -333,7 +339,7 @@ pub(super) fn duplicate_error(table: &Table, index: Option<&Index>) -> DbError {
     }
 }
 
-/// The order of two records of an index.
+/// Compares two keys of an index.
 pub(super) fn compare_keys(index: &Index, a: &[Value], b: &[Value]) -> Ordering {
     for (key, (a, b)) in index.keys.iter().zip(a.iter().zip(b)) {
         let by = Comparison::StorageClass {
@@ -356,7 +362,7 @@ pub(super) fn compare_keys(index: &Index, a: &[Value], b: &[Value]) -> Ordering 
 
 impl Host for Exec<'_> {
     fn param(&self, index: usize) -> Result<Value, Stop> {
-        // A parameter that was not bound is NULL.
+        // An unbound parameter is NULL.
         Ok(self.args.get(index).cloned().unwrap_or(Value::Null))
     }
 
@@ -422,7 +428,7 @@ impl Storage for Exec<'_> {
     }
 
     fn choose(&mut self, plan: &SourcePlan<'_>) -> Result<AccessPlan, Stop> {
-        // The choice follows from the statement alone: numbers of rows are not known without `ANALYZE`.
+        // The plan depends only on the statement, because row counts are unknown without `ANALYZE`.
         let chosen = plan.source.path_cache.get_or_choose(plan, 0, || {
             optimizer::choose_plan(plan).map(|choice| (choice, Vec::new()))
         });
@@ -431,7 +437,7 @@ impl Storage for Exec<'_> {
 
     fn open(&mut self, scan: &Scan<'_>) -> Result<Cursor, Stop> {
         self.reads.insert(scan.table.id);
-        // By rowid there is nothing to sort and one row to find.
+        // A rowid lookup finds at most one row and needs no sort.
         let by_rowid = scan.access.index.is_none() && !scan.table.without_rowid;
         if by_rowid
             && let (Some(condition), Some(values)) =
@@ -499,7 +505,7 @@ impl Storage for Exec<'_> {
             let firing = TriggerContext {
                 time: Time::Before,
                 event: Event::Insert,
-                // A number that is still to be given is -1.
+                // A rowid that has not been assigned yet appears as -1.
                 new: Some((&values, explicit_rowid.unwrap_or(-1))),
                 old: None,
                 changed: &[],
@@ -512,7 +518,7 @@ impl Storage for Exec<'_> {
         let values: Row = values.into();
         let handler = |index: Option<usize>| upserts.iter().position(|u| u.target.handles(index));
         let mut replaced = 0;
-        // What ON CONFLICT clauses name is looked at first, in their order.
+        // The targets of ON CONFLICT clauses are checked first, in clause order.
         for upsert in upserts {
             let UpsertTarget::Index(number) = upsert.target else {
                 break;
@@ -551,7 +557,7 @@ impl Storage for Exec<'_> {
             }
             match self.on_duplicate(table, Some(index), or)? {
                 false => {
-                    // The number is given, although the row is not there.
+                    // The rowid is consumed although the row is not inserted.
                     self.record_rowid(table, rowid);
                     return Ok(InsertOutcome::Skipped);
                 }
@@ -621,7 +627,7 @@ impl Storage for Exec<'_> {
             return Ok(None);
         };
         if old == values && rowid == row.id && writes_no_pages(table, changed) {
-            // The same bytes are not written again: the transaction stays clean.
+            // Identical bytes are not rewritten, so the transaction stays clean.
             return Ok(self.stored_row(table, rowid));
         }
         self.rows_written += 1;
@@ -676,8 +682,9 @@ impl Storage for Exec<'_> {
     }
 }
 
-/// Whether an update that changes no value writes no page: a record of a rowid table is compared with
-/// the old one, but the entries of an index whose columns are assigned are deleted and inserted.
+/// Returns whether an update that changes no value writes no page. A rowid table's record is
+/// compared with the old one, but the entries of an index on an assigned column are always deleted
+/// and reinserted.
 fn writes_no_pages(table: &Table, changed: &[usize]) -> bool {
     let touches = |index: &Index| {
         index.filter.is_some()
@@ -689,8 +696,8 @@ fn writes_no_pages(table: &Table, changed: &[usize]) -> bool {
     !table.without_rowid && !table.indexes.iter().any(touches)
 }
 
-/// The unique indexes in the order in which they are checked: the newest first, those that replace
-/// last.
+/// Returns the unique indexes in the order in which they are checked: newest first, with `REPLACE`
+/// indexes last.
 fn check_order(table: &Table, or: Option<ConflictAction>) -> Vec<(usize, &Index)> {
     let mut order: Vec<(usize, &Index)> = table
         .indexes

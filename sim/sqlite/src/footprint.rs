@@ -1,4 +1,5 @@
-//! Names of what steps read and write, for the explorer.
+//! Defines the footprint objects of the SQLite simulator and records accesses to them for the
+//! explorer.
 
 use rowlock_model::schedule::SessionId;
 
@@ -6,30 +7,30 @@ use crate::Sqlite;
 use crate::session::Lock;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
-/// The order of commits: read by whoever takes a snapshot.
+/// The commit order. Every connection that takes a snapshot reads it.
 const COMMITS: u64 = 1;
-/// The right to write.
+/// The write lock.
 const WRITER: u64 = 2;
-/// That readers are shut out (rollback journal).
+/// The lock that keeps readers out, with a rollback journal.
 const EXCLUSIVE: u64 = 3;
 /// The clock.
 const CLOCK: u64 = 4;
 /// The committed schema.
 const SCHEMA: u64 = 5;
-/// Whether each connection reads (rollback journal): readers do not conflict with each other, but
-/// with who wants to be alone.
+/// The base id of each connection's read lock, with a rollback journal. Readers conflict only with
+/// a connection that wants an exclusive lock, not with each other.
 const READER: u64 = 1 << 40;
-/// The rows of each table.
+/// The base id of each table's rows.
 const TABLE: u64 = 1 << 41;
 
 impl Sqlite {
-    /// Whether readers are in somebody's way: of commits in a rollback journal; of a log, where a program
-    /// asks for its pages.
+    /// Returns whether readers can block other connections. They block commits with a rollback
+    /// journal, and checkpoints in WAL mode if a program observes the WAL's pages.
     fn readers_can_block(&self) -> bool {
         !self.file().wal || self.world.is_exact()
     }
 
-    /// A connection begins to read.
+    /// Records that a connection starts reading.
     pub(super) fn record_shared(&mut self, session: SessionId) {
         self.world.footprint.read(COMMITS);
         if self.readers_can_block() {
@@ -38,7 +39,7 @@ impl Sqlite {
         }
     }
 
-    /// A connection ends to read or write.
+    /// Records that a connection stops reading or writing.
     pub(super) fn record_release(&mut self, session: SessionId, wrote: bool) {
         if wrote {
             self.world.footprint.write(WRITER);
@@ -51,7 +52,7 @@ impl Sqlite {
         }
     }
 
-    /// A connection gives back the lock that it has kept, and does not keep the log open any more.
+    /// Records that a connection releases its retained lock and stops holding the WAL open.
     pub(super) fn record_close(&mut self, session: SessionId) {
         self.world.footprint.write(READER + u64::from(session.0));
         self.record_release(
@@ -64,7 +65,7 @@ impl Sqlite {
         self.world.footprint.write(WRITER);
     }
 
-    /// A connection wants to be alone.
+    /// Records that a connection requests an exclusive lock.
     pub(super) fn record_exclusive(&mut self, session: SessionId) {
         self.world.footprint.write(EXCLUSIVE);
         let others: Vec<SessionId> = self.sessions().filter(|other| *other != session).collect();
@@ -73,20 +74,21 @@ impl Sqlite {
         }
     }
 
-    /// What is committed now is read from outside of every connection.
+    /// Records a read of the committed state from outside any connection.
     pub(super) fn record_query(&mut self) {
         self.world.footprint.read(COMMITS);
         self.record_clock(false);
     }
 
-    /// A connection plans a statement: by its snapshot, or by what is committed.
+    /// Records that a connection plans a statement, against its snapshot or else the committed
+    /// schema.
     pub(super) fn record_schema_read(&mut self, session: SessionId) {
         if self.session(session).snapshot.is_none() {
             self.world.footprint.read(SCHEMA);
         }
     }
 
-    /// A connection looks at the journal mode, which a commit changes.
+    /// Records that a connection reads the journal mode, which a commit can change.
     pub(super) fn record_mode_read(&mut self) {
         self.world.footprint.read(COMMITS);
     }

@@ -1,7 +1,8 @@
-//! Foreign keys ("SQLite Foreign Key Support").
+//! Checks foreign key constraints (see "SQLite Foreign Key Support").
 //!
-//! SQLite counts violations: an immediate constraint fails if a statement ends with more than it began
-//! with, a deferred one if a transaction does. So both are answered by counting.
+//! SQLite counts violations. An immediate constraint fails if a statement ends with more violations
+//! than it started with, and a deferred constraint fails if a transaction does. Both checks are
+//! therefore implemented by counting.
 
 use std::sync::Arc;
 
@@ -15,24 +16,26 @@ use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::plan::expr::Comparison;
 use rowlock_sql_mysql_sqlite::value::compare;
 
-/// `SQLITE_CONSTRAINT_FOREIGNKEY`.
+/// Returns the `SQLITE_CONSTRAINT_FOREIGNKEY` error.
 pub(super) fn violation_error() -> DbError {
     errors::sqlite(787, "FOREIGN KEY constraint failed")
 }
 
-/// `RESTRICT` is a trigger that refuses: `SQLITE_CONSTRAINT_TRIGGER`.
+/// Returns the error for `RESTRICT`. SQLite implements it as a trigger, so the code is
+/// `SQLITE_CONSTRAINT_TRIGGER`.
 pub(super) fn restrict_error() -> DbError {
     errors::sqlite(1811, "FOREIGN KEY constraint failed")
 }
 
-/// Which constraints.
+/// Selects immediate or deferred constraints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CheckTiming {
     Immediate,
     Deferred,
 }
 
-/// The columns of the parent that a key refers to; `None` if there is no such table or key.
+/// Returns the parent columns that a foreign key references, or `None` if the parent has no such
+/// key.
 pub(super) fn parent_columns(key: &ForeignKey, parent: &Table) -> Option<Vec<usize>> {
     if key.parent_columns.is_empty() {
         if let Some(alias) = parent.rowid_alias {
@@ -63,7 +66,7 @@ pub(super) fn parent_columns(key: &ForeignKey, parent: &Table) -> Option<Vec<usi
     parent.indexes.iter().any(covers).then_some(columns)
 }
 
-/// The error of a key without a parent key to refer to.
+/// Returns the error for a foreign key that has no matching parent key.
 pub(super) fn mismatch_error(child: &Table, key: &ForeignKey) -> DbError {
     errors::sqlite(
         1,
@@ -74,13 +77,15 @@ pub(super) fn mismatch_error(child: &Table, key: &ForeignKey) -> DbError {
     )
 }
 
-/// The values of a key in a child row; `None` if one is NULL: such a row refers to nothing.
+/// Returns the foreign key values of a child row, or `None` if one is NULL, in which case the row
+/// references nothing.
 pub(super) fn child_values(key: &ForeignKey, row: &Row) -> Option<Vec<Value>> {
     let values: Vec<Value> = key.columns.iter().map(|c| row[*c].clone()).collect();
     (!values.iter().any(Value::is_null)).then_some(values)
 }
 
-/// Whether a row of the parent has these values, compared as the parent's columns are.
+/// Returns whether a parent row has these key values, using the affinity and collation of the
+/// parent's columns.
 pub(super) fn matches_parent(
     parent: &Table,
     columns: &[usize],
@@ -99,7 +104,7 @@ pub(super) fn matches_parent(
     })
 }
 
-/// How many child rows refer to no parent.
+/// Counts the child rows that have no parent.
 pub(super) fn count_violations(image: &Image, timing: CheckTiming, settings: Settings) -> usize {
     let mut count = 0;
     for child in image.schema.tables.values() {
@@ -114,7 +119,7 @@ pub(super) fn count_violations(image: &Image, timing: CheckTiming, settings: Set
     count
 }
 
-/// The rows of a child that refer to no parent.
+/// Returns the rowids of the child rows that have no parent for one foreign key.
 fn orphan_rowids<'i>(
     image: &'i Image,
     child: &Arc<Table>,
@@ -139,7 +144,8 @@ fn orphan_rowids<'i>(
         .map(|(rowid, _)| *rowid)
 }
 
-/// `PRAGMA foreign_key_check`: the rows that refer to nothing, of one table or of all.
+/// Implements `PRAGMA foreign_key_check`: returns the rows without a parent, for one table or for
+/// all.
 pub(super) fn foreign_key_check(image: &Image, table_name: Option<&str>) -> Result<Vec<Row>, Stop> {
     let children: Vec<&Arc<Table>> = match table_name {
         Some(name) => match image.schema.table(name) {
@@ -153,7 +159,7 @@ pub(super) fn foreign_key_check(image: &Image, table_name: Option<&str>) -> Resu
     };
     let mut rows = Vec::new();
     for child in children {
-        // The newest key is number 0.
+        // The most recently declared key has number 0.
         for (number, key) in child.foreign_keys.iter().rev().enumerate() {
             for rowid in orphan_rowids(image, child, key) {
                 let rowid = match child.without_rowid {

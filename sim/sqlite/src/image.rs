@@ -1,8 +1,9 @@
-//! One state of the whole database file.
+//! An image: one state of the whole database file.
 //!
-//! There is one writer at a time, and nobody sees a part of a transaction. So the file is a value: who
-//! reads holds an image, who writes changes an image of its own, and committing puts it in the place
-//! of the old one. Tables are shared between images until they change.
+//! SQLite has one writer at a time, and no connection sees a partial transaction, so the file can
+//! be modeled as a value. A reader holds an image, a writer modifies a private image, and a commit
+//! replaces the committed image with it. Tables are shared between images until they are modified
+//! (copy-on-write).
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -17,23 +18,23 @@ use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, Table, TableId, View,
 use rowlock_sql_mysql_sqlite::plan::trigger::Trigger;
 use rowlock_sql_mysql_sqlite::types::{Affinity, DeclaredType};
 
-/// From here on tables are temporary.
+/// The first table id used for temporary tables.
 const FIRST_TEMPORARY: u32 = 1 << 31;
 
-/// Whether a table is one of a connection alone.
+/// Returns whether a table is temporary, and thus private to one connection.
 pub(super) fn is_temporary(table: TableId) -> bool {
     table.0 >= FIRST_TEMPORARY
 }
 
-/// The tables, indexes and views.
+/// The tables, indexes, views and triggers of a database.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schema {
-    /// By their names in lower case. Those of the connection that looks are among them.
+    /// The tables by lowercase name, including the temporary tables of the current connection.
     pub(super) tables: BTreeMap<String, Arc<Table>>,
     pub(super) views: BTreeMap<String, Arc<View>>,
-    /// In the order of creation.
+    /// The triggers in creation order.
     pub(super) triggers: Vec<Arc<Trigger>>,
-    /// What `sqlite_master` shows, in the order of creation.
+    /// The rows of `sqlite_master` in creation order.
     pub(super) entries: Vec<SchemaEntry>,
     next_id: u32,
 }
@@ -44,13 +45,14 @@ pub(super) struct SchemaEntry {
     pub(super) kind: &'static str,
     pub(super) name: Arc<str>,
     pub(super) table: Arc<str>,
-    /// The statement; indexes of constraints have none.
+    /// The defining SQL. Indexes created for constraints have none.
     pub(super) sql: Option<Arc<str>>,
-    /// It is shown by `sqlite_temp_master`.
+    /// Whether the entry belongs to `sqlite_temp_master`.
     pub(super) temporary: bool,
 }
 
-/// Under which name a table of the file is kept while a temporary one with its name is in front of it.
+/// Returns the key under which a main table is stored while a temporary table of the same name
+/// shadows it.
 fn shadowed_key(lower: &str) -> String {
     format!("\0{lower}")
 }
@@ -60,13 +62,13 @@ impl Schema {
         self.tables.get(&name.to_ascii_lowercase())
     }
 
-    /// The table that has an index called so.
+    /// Returns the table that has an index with this name.
     pub(super) fn table_of_index(&self, name: &str) -> Option<&Arc<Table>> {
         let mut tables = self.tables.values();
         tables.find(|table| table.index(name).is_some())
     }
 
-    /// The table of the file, or the temporary one, with this name.
+    /// Looks up a table in the main schema or, if `temporary` is set, in the temporary schema.
     pub(super) fn table_in(&self, name: &str, temporary: bool) -> Option<&Arc<Table>> {
         let lower = name.to_ascii_lowercase();
         let found = self.tables.get(&lower).filter(|t| t.temporary == temporary);
@@ -77,7 +79,7 @@ impl Schema {
         })
     }
 
-    /// Puts a table in the place of the one with its name.
+    /// Inserts a table, replacing the one with the same name in its schema.
     pub(super) fn put(&mut self, table: Arc<Table>) {
         let lower = table.name.to_ascii_lowercase();
         let first = self.tables.get(&lower).cloned();
@@ -91,12 +93,12 @@ impl Schema {
         };
     }
 
-    /// Takes a table away.
+    /// Removes a table.
     pub(super) fn remove(&mut self, name: &str, temporary: bool) {
         let lower = name.to_ascii_lowercase();
         let hidden = self.tables.remove(&shadowed_key(&lower));
         let first = self.tables.get(&lower);
-        // Else it was the one behind.
+        // Otherwise the shadowed table was the one to remove.
         if first.is_some_and(|first| first.temporary == temporary) {
             self.tables.remove(&lower);
             if let Some(hidden) = hidden {
@@ -110,7 +112,8 @@ impl Schema {
         TableId(self.next_id)
     }
 
-    /// A number for a temporary table. They are of another kind: a connection numbers its own.
+    /// Returns an id for a new temporary table. Each connection numbers its own, in a separate
+    /// range.
     pub(super) fn next_temporary_id(&self) -> TableId {
         let temporary = self.tables.values().filter(|table| table.temporary);
         let last = temporary.map(|table| table.id.0).max();
@@ -157,7 +160,7 @@ impl TempTables {
 /// The rows of a table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TableData {
-    /// By rowid; tables without one have a hidden one.
+    /// The rows by rowid. `WITHOUT ROWID` tables get a hidden one.
     pub(super) rows: BTreeMap<i64, Row>,
     digest: Cell<Option<u128>>,
 }
@@ -175,7 +178,7 @@ impl TableData {
     }
 }
 
-/// A state of the file.
+/// A state of the database file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
     pub(super) schema: Rc<Schema>,
@@ -185,7 +188,8 @@ pub(super) struct Image {
 }
 
 impl Image {
-    /// What a connection sees: the file with its temporary tables in front.
+    /// Returns the image as a connection sees it, with its temporary tables shadowing the main
+    /// tables.
     pub(super) fn with_temp_tables(mut self, temporary: &TempTables) -> Image {
         if temporary.is_empty() {
             return self;
@@ -199,8 +203,8 @@ impl Image {
         self
     }
 
-    /// Parts what a connection sees again. `file` is the schema of the file as it was; it stays the same
-    /// value if nothing in it was changed.
+    /// Splits a connection's view into the main image and its temporary tables. `file` is the
+    /// previous main schema, and the same `Rc` is reused if that schema is unchanged.
     pub(super) fn split_temp_tables(mut self, file: &Rc<Schema>) -> (Image, TempTables) {
         if Rc::ptr_eq(&self.schema, file) {
             return (self, TempTables::default());
@@ -243,7 +247,7 @@ impl Image {
         }
     }
 
-    /// The rows of a table, to be changed.
+    /// Returns the rows of a table for modification.
     pub(super) fn data_mut(&mut self, table: TableId) -> &mut TableData {
         let data = Rc::make_mut(self.tables.entry(table).or_default());
         data.digest.set(None);
@@ -262,7 +266,7 @@ impl Image {
         self.tables.get(&table)?.rows.get(&rowid)
     }
 
-    /// A digest of everything that a reader can see.
+    /// Returns a digest of everything that a reader can see.
     pub(super) fn digest(&self) -> u128 {
         let mut digest = Digest::new(0x696d_6167);
         self.schema.hash(&mut digest);
@@ -274,7 +278,7 @@ impl Image {
         digest.finish128()
     }
 
-    /// Names that differ between two images: tables whose rows differ, by identity.
+    /// Returns the tables whose data differs between two images, compared by pointer identity.
     pub(super) fn changed_tables(&self, other: &Image) -> Vec<TableId> {
         let same = |table: &TableId, data: &Rc<TableData>| {
             other
@@ -329,12 +333,12 @@ impl Catalog for Image {
     }
 }
 
-/// The table that shows the schema of the file.
+/// The name of the table that lists the main schema.
 const MASTER: &str = "sqlite_master";
-/// The one that shows temporary tables.
+/// The name of the table that lists the temporary schema.
 const TEMP_MASTER: &str = "sqlite_temp_master";
 
-/// `sqlite_master`, without the page numbers of the roots.
+/// Returns the definition of `sqlite_master`, without the `rootpage` column.
 fn master_table(name: &str) -> VirtualTable {
     let text = || DeclaredType::Sqlite {
         name: "TEXT".into(),
@@ -348,7 +352,7 @@ fn master_table(name: &str) -> VirtualTable {
     }
 }
 
-/// The rows of `sqlite_master`, or of its temporary twin; `None` if the table is neither.
+/// Returns the rows of `sqlite_master` or `sqlite_temp_master`, or `None` for any other table.
 pub(super) fn master_rows(schema: &Schema, table: &str) -> Option<Vec<Row>> {
     let row = |entry: &SchemaEntry| -> Row {
         Arc::from([

@@ -37,32 +37,32 @@ use rowlock_engine::world::{Slot, World};
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::plan::Plan;
 
-/// What `sqlite_version()` says: the version that comes with the live sessions.
+/// The result of `sqlite_version()`. It matches the version bundled with the live sessions.
 const VERSION: &str = "3.51.3";
 
-/// Where the clock of a new machine stands: 2030-01-01 00:00:00 UTC.
+/// The default initial clock value: 2030-01-01 00:00:00 UTC.
 const START_MICROS: i64 = 1_893_456_000_000_000;
 
-/// One simulated database file, with the connections of all processes to it.
+/// A simulated SQLite database file, with the connections of all processes to it.
 #[derive(Clone, Debug)]
 pub struct Sqlite {
     world: World<Object>,
     file: Slot,
     clock: Slot,
-    /// Prepared texts; they are no part of the state.
+    /// The parsed prepared statements. They are not part of the model state.
     prepared: Vec<Script>,
-    /// Their texts.
+    /// The SQL text of each prepared statement.
     texts: Vec<Arc<str>>,
     ids: StatementIds,
     scripts: FxHashMap<Arc<str>, Script>,
-    /// Plans of statements, by the statement's address, each for one schema.
+    /// Cached plans, keyed by the address of the parsed statement. Each is valid for one schema.
     plans: FxHashMap<usize, CachedPlan>,
 }
 
-/// The plan of a statement.
+/// A cached plan and the schema that it was made for.
 #[derive(Clone, Debug)]
 struct CachedPlan {
-    /// Kept so that no other statement can come to lie at its address.
+    /// Keeps the statement alive, so that no other statement can reuse its address.
     _statement: Rc<Parsed>,
     schema: Rc<Schema>,
     plan: Rc<Plan>,
@@ -75,7 +75,7 @@ impl Default for Sqlite {
 }
 
 impl Sqlite {
-    /// An empty file with a rollback journal, on a machine whose clock shows `now_micros`.
+    /// Creates an empty database that uses a rollback journal, with the clock set to `now_micros`.
     pub fn new(now_micros: i64) -> Sqlite {
         let mut world = World::new();
         let file = world.create(Some(Key::File), Object(Inner::File(File::default())));
@@ -92,7 +92,7 @@ impl Sqlite {
         }
     }
 
-    /// The same with a write-ahead log (`PRAGMA journal_mode = wal`).
+    /// Switches the database to write-ahead logging (`PRAGMA journal_mode = wal`).
     #[must_use]
     pub fn with_wal(mut self) -> Sqlite {
         self.file_mut().wal = true;
@@ -102,21 +102,21 @@ impl Sqlite {
     fn file(&self) -> &File {
         match &self.world.read(self.file).0 {
             Inner::File(file) => file,
-            _ => panic!("the file is in another place"),
+            _ => panic!("the file slot holds another kind of object"),
         }
     }
 
     fn file_mut(&mut self) -> &mut File {
         match &mut self.world.write(self.file).0 {
             Inner::File(file) => file,
-            _ => panic!("the file is in another place"),
+            _ => panic!("the file slot holds another kind of object"),
         }
     }
 
     fn now(&self) -> i64 {
         match &self.world.read(self.clock).0 {
             Inner::Clock(now) => *now,
-            _ => panic!("the clock is in another place"),
+            _ => panic!("the clock slot holds another kind of object"),
         }
     }
 
@@ -134,7 +134,7 @@ impl Sqlite {
     fn session(&self, session: SessionId) -> &SessionState {
         match &self.world.read(self.slot(session)).0 {
             Inner::Session(_, state) => state,
-            _ => panic!("the session is in another place"),
+            _ => panic!("the session slot holds another kind of object"),
         }
     }
 
@@ -142,12 +142,12 @@ impl Sqlite {
         let slot = self.slot(session);
         match &mut self.world.write(slot).0 {
             Inner::Session(_, state) => state,
-            _ => panic!("the session is in another place"),
+            _ => panic!("the session slot holds another kind of object"),
         }
     }
 
-    /// A commit makes snapshots old: what decides their fate has changed; so has what `PRAGMA data_version`
-    /// will tell.
+    /// Marks the sessions that a commit affects as changed. The commit makes their snapshots stale
+    /// and changes the result of `PRAGMA data_version`.
     fn touch_sessions(&mut self) {
         let is_exact = self.world.is_exact();
         for session in self.sessions() {

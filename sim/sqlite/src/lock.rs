@@ -1,6 +1,7 @@
-//! Who may read, write and commit, and what happens to those who may not.
+//! SQLite's file locks, which determine when a connection may read, write and commit.
 //!
-//! The rules are those of `pager.c` and `wal.c` as seen from outside; [the README](super) tells them.
+//! The rules model the observable behavior of `pager.c` and `wal.c`. [The README](super) describes
+//! them.
 
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
@@ -9,21 +10,21 @@ use crate::Sqlite;
 use crate::session::{Lock, LockRequest};
 use rowlock_sql_mysql_sqlite::errors;
 
-/// Why a lock is not to be had.
+/// The reason why a lock is not available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LockError {
-    /// Others are in the way: `SQLITE_BUSY`.
+    /// Another connection holds a conflicting lock (`SQLITE_BUSY`).
     Busy,
-    /// The snapshot is old: `SQLITE_BUSY_SNAPSHOT`.
+    /// The connection's snapshot is stale (`SQLITE_BUSY_SNAPSHOT`).
     StaleSnapshot,
 }
 
-/// `SQLITE_BUSY`.
+/// Returns the `SQLITE_BUSY` error.
 pub(super) fn busy() -> DbError {
     errors::sqlite(5, "database is locked")
 }
 
-/// `SQLITE_BUSY_SNAPSHOT`.
+/// Returns the `SQLITE_BUSY_SNAPSHOT` error.
 pub(super) fn busy_snapshot() -> DbError {
     errors::sqlite(517, "database is locked")
 }
@@ -38,7 +39,7 @@ impl LockError {
 }
 
 impl Sqlite {
-    /// Other connections that hold at least this lock, ascending.
+    /// Returns the other connections that hold at least the lock `least`, in ascending order.
     fn other_holders(&self, session: SessionId, least: Lock) -> Vec<SessionId> {
         self.sessions()
             .filter(|other| {
@@ -48,7 +49,7 @@ impl Sqlite {
             .collect()
     }
 
-    /// Who keeps a connection from what it needs.
+    /// Returns the connections that block `session` from getting the lock that it needs.
     pub(super) fn blockers(&self, session: SessionId, need: LockRequest) -> Vec<SessionId> {
         match (need, self.file().wal) {
             (LockRequest::Read, true) => Vec::new(),
@@ -59,7 +60,7 @@ impl Sqlite {
         }
     }
 
-    /// Begins to read, if the connection does not yet.
+    /// Acquires a SHARED lock and takes a snapshot, unless the connection already has one.
     pub(super) fn lock_shared(&mut self, session: SessionId) -> Result<(), LockError> {
         if self.session(session).lock >= Lock::Shared {
             return Ok(());
@@ -81,8 +82,8 @@ impl Sqlite {
         Ok(())
     }
 
-    /// Begins to write, if the connection does not yet. What was begun to read for it is ended again
-    /// if that fails.
+    /// Acquires a RESERVED lock, unless the connection already has one. On failure, a SHARED lock
+    /// that was taken for this purpose is released.
     pub(super) fn lock_reserved(&mut self, session: SessionId) -> Result<(), LockError> {
         let held = self.session(session).lock;
         if held >= Lock::Reserved {
@@ -114,14 +115,15 @@ impl Sqlite {
         }
     }
 
-    /// Whether something was committed since the connection began to read.
+    /// Returns whether a commit has happened since the connection took its snapshot.
     fn has_stale_snapshot(&self, session: SessionId) -> bool {
         let committed = self.file().version;
         let snapshot = &self.session(session).snapshot;
         snapshot.as_ref().is_some_and(|(_, v)| *v != committed)
     }
 
-    /// Shuts all readers out (rollback journal). Whoever fails keeps `Pending`: no new reader begins.
+    /// Acquires an EXCLUSIVE lock (rollback journal only). On failure the connection keeps a
+    /// PENDING lock, which blocks new readers.
     pub(super) fn lock_exclusive(&mut self, session: SessionId) -> Result<(), LockError> {
         self.record_exclusive(session);
         let alone = self.blockers(session, LockRequest::Exclusive).is_empty();

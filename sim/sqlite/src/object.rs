@@ -1,4 +1,4 @@
-//! The objects of the simulated file and its connections.
+//! The objects that make up the simulated SQLite state: the file, the clock and the connections.
 
 use std::hash::Hash;
 use std::rc::Rc;
@@ -10,10 +10,10 @@ use crate::session::SessionState;
 use crate::wal::Wal;
 use rowlock_engine::world::{self, Digest, World};
 
-/// What names an object.
+/// Identifies an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Key {
-    /// The file.
+    /// The database file.
     File,
     /// The machine's clock.
     Clock,
@@ -21,20 +21,20 @@ pub enum Key {
     Session(SessionId),
 }
 
-/// The file.
+/// The state of the database file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct File {
-    /// What is committed.
+    /// The committed image.
     pub(super) image: Rc<Image>,
-    /// The number of the last commit; grows.
+    /// The number of the last commit, which increases monotonically.
     pub(super) version: u64,
-    /// `journal_mode = wal`.
+    /// Whether `journal_mode = wal` is set.
     pub(super) wal: bool,
-    /// What is in that log.
+    /// The state of the write-ahead log.
     pub(super) log: Wal,
 }
 
-/// An object of the world.
+/// An object stored in the engine's `World`.
 #[derive(Clone, Debug)]
 pub struct Object(pub(super) Inner);
 
@@ -46,12 +46,12 @@ pub(super) enum Inner {
     Session(SessionId, Box<SessionState>),
 }
 
-/// Numbers that belong to the state.
+/// Counters that are part of the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// How many connections there are.
+    /// The number of connections.
     pub sessions: u8,
-    /// Grows with every commit and every move of the clock.
+    /// Incremented by every commit and every clock advance.
     pub committed: u64,
 }
 

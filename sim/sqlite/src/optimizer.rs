@@ -1,10 +1,10 @@
-//! In which order tables are joined, and through which index each is read.
+//! The query optimizer, which chooses the join order and the access path of each table.
 //!
-//! Nothing is locked by row, so this decides only the order in which rows come: which of several a
-//! `LIMIT` without an order takes, in which order `RETURNING` gives them, and which of two equal
-//! rows of an `ORDER BY` is first. The costs are those of a table that was never analysed ("The SQLite
-//! Query Optimizer Overview"; `whereLoopAddBtree`): a table has about a million rows, an equality
-//! on a column of an index keeps 10 of them, a range a quarter.
+//! SQLite has no row locks, so the plan affects only the order of rows: which rows a `LIMIT`
+//! without `ORDER BY` returns, the order of `RETURNING`, and how ties in an `ORDER BY` are broken.
+//! The costs are those for tables that were never analyzed (see "The SQLite Query Optimizer
+//! Overview" and `whereLoopAddBtree`): a table has about a million rows, an equality on an indexed
+//! column selects 10 of them, and a range bound selects a quarter.
 
 use rowlock_model::DbError;
 
@@ -18,22 +18,22 @@ use rowlock_sql_mysql_sqlite::plan::query::{
 };
 use rowlock_sql_mysql_sqlite::types::{Affinity, DeclaredType};
 
-/// Rows of a table that was never analysed.
+/// The assumed row count of a table that was never analyzed.
 const DEFAULT_ROWS: f64 = 1_048_576.0;
 
-/// One way to read an entry.
+/// An access path for one range entry, with its cost estimate.
 #[derive(Clone, Debug)]
 struct CostedPath {
     access: AccessPath,
-    /// What one reading costs, in steps.
+    /// The cost of one scan, in steps.
     cost: f64,
-    /// How many rows it gives.
+    /// The estimated number of rows returned.
     rows: f64,
-    /// The rows come in the order that is asked for.
+    /// Whether the rows are returned in the requested order.
     ordered: bool,
 }
 
-/// Decides how a source is read.
+/// Chooses the join order and the access paths for a `FROM` clause.
 pub(super) fn choose_plan(plan: &SourcePlan<'_>) -> Result<AccessPlan, DbError> {
     let source = plan.source;
     let count = source.range.len();
@@ -58,7 +58,7 @@ pub(super) fn choose_plan(plan: &SourcePlan<'_>) -> Result<AccessPlan, DbError> 
     })
 }
 
-/// The cheapest order of the entries; the order written, if several are.
+/// Returns the cheapest join order, preferring the written order on a tie.
 fn best_order(plan: &SourcePlan<'_>) -> Result<Vec<usize>, DbError> {
     let count = plan.source.range.len();
     let written: Vec<usize> = (0..count).collect();
@@ -91,7 +91,7 @@ fn best_order(plan: &SourcePlan<'_>) -> Result<Vec<usize>, DbError> {
                 (None, RangeKind::Function { uses, .. }) if uses & !bound != 0 => {
                     (f64::INFINITY, 1.0)
                 }
-                // What the functions say of themselves.
+                // The estimates that table-valued functions report for themselves.
                 (None, RangeKind::Function { .. }) => (1.0, 25.0),
                 (None, _) => (1_000.0, 1_000.0),
             };
@@ -106,7 +106,7 @@ fn best_order(plan: &SourcePlan<'_>) -> Result<Vec<usize>, DbError> {
     Ok(best.map_or(written, |(_, order)| order))
 }
 
-/// What is not NULL if a condition is true.
+/// Returns the expressions that cannot be NULL if `condition` is true.
 fn non_null_operands(condition: &Expr) -> Vec<&Expr> {
     match condition {
         Expr::Compare { op, sides, .. } if !matches!(op, Compare::Is | Compare::IsNot) => {
@@ -125,7 +125,8 @@ fn non_null_operands(condition: &Expr) -> Vec<&Expr> {
     }
 }
 
-/// The entries in the order of their loops: as written, but the sides of a right join have changed places.
+/// Returns the entries in loop order. This is the written order, except that the sides of a right
+/// join are swapped.
 fn loop_order(from: &From) -> Vec<usize> {
     match from {
         From::Entry(entry) => vec![*entry],
@@ -133,7 +134,7 @@ fn loop_order(from: &From) -> Vec<usize> {
     }
 }
 
-/// Outer joins and `CROSS JOIN` are not reordered.
+/// Returns whether the join order is fixed. Outer joins and `CROSS JOIN` are not reordered.
 fn is_fixed(from: &From) -> bool {
     match from {
         From::Entry(_) => false,
@@ -145,7 +146,8 @@ fn is_fixed(from: &From) -> bool {
     }
 }
 
-/// The cheapest way to read an entry when those in `bound` are bound; `None` if it is no stored table.
+/// Returns the cheapest access path for an entry, given the outer entries in `bound`, or `None` if
+/// it is not a stored table.
 fn best_path(
     plan: &SourcePlan<'_>,
     number: usize,
@@ -214,7 +216,7 @@ struct PathBuilder<'p> {
 }
 
 impl PathBuilder<'_> {
-    /// Conditions on a key whose operands are bound.
+    /// Returns the conditions on a key whose operands are available from outer loops.
     fn usable_conditions(
         &self,
         is_key: impl Fn(&KeyCondition) -> bool,
@@ -225,7 +227,7 @@ impl PathBuilder<'_> {
             .collect()
     }
 
-    /// What it costs to sort what a path gives, if that is necessary.
+    /// Returns the cost of sorting the output of a path, or 0 if no sort is needed.
     fn sort_cost(&self, path: &CostedPath) -> f64 {
         if self.order.is_empty() || path.ordered {
             return 0.0;
@@ -238,9 +240,9 @@ impl PathBuilder<'_> {
         rows * copies * depth.log2().max(1.0)
     }
 
-    /// How many rows of a path the other conditions keep (`whereLoopOutputAdjust`): one equality with
-    /// a constant keeps a quarter of the table, or half if the constant is -1, 0 or 1; every condition
-    /// takes a few.
+    /// Estimates how many rows of a path pass the remaining predicates (`whereLoopOutputAdjust`).
+    /// An equality with a constant keeps at most a quarter of the table, or half if the constant is
+    /// -1, 0 or 1. Every predicate also removes a few percent.
     fn output_rows(&self, path: &CostedPath) -> f64 {
         let used: Vec<Option<usize>> = path
             .access
@@ -270,19 +272,20 @@ impl PathBuilder<'_> {
         rows.min(max_rows).max(1.0)
     }
 
-    /// How much narrower the records of an index are than those of its table, as a cost a record.
+    /// Returns the cost per index record, which depends on its width relative to a table record.
     fn record_cost(&self, index: &Index) -> f64 {
         let table = log_estimate(4 * table_width(self.table));
         let own = log_estimate(4 * index_width(self.table, index));
         2.0_f64.powf((1.0 + 15.0 * own as f64 / table as f64) / 10.0)
     }
 
-    /// Whether a scan of a whole index is worth its while because it is narrower.
+    /// Returns whether the index is narrower than the table, which makes a full index scan
+    /// worthwhile.
     fn is_narrower(&self, index: &Index) -> bool {
         log_estimate(4 * index_width(self.table, index)) < log_estimate(4 * table_width(self.table))
     }
 
-    /// The table itself, by rowid.
+    /// Returns the path that reads the table itself by rowid.
     fn rowid_path(&self) -> Option<CostedPath> {
         if self.table.without_rowid {
             return None;
@@ -342,7 +345,7 @@ impl PathBuilder<'_> {
         }
     }
 
-    /// Whether the query says that every row it wants is in a partial index.
+    /// Returns whether the query's predicates imply the predicate of a partial index.
     fn implies_index_predicate(&self, index: &Index) -> bool {
         let Some(filter) = &index.filter else {
             return true;
@@ -352,7 +355,8 @@ impl PathBuilder<'_> {
             Expr::And(items) => items.clone(),
             other => vec![other.clone()],
         };
-        // Where an outer join puts NULLs for the rows that the index has not, those must not pass.
+        // An outer join produces NULLs for rows that are missing from the index, so the predicate
+        // must reject those.
         let absent = self.source.from.as_ref().map_or(0, nullable_entries);
         let is_optional = absent & (1 << self.number) != 0;
         let is_column = |expr: &&Expr| matches!(expr, Expr::Column { .. });
@@ -366,7 +370,7 @@ impl PathBuilder<'_> {
         })
     }
 
-    /// Whether an index has every column that the query reads of the table.
+    /// Returns whether an index contains every column that the query reads from the table.
     fn covers(&self, index: &Index) -> bool {
         let mut columns = self.entry.used_columns;
         for key in &index.keys {
@@ -424,7 +428,8 @@ impl PathBuilder<'_> {
                 break;
             }
             equal += 1;
-            // The default statistics: 10 rows for one column, one less for each further column.
+            // The default statistics: 10 rows for one column, and one fewer for each further
+            // column.
             rows = match equal {
                 1 => 10.0,
                 2 => 9.0,
@@ -464,8 +469,8 @@ impl PathBuilder<'_> {
         })
     }
 
-    /// Whether the records of an index come in the wanted order, and whether backwards; the first
-    /// `equal` keys have one value each.
+    /// Returns whether an index yields the requested order, and whether it must be scanned
+    /// backwards. The first `equal` keys are fixed by equalities.
     fn satisfies_order(&self, index: &Index, equal: usize) -> (bool, bool) {
         let mut at = 0;
         let mut reverse = None;
@@ -502,7 +507,7 @@ impl PathBuilder<'_> {
     }
 }
 
-/// Whether a condition compares as the index orders.
+/// Returns whether a condition uses the same collation as the index key.
 fn has_same_collation(index: &Index, key: usize, condition: &KeyCondition) -> bool {
     match condition.by {
         rowlock_sql_mysql_sqlite::plan::expr::Comparison::StorageClass { collation, .. } => {
@@ -512,7 +517,7 @@ fn has_same_collation(index: &Index, key: usize, condition: &KeyCondition) -> bo
     }
 }
 
-/// How many values an `IN` has: 25 rows are assumed of a sub-select.
+/// Returns the number of values in an `IN`. A subquery is assumed to return 25 rows.
 fn in_size(condition: &KeyCondition) -> f64 {
     match condition.subquery {
         Some(_) => 25.0,
@@ -520,7 +525,7 @@ fn in_size(condition: &KeyCondition) -> f64 {
     }
 }
 
-/// `sqlite3LogEst`: ten times the binary logarithm.
+/// Returns ten times the binary logarithm of `x` (`sqlite3LogEst`).
 fn log_estimate(mut x: u64) -> i64 {
     const TENTHS: [i64; 8] = [0, 2, 3, 5, 6, 7, 8, 9];
     let mut y = 40;
@@ -545,7 +550,7 @@ fn log_estimate(mut x: u64) -> i64 {
     TENTHS[(x & 7) as usize] + y - 10
 }
 
-/// How wide a column is thought to be, in units of four bytes (`sqlite3AffinityType`).
+/// Returns the estimated width of a column, in units of four bytes (`sqlite3AffinityType`).
 fn column_width(table: &Table, column: usize) -> u64 {
     let DeclaredType::Sqlite { name, affinity } = &table.columns[column].ty else {
         return 1;

@@ -1,4 +1,4 @@
-//! `PRAGMA`, as far as it matters to concurrency.
+//! Implements the `PRAGMA` statements that are relevant to concurrency.
 
 use std::rc::Rc;
 
@@ -13,11 +13,11 @@ use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::parse::ast::{Control, Ident};
 
-/// A number that a connection keeps, and that decides nothing that others can see.
+/// A numeric per-connection setting that has no effect visible to other connections.
 struct InertPragma {
     name: &'static str,
     default: i64,
-    /// Setting it is answered with the new value.
+    /// Whether setting it returns the new value.
     returns_value: bool,
 }
 
@@ -29,7 +29,7 @@ const fn inert(name: &'static str, default: i64, returns_value: bool) -> InertPr
     }
 }
 
-/// Those numbers, by their place in [`Settings::quiet`](crate::session::Settings).
+/// The inert settings, in the order of [`Settings::quiet`](super::session::Settings).
 const INERT_PRAGMAS: [InertPragma; INERT_COUNT] = [
     inert("cache_size", -2_000, false),
     inert("mmap_size", 0, true),
@@ -45,7 +45,7 @@ const INERT_PRAGMAS: [InertPragma; INERT_COUNT] = [
     inert("cell_size_check", 0, false),
 ];
 
-/// A reply of one value, or of none.
+/// Builds a result with one value, or with no rows.
 fn reply(name: &str, value: Option<Value>) -> QueryResult {
     let columns: Vec<Column> = value
         .iter()
@@ -62,7 +62,7 @@ fn reply(name: &str, value: Option<Value>) -> QueryResult {
     }
 }
 
-/// A boolean as `PRAGMA` reads it.
+/// Parses a boolean as `PRAGMA` does.
 fn parse_boolean(text: &str) -> bool {
     match text.to_ascii_lowercase().as_str() {
         "on" | "yes" | "true" => true,
@@ -81,14 +81,15 @@ impl Sqlite {
         let unsupported =
             |what: String| Interrupt::error(DbError::unsupported(what, Some(name.at)));
         if schema.is_some_and(|schema| !schema.name.eq_ignore_ascii_case("main")) {
-            return Err(unsupported("a second database".to_owned()));
+            return Err(unsupported("attached databases".to_owned()));
         }
         let word = name.name.to_ascii_lowercase();
         let settings = self.session(session).settings;
         let int = |i: i64| Some(Value::Int(i));
         match (word.as_str(), value) {
             ("journal_mode", None) => {
-                // Told from memory; only a connection that has read nothing yet looks.
+                // The connection reports its cached mode. It checks the file only if it has not
+                // read it yet.
                 let seen = match self.session(session).seen_wal {
                     Some(seen) => seen,
                     None => {
@@ -121,7 +122,7 @@ impl Sqlite {
                 Ok(reply("foreign_keys", int(i64::from(settings.foreign_keys))))
             }
             ("foreign_keys", Some(on)) => {
-                // Without effect inside a transaction.
+                // This pragma has no effect inside a transaction.
                 if !self.session(session).in_transaction {
                     self.session_mut(session).settings.foreign_keys = parse_boolean(on);
                 }
@@ -201,9 +202,11 @@ impl Sqlite {
                     _ => settings.exclusive_mode,
                 };
                 if keeps_locks && self.file().wal {
-                    return Err(unsupported("locking_mode with a log".to_owned()));
+                    return Err(unsupported(
+                        "locking_mode = exclusive in WAL mode".to_owned(),
+                    ));
                 }
-                // What is held is given back by the next transaction.
+                // A retained lock is released by the next transaction.
                 self.session_mut(session).settings.exclusive_mode = keeps_locks;
                 let shown = if keeps_locks { "exclusive" } else { "normal" };
                 Ok(reply("locking_mode", Some(Value::text(shown))))
@@ -236,7 +239,8 @@ impl Sqlite {
         }
     }
 
-    /// The question to the schema that a `PRAGMA` is, if it is one.
+    /// Rewrites a schema introspection `PRAGMA` as the equivalent query. Returns `None` for other
+    /// statements.
     pub(super) fn pragma_query(&mut self, control: &Control) -> Option<Rc<Parsed>> {
         let Control::Pragma {
             schema,
@@ -257,7 +261,7 @@ impl Sqlite {
         script.first()?.clone().ok()
     }
 
-    /// Writes a number that the file keeps for its program.
+    /// Writes the `user_version` or `application_id` field of the file header.
     fn set_header_field(
         &mut self,
         session: SessionId,
@@ -280,7 +284,7 @@ impl Sqlite {
         }
     }
 
-    /// Reads the file as a query does; gives the numbers that it keeps for its program.
+    /// Reads the file as a query does, and returns its `user_version` and `application_id`.
     fn read_file(&mut self, session: SessionId) -> Result<[i32; 2], Interrupt> {
         self.lock_shared(session).map_err(|lock_error| {
             self.handle_lock_error(session, lock_error, true, LockRequest::Read)
@@ -293,7 +297,7 @@ impl Sqlite {
         Ok(numbers)
     }
 
-    /// A look at the file that keeps no lock.
+    /// Checks that the file can be read, without keeping a lock.
     fn check_readable(&mut self, session: SessionId) -> Result<(), Interrupt> {
         self.record_shared(session);
         let reads = self.session(session).lock != Lock::None;

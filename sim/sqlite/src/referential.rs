@@ -1,4 +1,5 @@
-//! What writing a row does to the tables that refer to it.
+//! Applies foreign key actions (`CASCADE`, `SET NULL`, `SET DEFAULT` and `RESTRICT`) when a parent
+//! row changes.
 
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ use rowlock_sql_mysql_sqlite::exec::eval::{Frame, eval};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, Storage};
 
 impl Exec<'_> {
-    /// Foreign keys that refer to a table, each with its child and the parent's columns.
+    /// Returns the foreign keys that reference a table, each with its child table and the
+    /// referenced columns.
     fn referencing_keys(&self, table: &Table) -> Result<Vec<ChildReference>, Stop> {
         let mut found = Vec::new();
         for child in self.image.schema.tables.values() {
@@ -31,7 +33,7 @@ impl Exec<'_> {
         Ok(found)
     }
 
-    /// A parent row is gone, or has other values: carries out the actions of its children's keys.
+    /// Applies the foreign key actions for a parent row that was deleted or updated.
     pub(super) fn apply_foreign_key_actions(
         &mut self,
         table: &Arc<Table>,
@@ -89,7 +91,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Gives a child row the values that the action of its key asks for.
+    /// Updates a child row as its foreign key action requires.
     fn update_child(
         &mut self,
         child: &Arc<Table>,
@@ -145,7 +147,7 @@ impl Exec<'_> {
             .map(|_| ())
     }
 
-    /// A child needs a parent key to refer to.
+    /// Checks that each foreign key of a child table has a valid parent key.
     pub(super) fn check_parent_keys(&self, table: &Table) -> Result<(), Stop> {
         if !self.settings.foreign_keys {
             return Ok(());

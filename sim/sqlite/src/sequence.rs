@@ -1,5 +1,5 @@
-//! `sqlite_sequence`: the largest number that each table with `AUTOINCREMENT` was given. It is a table like
-//! others; programs read it, set it and delete from it.
+//! Maintains `sqlite_sequence`, which holds the largest rowid ever used by each `AUTOINCREMENT`
+//! table. It is an ordinary table that programs can read, update and delete from.
 
 use std::sync::Arc;
 
@@ -12,19 +12,19 @@ use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::plan::Ddl;
 use rowlock_sql_mysql_sqlite::value::as_int_truncated;
 
-/// The table.
+/// The table name.
 pub(super) const NAME: &str = "sqlite_sequence";
 
 const DEFINITION: &str = "CREATE TABLE sqlite_sequence(name,seq)";
 
 impl Exec<'_> {
-    /// Makes the table, with the first one that needs it.
+    /// Creates `sqlite_sequence` when the first table needs it.
     pub(super) fn create_sequence(&mut self) -> Result<(), Stop> {
         if self.image.schema.table_in(NAME, false).is_some() {
             return Ok(());
         }
         let Ddl::CreateTable { mut table, .. } = self.reparse(DEFINITION)? else {
-            panic!("this is the text of a table")
+            panic!("the definition of sqlite_sequence should be a CREATE TABLE")
         };
         table.id = self.schema_mut().next_id();
         self.image.create(table.id);
@@ -39,7 +39,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// The table of numbers, and where in it the number of a table is.
+    /// Returns the id of `sqlite_sequence`, and the rowid and value of a table's entry if it has
+    /// one.
     fn sequence_entry(&self, table: &str) -> Option<(TableId, Option<(i64, i64)>)> {
         let sequences = self.image.schema.table_in(NAME, false)?.id;
         let is_match = |row: &Row| matches!(&row[0], Value::Text(name) if &**name == table);
@@ -49,7 +50,7 @@ impl Exec<'_> {
         Some((sequences, number))
     }
 
-    /// The largest number that the table was given.
+    /// Returns the largest rowid that the table has ever used.
     pub(super) fn max_used_rowid(&self, table: &Table) -> i64 {
         let found = self
             .sequence_entry(&table.name)
@@ -57,7 +58,7 @@ impl Exec<'_> {
         found.map_or(0, |(_, number)| number)
     }
 
-    /// A row got this number.
+    /// Records that the table has used this rowid.
     pub(super) fn record_rowid(&mut self, table: &Table, number: i64) {
         if !table.autoincrement {
             return;
@@ -76,7 +77,7 @@ impl Exec<'_> {
         self.writes.insert(sequences);
     }
 
-    /// A table got another name.
+    /// Updates the entry of a renamed table.
     pub(super) fn rename_sequence(&mut self, old: &str, new: &Arc<str>) {
         if let Some((sequences, Some((rowid, number)))) = self.sequence_entry(old) {
             let row = Row::from([Value::Text(Arc::clone(new)), Value::Int(number)]);
@@ -85,7 +86,7 @@ impl Exec<'_> {
         }
     }
 
-    /// A table is dropped.
+    /// Removes the entry of a dropped table.
     pub(super) fn drop_sequence(&mut self, table: &str) {
         if let Some((sequences, Some((rowid, _)))) = self.sequence_entry(table) {
             self.image.data_mut(sequences).rows.remove(&rowid);

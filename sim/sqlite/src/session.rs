@@ -1,4 +1,4 @@
-//! What a connection is doing: its transaction, its locks, the request in flight.
+//! The state of a connection: its transaction, its locks and its in-flight request.
 
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
@@ -11,21 +11,21 @@ use crate::wal::CheckpointMode;
 use rowlock_engine::database::Request;
 use rowlock_engine::world::Digest;
 
-/// How strongly a connection holds the file ("File Locking And Concurrency In SQLite Version 3",
-/// section 3). In a write-ahead log `Shared` is a read mark and `Reserved` the write lock; the others
-/// do not occur.
+/// A connection's lock level on the file (see "File Locking And Concurrency In SQLite Version 3",
+/// section 3). In WAL mode, `Shared` is a read mark and `Reserved` is the write lock, and the
+/// higher levels do not occur.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum Lock {
-    /// Nothing.
+    /// No lock is held.
     #[default]
     None,
-    /// Reads.
+    /// The connection is reading.
     Shared,
-    /// Means to write; others may still begin to read.
+    /// The connection intends to write. Others may still start reading.
     Reserved,
-    /// Waits for readers to end; nobody may begin to read.
+    /// The connection waits for readers to finish. No new reader may start.
     Pending,
-    /// Writes into the file.
+    /// The connection is writing to the file.
     Exclusive,
 }
 
@@ -33,37 +33,39 @@ pub(super) enum Lock {
 #[derive(Clone, Debug)]
 pub(super) struct Savepoint {
     pub(super) name: Arc<str>,
-    /// The own image when it was set; `None` if nothing was changed yet.
+    /// The connection's private image when the savepoint was set, or `None` if nothing had changed
+    /// yet.
     pub(super) private_image: Option<Image>,
     pub(super) temporary: Rc<TempTables>,
 }
 
-/// What a connection has set with `PRAGMA`.
+/// The settings that a connection has made with `PRAGMA`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Settings {
     pub(super) busy_timeout_ms: i64,
     pub(super) foreign_keys: bool,
-    /// Until the end of the transaction.
+    /// Lasts until the end of the transaction.
     pub(super) defer_foreign_keys: bool,
-    /// Without effect between connections that share no cache.
+    /// Has no effect between connections that do not share a cache.
     pub(super) read_uncommitted: bool,
     pub(super) synchronous: Synchronous,
-    /// Its statements may not write.
+    /// Whether statements are forbidden to write.
     pub(super) query_only: bool,
-    /// `locking_mode = exclusive`: locks stay when a transaction ends.
+    /// Whether `locking_mode = exclusive` is set, so that locks are retained when a transaction
+    /// ends.
     pub(super) exclusive_mode: bool,
-    /// What was set of the numbers that only the connection itself can see.
+    /// The values of the numeric settings that only this connection can observe, if they were set.
     pub(super) inert: [Option<i64>; INERT_COUNT],
 }
 
-/// How many such numbers there are.
+/// The number of inert settings.
 pub(super) const INERT_COUNT: usize = 12;
 
-/// `PRAGMA synchronous`, which decides what a power loss may take.
+/// The value of `PRAGMA synchronous`, which determines how much a power loss may destroy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Synchronous(pub(super) u8);
 
-/// What `last_insert_rowid()`, `changes()` and `total_changes()` tell.
+/// The values of `last_insert_rowid()`, `changes()` and `total_changes()`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Counts {
     pub(super) last_insert_rowid: i64,
@@ -71,29 +73,29 @@ pub(super) struct Counts {
     pub(super) total_changes: i64,
 }
 
-/// What a waiting connection polls for.
+/// The lock that a waiting connection polls for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum LockRequest {
-    /// To read.
+    /// A read lock.
     Read,
-    /// To write.
+    /// The write lock.
     Write,
-    /// That all readers are gone.
+    /// An exclusive lock, which requires all readers to finish.
     Exclusive,
-    /// That nobody keeps a checkpoint from ending.
+    /// The absence of connections that block a checkpoint.
     Checkpoint(CheckpointMode),
 }
 
-/// A request that was begun and waits.
+/// A request that has started and is waiting for a lock.
 #[derive(Clone, Debug)]
 pub(super) struct PendingRequest {
     pub(super) request: Request,
-    /// For a script: the replies of the statements before the one that waits.
+    /// For a script, the results of the statements before the waiting one.
     pub(super) replies: Vec<QueryResult>,
-    /// The statement has done its work and waits to commit; this is its reply.
+    /// The result of the statement, if it has finished and is waiting to commit.
     pub(super) finished: Option<QueryResult>,
     pub(super) lock_request: LockRequest,
-    /// When the busy handler was first called in this statement.
+    /// The time at which the busy handler was first called for this statement.
     pub(super) since_micros: i64,
 }
 
@@ -101,44 +103,49 @@ pub(super) struct PendingRequest {
 #[derive(Clone, Debug, Default)]
 pub(super) struct SessionState {
     pub(super) lock: Lock,
-    /// What it reads, and the number of the commit that made it; present from `Shared` on.
+    /// The image that the connection reads and the number of the commit that produced it. Present
+    /// with a `Shared` lock or higher.
     pub(super) snapshot: Option<(Rc<Image>, u64)>,
-    /// What it has made of it; present once something was changed.
+    /// The connection's private image. Present once it has changed something.
     pub(super) private_image: Option<Image>,
-    /// It has written pages, even if a savepoint took back what was on them: the commit writes.
+    /// Whether it has written pages, even if a savepoint rolled back their contents. If so, the
+    /// commit writes.
     pub(super) dirty: bool,
-    /// After `BEGIN` or an outermost `SAVEPOINT`.
+    /// Set by `BEGIN` or an outermost `SAVEPOINT`.
     pub(super) in_transaction: bool,
-    /// The transaction was begun by its first savepoint, and is committed by releasing it.
+    /// Whether the transaction was started by its first savepoint, so that releasing that savepoint
+    /// commits it.
     pub(super) begun_by_savepoint: bool,
     pub(super) savepoints: Vec<Savepoint>,
     pub(super) settings: Settings,
     pub(super) counts: Counts,
-    /// How many random numbers it was given.
+    /// The number of random numbers that it has drawn.
     pub(super) drawn: u64,
     pub(super) pending: Option<Rc<PendingRequest>>,
-    /// Its temporary tables, and what they were when its transaction began.
+    /// Its temporary tables. `temporary_before` holds their state at the start of the transaction.
     pub(super) temporary: Rc<TempTables>,
     pub(super) temporary_before: Option<Rc<TempTables>>,
-    /// The lock that it kept after its last transaction.
+    /// The lock retained after its last transaction.
     pub(super) retained_lock: Lock,
-    /// Up to which page of the write-ahead log it reads; 0 if not beyond the file.
+    /// The last WAL frame that it reads, or 0 if it reads only the database file.
     pub(super) read_mark: u32,
-    /// It writes every page (`VACUUM`).
+    /// Whether it rewrites every page (`VACUUM`).
     pub(super) writes_all: bool,
-    /// The busy timeout of the checkpoint that it waits with has run out.
+    /// Whether the busy timeout of its waiting checkpoint has expired.
     pub(super) checkpoint_timed_out: bool,
-    /// `PRAGMA data_version`, less what it begins with, and the commit that it was told of last.
+    /// The increase of `PRAGMA data_version` over its initial value, and the last commit that the
+    /// connection has seen.
     pub(super) data_version: (i64, Option<u64>),
-    /// The connection was closed or killed.
+    /// The error to return if the connection was closed or killed.
     pub(super) gone: Option<Rc<DbError>>,
-    /// The journal mode that it found when it read the file last; from then on it keeps a
-    /// write-ahead log open.
+    /// Whether the file was in WAL mode when the connection last read it. If so, the connection
+    /// keeps the WAL open.
     pub(super) seen_wal: Option<bool>,
 }
 
 impl SessionState {
-    /// What its statements read: its own image, else its snapshot, else what is committed.
+    /// Returns the image that its statements read: the private image, else the snapshot, else the
+    /// committed image.
     pub(super) fn image<'i>(&'i self, committed: &'i Rc<Image>) -> &'i Image {
         match (&self.private_image, &self.snapshot) {
             (Some(private_image), _) => private_image,
@@ -147,12 +154,13 @@ impl SessionState {
         }
     }
 
-    /// It begins to read, or has made, this commit. Where others made it, `PRAGMA data_version` changes.
+    /// Records the commit that the connection starts reading. A commit by another connection
+    /// changes `PRAGMA data_version`.
     pub(super) fn observe_commit(&mut self, commit: u64, is_wal: bool) {
         let (version, seen) = self.data_version;
         let has_changed = match seen {
             Some(seen) => seen != commit,
-            // A log that is opened is news as well.
+            // Opening a WAL also counts as a change.
             None => is_wal,
         };
         self.data_version = (version + i64::from(has_changed), Some(commit));
@@ -165,7 +173,7 @@ impl SessionState {
         }
     }
 
-    /// Ends the transaction without a trace of what it did.
+    /// Ends the transaction, discarding its private state and releasing its locks.
     pub(super) fn release(&mut self) {
         self.retained_lock = match self.settings.exclusive_mode {
             true => self.lock.max(self.retained_lock),
@@ -186,8 +194,8 @@ impl SessionState {
         self.settings.defer_foreign_keys = false;
     }
 
-    /// Adds what decides the connection's future. `committed` is the number of the last commit;
-    /// `exact` counts what `changes()` and its like tell.
+    /// Hashes the state that determines the connection's future behavior. `committed` is the number
+    /// of the last commit. `exact` includes counters such as `changes()`.
     pub(super) fn digest(&self, committed: u64, exact: bool, digest: &mut Digest) {
         if self.gone.is_some() {
             digest.word(1);
@@ -196,7 +204,7 @@ impl SessionState {
         self.lock.hash(digest);
         if let Some((image, version)) = &self.snapshot {
             digest.wide(image.digest());
-            // Whether it is old decides whether it can write.
+            // A stale snapshot prevents the connection from writing.
             (*version == committed).hash(digest);
         }
         if let Some(private_image) = &self.private_image {

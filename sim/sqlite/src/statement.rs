@@ -1,4 +1,5 @@
-//! Running one statement: locks, the work, what an error undoes, the commit.
+//! Runs one statement: acquires its locks, executes it, undoes it on error, and commits it in
+//! autocommit mode.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,12 +24,12 @@ use rowlock_sql_mysql_sqlite::parse::ast::{Control, Statement};
 use rowlock_sql_mysql_sqlite::plan::{Ddl, Plan, PlanKind, TableUse};
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
-/// Why a statement did not give its reply.
+/// The reason why a statement did not produce a result.
 #[derive(Debug)]
 pub(super) enum Interrupt {
-    /// It polls for a lock.
+    /// It is polling for a lock.
     Wait(LockRequest),
-    /// It has done its work and polls for the lock that its commit needs.
+    /// It has finished executing and is polling for the lock that its commit needs.
     WaitCommit(Box<QueryResult>),
     /// It failed.
     Error(Box<DbError>),
@@ -40,7 +41,7 @@ impl Interrupt {
     }
 }
 
-/// What came of the work of a statement.
+/// The result of executing a statement, before any commit or rollback.
 enum ExecResult {
     Done(QueryResult),
     Failed(DbError, ConflictAction),
@@ -88,12 +89,12 @@ impl Sqlite {
             }
             ExecResult::Failed(error, action) => {
                 if action == ConflictAction::Fail && autocommit {
-                    // What was done before is kept, and so committed.
+                    // OR FAIL keeps the earlier changes, so they are committed.
                     match self.commit(session) {
                         Ok(()) => {}
                         Err(Interrupt::Wait(_)) => {
                             self.rollback(session);
-                            let what = "OR FAIL in a statement whose commit polls";
+                            let what = "OR FAIL in a statement whose commit has to wait";
                             return Err(Interrupt::error(DbError::unsupported(what, None)));
                         }
                         Err(busy) => {
@@ -109,7 +110,8 @@ impl Sqlite {
         }
     }
 
-    /// Commits a statement that is a transaction of its own. Busy without waiting, it is undone.
+    /// Commits an autocommit statement. If the file is busy and the connection does not wait, the
+    /// statement is rolled back.
     pub(super) fn autocommit(
         &mut self,
         session: SessionId,
@@ -125,7 +127,8 @@ impl Sqlite {
         }
     }
 
-    /// Whether a statement writes the file, and whether it reads it. Temporary tables are no part of it.
+    /// Returns whether a statement writes the database file and whether it reads it. Temporary
+    /// tables are not part of the file.
     fn required_access(&self, session: SessionId, plan: &Plan) -> (bool, bool) {
         let reads_rows =
             plan.reads_virtual || plan.tables.iter().any(|(table, _)| !table.temporary);
@@ -150,7 +153,7 @@ impl Sqlite {
         }
     }
 
-    /// The plan of a statement for the schema that the connection sees.
+    /// Returns the plan of a statement for the schema that the connection sees.
     fn plan(&mut self, session: SessionId, parsed: &Rc<Parsed>) -> Result<Rc<Plan>, DbError> {
         let committed = Rc::clone(&self.file().image);
         let state = self.session(session);
@@ -180,8 +183,8 @@ impl Sqlite {
         Ok(plan)
     }
 
-    /// Runs a planned statement on the connection's image. An error undoes the statement, unless its
-    /// action keeps what was done before.
+    /// Executes a plan on the connection's image. An error undoes the statement, unless its
+    /// conflict resolution keeps the earlier changes.
     fn execute_plan(&mut self, session: SessionId, plan: &Plan, args: &[Value]) -> ExecResult {
         let committed = Rc::clone(&self.file().image);
         let state = self.session(session);
@@ -334,7 +337,8 @@ impl Sqlite {
     }
 }
 
-/// Runs a plan: its reply, and how many rows it changed if it counts any.
+/// Runs a plan. Returns its result and, for `INSERT`, `UPDATE` and `DELETE`, the number of changed
+/// rows.
 fn run(exec: &mut Exec<'_>, plan: &Plan) -> (Result<QueryResult, DbError>, Option<i64>) {
     let outcome = match &plan.kind {
         PlanKind::Ddl(ddl) => exec.ddl(ddl).map(|()| Outcome::default()),
@@ -343,7 +347,9 @@ fn run(exec: &mut Exec<'_>, plan: &Plan) -> (Result<QueryResult, DbError>, Optio
     let outcome = match outcome {
         Ok(outcome) => outcome,
         Err(Stop::Error(error)) => return (Err(*error), None),
-        Err(Stop::Wait) => panic!("a statement of SQLite waits before it begins or after it ends"),
+        Err(Stop::Wait) => {
+            panic!("an SQLite statement waits only before it starts or after it finishes")
+        }
     };
     let counts = matches!(
         plan.kind,
@@ -363,8 +369,8 @@ fn run(exec: &mut Exec<'_>, plan: &Plan) -> (Result<QueryResult, DbError>, Optio
     (Ok(reply), counts.then_some(changed))
 }
 
-/// The declared type as the driver of the live sessions groups them; `null` for an expression and for
-/// a type that it does not know.
+/// Returns the type name that the driver of the live sessions reports for a declared type. It is
+/// `null` for expressions and unknown types.
 fn type_name(declared: Option<&DeclaredType>) -> Arc<str> {
     let Some(DeclaredType::Sqlite { name, .. }) = declared else {
         return "null".into();
@@ -385,7 +391,7 @@ fn type_name(declared: Option<&DeclaredType>) -> Arc<str> {
     .into()
 }
 
-/// Whether a change of the schema is one of temporary tables.
+/// Returns whether a DDL statement affects only temporary tables.
 fn is_temporary_change(schema: &Schema, ddl: &Ddl) -> bool {
     match ddl {
         Ddl::CreateTable { table, .. } => table.temporary,

@@ -1,4 +1,5 @@
-//! What the schema tells of itself: `PRAGMA table_info` and its kin.
+//! Implements the schema introspection pragmas, such as `PRAGMA table_info` and
+//! `PRAGMA index_list`.
 
 use rowlock_model::{Dialect, Row, Value};
 
@@ -15,7 +16,8 @@ fn int(i: usize) -> Value {
     Value::Int(i as i64)
 }
 
-/// The rows of a function about a table or index called `name`; none if there is no such thing.
+/// Returns the rows of a pragma function for the table or index `name`, or no rows if it does not
+/// exist.
 pub(super) fn rows(schema: &Schema, function: TableFunction, name: &str) -> Vec<Row> {
     let table = schema.table(name);
     match function {
@@ -45,7 +47,7 @@ fn columns(schema: &Schema, table: &Table) -> Vec<Row> {
         }
         let declared = match &column.ty {
             DeclaredType::Sqlite { name, .. } => {
-                // The standard ones are kept as numbers.
+                // SQLite stores the standard type names as codes, so they come back in upper case.
                 let same = |known: &&&str| known.eq_ignore_ascii_case(name);
                 match STANDARD_TYPES.iter().find(same) {
                     Some(known) => Value::text(*known),
@@ -73,7 +75,7 @@ fn columns(schema: &Schema, table: &Table) -> Vec<Row> {
     rows
 }
 
-/// The defaults of columns as they were written.
+/// Returns the column defaults as they were written in the definition.
 fn defaults(schema: &Schema, table: &Table) -> Vec<(String, String)> {
     let is_own = |e: &&crate::image::SchemaEntry| {
         e.kind == "table" && e.name.eq_ignore_ascii_case(&table.name)
@@ -105,7 +107,7 @@ fn defaults(schema: &Schema, table: &Table) -> Vec<(String, String)> {
 }
 
 fn indexes(table: &Table) -> Vec<Row> {
-    // The newest first; a table without rowid counts its primary key as well.
+    // The newest index comes first. A WITHOUT ROWID table lists its primary key too.
     let all = table.indexes.iter().rev().enumerate();
     let row = |(seq, index): (usize, &Index)| {
         let origin = match () {
@@ -128,7 +130,7 @@ fn keys(table: &Table, index: &Index) -> Vec<Row> {
     let row = |(seq, key): (usize, &rowlock_sql_mysql_sqlite::catalog::IndexKey)| {
         let column = key.column();
         let name = column.map_or(Value::Null, |c| Value::Text(table.columns[c].name.clone()));
-        // An expression is column -2.
+        // An expression key has column number -2.
         let number = column.map_or(Value::Int(-2), int);
         Row::from([int(seq), number, name])
     };

@@ -1,4 +1,4 @@
-//! What a statement reads and writes, for who wants to know.
+//! Records the rows that a statement reads and writes, for the explorer's anomaly checks.
 
 use rowlock_model::Row;
 
@@ -6,16 +6,16 @@ use rowlock_engine::trace::{ScanPredicate, ScanVisibility, TraceEvent, TracedSca
 use rowlock_sql_mysql_sqlite::catalog::Table;
 use rowlock_sql_mysql_sqlite::exec::storage::StoredRow;
 
-/// What a statement reads and writes, as far as it has come.
+/// The reads and writes of a statement so far.
 #[derive(Debug)]
 pub(super) struct StatementTrace {
-    /// The commit whose image it reads.
+    /// The number of the commit whose image the statement reads.
     pub(super) snapshot: u64,
     pub(super) traces: Vec<TraceEvent>,
 }
 
 impl StatementTrace {
-    /// A table was searched, and these rows were read.
+    /// Records a table scan and the rows that it read.
     pub(super) fn record_scan(
         &mut self,
         table: &Table,
@@ -39,7 +39,7 @@ impl StatementTrace {
         }));
     }
 
-    /// A row is made, replaced or ended.
+    /// Records an insert, update or delete of a row.
     pub(super) fn record_write(&mut self, table: &Table, old: Option<&Row>, new: Option<&Row>) {
         if table.temporary {
             return;

@@ -20,8 +20,8 @@ fn error(message: &str) -> Interrupt {
 }
 
 impl Sqlite {
-    /// What becomes of a refused lock: with a timeout, and where the busy handler is asked, the
-    /// connection waits.
+    /// Handles a failed lock attempt. The connection waits if it has a busy timeout and SQLite
+    /// would invoke the busy handler. Otherwise the statement fails.
     pub(super) fn handle_lock_error(
         &self,
         session: SessionId,
@@ -41,7 +41,7 @@ impl Sqlite {
         let held = self.session(session).lock;
         let uses_busy_handler = !is_nested || held == Lock::None;
         if kind != BeginKind::Deferred && !(is_nested && held >= Lock::Reserved) {
-            // Of a second attempt of BEGIN EXCLUSIVE, the lock is there already.
+            // On a retry of BEGIN EXCLUSIVE, the lock is already held.
             self.lock_reserved(session).map_err(|lock_error| {
                 self.handle_lock_error(session, lock_error, uses_busy_handler, LockRequest::Write)
             })?;
@@ -50,7 +50,7 @@ impl Sqlite {
                 && let Err(lock_error) = self.lock_exclusive(session)
             {
                 if is_nested {
-                    let what = "BEGIN EXCLUSIVE inside of a transaction while others read";
+                    let what = "BEGIN EXCLUSIVE inside a transaction while other connections read";
                     return Err(Interrupt::error(DbError::unsupported(what, None)));
                 }
                 let interrupt =
@@ -62,7 +62,7 @@ impl Sqlite {
             }
         }
         if is_nested {
-            // It has taken its lock before it notices, and keeps it.
+            // SQLite takes the lock before it detects the nesting, and keeps it.
             return Err(error("cannot start a transaction within a transaction"));
         }
         let state = self.session_mut(session);
@@ -71,7 +71,8 @@ impl Sqlite {
         Ok(())
     }
 
-    /// `COMMIT`. Busy, the transaction stays open and may be committed again.
+    /// Runs `COMMIT`. If the file is busy, the transaction stays open and the commit can be
+    /// retried.
     pub(super) fn commit_statement(&mut self, session: SessionId) -> Result<(), Interrupt> {
         if !self.session(session).in_transaction {
             return Err(error("cannot commit - no transaction is active"));
@@ -79,7 +80,7 @@ impl Sqlite {
         self.commit(session)
     }
 
-    /// Ends the transaction, or the statement that is one.
+    /// Commits the transaction, or the autocommit statement.
     pub(super) fn commit(&mut self, session: SessionId) -> Result<(), Interrupt> {
         let state = self.session(session);
         if state.lock < Lock::Reserved {
@@ -108,7 +109,7 @@ impl Sqlite {
             })?;
         }
         if !dirty {
-            // Nothing was written; a rollback journal wanted to be alone all the same.
+            // Nothing was written, but a rollback journal needed the exclusive lock anyway.
             self.world.trace.push(session, TraceEvent::Committed(None));
             self.end_transaction(session);
             return Ok(());
@@ -130,7 +131,7 @@ impl Sqlite {
         if let Some(private_image) = private_image {
             file.image = Rc::new(private_image);
         }
-        // Pages were written, whatever is on them: snapshots taken before are old.
+        // Pages were written, so earlier snapshots are stale even if the contents are equal.
         file.version += 1;
         let version = file.version;
         self.session_mut(session).data_version.1 = Some(version);
@@ -143,7 +144,7 @@ impl Sqlite {
         Ok(())
     }
 
-    /// Ends a transaction whose changes have become part of the file, or of the temporary tables.
+    /// Ends a transaction whose changes to the file and to temporary tables have been committed.
     fn end_transaction(&mut self, session: SessionId) {
         if self.session(session).temporary_before.is_some() {
             self.session_mut(session).temporary_before = None;
@@ -151,8 +152,8 @@ impl Sqlite {
         self.release(session);
     }
 
-    /// `VACUUM` writes the whole file anew. Rows of tables without a key and without an index are numbered
-    /// from 1.
+    /// Runs `VACUUM`, which rewrites the whole file. Rows of tables without a primary key or an
+    /// index are renumbered from 1.
     pub(super) fn vacuum(&mut self, session: SessionId) -> Result<(), Interrupt> {
         if self.session(session).in_transaction {
             return Err(error("cannot VACUUM from within a transaction"));
@@ -177,7 +178,7 @@ impl Sqlite {
         Ok(())
     }
 
-    /// Ends the transaction and forgets what it did.
+    /// Rolls back the transaction.
     pub(super) fn rollback(&mut self, session: SessionId) {
         self.world.trace.push(session, TraceEvent::RolledBack);
         self.release(session);
@@ -227,7 +228,7 @@ impl Sqlite {
         found.ok_or_else(|| error(&format!("no such savepoint: {name}")))
     }
 
-    /// `ROLLBACK TO`: the locks stay.
+    /// Runs `ROLLBACK TO`, which keeps the locks.
     pub(super) fn rollback_to(&mut self, session: SessionId, name: &str) -> Result<(), Interrupt> {
         let index = self.find_savepoint(session, name)?;
         self.world
@@ -240,7 +241,7 @@ impl Sqlite {
         Ok(())
     }
 
-    /// `RELEASE`: of the savepoint that began the transaction, it is `COMMIT`.
+    /// Runs `RELEASE`. Releasing the savepoint that started the transaction commits it.
     pub(super) fn release_savepoint(
         &mut self,
         session: SessionId,
@@ -254,7 +255,7 @@ impl Sqlite {
         Ok(())
     }
 
-    /// `PRAGMA journal_mode = ..`: the file must be nobody else's.
+    /// Runs `PRAGMA journal_mode = ..`, which needs exclusive access to the file.
     pub(super) fn set_journal_mode(
         &mut self,
         session: SessionId,
@@ -279,7 +280,7 @@ impl Sqlite {
         self.record_writer();
         self.record_commit();
         if open || !self.blockers(session, LockRequest::Exclusive).is_empty() {
-            // The busy handler is asked for readers only.
+            // The busy handler is invoked only when readers are the blockers.
             let uses_busy_handler = wal && self.blockers(session, LockRequest::Write).is_empty();
             return Err(self.handle_lock_error(
                 session,
@@ -294,14 +295,14 @@ impl Sqlite {
         Ok(())
     }
 
-    /// Whether a connection keeps the write-ahead log open.
+    /// Returns whether a connection keeps the write-ahead log open.
     fn keeps_wal_open(&self, session: SessionId) -> bool {
         let state = self.session(session);
         state.gone.is_none() && state.seen_wal == Some(true)
     }
 }
 
-/// The error of a connection that was ended from outside.
+/// Returns the error for a connection that was terminated externally.
 pub(super) fn closed_error() -> DbError {
     DbError::connection_lost("the connection is closed")
 }

@@ -1,4 +1,4 @@
-//! Triggers: which fire, and what they do to the statement that fires them.
+//! Fires triggers and applies their effects to the triggering statement.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -16,28 +16,29 @@ use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time, Trigger};
 use rowlock_sql_mysql_sqlite::plan::{Plan, PlanKind};
 use rowlock_sql_mysql_sqlite::value::truth;
 
-/// What happens to a row.
+/// The row change for which triggers are fired.
 pub(super) struct TriggerContext<'r> {
     pub(super) time: Time,
     pub(super) event: Event,
-    /// The values and the rowid.
+    /// The new values and rowid.
     pub(super) new: Option<(&'r [Value], i64)>,
     pub(super) old: Option<(&'r [Value], i64)>,
-    /// The columns that are assigned.
+    /// The assigned columns.
     pub(super) changed: &'r [usize],
-    /// The action of the statement, which its triggers take over.
+    /// The statement's conflict resolution, which its triggers inherit.
     pub(super) or: Option<ConflictAction>,
 }
 
 impl Exec<'_> {
-    /// Fires the triggers of a table; `false` if one says to leave the row (`RAISE(IGNORE)`).
+    /// Fires the matching triggers of a table. Returns `false` if one skips the row with
+    /// `RAISE(IGNORE)`.
     pub(super) fn fire(
         &mut self,
         table: &Arc<Table>,
         firing: &TriggerContext<'_>,
     ) -> Result<bool, Stop> {
         let schema = Rc::clone(&self.image.schema);
-        // The newest first.
+        // The newest trigger fires first.
         for trigger in schema.triggers.iter().rev() {
             let assigned = |name: &Arc<str>| {
                 let column = table.column(name);
@@ -47,7 +48,7 @@ impl Exec<'_> {
                 && trigger.time == firing.time
                 && trigger.event == firing.event
                 && (trigger.columns.is_empty() || trigger.columns.iter().any(assigned));
-            // Without `PRAGMA recursive_triggers` one does not fire inside of itself.
+            // Without `PRAGMA recursive_triggers`, a trigger does not fire recursively.
             if fires
                 && !self.firing.contains(&trigger.name)
                 && !self.run_trigger(table, trigger, firing)?
@@ -81,7 +82,7 @@ impl Exec<'_> {
         self.firing.pop();
         self.args = args;
         let total_changes = self.counts.total_changes;
-        // What it did shows in the total only.
+        // A trigger's changes count only towards `total_changes()`.
         self.counts = counts;
         self.counts.total_changes = total_changes;
         match result {
@@ -133,8 +134,8 @@ impl Exec<'_> {
         Executor::new(self, Dialect::Sqlite).run(&plan)
     }
 
-    /// Fires what comes before a change of a row, and gives the row as it is then: columns that are not
-    /// assigned may have been changed. `None`: the row is gone, or to be left.
+    /// Fires the `BEFORE UPDATE` triggers and returns the new row, in which they may have changed
+    /// unassigned columns. Returns `None` if the row was deleted or must be skipped.
     pub(super) fn before_update(
         &mut self,
         table: &Arc<Table>,
@@ -169,7 +170,8 @@ impl Exec<'_> {
         Ok(Some(new))
     }
 
-    /// Deletes a row with its triggers; `false` if one says to leave it.
+    /// Deletes a row and fires its triggers. Returns `false` if the row is gone or a trigger skips
+    /// it.
     pub(super) fn delete_with_triggers(
         &mut self,
         table: &Arc<Table>,
@@ -193,7 +195,7 @@ impl Exec<'_> {
         self.fire(table, &firing(Time::After))
     }
 
-    /// Fires what comes after a row was written.
+    /// Fires the `AFTER INSERT` or `AFTER UPDATE` triggers of a row.
     pub(super) fn after_write(
         &mut self,
         table: &Arc<Table>,

@@ -1,8 +1,9 @@
-//! The write-ahead log as `PRAGMA wal_checkpoint` tells of it: how many pages are in it, how many of them are
-//! in the file, and who keeps the others from getting there.
+//! Models the write-ahead log as `PRAGMA wal_checkpoint` reports it: the number of frames, how many
+//! of them are checkpointed, and which connections block a checkpoint.
 //!
-//! Nothing else that a connection can see depends on it. The tables of scenarios are small: a table is one
-//! page, so is an index, and page 1 holds the schema. Where that is not so, the numbers are refused.
+//! Nothing else that a connection can observe depends on the WAL. The model assumes small tables:
+//! each table and each index is one page, and page 1 holds the schema. If that does not hold,
+//! asking for the counts is unsupported.
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Row, Value};
@@ -13,35 +14,36 @@ use crate::session::{Lock, LockRequest};
 use crate::statement::Interrupt;
 use rowlock_sql_mysql_sqlite::errors;
 
-/// What fits into a page besides its header, in bytes of values.
+/// The number of bytes of values that fit in a page besides its header.
 const PAGE_FILL: usize = 3_500;
 
-/// The log.
+/// The state of the write-ahead log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Wal {
-    /// Pages in it.
+    /// The number of frames (pages) in the WAL.
     frames: u32,
-    /// Those that are in the file as well.
+    /// The number of frames that have been checkpointed into the database file.
     checkpointed: u32,
-    /// A commit wrote pages that are not counted here.
+    /// Whether a commit wrote pages that could not be counted.
     is_inexact: bool,
 }
 
-/// How much `PRAGMA wal_checkpoint` does ("Checkpoint a database", `sqlite3_wal_checkpoint_v2`).
+/// The mode of `PRAGMA wal_checkpoint` (see "Checkpoint a database", `sqlite3_wal_checkpoint_v2`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum CheckpointMode {
-    /// What can be done without waiting.
+    /// Checkpoints as many frames as possible without waiting.
     Passive,
-    /// Everything; waits for the writer, and for readers of old pages.
+    /// Checkpoints all frames, waiting for the writer and for readers of older snapshots.
     Full,
-    /// And waits until nobody reads the log, so that it begins anew.
+    /// Like `Full`, and also waits until no connection reads from the WAL, so that the next writer
+    /// restarts it.
     Restart,
-    /// And empties it.
+    /// Like `Restart`, and also truncates the WAL.
     Truncate,
 }
 
 impl CheckpointMode {
-    /// The one called so; any other word is `PASSIVE`.
+    /// Parses a mode name. Any unknown word means `PASSIVE`.
     pub(super) fn from_name(word: &str) -> CheckpointMode {
         match word.to_ascii_lowercase().as_str() {
             "full" => CheckpointMode::Full,
@@ -60,7 +62,7 @@ fn value_size(value: &Value) -> usize {
     }
 }
 
-/// How many pages a commit writes; `None` if it cannot be told.
+/// Returns the number of pages that a commit writes, or `None` if it cannot be determined.
 fn pages_written(before: &Image, after: &Image) -> Option<u32> {
     let mut pages = u32::from(before.header_fields != after.header_fields);
     let names = |image: &Image| -> Vec<_> { image.schema.tables.values().map(|t| t.id).collect() };
@@ -111,7 +113,8 @@ fn pages_written(before: &Image, after: &Image) -> Option<u32> {
 }
 
 impl Sqlite {
-    /// Where in the log a connection that begins to read now stands; 0 if it needs the file only.
+    /// Returns the WAL read mark for a reader that starts now, or 0 if it needs only the database
+    /// file.
     pub(super) fn current_read_mark(&self) -> u32 {
         let log = self.file().log;
         match log.checkpointed == log.frames {
@@ -120,13 +123,14 @@ impl Sqlite {
         }
     }
 
-    /// A commit adds its pages. The log begins anew if all of it is in the file and nobody reads it.
+    /// Appends the pages of a commit to the WAL. The WAL restarts first if it is fully checkpointed
+    /// and has no other readers.
     pub(super) fn append_to_wal(&mut self, session: SessionId, after: &Image) {
         if !self.file().wal {
             return;
         }
         if self.world.is_exact() {
-            // Whether the log begins anew depends on its readers.
+            // Whether the WAL restarts depends on its readers.
             self.record_exclusive(session);
         }
         let written = match self.session(session).writes_all {
@@ -143,7 +147,7 @@ impl Sqlite {
         log.is_inexact |= written.is_none();
     }
 
-    /// The last connection copies the log into the file, and removes it.
+    /// Checkpoints and removes the WAL when the last connection has closed.
     pub(super) fn close_wal_if_unused(&mut self) {
         if self
             .sessions()
@@ -158,7 +162,7 @@ impl Sqlite {
             .any(|other| other != except && self.session(other).read_mark > 0)
     }
 
-    /// Who keeps a checkpoint from ending.
+    /// Returns the connections that keep a checkpoint from completing.
     pub(super) fn checkpoint_blockers(
         &self,
         session: SessionId,
@@ -183,8 +187,8 @@ impl Sqlite {
         self.sessions().filter(blocks_checkpoint).collect()
     }
 
-    /// `PRAGMA wal_checkpoint`: whether somebody was in the way, the pages in the log, and those that are in
-    /// the file as well.
+    /// Runs `PRAGMA wal_checkpoint`. The result row holds whether it was blocked, the number of
+    /// frames in the WAL, and the number checkpointed.
     pub(super) fn checkpoint(
         &mut self,
         session: SessionId,
@@ -217,7 +221,7 @@ impl Sqlite {
         let oldest = marks.map(|state| state.read_mark).min();
         let log = &mut self.file_mut().log;
         if log.is_inexact {
-            let what = "the number of pages in the log, after larger or dropped tables";
+            let what = "the WAL frame count after writing large tables or dropping tables";
             return Err(Interrupt::error(DbError::unsupported(what, None)));
         }
         log.checkpointed = log

@@ -1,18 +1,18 @@
-//! The actor `advisory-worker`: rounds of a worker of the advisory form.
+//! The `advisory-worker` actor: runs rounds of a worker that uses the advisory-lock claim strategy.
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
-//! | `table`, `schema`, `id`, `attempt`, `priority`, `retry_after`, `processed_at` | `job`, none, `id`, `attempt` | the table |
-//! | `key` | `"{id}"` | the text of the key; `{column}` stands for a value of the row |
-//! | `probe` | `true` | whether candidates whose key is held are left out |
+//! | `table`, `schema`, `id`, `attempt`, `priority`, `retry_after`, `processed_at` | `job`, none, `id`, `attempt` | the table and its columns |
+//! | `key` | `"{id}"` | the lock key template; `{column}` is replaced by the row's value |
+//! | `probe` | `true` | whether to skip candidates whose key is locked |
 //! | `clock` | `"host"` | or `"database"` |
-//! | `limit` | 1 | rows a claim; needs a session for each |
-//! | `rounds` | 1 | claims of the process; 0: until one finds nothing |
+//! | `limit` | 1 | rows per claim; each row needs its own session |
+//! | `rounds` | 1 | claims per process; 0 repeats until a claim finds nothing |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
-//! | `except` | | promises that are not watched |
-//! | `mutation` | | a deliberate mistake, see [`rowlock_claims::claim::Mutation`] |
+//! | `except` | | invariants that are not checked |
+//! | `mutation` | | a deliberate bug; see [`rowlock_model::claim::Mutation`] |
 //!
-//! Its steps are `choose`, `lock`, `take`, then `ack` or what it settles with, and `unlock`.
+//! Its steps are `choose`, `lock`, `take`, then `ack` or the configured settlement, and `unlock`.
 
 use rowlock_claims::claim::{
     Advisory, AdvisoryOptions, ClaimError, Pool, Settlement, Table, advisory_round,
@@ -24,7 +24,7 @@ use super::lease::next_round;
 use super::params::Params;
 use rowlock_explorer::{Control, ProcessSpec, Worker};
 
-/// What an actor of this kind was told.
+/// The configuration of the actor.
 #[derive(Clone)]
 struct Config {
     table: Table,
@@ -33,7 +33,7 @@ struct Config {
     settlement: Settlement,
 }
 
-/// The settings, without what a process makes for itself.
+/// The queue options, excluding those that each process creates for itself.
 #[derive(Clone, Copy)]
 struct Options {
     clock: rowlock_claims::claim::Clock,
@@ -63,7 +63,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     }))
 }
 
-/// One round; the local state is how many are left.
+/// Runs one round. The local state is the number of rounds left.
 async fn step(
     worker: Worker,
     left: Option<u32>,
@@ -71,7 +71,7 @@ async fn step(
 ) -> Result<Control<Option<u32>>, ClaimError> {
     let dialect = worker.sessions[0].dialect();
     let pool = Pool::with_sessions(worker.host, worker.sessions);
-    // Keys in the process: a round settles all that it claims, so no key outlives it.
+    // In-process keys can be per round, because a round settles every row that it claims.
     let options = AdvisoryOptions {
         clock: config.options.clock,
         without_probe: config.options.without_probe,

@@ -1,17 +1,17 @@
-//! The actor `guarded-writer`: one run of writes under the configuration write guard.
+//! The `guarded-writer` actor: performs one sequence of writes under the configuration write guard.
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
-//! | `configuration` | `"alpha"` | whose guard |
-//! | `deadline` | `"30s"` | how long the guard is waited for |
-//! | `operations` | 1 | writes |
-//! | `write` | `"UPDATE object SET writer = $1 WHERE id = 1"` | a write; `$1` is the process |
-//! | `stray` | | a statement that somebody else sends on the guard's connection, after the first write |
-//! | `except` | | promises that are not watched |
-//! | `mutation` | | a deliberate mistake, see [`rowlock_claims::guard::Mutation`] |
+//! | `configuration` | `"alpha"` | the configuration whose guard is acquired |
+//! | `deadline` | `"30s"` | how long to wait for the guard |
+//! | `operations` | 1 | the number of writes |
+//! | `write` | `"UPDATE object SET writer = $1 WHERE id = 1"` | the write statement; `$1` is the process name |
+//! | `stray` | | a statement that unrelated code sends on the guard's connection after the first write |
+//! | `except` | | invariants that are not checked |
+//! | `mutation` | | a deliberate bug; see [`rowlock_model::guard::Mutation`] |
 //!
-//! Needs two sessions: the first one is the guard's, the second one the destination's. Its steps are
-//! `deadline`, `lock`, `prove`, `write`, `unlock`, and `stray`.
+//! The actor needs two sessions: the first for the guard and the second for the destination. Its
+//! steps are `deadline`, `lock`, `prove`, `write`, `unlock` and `stray`.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use super::params::{Params, invalid_param};
 use rowlock_explorer::runtime::{SimHost, SimSession};
 use rowlock_explorer::{ProcessSpec, Worker};
 
-/// What an actor of this kind was told.
+/// The configuration of the actor.
 #[derive(Clone)]
 struct Config {
     configuration: Arc<str>,
@@ -34,9 +34,9 @@ struct Config {
     mutation: Option<Mutation>,
 }
 
-/// The process has fewer sessions than the actor needs.
+/// The error for a process with fewer sessions than the actor needs.
 #[derive(Debug, thiserror::Error)]
-#[error("a guarded writer needs `sessions = 2`: the guard's and the destination's")]
+#[error("a guarded writer needs `sessions = 2`: one for the guard and one for the destination")]
 struct TooFewSessions;
 
 pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpec, ActorError> {
@@ -45,7 +45,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
         Some(duration) => Deadline::from_seconds(duration.as_secs_f64())
             .map_err(|error| invalid_param("deadline", &error.to_string()))?,
     };
-    // This actor reads no schema.
+    // This mutation does not apply, because the actor reads no schema.
     let mut mutations = Mutation::NAMED.to_vec();
     mutations.retain(|(_, mutation)| *mutation != Mutation::SchemaBeforeGuard);
     let config = Config {
@@ -64,7 +64,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     }))
 }
 
-/// One run; it tells the host `guarded`, then `success` or `failed`, then `unguarded`.
+/// Runs the actor once. Emits `guarded`, then `success` or `failed`, then `unguarded`.
 async fn run(worker: Worker, config: Config) -> Result<(), TooFewSessions> {
     let Worker { host, sessions, .. } = worker;
     let mut sessions = sessions.into_iter();
@@ -99,10 +99,11 @@ async fn run(worker: Worker, config: Config) -> Result<(), TooFewSessions> {
     Ok(())
 }
 
-/// What the guard sends until the first write: its deadline, the lock, and two proofs.
+/// The number of statements that the guard sends before the first write: the deadline, the lock and
+/// two ownership checks.
 const USES_BEFORE_THE_FIRST_WRITE: u8 = 4;
 
-/// The guard's connection, which is not the guard's alone.
+/// The guard's connection, on which unrelated code may also send a statement.
 struct SharedSession {
     session: SimSession,
     host: SimHost,
@@ -136,8 +137,8 @@ impl Session for SharedSession {
     }
 }
 
-/// The writes did not come to their end; that the guard or the destination refused is all that the
-/// run needs to know.
+/// The writes did not complete because the guard or the destination returned an error. The details
+/// are irrelevant here.
 struct Failed;
 
 impl From<GuardError> for Failed {

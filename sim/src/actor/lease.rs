@@ -1,21 +1,21 @@
-//! The actor `lease-worker`: rounds of a worker of the lease form.
+//! The `lease-worker` actor: runs rounds of a worker that uses the lease claim strategy.
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
-//! | `table`, `schema`, `id`, `attempt`, `locked_until`, `fence`, `priority`, `retry_after`, `processed_at` | `job`, none, `id`, `attempt`, `locked_until` | the table |
-//! | `lease` | `"30s"` | how long a claim holds |
-//! | `token` | `"fenced"` | or `"expiry"`: what a settlement must match |
+//! | `table`, `schema`, `id`, `attempt`, `locked_until`, `fence`, `priority`, `retry_after`, `processed_at` | `job`, none, `id`, `attempt`, `locked_until` | the table and its columns |
+//! | `lease` | `"30s"` | the lease duration |
+//! | `token` | `"fenced"` | or `"expiry"`: the token that a settlement must match |
 //! | `clock` | `"host"` | or `"database"` |
-//! | `keeper` | `true` | whether leases are extended |
-//! | `fifo` | none | `"lock"` or `"counts"`: only the head, behind this guard |
-//! | `limit` | 1 | rows a claim |
-//! | `rounds` | 1 | claims of the process; 0: until one finds nothing |
+//! | `keeper` | `true` | whether a heartbeat task renews leases |
+//! | `fifo` | none | `"lock"` or `"counts"`: claim only the head of the queue, using this guard |
+//! | `limit` | 1 | rows per claim |
+//! | `rounds` | 1 | claims per process; 0 repeats until a claim finds nothing |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
-//! | `except` | | promises that are not watched: `"one live holder, settled once"` |
-//! | `mutation` | | a deliberate mistake, see [`rowlock_claims::claim::Mutation`] |
+//! | `except` | | invariants that are not checked: `"one live holder, settled once"` |
+//! | `mutation` | | a deliberate bug; see [`rowlock_model::claim::Mutation`] |
 //!
-//! Its steps are `poll` (nothing yet), `claim`, then `ack` or what it settles with, and those of the
-//! library's tasks: `extend`, `release`.
+//! Its steps are `poll` (which sends no statement), `claim`, then `ack` or the configured
+//! settlement. The library's background tasks add `extend` and `release`.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ use super::ActorError;
 use super::params::Params;
 use rowlock_explorer::{Control, ProcessSpec, Worker};
 
-/// What an actor of this kind was told.
+/// The configuration of the actor.
 #[derive(Clone)]
 struct Config {
     table: Table,
@@ -71,14 +71,15 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     }))
 }
 
-/// One round; the local state is how many are left.
+/// Runs one round. The local state is the number of rounds left.
 async fn step(
     worker: Worker,
     left: Option<u32>,
     config: Config,
 ) -> Result<Control<Option<u32>>, ClaimError> {
     let dialect = worker.sessions[0].dialect();
-    // A round begins at any time: the clock is read after this, and not when the one before ended.
+    // Yield first, so that the round can start at any time and reads the clock then, not when the
+    // previous round ended.
     worker.host.name_step("poll");
     worker.host.sleep(Duration::ZERO).await;
     let pool = Pool::with_sessions(worker.host, worker.sessions);
@@ -89,7 +90,7 @@ async fn step(
     )
 }
 
-/// Whether there is another round.
+/// Decides whether to run another round.
 pub(super) fn next_round(
     left: Option<u32>,
     round: Result<RoundStats, ClaimError>,

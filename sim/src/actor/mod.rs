@@ -1,4 +1,4 @@
-//! Processes of scenario files that are written in Rust: the library at work.
+//! Actors: scenario processes that are written in Rust and run the library's own code.
 //!
 //! ```toml
 //! [[process]]
@@ -8,9 +8,9 @@
 //! params = { lease = "30s", token = "fenced", rounds = 2 }
 //! ```
 //!
-//! An actor is the library's own code, with the statements that a service would send; its steps have
-//! the names that the library gives them (`claim`, `ack`, `extend`, ...). With an actor come the
-//! properties that its form promises, see [`rules`].
+//! An actor sends the same statements as a production service would. Its steps have the names that
+//! the library gives them (`claim`, `ack`, `extend`, ...). Each actor adds the invariants of its
+//! claim strategy; see [`rules`].
 
 mod advisory;
 mod guard;
@@ -43,21 +43,21 @@ pub const NAMES: [&str; 6] = [
     "write-path",
 ];
 
-/// A scenario names an actor that does not exist, or one of its parameters is wrong.
+/// The error for an unknown actor or an invalid actor parameter.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ActorError {
-    /// The parameter that is wrong; `None` if it is the actor's name.
+    /// The invalid parameter, or `None` if the actor name is unknown.
     pub param: Option<Arc<str>>,
-    /// What is wrong, for a person.
+    /// A human-readable description of the error.
     pub message: String,
 }
 
-/// The process `label` that runs the actor `name`. Session count, skew and isolation are the
-/// caller's to set.
+/// Creates a process named `label` that runs the actor `name`. The caller sets the session count,
+/// clock skew and isolation level.
 ///
 /// # Errors
-/// No such actor, an unknown parameter, or a value that does not fit.
+/// Fails if the actor or a parameter is unknown, or if a value is invalid.
 pub fn process(
     name: &str,
     label: &str,
@@ -74,7 +74,10 @@ pub fn process(
         _ => {
             return Err(ActorError {
                 param: None,
-                message: format!("no actor `{name}`; there are: {}", NAMES.join(", ")),
+                message: format!(
+                    "unknown actor `{name}`; expected one of: {}",
+                    NAMES.join(", ")
+                ),
             });
         }
     };
@@ -83,15 +86,14 @@ pub fn process(
     Ok(spec)
 }
 
-/// Adds the properties that come with the actors of a case: the promises of their forms, but for
-/// those that a process takes back with `except = "one live holder"`, because something else in the
-/// case breaks them.
+/// Adds monitors for the invariants of the actors in a case. A process can disable an invariant
+/// with `except = "one live holder"` if something else in the case violates it.
 #[must_use]
 pub fn add_monitors<'a>(
     mut explorer: Explorer,
     actors: impl IntoIterator<Item = (&'a str, &'a BTreeMap<Arc<str>, Value>)>,
 ) -> Explorer {
-    // In the advisory form as in the lease form each claim counts.
+    // Both the advisory strategy and the lease strategy count every claim as an attempt.
     let (mut lease, mut row_lock, mut guard, mut path) = (false, false, false, false);
     let mut transaction = false;
     let mut except = Vec::new();

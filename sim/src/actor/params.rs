@@ -1,4 +1,4 @@
-//! Reading the parameters of an actor.
+//! Parses and validates the parameters of an actor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use rowlock_model::invariants::write_path as written;
 
 use super::ActorError;
 
-/// The parameters, and which of them were asked for.
+/// The given parameters, and the names that the actor has looked up.
 pub(super) struct Params<'a> {
     given: &'a BTreeMap<Arc<str>, Value>,
     known: BTreeSet<&'static str>,
@@ -31,7 +31,7 @@ impl<'a> Params<'a> {
         self.given.get(name)
     }
 
-    /// A parameter that is a text.
+    /// Returns a string parameter.
     pub(super) fn text(&mut self, name: &'static str) -> Result<Option<&'a str>, ActorError> {
         match self.get(name) {
             None => Ok(None),
@@ -40,7 +40,7 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// A parameter that is true or false; `default` if not given.
+    /// Returns a Boolean parameter, or `default` if it is absent.
     pub(super) fn flag(&mut self, name: &'static str, default: bool) -> Result<bool, ActorError> {
         match self.get(name) {
             None => Ok(default),
@@ -49,29 +49,29 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// A number from 0; `default` if not given.
+    /// Returns a non-negative integer parameter, or `default` if it is absent.
     pub(super) fn number(&mut self, name: &'static str, default: u32) -> Result<u32, ActorError> {
         match self.get(name) {
             None => Ok(default),
             Some(Value::Int(number)) => {
-                u32::try_from(*number).map_err(|_| invalid_param(name, "a number from 0"))
+                u32::try_from(*number).map_err(|_| invalid_param(name, "a non-negative integer"))
             }
-            Some(_) => Err(invalid_param(name, "a number from 0")),
+            Some(_) => Err(invalid_param(name, "a non-negative integer")),
         }
     }
 
-    /// A length of time, `"30s"`.
+    /// Returns a duration parameter, such as `"30s"`.
     pub(super) fn duration(&mut self, name: &'static str) -> Result<Option<Duration>, ActorError> {
         let Some(text) = self.text(name)? else {
             return Ok(None);
         };
         match rowlock_scenarios::scenario::parse_duration(text) {
             Ok(duration) => Ok(Some(duration)),
-            Err(why) => Err(invalid_param(name, &format!("a length of time: {why}"))),
+            Err(why) => Err(invalid_param(name, &format!("a duration: {why}"))),
         }
     }
 
-    /// One of several words.
+    /// Returns a parameter whose value must be one of `words`.
     pub(super) fn keyword<T: Copy>(
         &mut self,
         name: &'static str,
@@ -92,9 +92,9 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// The table that is claimed from: `table = "job"`, and a column for each role.
+    /// Returns the table to claim from: `table = "job"`, and one column per role.
     ///
-    /// `id` and `attempt` are named so unless said otherwise; an empty name takes a role away.
+    /// The `id` and `attempt` columns default to those names. An empty name disables a role.
     pub(super) fn table(&mut self) -> Result<Table, ActorError> {
         let name = self.text("table")?.unwrap_or("job");
         let id = self.text("id")?.unwrap_or("id");
@@ -118,7 +118,7 @@ impl<'a> Params<'a> {
         Ok(table)
     }
 
-    /// What becomes of every row: `settle = "ack"`; `settle = "retry after 5s"`.
+    /// Returns how each row is settled, such as `settle = "ack"` or `settle = "retry after 5s"`.
     pub(super) fn settlement(&mut self) -> Result<Settlement, ActorError> {
         let Some(text) = self.text("settle")? else {
             return Ok(Settlement::Ack);
@@ -141,24 +141,24 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// Whose clock decides: `clock = "host"`, `"database"`.
+    /// Returns the clock to use: `clock = "host"` or `"database"`.
     pub(super) fn clock(&mut self) -> Result<Clock, ActorError> {
         let words = [("host", Clock::Host), ("database", Clock::Database)];
         Ok(self.keyword("clock", &words)?.unwrap_or_default())
     }
 
-    /// Whether the queue is FIFO: `fifo = "lock"`, `"counts"`.
+    /// Returns the FIFO guard, if any: `fifo = "lock"` or `"counts"`.
     pub(super) fn fifo(&mut self) -> Result<Option<FifoGuard>, ActorError> {
         let words = [("lock", FifoGuard::Lock), ("counts", FifoGuard::Counts)];
         self.keyword("fifo", &words)
     }
 
-    /// A deliberate mistake, by name.
+    /// Returns the deliberate bug to inject, if any.
     pub(super) fn mutation(&mut self) -> Result<Option<Mutation>, ActorError> {
         self.keyword("mutation", &Mutation::NAMED)
     }
 
-    /// Names of promises, with `, ` between them.
+    /// Validates a list of invariant names separated by `, `.
     pub(super) fn validate_invariant_names(
         &mut self,
         name: &'static str,
@@ -168,18 +168,24 @@ impl<'a> Params<'a> {
         let known = |word: &str| word.is_empty() || all.contains(&word);
         match text.split(", ").all(known) {
             true => Ok(()),
-            false => Err(invalid_param(name, &format!("some of: {}", all.join(", ")))),
+            false => Err(invalid_param(
+                name,
+                &format!("a comma-separated subset of: {}", all.join(", ")),
+            )),
         }
     }
 
-    /// No parameter may be left over.
+    /// Fails if a parameter was given that the actor never looked up.
     pub(super) fn finish(self) -> Result<(), ActorError> {
         for name in self.given.keys() {
             if !self.known.contains(&**name) {
                 let known: Vec<&str> = self.known.into_iter().collect();
                 return Err(ActorError {
                     param: Some(Arc::clone(name)),
-                    message: format!("no parameter `{name}`; there are: {}", known.join(", ")),
+                    message: format!(
+                        "unknown parameter `{name}`; expected one of: {}",
+                        known.join(", ")
+                    ),
                 });
             }
         }
@@ -187,7 +193,7 @@ impl<'a> Params<'a> {
     }
 }
 
-/// A value that does not fit.
+/// Returns the error for an invalid parameter value.
 pub(super) fn invalid_param(name: &str, expected: &str) -> ActorError {
     ActorError {
         param: Some(name.into()),

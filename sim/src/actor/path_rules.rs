@@ -1,4 +1,5 @@
-//! The properties that the write paths promise to their callers, as monitors of what the actor tells.
+//! Monitors for the invariants that the write paths provide to their callers. They check the events
+//! that the `write-path` and `transaction` actors emit.
 
 use rowlock_model::Value;
 use rowlock_model::invariants::write_path;
@@ -7,7 +8,7 @@ use rowlock_explorer::{
     CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
 };
 
-/// Adds all of them but for `except`.
+/// Adds all write-path monitors to `explorer`, apart from those named in `except`.
 pub(super) fn add_monitors(mut explorer: Explorer, except: &[&str]) -> Explorer {
     let is_checked = |promise| !except.contains(&promise);
     if is_checked(write_path::A_LOST_RACE_IS_INVISIBLE) {
@@ -37,7 +38,7 @@ fn event_values<'a>(observation: &Observation<'a>, name: &str) -> Option<&'a [Va
     }
 }
 
-/// No error of the database reaches a caller.
+/// Checks that no database error reaches a caller.
 #[derive(Clone, Copy, Debug)]
 struct LostRaceIsInvisible;
 
@@ -57,9 +58,10 @@ impl Monitor for LostRaceIsInvisible {
         _: &mut CommittedState<'_>,
     ) -> MonitorResult {
         match event_values(observation, "failed") {
-            Some([code, ..]) => {
-                MonitorResult::Violated(format!("{} is told of error {code}", observation.name))
-            }
+            Some([code, ..]) => MonitorResult::Violated(format!(
+                "{} receives database error {code}",
+                observation.name
+            )),
             _ => MonitorResult::Ok,
         }
     }
@@ -73,12 +75,12 @@ impl Monitor for LostRaceIsInvisible {
     }
 }
 
-/// Of those who make the same thing one has made it.
+/// Checks that at most one of the callers that create the same object reports having created it.
 #[derive(Clone, Copy, Debug)]
 struct OneCreator;
 
 impl Monitor for OneCreator {
-    /// What was made.
+    /// The keys that were reported as created.
     type State = Vec<Value>;
 
     fn name(&self) -> &str {
@@ -100,7 +102,7 @@ impl Monitor for OneCreator {
         };
         if created.contains(key) {
             return MonitorResult::Violated(format!(
-                "{} believes to have made {key} as well",
+                "{} also reports that it created {key}",
                 observation.name
             ));
         }
@@ -118,7 +120,7 @@ impl Monitor for OneCreator {
     }
 }
 
-/// What a caller is told of is stored at that moment, committed.
+/// Checks that an acknowledgment is committed at the time it is reported to a caller.
 #[derive(Clone, Copy, Debug)]
 struct IsStored {
     name: &'static str,
@@ -151,7 +153,7 @@ impl Monitor for IsStored {
         );
         match db.query(&sql, &[]) {
             Ok(rows) if rows.is_empty() => MonitorResult::Violated(format!(
-                "{} is told of height {height}, which is not stored",
+                "{} is notified of height {height}, which is not stored",
                 observation.name
             )),
             Ok(_) => MonitorResult::Ok,
@@ -164,7 +166,8 @@ impl Monitor for IsStored {
     }
 }
 
-/// What a transaction reports to be committed is: the query that comes with the report finds it.
+/// Checks that a transaction reported as committed is stored: the query attached to the event must
+/// return a row.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommitIsStored;
 
@@ -188,7 +191,7 @@ impl Monitor for CommitIsStored {
         };
         match db.query(stored, &[]) {
             Ok(rows) if rows.is_empty() => MonitorResult::Violated(format!(
-                "{} is told of a commit that stored nothing",
+                "{} reports a commit that stored nothing",
                 observation.name
             )),
             Ok(_) => MonitorResult::Ok,

@@ -1,20 +1,22 @@
-//! The actor `write-path`: transactions below SERIALIZABLE, see [`rowlock_lnd`].
+//! The `write-path` actor, which runs read-modify-write transactions at isolation levels below
+//! SERIALIZABLE. See [`rowlock_model::paths`].
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
-//! | `does` | | what the process does, by commas: each is a task of its own, and all share memory |
-//! | `attempts` | 10 | of each transaction |
-//! | `peer`, `channel` | `"p"`, 1 | of `open channel`, `close channel` |
+//! | `does` | | comma-separated operations; each runs as a separate task, and the tasks share memory |
+//! | `attempts` | 10 | maximum number of attempts per transaction |
+//! | `peer`, `channel` | `"p"`, 1 | arguments of `open channel` and `close channel` |
 //! | `touch` | `"count"` | or `"none"`, `"lock"`, `"same bytes"` |
-//! | `mutex` | `"never"` | of `add edge`, `prune nodes`: or `"always"`; of the tower: or `"before connection"`, `"inside transaction"` |
-//! | `key`, `if_not_exists`, `creation` | `"k"`, `false`, `"upsert"` | of `create bucket`; or `"bare"` |
-//! | `session`, `seq`, `height` | 1, 1, 7 | of `commit update`, `acknowledge`, `ask`, `close tower channel` |
+//! | `mutex` | `"never"` | for `add edge` and `prune nodes` also `"always"`; for the tower also `"before connection"`, `"inside transaction"` |
+//! | `key`, `if_not_exists`, `creation` | `"k"`, `false`, `"upsert"` | arguments of `create bucket`; `creation` may also be `"bare"` |
+//! | `session`, `seq`, `height` | 1, 1, 7 | arguments of `commit update`, `acknowledge`, `ask` and `close tower channel` |
 //! | `cache` | `"publish after commit"` | or `"keep"`, `"evict each attempt"` |
-//! | `asks_after` | | how long the process waits before it asks |
-//! | `except` | | promises that are not watched |
+//! | `asks_after` | | how long the process sleeps before `ask` |
+//! | `except` | | invariants that are not checked |
 //!
-//! Edge 1 is between the nodes 2 and 3; node 1 is never pruned. It needs a session for each connection
-//! of its pool. There is no pause between attempts: who is faster is for the explorer to say.
+//! Edge 1 connects nodes 2 and 3, and node 1 is never pruned. The actor needs one session per pool
+//! connection. There is no backoff between attempts, because the explorer decides which process
+//! runs first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +68,7 @@ enum MutexMode {
     InsideTransaction,
 }
 
-/// What an actor of this kind was told.
+/// The parsed parameters of the actor.
 #[derive(Clone)]
 struct Config {
     operations: Arc<[Operation]>,
@@ -141,7 +143,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     }))
 }
 
-/// What the tasks of a process share.
+/// State shared by the tasks of one process.
 struct Shared<H: Host> {
     store: Store<H>,
     graph: Graph,
@@ -186,7 +188,7 @@ async fn run(worker: Worker, config: Config) {
     }
 }
 
-/// Does one thing, and tells the host what came of it.
+/// Runs one operation and emits its outcome as an event.
 async fn run_operation<H: Host>(operation: Operation, shared: &Shared<H>, config: &Config) {
     let (store, ack) = (&shared.store, config.ack);
     let entry: [Value; 3] = [ack.channel, ack.session, ack.height].map(Value::Int);
@@ -253,7 +255,7 @@ async fn run_operation<H: Host>(operation: Operation, shared: &Shared<H>, config
     }
 }
 
-/// An error of the database that reaches the caller is told as `failed`, with its code.
+/// Emits a `failed` event with the error code if a database error reached the caller.
 fn emit_failure<H: Host, T, R>(host: &H, result: &Result<T, TransactionError<R>>) {
     if let Err(TransactionError::Database(error)) = result {
         host.emit("failed", &[Value::text(&*error.code)]);

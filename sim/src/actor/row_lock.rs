@@ -1,17 +1,18 @@
-//! The actor `row-lock-worker`: rounds of a worker of the row-lock form.
+//! The `row-lock-worker` actor, which runs rounds of a worker that uses the row-lock claim
+//! strategy.
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
-//! | `table`, `schema`, `id`, `attempt`, `priority`, `retry_after`, `processed_at` | `job`, none, `id`, `attempt` | the table |
+//! | `table`, `schema`, `id`, `attempt`, `priority`, `retry_after`, `processed_at` | `job`, none, `id`, `attempt` | the table and its columns |
 //! | `transaction` | `"read committed"` | or `"default"`, `"repeatable read"`, `"serializable"` |
 //! | `clock` | `"host"` | or `"database"` |
-//! | `fifo` | none | `"lock"` or `"counts"`: only the head, behind this guard |
-//! | `limit` | 1 | rows a claim |
-//! | `rounds` | 1 | claims of the process; 0: until one finds nothing |
+//! | `fifo` | none | `"lock"` or `"counts"`: claim only the head of the queue, protected by this guard |
+//! | `limit` | 1 | rows per claim |
+//! | `rounds` | 1 | claims per process; 0 repeats until a claim finds no rows |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
-//! | `undo` | `false` | undo what the handler wrote unless it acknowledges |
-//! | `except` | | promises that are not watched: `"one live holder, settled once"` |
-//! | `mutation` | | a deliberate mistake, see [`rowlock_claims::claim::Mutation`] |
+//! | `undo` | `false` | roll back the handler's writes unless it acknowledges |
+//! | `except` | | invariants that are not checked, such as `"one live holder, settled once"` |
+//! | `mutation` | | an injected bug, see [`rowlock_model::claim::Mutation`] |
 
 use rowlock_claims::claim::{
     ClaimError, ClaimIsolation, Pool, RowLock, RowLockOptions, Settlement, Table, row_lock_round,
@@ -23,7 +24,7 @@ use super::lease::next_round;
 use super::params::Params;
 use rowlock_explorer::{Control, ProcessSpec, Worker};
 
-/// What an actor of this kind was told.
+/// The parsed parameters of the actor.
 #[derive(Clone)]
 struct Config {
     table: Table,
@@ -68,7 +69,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     ))
 }
 
-/// One round; the local state is how many are left.
+/// Runs one round. The local state is the number of remaining rounds.
 async fn step(
     worker: Worker,
     remaining: Option<u32>,

@@ -1,8 +1,9 @@
-//! The properties that the claim forms promise, as monitors of what the library tells.
+//! Monitors for the invariants of the claim strategies and guards.
 //!
-//! The library tells its host what it holds (`claimed`, `extended`, `settled`, `lost`, `left`; see
-//! [`rowlock_claims::claim`]); these monitors follow that. A process that crashes holds nothing any
-//! more. The rows of a claim are known by their ids, so one table a scenario.
+//! The library emits an event whenever its hold on a row changes (`claimed`, `extended`, `settled`,
+//! `lost`, `left`; see [`rowlock_model::claim`]), and these monitors track those events. A crashed
+//! process holds nothing. Claimed rows are identified by id only, so a scenario can use only one
+//! queue table.
 
 use rowlock_model::Value;
 use rowlock_model::invariants::claim;
@@ -11,7 +12,7 @@ use rowlock_model::schedule::{Choice, ProcessId};
 
 use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 
-/// A note of the library by a process.
+/// An event about a row, emitted by the library in one process.
 struct RowEvent<'a> {
     process: ProcessId,
     name: &'a str,
@@ -38,20 +39,20 @@ fn crashed_process(observation: &Observation<'_>) -> Option<ProcessId> {
     }
 }
 
-/// A row in work, as its holder knows it.
+/// A claimed row, from the point of view of its holder.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Hold {
     process: ProcessId,
     id: Value,
-    /// The end of its lease; `None`: while its connection lives.
+    /// The lease expiry, or `None` if the row is held as long as the connection is open.
     until_micros: Option<i64>,
 }
 
-/// No row is claimed while a process that lives holds it: in the lease form, while the lease runs
-/// by the clock of the claimer.
+/// Checks that no row is claimed while a running process holds it. With the lease strategy, a row
+/// is held until its lease expires according to the claimer's clock.
 ///
-/// A handler that outlives its lease holds nothing; a claimer whose clock is fast enough takes a row
-/// before its holder extends the lease, which is the limit of what host clocks can promise.
+/// A handler that outlives its lease holds nothing. A claimer whose clock is far enough ahead can
+/// take a row before its holder renews the lease; host clocks cannot guarantee more than that.
 #[derive(Clone, Copy, Debug)]
 pub struct OneLiveHolder;
 
@@ -98,7 +99,7 @@ impl Monitor for OneLiveHolder {
                 holds.sort_by_cached_key(|hold| (hold.process, hold.id.to_string()));
                 if held {
                     return MonitorResult::Violated(format!(
-                        "{} claims row {} while somebody else holds it",
+                        "{} claims row {} while another process holds it",
                         observation.name, event.id
                     ));
                 }
@@ -116,12 +117,12 @@ impl Monitor for OneLiveHolder {
     }
 }
 
-/// A settlement that takes effect is that of the process that claimed the row last.
+/// Checks that only the process that most recently claimed a row settles it successfully.
 #[derive(Clone, Copy, Debug)]
 pub struct OnlyTheHolderSettles;
 
 impl Monitor for OnlyTheHolderSettles {
-    /// Of each row, who claimed it last.
+    /// The most recent claimer of each row.
     type State = Vec<(Value, ProcessId)>;
 
     fn name(&self) -> &str {
@@ -150,7 +151,7 @@ impl Monitor for OnlyTheHolderSettles {
             }
             "settled" => match last.iter().find(|(id, _)| id == event.id) {
                 Some((_, holder)) if *holder != event.process => MonitorResult::Violated(format!(
-                    "{} settles row {}, which somebody else has claimed since",
+                    "{} settles row {}, which another process has claimed since",
                     observation.name, event.id
                 )),
                 _ => MonitorResult::Ok,
@@ -160,12 +161,12 @@ impl Monitor for OnlyTheHolderSettles {
     }
 }
 
-/// No row is finished twice.
+/// Checks that no row is finished twice.
 #[derive(Clone, Copy, Debug)]
 pub struct SettledOnce;
 
 impl Monitor for SettledOnce {
-    /// The rows that are finished.
+    /// The ids of the finished rows.
     type State = Vec<Value>;
 
     fn name(&self) -> &str {
@@ -201,12 +202,12 @@ impl Monitor for SettledOnce {
     }
 }
 
-/// How often each row was delivered, as far as it is known.
+/// The known number of deliveries of each row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Deliveries {
-    /// Of each row, how often its attempt has been counted.
+    /// For each row, how many times its attempt counter was incremented.
     counts: Vec<(Value, i64)>,
-    /// Crashes and lost connections: each may have hidden one statement that counts.
+    /// The number of crashes and lost connections. Each may have hidden one increment.
     faults: i64,
 }
 
@@ -219,7 +220,7 @@ impl Deliveries {
         self.counts.sort_by_cached_key(|(id, _)| id.to_string());
     }
 
-    /// Notes faults that may hide a statement.
+    /// Counts faults that may hide a statement's effect from the monitor.
     fn record_faults(&mut self, observation: &Observation<'_>) {
         if let (
             Choice::Crash(_) | Choice::Lose(..),
@@ -230,7 +231,7 @@ impl Deliveries {
         }
     }
 
-    /// Compares the attempt that a claim read with what was counted.
+    /// Compares the attempt number that a claim read with the tracked count.
     fn compare(&self, event: &RowEvent<'_>, name: &str) -> MonitorResult {
         let Some(attempt) = event.values.get(1).and_then(Value::as_int) else {
             return MonitorResult::Ok;
@@ -247,7 +248,8 @@ impl Deliveries {
     }
 }
 
-/// Lease form: the first delivery reads attempt 1, and each claim adds one, crashes included.
+/// Checks attempt counting for the lease strategy: the first delivery reads attempt 1, and every
+/// claim adds one, even if the process crashes.
 #[derive(Clone, Copy, Debug)]
 pub struct EveryClaimCounts;
 
@@ -278,7 +280,8 @@ impl Monitor for EveryClaimCounts {
     }
 }
 
-/// Row-lock form: the first delivery reads attempt 1, and each retry adds one; a crash adds nothing.
+/// Checks attempt counting for the row-lock strategy: the first delivery reads attempt 1, and every
+/// retry adds one. A crash adds nothing.
 #[derive(Clone, Copy, Debug)]
 pub struct EveryRetryCounts;
 
@@ -314,7 +317,7 @@ impl Monitor for EveryRetryCounts {
     }
 }
 
-/// What a process that tells without naming a row told: its name.
+/// Returns the emitting process and the name of an event, which need not refer to a row.
 fn event_name<'a>(observation: &Observation<'a>) -> Option<(ProcessId, &'a str)> {
     match observation.kind {
         ObservationKind::Emitted { name, .. } => Some((observation.process?, name)),
@@ -322,13 +325,13 @@ fn event_name<'a>(observation: &Observation<'a>) -> Option<(ProcessId, &'a str)>
     }
 }
 
-/// While sessions live, at most one process is between the acquisition and the release of a guard.
-/// One configuration a scenario.
+/// Checks that, while sessions stay connected, at most one process is between acquiring and
+/// releasing a guard. Supports one guard configuration per scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct OneWriter;
 
 impl Monitor for OneWriter {
-    /// Who is inside.
+    /// The processes that are inside the guard.
     type State = Vec<ProcessId>;
 
     fn name(&self) -> &str {
@@ -354,7 +357,7 @@ impl Monitor for OneWriter {
                 inside.sort();
                 if inside.len() > 1 {
                     return MonitorResult::Violated(format!(
-                        "{} has the guard while somebody else works under it",
+                        "{} acquires the guard while another process holds it",
                         observation.name
                     ));
                 }
@@ -366,13 +369,14 @@ impl Monitor for OneWriter {
     }
 }
 
-/// A run that reports success was not overlapped by another holder of the guard: whoever lost it on
-/// the way does not succeed.
+/// Checks that a run that reports success did not overlap with another holder of the guard. A
+/// process that lost the guard midway must not succeed.
 #[derive(Clone, Copy, Debug)]
 pub struct SuccessIsExclusive;
 
 impl Monitor for SuccessIsExclusive {
-    /// Who is inside, and whether somebody else came in since.
+    /// The processes that are inside the guard, each with whether another process has entered
+    /// since.
     type State = Vec<(ProcessId, bool)>;
 
     fn name(&self) -> &str {
@@ -402,7 +406,7 @@ impl Monitor for SuccessIsExclusive {
             }
             Some((process, "success")) if inside.contains(&(process, true)) => {
                 return MonitorResult::Violated(format!(
-                    "{} reports success, and somebody else had the guard meanwhile",
+                    "{} reports success, but another process held the guard in the meantime",
                     observation.name
                 ));
             }

@@ -1,4 +1,4 @@
-//! Parameters, and the rules on made-up events.
+//! Tests of actor parameter parsing, and of the claim monitors on synthetic events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,17 +50,17 @@ fn parameters_are_checked() {
     );
 }
 
-/// These rules ask no database.
+/// Passes an observation to a monitor that must not query the database.
 fn observe<M: Monitor>(
     monitor: &M,
     state: &mut M::State,
     observation: &Observation<'_>,
 ) -> MonitorResult {
-    let mut none = |sql: &str, _: &[Value]| panic!("asked: {sql}");
+    let mut none = |sql: &str, _: &[Value]| panic!("unexpected query: {sql}");
     monitor.observe(state, observation, &mut CommittedState::new(&mut none))
 }
 
-/// What process `process` tells, as a monitor sees it.
+/// Passes an event emitted by `process` to a monitor. Returns whether it reports a violation.
 fn emit<M: Monitor>(
     monitor: &M,
     state: &mut M::State,
@@ -99,7 +99,7 @@ fn crash<M: Monitor>(monitor: &M, state: &mut M::State, process: u8) {
 
 #[test]
 fn row_is_held_until_lease_expires_or_holder_crashes() {
-    // Row 7, attempt, end of the lease, clock of the claimer.
+    // The values are the row id (7), the attempt, the lease expiry and the claimer's clock.
     let claim = |state: &mut _, process, until, now| {
         emit(
             &OneLiveHolder,
@@ -117,7 +117,10 @@ fn row_is_held_until_lease_expires_or_holder_crashes() {
         assert!(!claim(&mut state, 1, 60, 10), "{end}");
     }
     assert!(claim(&mut held.clone(), 1, 60, 29));
-    assert!(!claim(&mut held.clone(), 1, 60, 30), "the lease has ended");
+    assert!(
+        !claim(&mut held.clone(), 1, 60, 30),
+        "the lease has expired"
+    );
     let mut extended = held.clone();
     assert!(!emit(
         &OneLiveHolder,
@@ -128,7 +131,7 @@ fn row_is_held_until_lease_expires_or_holder_crashes() {
     ));
     assert!(claim(&mut extended, 1, 60, 30));
     crash(&OneLiveHolder, &mut held, 0);
-    assert!(!claim(&mut held, 1, 60, 10), "nobody lives who holds it");
+    assert!(!claim(&mut held, 1, 60, 10), "the holder has crashed");
 }
 
 #[test]

@@ -1,16 +1,16 @@
-//! The actor `transaction`: statements in a transaction of the library's retry loop, see
-//! [`rowlock_claims::retry`].
+//! The `transaction` actor, which runs statements in a transaction under the library's retry loop.
+//! See [`rowlock_model::retry`].
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
-//! | `sql` | | the statements, with `;` between them |
-//! | `best_effort` | `false` | errors of statements are swallowed, and the transaction goes on |
-//! | `attempts` | 10 | how often it is tried |
-//! | `stored` | | a query that finds a row once the transaction is stored |
-//! | `except` | | promises that are not watched |
-//! | `mutation` | | a deliberate mistake, see [`rowlock_claims::retry::Mutation`] |
+//! | `sql` | | the statements, separated by `;` |
+//! | `best_effort` | `false` | ignore statement errors and continue the transaction |
+//! | `attempts` | 10 | maximum number of attempts |
+//! | `stored` | | a query that returns a row once the transaction has committed |
+//! | `except` | | invariants that are not checked |
+//! | `mutation` | | an injected bug, see [`rowlock_model::retry::Mutation`] |
 //!
-//! There is no pause between attempts: who is faster is for the explorer to say.
+//! There is no backoff between attempts, because the explorer decides which process runs first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use super::ActorError;
 use super::params::{Params, invalid_param};
 use rowlock_explorer::{ProcessSpec, Worker};
 
-/// What an actor of this kind was told.
+/// The parsed parameters of the actor.
 #[derive(Clone)]
 struct Config {
     sql: Arc<str>,
@@ -57,7 +57,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     }))
 }
 
-/// The statements, each once.
+/// A transaction body that runs each configured statement once.
 struct Statements<'a>(&'a Config);
 
 impl<S: Session> TransactionBody<S> for Statements<'_> {
@@ -78,7 +78,7 @@ impl<S: Session> TransactionBody<S> for Statements<'_> {
     }
 }
 
-/// Runs it, and tells the host `committed` with the query that must find it.
+/// Runs the transaction. On success, emits `committed` with the `stored` query.
 async fn run(worker: Worker, config: Config) -> Result<(), NoSession> {
     let Worker { host, sessions, .. } = worker;
     let mut session = sessions.into_iter().next().ok_or(NoSession)?;

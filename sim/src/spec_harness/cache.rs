@@ -1,12 +1,13 @@
-//! What earlier permutations of a file were answered, so that what they have in common is done once.
+//! Caches the responses of earlier permutations of a spec, so that a common prefix runs only once.
 //!
-//! Permutations begin alike: with the set-ups, and often with the same steps. If the server is found in
-//! a state in which an earlier permutation began (the fingerprint tells), it answers from memory what
-//! it is sent as long as that is what it was sent then, and does nothing. At the first difference it
-//! goes back to where the two part, and from there on it works.
+//! Permutations start with the same setup blocks and often with the same steps. If the server's
+//! fingerprint equals the one at the start of an earlier permutation, queries are served from the
+//! cache, without running them, for as long as they match that permutation. At the first difference
+//! the server is rolled back to the point of divergence and normal execution resumes.
 //!
-//! Only calm exchanges are remembered: one message, answered at once, while nobody waits. Programs that
-//! can see numbers of transactions or objects see that they grow; then no state is found again.
+//! Only simple exchanges are cached: one message that completes immediately while no session waits.
+//! If a spec can observe transaction ids or object ids, which keep growing, no state ever recurs
+//! and the cache is not used.
 
 use rowlock_model::Notice;
 use rowlock_scenarios::spec::ConnectionIndex;
@@ -14,38 +15,38 @@ use rowlock_scenarios::spec::ConnectionIndex;
 use super::SimSpecHarness;
 use rowlock_engine::database::{Backtrack, Mark, Response};
 
-/// A message and its answer.
+/// A query message and its response.
 #[derive(Clone, Debug)]
 struct Exchange {
     seat: ConnectionIndex,
     sql: Box<str>,
     response: Response,
     notices: Vec<Notice>,
-    /// Where the server was afterwards.
+    /// The server state after the exchange.
     after: Mark,
 }
 
-/// The beginning of the last permutation that was worked on.
+/// The prefix of the most recently executed permutation.
 #[derive(Clone, Debug)]
 struct Prefix {
     fingerprint: u128,
     at: Mark,
-    /// What it began with.
+    /// The exchanges that the permutation started with.
     exchanges: Vec<Exchange>,
 }
 
-/// What a bench remembers.
+/// The harness's cache of a permutation prefix.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PrefixCache {
     prefix: Option<Prefix>,
-    /// Answering from memory: how many exchanges were repeated so far.
+    /// While serving from the cache, the number of exchanges replayed so far.
     replayed: Option<usize>,
-    /// All that was sent in this permutation is remembered.
+    /// Whether every exchange of the current permutation has been cached so far.
     is_recording: bool,
 }
 
 impl SimSpecHarness {
-    /// A permutation begins.
+    /// Starts a permutation. `more` says whether others follow it.
     pub(super) fn begin_permutation(&mut self, more: bool) {
         self.cache.replayed = None;
         self.cache.is_recording = false;
@@ -69,8 +70,8 @@ impl SimSpecHarness {
         }
     }
 
-    /// Answers a message from memory, if it can. If it was answering from memory and cannot any more,
-    /// the server goes back to where it was after the last exchange that was repeated.
+    /// Serves a query from the cache and returns `true` if possible. On the first miss, rolls the
+    /// server back to its state after the last replayed exchange.
     pub(super) fn replay_cached(&mut self, seat: ConnectionIndex, sql: &str) -> bool {
         let (Some(replayed), Some(prefix)) = (self.cache.replayed, &mut self.cache.prefix) else {
             return false;
@@ -93,8 +94,8 @@ impl SimSpecHarness {
         false
     }
 
-    /// Remembers an exchange if it was calm. `before`: how many notices of the connection were there
-    /// before it.
+    /// Caches an exchange if it completed immediately with no session waiting. `before` is the
+    /// number of notices that the connection had before the exchange.
     pub(super) fn cache_exchange(&mut self, seat: ConnectionIndex, sql: &str, before: usize) {
         if !self.cache.is_recording {
             return;
@@ -138,7 +139,7 @@ mod tests {
 
     use super::*;
 
-    /// A bench that is never told that a permutation begins, so that it does everything itself.
+    /// A harness that ignores the start of a permutation and therefore never uses the cache.
     struct Uncached(SimSpecHarness);
 
     impl SpecHarness for Uncached {
@@ -175,11 +176,12 @@ mod tests {
         let spec = Spec::parse(&Source::new("test.spec", text)).expect("a spec");
         let mut outputs = Vec::new();
         let each = |run: rowlock_scenarios::spec::PermutationResult| outputs.push(run.output);
-        run(&spec, "test", bench, |_| true, each).expect("it runs");
+        run(&spec, "test", bench, |_| true, each).expect("the spec should run");
         outputs
     }
 
-    /// Runs a spec with and without memory; gives how many exchanges are remembered at the end.
+    /// Asserts that a spec gives the same output with and without the cache. Returns the number of
+    /// exchanges cached at the end.
     fn assert_cache_is_transparent(text: &str) -> usize {
         let mut bench = SimSpecHarness::new(None);
         let cached = outputs(text, &mut bench);
@@ -209,8 +211,8 @@ mod tests {
 
     #[test]
     fn state_carries_over_between_permutations() {
-        // The setting of `a` stays, so the second begins in another state than the first; rows of
-        // `kept` stay, so that no state is found again.
+        // The setting of `a` persists, so the second permutation starts in a different state than
+        // the first. Rows in `kept` persist too, so no state recurs.
         let spec = "setup { CREATE TABLE IF NOT EXISTS kept (n int); }
              session a
              step a1 { SHOW lock_timeout; SET lock_timeout = '7s'; }

@@ -1,7 +1,8 @@
-//! The simulated [`Bench`]: isolation specs on the simulated PostgreSQL.
+//! The simulated [`Bench`], which runs isolation specs on the simulated PostgreSQL.
 //!
-//! Time stands still while sessions can go on by themselves. It passes only in a patient wait, from
-//! one server timer to the next: deadlock checks, timeouts, sleeps.
+//! The clock does not advance while any session can make progress. It advances only while the
+//! caller waits for a query to finish, from one server timer to the next (deadlock checks, timeouts
+//! and sleeps).
 
 mod cache;
 
@@ -19,7 +20,7 @@ use self::cache::PrefixCache;
 use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
 use rowlock_postgres::{DeadlockTimer, Message, Postgres, pid};
 
-/// A connection.
+/// The state of one client connection.
 #[derive(Clone, Debug)]
 struct Connection {
     session: SessionId,
@@ -28,24 +29,24 @@ struct Connection {
     notices: Vec<Notice>,
 }
 
-/// A bench over a simulated PostgreSQL.
+/// Runs isolation specs on a simulated PostgreSQL server.
 #[derive(Debug, Default)]
 pub struct SimSpecHarness {
     db: Postgres,
     isolation: Option<Isolation>,
     connections: Vec<Connection>,
-    /// Sessions that wait, longest first.
+    /// The waiting sessions, longest waiter first.
     waiting: Vec<SessionId>,
-    /// Waits in which the deadlock check was made already.
+    /// The lock waits whose deadlock check has already run.
     checked: BTreeSet<(SessionId, u64)>,
-    /// What earlier permutations were answered.
+    /// Cached responses from earlier permutations.
     cache: PrefixCache,
 }
 
-/// What time brings next.
+/// The kind of the next timer to fire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum TimerKind {
-    /// A deadlock check; of several at one time, the earliest wait's.
+    /// A deadlock check. Among checks due at the same time, that of the earliest wait runs first.
     DeadlockCheck(u64, SessionId),
     /// Any other timer.
     Other,
@@ -58,7 +59,8 @@ fn failure(message: impl Into<String>) -> HarnessError {
 }
 
 impl SimSpecHarness {
-    /// A bench on which sessions have this default isolation level; the server's if `None`.
+    /// Creates a harness whose sessions default to `isolation`, or to the server's default if
+    /// `None`.
     pub fn new(isolation: Option<Isolation>) -> SimSpecHarness {
         SimSpecHarness {
             isolation,
@@ -76,7 +78,7 @@ impl SimSpecHarness {
             Progress::Done(response) => {
                 self.waiting.retain(|other| *other != session);
                 if let Some(place) = self.connections.iter_mut().find(|p| p.session == session) {
-                    // A timer may end an idle session: its next query is told.
+                    // A timer may terminate an idle session. Its next query gets the error.
                     if std::mem::take(&mut place.running) {
                         place.response = Some(response);
                     }
@@ -89,8 +91,8 @@ impl SimSpecHarness {
         }
     }
 
-    /// Lets sessions go on until each is idle or waits: timers that are due first, then who has
-    /// waited longest.
+    /// Runs sessions until each is idle or blocked. Expired timers go first, then the longest
+    /// waiter.
     fn run_until_idle(&mut self) {
         loop {
             let mut pending = Vec::new();
@@ -114,7 +116,7 @@ impl SimSpecHarness {
         }
     }
 
-    /// Moves time on to the next timer and lets it go off. `false` if there is none.
+    /// Advances the clock to the next timer and fires it. Returns `false` if there is no timer.
     fn fire_next_timer(&mut self) -> bool {
         let now = self.db.now_micros();
         let mut clock = Vec::new();
@@ -148,7 +150,7 @@ impl SimSpecHarness {
         true
     }
 
-    /// Whether another session under test blocks this one.
+    /// Returns whether another session under test blocks `session`.
     fn is_blocked(&self, session: SessionId) -> bool {
         let tested = |other: &SessionId| self.connections[1..].iter().any(|p| p.session == *other);
         let waits = self.db.waits();
@@ -213,7 +215,7 @@ impl SpecHarness for SimSpecHarness {
                 return Ok(QueryStatus::Blocked);
             }
             if !self.fire_next_timer() {
-                return Ok(QueryStatus::Stuck("waits for ever".to_owned()));
+                return Ok(QueryStatus::Stuck("waits forever".to_owned()));
             }
         }
     }
@@ -225,7 +227,7 @@ impl SpecHarness for SimSpecHarness {
                 tables: Vec::new(),
                 error: Some(error_report(&error, "FATAL")),
             }),
-            Some(Response::Exec(Ok(_))) | None => Err(failure("there is no answer")),
+            Some(Response::Exec(Ok(_))) | None => Err(failure("no result is available")),
         }
     }
 
@@ -278,7 +280,8 @@ fn table(reply: &QueryResult) -> Result<Table, DbError> {
     Ok(Table { columns, rows })
 }
 
-/// A value as the server prints it with `DateStyle = Postgres, MDY`, under which specs run.
+/// Formats a value as the server does with `DateStyle = Postgres, MDY`, the setting that specs run
+/// under.
 fn format_value(value: &Value) -> Result<Option<String>, DbError> {
     Ok(Some(match value {
         Value::Null => return Ok(None),
@@ -288,7 +291,7 @@ fn format_value(value: &Value) -> Result<Option<String>, DbError> {
         Value::Timestamp(micros) => format_timestamp(*micros),
         Value::TimestampTz(_) | Value::Interval { .. } => {
             return Err(DbError::unsupported(
-                "printing times with a zone, and intervals, as specs do",
+                "printing timestamptz and interval values in isolation specs",
                 None,
             ));
         }
@@ -316,7 +319,7 @@ fn needs_quotes(text: &str) -> bool {
     text.is_empty() || text.eq_ignore_ascii_case("null") || text.contains(special)
 }
 
-/// `05-15-2009`.
+/// Formats a date like `05-15-2009`.
 fn format_date(days: i64) -> String {
     let (year, month, day) = civil::from_days(days);
     match year {
@@ -325,7 +328,7 @@ fn format_date(days: i64) -> String {
     }
 }
 
-/// `Fri May 15 12:30:00.25 2009`.
+/// Formats a timestamp like `Fri May 15 12:30:00.25 2009`.
 fn format_timestamp(micros: i64) -> String {
     const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
     const MONTHS: [&str; 12] = [

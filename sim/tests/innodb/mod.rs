@@ -1,5 +1,6 @@
-//! What the tests of the InnoDB engine share: a server with named sessions, and replies as text.
-#![allow(dead_code, reason = "each test uses its part")]
+//! Shared support for the InnoDB engine tests: a server with named sessions, and text formatting of
+//! results.
+#![allow(dead_code, reason = "each test binary uses only part of this module")]
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,7 +12,8 @@ use rowlock_model::{DbError, Isolation, QueryResult, Value};
 use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
 
-/// A server on which an outcome was observed: `mysql-9.7@rr`, `mariadb-10.11@rc+si`.
+/// The server and isolation level on which an outcome was observed, such as `mysql-9.7@rr` or
+/// `mariadb-10.11@rc+si`.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) name: String,
@@ -54,32 +56,32 @@ impl Target {
     }
 }
 
-/// How a statement went.
+/// The outcome of a statement.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Outcome {
-    /// Answered.
+    /// The statement completed.
     Done(Result<QueryResult, DbError>),
-    /// Blocked.
+    /// The statement is blocked.
     Blocked,
-    /// Pauses before this record lock, in row granularity.
+    /// The statement is paused before this record lock, at row granularity.
     Paused(String),
 }
 
-/// A server with sessions that have names.
+/// A simulated server with named sessions.
 pub(crate) struct Server {
     pub(crate) db: MySql,
     pub(crate) level: Isolation,
     pub(crate) sessions: BTreeMap<String, SessionId>,
     pub(crate) inits: Vec<String>,
-    /// Sessions in the order in which they came to wait.
+    /// The blocked sessions, in the order in which they started waiting.
     pub(crate) waiting: Vec<SessionId>,
-    /// Which of several sessions that can go on does so first: the n-th choice each time.
+    /// The index of the session to resume first, for each point at which several can resume.
     pub(crate) picks: Vec<usize>,
-    /// How many there were, each time there were several.
+    /// The number of alternatives at each such point.
     pub(crate) choices: Vec<usize>,
-    /// Who came to pause after a wait, and before what.
+    /// The sessions that paused after a wait, each with the lock before which it paused.
     pub(crate) paused: Vec<(SessionId, String)>,
-    /// What a `CALL` answered before its end, by session.
+    /// The intermediate result sets of each session's last `CALL`.
     pub(crate) results: BTreeMap<SessionId, Vec<QueryResult>>,
 }
 
@@ -103,7 +105,7 @@ impl Server {
         for sql in statements {
             match self.send(session, sql) {
                 Outcome::Done(Ok(_)) => {}
-                other => panic!("set-up {sql}: {other:?}"),
+                other => panic!("setup {sql}: {other:?}"),
             }
         }
     }
@@ -129,7 +131,7 @@ impl Server {
     }
 
     pub(crate) fn send(&mut self, session: SessionId, sql: &str) -> Outcome {
-        // A `CALL` may have several results, which only a script gets.
+        // A `CALL` may return several results, which requires a batch request.
         let request = match sql
             .get(..5)
             .is_some_and(|s| s.eq_ignore_ascii_case("call "))
@@ -142,7 +144,7 @@ impl Server {
         self.handle_progress(session, progress)
     }
 
-    /// A session that pauses goes on.
+    /// Continues a paused session.
     pub(crate) fn proceed(&mut self, session: SessionId) -> Outcome {
         let progress = self.db.apply_event(ServerEvent::Continue(session));
         self.handle_progress(session, progress)
@@ -179,13 +181,13 @@ impl Server {
         }
     }
 
-    /// Lets sessions go on until nobody can; who was answered, in order.
+    /// Resumes sessions until none can resume. Returns the results in order of completion.
     pub(crate) fn settle(&mut self) -> Vec<(SessionId, Result<QueryResult, DbError>)> {
         let mut completed = Vec::new();
         loop {
             let mut pending = Vec::new();
             self.db.pending(&mut pending);
-            // Who pauses goes on when a command says so.
+            // A paused session continues only on an explicit command.
             pending.retain(|event| !matches!(event, ServerEvent::Continue(_)));
             let place = |event: &ServerEvent| {
                 let (ServerEvent::Resume(s)
@@ -220,7 +222,8 @@ impl Server {
         }
     }
 
-    /// All explicit locks, sorted by text; of one session, or of all with their names.
+    /// Lists the explicit locks, sorted as text: those of one session, or those of all sessions
+    /// prefixed with their names.
     pub(crate) fn locks(&self, of: Option<&str>) -> String {
         let marks = self.db.flavor().shows_delete_marks();
         let mut lines = Vec::new();
@@ -252,7 +255,7 @@ fn value_text(value: &Value) -> String {
     }
 }
 
-/// Rows as the golden data has them.
+/// Formats rows in the notation of the golden files.
 pub(crate) fn rows_text(reply: &QueryResult) -> String {
     let row = |row: &rowlock_model::Row| {
         let values: Vec<String> = row.iter().map(value_text).collect();
@@ -262,7 +265,7 @@ pub(crate) fn rows_text(reply: &QueryResult) -> String {
     format!("[{}]", rows.join(", "))
 }
 
-/// What a session was answered, with the results that a `CALL` had before.
+/// Formats a session's result, preceded by any intermediate results of a `CALL`.
 pub(crate) fn response_text(
     server: &Server,
     session: SessionId,
@@ -275,7 +278,7 @@ pub(crate) fn response_text(
     before.collect::<String>() + &result_text(result, server.db.reported_id(session))
 }
 
-/// A reply as the golden data has it.
+/// Formats a result in the notation of the golden files.
 pub(crate) fn result_text(result: &Result<QueryResult, DbError>, id: i64) -> String {
     match result {
         Err(error) => format!("ERROR {} {}", error.code, error.message),
@@ -293,14 +296,15 @@ pub(crate) fn result_text(result: &Result<QueryResult, DbError>, id: i64) -> Str
     }
 }
 
-/// A row that differs from the server, and why: `innodb/*-differs.txt`.
+/// A known difference from the server and its reason, as listed in `innodb/*-differs.txt`.
 struct KnownDifference {
     reason: String,
     name: String,
     difference: String,
 }
 
-/// A list of differences: `because REASON`, then rows `--- NAME` with the exact difference indented.
+/// Parses a list of known differences: `because REASON`, followed by `--- NAME` entries with the
+/// exact difference indented.
 fn parse_known_differences(text: &str) -> Vec<KnownDifference> {
     let mut all: Vec<KnownDifference> = Vec::new();
     let mut reason = "";
@@ -321,9 +325,9 @@ fn parse_known_differences(text: &str) -> Vec<KnownDifference> {
     all
 }
 
-/// Prints what failed; panics if that is not, row by row and to the letter, what the list `innodb/LIST` says.
-/// With `UPDATE_GOLDENFILES=1` the list is rewritten: what is new in it stands there without a reason, which
-/// is refused until somebody has found one. Without a list, of a part of the rows, all that differs counts.
+/// Prints the failures and panics unless they match the list `innodb/LIST` exactly. With
+/// `UPDATE_GOLDENFILES=1` the list is rewritten. New entries have no reason, and the test fails
+/// until one is added. Without a list, as in a filtered run, every difference is a failure.
 pub(crate) fn report(kind: &str, total: usize, failed: &[(String, String)], list: Option<&str>) {
     let known = list.map_or(Vec::new(), |list| known_differences(list, failed));
     let is_listed = |(name, difference): &&(String, String)| {
@@ -345,10 +349,13 @@ pub(crate) fn report(kind: &str, total: usize, failed: &[(String, String)], list
         total - failed.len(),
         failed.len() - unexpected.len()
     );
-    assert!(fixed.is_empty(), "listed, but equal now: {fixed:?}");
+    assert!(
+        fixed.is_empty(),
+        "listed as different, but now equal: {fixed:?}"
+    );
     assert!(
         unexpected.is_empty(),
-        "{} of {total} {kind} differ from the server, or differ in another way than is listed",
+        "{} of {total} {kind} differ from the server in a way that is not listed",
         unexpected.len()
     );
 }

@@ -1,7 +1,7 @@
-//! Footprints say which steps commute: both orders of each two steps that do not conflict are run, in every
-//! state of random programs, and must come to the same state with the same footprints. A failure names the
-//! two steps and the object that a footprint misses. On PostgreSQL, whose bookkeeping for SERIALIZABLE tells states
-//! apart in which the same can happen, only what becomes possible is compared.
+//! Checks that footprints are sound. In every state of random programs, both orders of each pair of
+//! non-conflicting steps must reach the same state with the same footprints. A failure names the
+//! two steps and the object missing from a footprint. On PostgreSQL only the enabled choices are
+//! compared, because its `SERIALIZABLE` bookkeeping distinguishes states that behave the same.
 
 use proptest::strategy::Strategy;
 use proptest::test_runner::TestRng;
@@ -11,7 +11,7 @@ use rowlock_explorer::toy::Mutant;
 use super::{Subject, check, programs, quick, runs};
 use super::{innodb_rng, long_test_rng, rng, sqlite_rng};
 
-/// States of one program that are looked at.
+/// The maximum number of states examined per program.
 const STATES_MAX: usize = 300;
 
 pub(crate) fn check_independence(subject: &impl Subject) -> Result<(), String> {
@@ -55,15 +55,15 @@ fn independent_sql_steps_do_not_disable_each_other() {
     });
 }
 
-/// A session that ends makes it possible that its lease runs out, unless its job is done before.
+/// The end of a session enables the expiry of its lease, unless its job was completed first.
 #[test]
 fn step_that_disables_a_choice_enabled_by_another_is_found() {
     let found = |mutant| {
         let explorer = runs::lease(mutant).undeclared_exclusion(STATES_MAX);
-        explorer.expect("it can be explored")
+        explorer.expect("the exploration runs")
     };
     assert_eq!(found(Mutant::DoneWithoutOwner), None);
-    let exclusion = found(Mutant::EndHidesOwners).expect("it is found");
+    let exclusion = found(Mutant::EndHidesOwners).expect("the exclusion is found");
     assert!(exclusion.reason.contains("does not make possible"));
 }
 

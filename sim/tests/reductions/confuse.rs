@@ -1,5 +1,6 @@
-//! A search goes on from the first of several states that count as one: whatever is possible behind one of
-//! them must be possible behind the others. A failure names the step that tells two of them apart.
+//! Checks that fingerprints are sound. The search expands only the first of several states with the
+//! same fingerprint, so all of them must have the same successors. A failure names the step that
+//! distinguishes two such states.
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, TestRng, TestRunner};
@@ -10,7 +11,7 @@ use rowlock_postgres::Postgres;
 use super::{Subject, check, programs, quick};
 use super::{innodb_rng, long_test_rng, rng, sqlite_rng};
 
-/// States of one program that are looked at.
+/// The maximum number of states examined per program.
 const STATES_MAX: usize = 300;
 
 pub(crate) fn check_no_false_merge(subject: &impl Subject) -> Result<(), String> {
@@ -38,13 +39,13 @@ fn sql_fingerprints_are_sound() {
     check_states(quick(1_000), rng(), &programs::sql_with_scans());
 }
 
-/// Times are relative to now in them, as long as nobody sees what time it is.
+/// These programs use relative timestamps unless they observe the absolute time.
 #[test]
 fn lease_fingerprints_are_sound() {
     check_states(quick(1_000), rng(), &programs::lease::programs());
 }
 
-/// Otherwise the programs would show nothing.
+/// Confirms that the lease programs can detect an unsound time abstraction.
 #[test]
 fn ignoring_observed_time_merges_states_falsely() {
     let mut runner = TestRunner::new_with_rng(Config::default(), rng());
@@ -85,7 +86,7 @@ fn many_innodb_fingerprints_are_sound() {
     check_states(20_000, long_test_rng(), &programs::innodb::programs());
 }
 
-/// Sessions that run statements at SERIALIZABLE, over two tables: no two states may be confused.
+/// Runs sessions at `SERIALIZABLE` over two tables and checks that no states are falsely merged.
 fn check_serializable(sessions: &[&'static [&'static str]]) {
     let mut explorer = Explorer::new(Postgres::default()).setup(
         "CREATE TABLE a (id INT PRIMARY KEY, v INT); INSERT INTO a VALUES (1, 0), (2, 0); \
@@ -105,12 +106,13 @@ fn check_serializable(sessions: &[&'static [&'static str]]) {
         explorer = explorer.add(process.isolation(Isolation::Serializable));
     }
     let found = explorer.find_false_merge(100_000);
-    let found = found.expect("it can be explored");
+    let found = found.expect("the exploration runs");
     assert_eq!(found.map(|false_merge| false_merge.to_string()), None);
 }
 
-/// What a SERIALIZABLE transaction is compared with may come later than the state: whether a transaction id
-/// that is kept is the next one to be handed out counts before it is.
+/// A `SERIALIZABLE` transaction may be compared with one that starts later. The fingerprint must
+/// therefore record whether a stored transaction ID is the next to be assigned, even before it is
+/// assigned.
 #[test]
 fn overlapping_and_later_transactions_are_distinguished() {
     const CLAIMS: &[&str] = &[
@@ -122,7 +124,7 @@ fn overlapping_and_later_transactions_are_distinguished() {
     check_serializable(&[CLAIMS, CLAIMS]);
 }
 
-/// Where the server keeps the versions that a commit has made tells nothing.
+/// The storage location of the versions created by a commit must not affect the fingerprint.
 #[test]
 fn committed_versions_count_regardless_of_location() {
     const DELETES: &[&str] = &[
@@ -135,7 +137,8 @@ fn committed_versions_count_regardless_of_location() {
     check_serializable(&[DELETES, DELETES, &["BEGIN", UPDATE, UPDATE, "COMMIT"]]);
 }
 
-/// An error that names the pivot by its transaction id would tell in which order ids were handed out.
+/// An error that named the pivot by its transaction ID would expose the order in which IDs were
+/// assigned.
 #[test]
 fn no_response_exposes_an_abstracted_transaction_id() {
     const SKEWS: &[&str] = &[

@@ -1,5 +1,6 @@
-//! `anomalies` and `serializable` share no code, and so each judges the other on random programs: a run without a
-//! cycle is equal to a serial one, and at SERIALIZABLE no run has either fault.
+//! Cross-checks the `anomalies` and `serializable` guarantees, which share no code, on random
+//! programs. A run without a dependency cycle must be equivalent to a serial one, and at
+//! `SERIALIZABLE` no run may violate either guarantee.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ use rowlock_model::{Dialect, Guarantee, Isolation, Session as _};
 
 use super::{LIMIT_PREFIX, check, long_test_rng, on_server, quick, rng};
 
-/// A table with a key, one with a second index, one with neither, and a view.
+/// A table with a primary key, one with an additional secondary index, one with neither, and a
+/// view.
 const SETUP: &str = "CREATE TABLE a (id INT PRIMARY KEY, v INT, w INT); \
     CREATE TABLE b (id INT PRIMARY KEY, v INT, w INT); CREATE INDEX b_v ON b (v); \
     CREATE TABLE c (id INT, v INT, w INT); \
@@ -19,7 +21,8 @@ const SETUP: &str = "CREATE TABLE a (id INT PRIMARY KEY, v INT, w INT); \
     INSERT INTO c VALUES (1, 0, 0), (1, 0, 0), (2, 1, 0); \
     CREATE VIEW pairs AS SELECT a.id, b.v FROM a JOIN b ON b.id = a.id";
 
-/// `$t` is a table and `$u` another one, `$i` a key, `$k` a value, `$n` a key that nobody else inserts.
+/// Read templates. `$t` and `$u` are different tables, `$i` is a key, `$k` is a value and `$n` is a
+/// key that no other statement inserts.
 const READS: &[&str] = &[
     "SELECT v, w FROM $t WHERE id = $i",
     "SELECT id FROM $t WHERE v = $k",
@@ -57,11 +60,12 @@ const WRITES: &[&str] = &[
     "INSERT INTO $t SELECT $n, $k, 0 WHERE NOT EXISTS (SELECT 1 FROM $u WHERE v = 2)",
     "DELETE FROM $t WHERE id = $i",
     "DELETE FROM $t WHERE v = $k",
-    // Not first in its transaction: InnoDB would give back the locks of what was read, also at SERIALIZABLE.
+    // The savepoint must not come first in its transaction, or InnoDB would release the read locks
+    // on rollback, even at `SERIALIZABLE`.
     "SELECT w FROM $u WHERE id = 1; SAVEPOINT s; DELETE FROM $t WHERE id = $i; ROLLBACK TO s",
 ];
 
-/// Sessions of one transaction each.
+/// A program with one transaction per session.
 #[derive(Clone, Debug)]
 struct Program {
     dialect: Dialect,
@@ -104,7 +108,8 @@ fn programs() -> impl Strategy<Value = Program> {
     })
 }
 
-/// What is violated. A run ends at its first cycle, so only those without one are asked for a serial order.
+/// Returns the violated guarantees. A run ends at its first cycle, so only acyclic runs are checked
+/// for a serial order.
 fn violated<D: Engine + Clone>(
     db: D,
     program: &Program,

@@ -1,9 +1,10 @@
-//! What the reductions leave out is nothing that counts: random small programs are explored with
-//! reductions, without, and interleaving by interleaving, and must come to the same ends and the same
-//! violations. And each rule matters: where it is broken on purpose, something is lost.
+//! Checks that the state-space reductions are sound. Small random programs are explored with
+//! reductions, without them and by enumerating every interleaving, and must reach the same final
+//! states and violations. Each rule is also shown to be necessary: breaking it on purpose loses an
+//! outcome.
 //!
-//! `cargo test --release -p rowlock-sim --test reductions -- --ignored` runs 5,000 programs a set; another
-//! set with `ROWLOCK_PROGRAMS_SEED=N`.
+//! `cargo test --release -p rowlock-sim --test reductions --
+//! --ignored` runs 5,000 programs per set. `ROWLOCK_PROGRAMS_SEED=N` selects another set.
 
 mod commute;
 mod confuse;
@@ -62,22 +63,23 @@ const RELATIVE_TIMES: Reductions = Reductions {
     ..Reductions::NONE
 };
 
-/// How a search that was cut off says so among its violations.
+/// The prefix with which a search that hit a limit reports this among its violations.
 const LIMIT_PREFIX: &str = "limit: ";
 
-/// All that there are.
+/// Every reduction, including relative times.
 const ALL_WITH_RELATIVE_TIMES: Reductions = Reductions {
     relative_times: true,
     ..Reductions::ALL
 };
 
-/// Without the order of rows and the time, whose rules have tests of their own.
+/// The reductions other than row order and relative times, which have their own tests.
 const WITHOUT_ROW_ORDER: Reductions = Reductions {
     row_order: false,
     ..Reductions::ALL
 };
 
-/// Calls a closure with a new server of a dialect. A macro, for each has a type of its own.
+/// Calls a closure with a new server of the given dialect. This is a macro because each server has
+/// its own type.
 macro_rules! on_server {
     ($dialect:expr, $run:expr) => {{
         use rowlock_mysql::flavor::Flavor;
@@ -91,25 +93,26 @@ macro_rules! on_server {
 }
 use on_server;
 
-/// Something that can be explored again and again.
+/// A program that can be explored repeatedly.
 trait Subject: std::fmt::Debug {
-    /// Whether sleep sets visit exactly the same states.
+    /// Whether a search with sleep sets must visit exactly the same states as one without.
     const COUNTS_STATES: bool;
 
-    /// Steps that an enumeration may take; most small programs stay below.
+    /// The step limit of an enumeration. Most small programs stay below it.
     const ENUMERATION_MAX: u64 = 20_000;
 
-    /// The exploration of it.
+    /// Returns an explorer for the program.
     fn explorer(&self) -> Explorer;
 
-    /// Every interleaving, with states that are known left out.
+    /// Collects the outcomes of a stateful search.
     ///
     /// # Errors
-    /// Why it cannot be explored.
+    /// Returns the reason why the program cannot be explored.
     fn outcomes(&self, reductions: Reductions, bug: InjectedBug) -> Result<OutcomeSet, String> {
         let explorer = self.explorer().reductions(reductions).injected_bug(bug);
         let outcomes = explorer.outcomes().map_err(|error| {
-            // Programs are tried without reductions first, and put aside if they need what is not modelled.
+            // Programs are first run without reductions, and discarded if they need an unsupported
+            // feature.
             assert_eq!(reductions, Reductions::NONE, "{error}");
             error.to_string()
         })?;
@@ -123,20 +126,20 @@ trait Subject: std::fmt::Debug {
         }
     }
 
-    /// Every interleaving, run by run; `None` if there are too many.
+    /// Collects the outcomes by executing every interleaving. Returns `None` if there are too many.
     ///
     /// # Errors
-    /// As [`survey`](Self::survey).
+    /// See [`outcomes`](Self::outcomes).
     fn enumerate(&self) -> Result<Option<OutcomeSet>, String> {
         let runs = self.explorer().enumerate(Self::ENUMERATION_MAX);
         runs.map_err(|error| error.to_string())
     }
 
-    /// One run for each order of what depends on each other; `None` if there are too many. Choices are
-    /// tried in an order that follows from `salt`.
+    /// Collects the outcomes with DPOR, one execution per trace. Returns `None` if there are too
+    /// many. `salt` determines the order in which choices are tried.
     ///
     /// # Errors
-    /// As [`survey`](Self::survey).
+    /// See [`outcomes`](Self::outcomes).
     fn traces(&self, salt: u64) -> Result<Option<OutcomeSet>, String> {
         let runs = self.explorer().shuffled(salt);
         let runs = runs.dpor_outcomes(Self::ENUMERATION_MAX);
@@ -145,7 +148,7 @@ trait Subject: std::fmt::Debug {
 }
 
 impl Subject for Program {
-    /// The bookkeeping of SERIALIZABLE tells some states apart in which the same can happen.
+    /// The `SERIALIZABLE` bookkeeping distinguishes some states that behave the same.
     const COUNTS_STATES: bool = false;
 
     fn explorer(&self) -> Explorer {
@@ -171,7 +174,8 @@ impl Subject for SqliteProgram {
 
 impl Subject for InnoDbProgram {
     const COUNTS_STATES: bool = true;
-    /// Its properties are asked after each step, which takes longer than elsewhere.
+    /// Lower because the invariants are evaluated after every step, which is slower than on other
+    /// servers.
     const ENUMERATION_MAX: u64 = 1_000;
 
     fn explorer(&self) -> Explorer {
@@ -187,22 +191,22 @@ impl Subject for ToyProgram {
     }
 }
 
-/// Compares a survey with the one that knows everything.
+/// Compares a set of outcomes with the complete reference set.
 fn compare(all: &OutcomeSet, some: &OutcomeSet, label: &str) -> Result<(), String> {
     match (all.missing_in(some), some.missing_in(all)) {
         (Some(lost), _) => Err(format!("{label}: {lost}")),
-        (None, Some(invented)) => Err(format!("{label}, the other way round: {invented}")),
+        (None, Some(invented)) => Err(format!("{label}, in the reverse direction: {invented}")),
         (None, None) => Ok(()),
     }
 }
 
-/// Compares ends with identical processes told apart.
+/// Like `compare`, but distinguishes identical processes in the final states.
 fn compare_exactly(all: &OutcomeSet, some: &OutcomeSet, label: &str) -> Result<(), String> {
     compare(all, some, label)?;
     match all.exact == some.exact {
         true => Ok(()),
         false => Err(format!(
-            "{label}: an end is lost for one of several identical processes"
+            "{label}: a final state is lost for one of several identical processes"
         )),
     }
 }
@@ -222,9 +226,9 @@ fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
     let symmetry = subject.outcomes(SYMMETRY, InjectedBug::Nothing)?;
     compare(&all, &symmetry, "symmetry")?;
     let order = subject.outcomes(ROW_ORDER, InjectedBug::Nothing)?;
-    compare_exactly(&all, &order, "the order of rows")?;
+    compare_exactly(&all, &order, "row order")?;
     if subject.explorer().database().is_memoizable() {
-        // Whoever remembers what the server did takes the same steps, one by one.
+        // Memoization must not change the states or transitions.
         let memoized = subject.outcomes(REPEATED_STATEMENTS, InjectedBug::Nothing)?;
         compare_exactly(&all, &memoized, "repeated statements")?;
         let size = |outcomes: &OutcomeSet| (outcomes.states, outcomes.transitions);
@@ -236,17 +240,18 @@ fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
     let both = subject.outcomes(Reductions::ALL, InjectedBug::Nothing)?;
     compare(&all, &both, "all reductions")?;
     if let Some(runs) = subject.enumerate()? {
-        compare_exactly(&runs, &all, "the search")?;
+        compare_exactly(&runs, &all, "stateful search")?;
     }
-    // Another order for each program, the same whenever it is tried again.
+    // The order differs between programs but is reproducible.
     let salt = all.transitions;
     if let Some(traces) = subject.traces(salt)? {
-        compare_exactly(&all, &traces, &format!("run by run, shuffled by {salt}"))?;
+        compare_exactly(&all, &traces, &format!("DPOR, shuffled by {salt}"))?;
     }
     Ok(())
 }
 
-/// As [`agree`], for programs that are about nothing but time: other programs judge the other reductions.
+/// Like [`check_reductions`], but only for relative times. Other programs cover the other
+/// reductions.
 fn check_relative_times(program: &LeaseProgram) -> Result<(), String> {
     let all = program.outcomes(Reductions::NONE, InjectedBug::Nothing)?;
     let times = program.outcomes(RELATIVE_TIMES, InjectedBug::Nothing)?;
@@ -255,8 +260,8 @@ fn check_relative_times(program: &LeaseProgram) -> Result<(), String> {
     compare(&all, &both, "all reductions")
 }
 
-/// Runs a check on random programs; a program that fails is made smaller, and shown with the schedule
-/// of what is lost.
+/// Runs a check on random programs. A failing program is shrunk and reported with the schedule of
+/// the lost outcome.
 fn check<S: Strategy>(
     cases: u32,
     rng: TestRng,
@@ -275,22 +280,23 @@ fn check<S: Strategy>(
     let result = runner.run(strategy, |program| {
         check(&program).map_err(|why| {
             match why.starts_with("unsupported: ") || why.starts_with(LIMIT_PREFIX) {
-                // Some order of the program's statements needs what the engine refuses, or there are too many
-                // states to see all; the next program.
+                // Skip a program that needs an unsupported feature in some order, or has too many
+                // states to explore.
                 true => TestCaseError::reject(why),
                 false => TestCaseError::fail(why),
             }
         })
     });
     match result {
-        // With `--nocapture`: how many programs were put aside, and why.
+        // With `--nocapture`, this shows how many programs were discarded and why.
         Ok(()) => println!("{runner}"),
         Err(TestError::Fail(why, program)) => panic!("{why}\n{program:#?}"),
         Err(TestError::Abort(why)) => panic!("{why}"),
     }
 }
 
-/// The same programs in every run. The long tests take another set with `ROWLOCK_PROGRAMS_SEED=N`.
+/// Returns a generator with a fixed seed. The long tests use another seed if
+/// `ROWLOCK_PROGRAMS_SEED=N` is set.
 fn rng() -> TestRng {
     TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32])
 }
@@ -309,7 +315,8 @@ fn long_test_rng() -> TestRng {
     TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32])
 }
 
-/// How many programs a test that always runs tries: a tenth without optimisation, which takes ten times as long.
+/// Returns the number of programs for a default test. Debug builds are ten times slower and run a
+/// tenth of them.
 fn quick(programs: u32) -> u32 {
     match cfg!(debug_assertions) {
         true => programs / 10,
@@ -412,8 +419,8 @@ fn many_random_toy_programs_lose_nothing() {
     check(5_000, long_test_rng(), &programs::toy(), check_reductions);
 }
 
-/// What is found of a program with a broken rule; `None` if it is noticed at once that a footprint is too
-/// small.
+/// Returns the outcomes of a program with an injected bug, or `None` if an assertion detects that a
+/// footprint is too small.
 fn outcomes_with_bug(
     program: &impl Subject,
     reductions: Reductions,
@@ -421,10 +428,10 @@ fn outcomes_with_bug(
 ) -> Option<OutcomeSet> {
     let outcomes = std::panic::AssertUnwindSafe(|| program.outcomes(reductions, bug));
     let outcomes = std::panic::catch_unwind(outcomes).ok()?;
-    Some(outcomes.unwrap_or_else(|why| panic!("it cannot be explored: {why}")))
+    Some(outcomes.unwrap_or_else(|why| panic!("cannot explore the program: {why}")))
 }
 
-/// Whether a broken rule loses something in one of so many random programs.
+/// Returns whether an injected bug loses an outcome in any of `cases` random programs.
 fn loses_outcome<S: Strategy>(cases: u32, strategy: &S, bug: InjectedBug) -> bool
 where
     S::Value: Subject,
@@ -433,14 +440,14 @@ where
     (0..cases).any(|_| {
         let program = strategy.new_tree(&mut runner).expect("a program").current();
         let all = program.outcomes(Reductions::NONE, InjectedBug::Nothing);
-        let all = all.expect("a program of the toy can be explored");
+        let all = all.expect("a toy program can be explored");
         let some = outcomes_with_bug(&program, WITHOUT_ROW_ORDER, bug);
         some.is_none_or(|some| compare(&all, &some, "").is_err())
     })
 }
 
-/// Of sixty programs on SQLite: in how many a broken rule loses something, steps without sleep sets, and
-/// with.
+/// Runs sixty SQLite programs. Returns the number in which an injected bug loses an outcome, and
+/// the total transitions without and with sleep sets.
 fn reduced_on_sqlite(bug: InjectedBug) -> (u32, u64, u64) {
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[13; 32]);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
@@ -462,7 +469,7 @@ fn reduced_on_sqlite(bug: InjectedBug) -> (u32, u64, u64) {
     (losses, without, with)
 }
 
-/// Otherwise the programs on SQLite would show nothing.
+/// Confirms that the SQLite programs can detect an unsound reduction.
 #[test]
 fn sqlite_steps_are_pruned_and_overpruning_is_detected() {
     let (losses, without, with) = reduced_on_sqlite(InjectedBug::Nothing);
@@ -472,7 +479,7 @@ fn sqlite_steps_are_pruned_and_overpruning_is_detected() {
     assert!(reduced_on_sqlite(InjectedBug::Reads).0 > 0);
 }
 
-/// A statement does not do everywhere what it did where it ran first.
+/// A statement's effect depends on the state, so memoization must not ignore the state.
 #[test]
 fn memoization_that_ignores_the_state_is_unsound() {
     let mut runner = TestRunner::new_with_rng(Config::default(), sqlite_rng());
@@ -503,15 +510,15 @@ fn unrenamed_sleep_sets_are_unsound() {
     ));
 }
 
-/// How many states of a program that goes in circles are lost, if each state tries its choices in an order
-/// that `salt` gives.
+/// Returns the number of states of a cyclic program that sleep sets lose, when `salt` determines
+/// the order of choices.
 fn states_lost_in_cycles(program: &registers::Program, salt: u64, bug: InjectedBug) -> u64 {
     let outcomes = |reductions| {
         let explorer = program.explorer().reductions(reductions).injected_bug(bug);
         explorer
             .shuffled(salt)
             .outcomes()
-            .expect("it can be explored")
+            .expect("the exploration runs")
     };
     outcomes(Reductions::NONE).states - outcomes(SLEEP_SETS).states
 }
@@ -528,7 +535,7 @@ fn states_revisited_with_a_smaller_sleep_set_are_expanded_again() {
             "{program:?}"
         );
     }
-    // Few programs need the rule, and those in few orders: about one order in twenty here.
+    // Few programs need this rule, and only in few orders: about one in twenty for this program.
     let program = registers::Program::needing_re_expansion();
     let lost = |bug| (0..400).any(|salt| states_lost_in_cycles(&program, salt, bug) > 0);
     assert!(!lost(InjectedBug::Nothing));
@@ -542,7 +549,7 @@ fn ignoring_reads_is_unsound() {
 
 #[test]
 fn invisible_steps_with_shared_reads_are_unsound() {
-    // The second look takes no lock that the transaction does not hold already: it only reads.
+    // The second query acquires no new lock, so its footprint has only reads.
     let looks = |mut worker: Worker| async move {
         let mut session = worker.session();
         session.execute("BEGIN", &[]).await?;
@@ -563,7 +570,7 @@ fn invisible_steps_with_shared_reads_are_unsound() {
             .process("writes", writes)
             .allow_no_contention();
         let explorer = explorer.reductions(INVISIBLE_STEPS).injected_bug(bug);
-        explorer.outcomes().expect("it can be explored").violated
+        explorer.outcomes().expect("the exploration runs").violated
     };
     assert!(outcomes(InjectedBug::Nothing).contains_key("panic"));
     assert!(outcomes(InjectedBug::PrivateReads).is_empty());
@@ -580,7 +587,7 @@ fn workers(n: usize, m: u8, crashes: u32) -> Explorer {
         .detect_crashes_immediately()
 }
 
-/// The second process is faster than the first.
+/// A monitor that is violated if the second process runs before the first.
 struct SecondFirst;
 
 impl Monitor for SecondFirst {
@@ -620,7 +627,7 @@ impl Monitor for SecondFirst {
 
 #[test]
 fn events_that_a_monitor_sees_are_tried_in_every_order() {
-    // A statement that touches nothing: only the monitor sees in which order they come.
+    // The statement has an empty footprint, so only the monitor observes the order.
     let once = |mut worker: Worker| async move {
         let mut session = worker.session();
         session.execute("update $1", &[]).await.map(|_| ())
@@ -630,13 +637,14 @@ fn events_that_a_monitor_sees_are_tried_in_every_order() {
             .process("a", once)
             .process("b", once);
         let explorer = explorer.monitor(SecondFirst).injected_bug(bug);
-        explorer.outcomes().expect("it can be explored")
+        explorer.outcomes().expect("the exploration runs")
     };
     assert_eq!(outcomes(InjectedBug::Nothing).violated.len(), 1);
     assert!(outcomes(InjectedBug::Monitors).violated.is_empty());
 }
 
-/// A small footprint is noticed in debug builds, where what sleeps must stay possible.
+/// Debug builds detect a footprint that is too small, by asserting that sleeping choices stay
+/// enabled.
 #[test]
 #[cfg(debug_assertions)]
 fn crashes_that_share_a_budget_depend_on_each_other() {
@@ -663,13 +671,14 @@ fn invisible_cycle_does_not_postpone_other_processes() {
             .process("claims", claims)
             .never("nothing runs", "running");
         let explorer = explorer.reductions(INVISIBLE_STEPS).injected_bug(bug);
-        explorer.outcomes().expect("it can be explored").violated
+        explorer.outcomes().expect("the exploration runs").violated
     };
     assert!(outcomes(InjectedBug::Nothing).contains_key("nothing runs"));
     assert!(outcomes(InjectedBug::Cycles).is_empty());
 }
 
-/// Somebody finds no job, and after that the second statement of another one fails.
+/// A monitor that is violated if one process finds no job and another's second statement fails
+/// afterwards.
 struct FailsLate;
 
 impl FailsLate {
@@ -748,17 +757,17 @@ fn fault_may_precede_an_invisible_step() {
                 ..Bounds::default()
             });
         let explorer = explorer.reductions(INVISIBLE_STEPS).injected_bug(bug);
-        explorer.outcomes().expect("it can be explored").violated
+        explorer.outcomes().expect("the exploration runs").violated
     };
     assert!(outcomes(InjectedBug::Nothing).contains_key("nobody fails late"));
     assert!(outcomes(InjectedBug::FaultsFirst).is_empty());
 }
 
-/// The clock stands still once nobody has work left, so the last step of a process lets it move behind what the
-/// others have done.
+/// The clock cannot advance once all processes have finished. Delaying a process's last step
+/// therefore lets the clock advance after the other processes' steps.
 #[test]
 fn clock_may_advance_before_an_invisible_last_step() {
-    // There is nothing to roll back: neither reads nor writes anything.
+    // With no open transaction, `ROLLBACK` has an empty footprint.
     let idles = |mut worker: Worker| async move {
         let mut session = worker.session();
         let _ = session.execute("ROLLBACK", &[]).await;
@@ -779,7 +788,7 @@ fn clock_may_advance_before_an_invisible_last_step() {
                 ..Bounds::default()
             });
         let explorer = explorer.reductions(INVISIBLE_STEPS).injected_bug(bug);
-        explorer.outcomes().expect("it can be explored").violated
+        explorer.outcomes().expect("the exploration runs").violated
     };
     assert!(outcomes(InjectedBug::Nothing).contains_key("it is held"));
     assert!(outcomes(InjectedBug::LastSteps).is_empty());
@@ -787,7 +796,7 @@ fn clock_may_advance_before_an_invisible_last_step() {
 
 #[test]
 fn worker_that_reads_its_name_is_not_symmetric() {
-    // The second worker alone commits; who it is shows after two statements.
+    // Only the second worker commits. Its identity matters only after two statements.
     let step = |mut worker: Worker| async move {
         let mut session = worker.session();
         session.execute("claim", &[]).await?;
@@ -803,13 +812,13 @@ fn worker_that_reads_its_name_is_not_symmetric() {
             .count(2)
             .never("nothing runs", "running");
         let explorer = explorer.reductions(SYMMETRY).injected_bug(bug);
-        explorer.outcomes().expect("it can be explored").violated
+        explorer.outcomes().expect("the exploration runs").violated
     };
     assert!(outcomes(InjectedBug::Nothing).contains_key("nothing runs"));
     assert!(outcomes(InjectedBug::Names).is_empty());
 }
 
-/// Two processes insert a row each, and a third one reads the table as it lies there, or sorted.
+/// Two processes each insert a row, and a third reads the table in physical or sorted order.
 fn insert_and_read_outcomes(
     query: &'static str,
     reductions: Reductions,
@@ -839,7 +848,7 @@ fn insert_and_read_outcomes(
         .reductions(reductions)
         .injected_bug(bug)
         .outcomes()
-        .expect("it can be explored")
+        .expect("the exploration runs")
 }
 
 #[test]
@@ -859,7 +868,7 @@ fn unobserved_row_order_adds_no_states() {
     let all = insert_and_read_outcomes(sorted, Reductions::NONE, InjectedBug::Nothing);
     let some = insert_and_read_outcomes(sorted, ROW_ORDER, InjectedBug::Nothing);
     assert!(all.violated.is_empty() && some.violated.is_empty());
-    compare_exactly(&all, &some, "the order of rows").unwrap_or_else(|lost| panic!("{lost}"));
+    compare_exactly(&all, &some, "row order").unwrap_or_else(|lost| panic!("{lost}"));
     assert!(
         some.states < all.states,
         "{} of {}",
@@ -868,7 +877,8 @@ fn unobserved_row_order_adds_no_states() {
     );
 }
 
-/// Somebody takes a lease when it has run out, and somebody else does something to whoever holds it.
+/// One process takes a lease after it expires, and another runs a statement that depends on the
+/// lease.
 fn lease_outcomes(look: &'static str, reductions: Reductions, bug: InjectedBug) -> OutcomeSet {
     let runs = |text: &'static str| {
         move |mut worker: Worker| async move {
@@ -893,13 +903,13 @@ fn lease_outcomes(look: &'static str, reductions: Reductions, bug: InjectedBug) 
         .reductions(reductions)
         .injected_bug(bug)
         .outcomes()
-        .expect("it can be explored")
+        .expect("the exploration runs")
 }
 
 #[test]
 fn absolute_time_comparison_observes_every_timestamp() {
-    // The clock stops where the lease runs out, and a little later; once it is taken again, only a look at the
-    // clock tells which it was.
+    // The clock stops at the lease expiry and slightly after it. Once the lease is taken again,
+    // only the absolute time distinguishes the two states.
     let looks = "UPDATE lease SET n = 1 WHERE until > now() AND \
                  now() BETWEEN '2030-01-01 00:00:01.0005+00' AND '2030-01-01 00:00:02+00'";
     for reductions in [Reductions::NONE, RELATIVE_TIMES, ALL_WITH_RELATIVE_TIMES] {
@@ -929,7 +939,7 @@ fn unobserved_absolute_time_adds_no_states() {
 
 #[test]
 fn transaction_begins_before_and_after_a_clock_advance() {
-    // `now()` is the time of its beginning.
+    // `now()` returns the start time of the transaction.
     let takes = |mut worker: Worker| async move {
         let mut session = worker.session();
         session.execute("BEGIN", &[]).await?;
@@ -951,7 +961,7 @@ fn transaction_begins_before_and_after_a_clock_advance() {
                 ..Bounds::default()
             });
         let explorer = explorer.reductions(reductions);
-        explorer.outcomes().expect("it can be explored").violated
+        explorer.outcomes().expect("the exploration runs").violated
     };
     for reductions in [Reductions::NONE, INVISIBLE_STEPS, Reductions::ALL] {
         assert!(
@@ -963,8 +973,8 @@ fn transaction_begins_before_and_after_a_clock_advance() {
 
 #[test]
 fn storing_the_time_depends_on_concurrent_transaction_starts() {
-    // Nobody else begins in the instant in which an open transaction began, also if it then finds nothing to
-    // write: the clock goes on before it.
+    // No transaction starts at the same timestamp as an open one, even if that one ends up writing
+    // nothing. The clock ticks first.
     const TAKES: &str = "UPDATE lease SET until = now() + interval '10 s' WHERE until <= now()";
     let runs = |statements: &'static [&'static str]| {
         move |mut worker: Worker| async move {
@@ -985,16 +995,16 @@ fn storing_the_time_depends_on_concurrent_transaction_starts() {
             .process("in a block", runs(&["BEGIN", TAKES, "COMMIT"]))
             .allow_no_contention()
             .reductions(reductions);
-        explorer.outcomes().expect("it can be explored")
+        explorer.outcomes().expect("the exploration runs")
     };
     let all = outcomes(Reductions::NONE);
     for reductions in [SLEEP_SETS, INVISIBLE_STEPS, Reductions::ALL] {
-        compare_exactly(&all, &outcomes(reductions), "the beginning")
+        compare_exactly(&all, &outcomes(reductions), "transaction start")
             .unwrap_or_else(|lost| panic!("{lost}"));
     }
 }
 
-/// The smallest numbers that are known for these sizes, from a model written for the purpose.
+/// The expected counts are the smallest known for these sizes and come from a purpose-built model.
 #[test]
 fn claim_workers_are_reduced_as_far_as_the_reference_model() {
     let cases = [
@@ -1008,7 +1018,7 @@ fn claim_workers_are_reduced_as_far_as_the_reference_model() {
     for (n, m, sleep, invisible, symmetry, both) in cases {
         let outcomes = |reductions| {
             let explorer = workers(n, m, 0).reductions(reductions);
-            explorer.outcomes().expect("it can be explored")
+            explorer.outcomes().expect("the exploration runs")
         };
         let found = outcomes(SLEEP_SETS).transitions;
         assert!(found <= sleep, "({n},{m}): {found} transitions");
@@ -1036,7 +1046,7 @@ fn workers_that_claim_lose_nothing() {
         for crashes in 0..=2 {
             let outcomes = |reductions| {
                 let explorer = workers(n, m, crashes).reductions(reductions);
-                explorer.outcomes().expect("it can be explored")
+                explorer.outcomes().expect("the exploration runs")
             };
             let all = outcomes(Reductions::NONE);
             let sleep = outcomes(SLEEP_SETS);
@@ -1051,7 +1061,7 @@ fn workers_that_claim_lose_nothing() {
     }
 }
 
-/// A survey that is cut short must not look like one that has found nothing.
+/// A search that stops at an unsupported statement must not look like one that found no violation.
 #[test]
 fn outcomes_reports_unsupported_statements() {
     const REFUSED: &str = "CREATE PUBLICATION p";

@@ -1,5 +1,6 @@
-//! Statements that read or change something else than rows: the schema, settings, counters, locks as such. Each
-//! must say so in its footprint, and what it leaves must be in the fingerprint; else some answer is lost.
+//! Tests statements that read or change state other than rows: the schema, settings, counters and
+//! locks. Each such access must appear in the footprint, and its effect in the fingerprint;
+//! otherwise some result is lost.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -142,7 +143,8 @@ fn programs(dialect: Dialect) -> impl Strategy<Value = Program> {
     sessions.prop_map(move |sessions| Program { dialect, sessions })
 }
 
-/// Everything that a session may have been answered so far; without reductions, of every interleaving by itself.
+/// Collects every sequence of results that a session can receive. If `reductions` is `None`, every
+/// interleaving is executed separately.
 fn possible_results<D: Engine + Clone>(
     mut db: D,
     program: &Program,
@@ -154,7 +156,8 @@ fn possible_results<D: Engine + Clone>(
         Dialect::Sqlite => "INTEGER PRIMARY KEY AUTOINCREMENT",
     };
     let setup = format!("CREATE TABLE t (id {key}, v INT); INSERT INTO t (v) VALUES (0), (1)");
-    // A search begins again when it meets a text that sees more than others; what was heard until then is void.
+    // Prepare all statements up front. The search restarts when a statement observes hidden state,
+    // which would invalidate the results collected so far.
     for statement in program.sessions.iter().flatten() {
         db.prepare(statement);
     }

@@ -1,5 +1,5 @@
-//! Programs that go in circles, over a database of a few registers: whoever retries comes back to states that
-//! were there before. There a state may be reached again with less asleep than when it was expanded.
+//! Cyclic programs over a database of a few registers. Retry loops return to earlier states, so a
+//! state may be reached again with a smaller sleep set than when it was first expanded.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use rowlock_model::schedule::Granularity;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, Isolation, QueryResult, Session as _, Value};
 
-/// How many registers there are.
+/// The number of registers.
 const REGISTERS: usize = 3;
 
-/// Registers of one bit with two statements: `read $1` and `write $1, $2`.
+/// A database of one-bit registers with two statements: `read $1` and `write $1, $2`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Registers {
     bits: [bool; REGISTERS],
@@ -94,12 +94,12 @@ impl Database for Registers {
             Request::Exec(statement, args) => {
                 Progress::Done(Response::Exec(Ok(self.exec(*statement, args))))
             }
-            Request::Batch(_) => panic!("there are no scripts"),
+            Request::Batch(_) => panic!("batch requests are not supported"),
         }
     }
 
     fn apply_event(&mut self, event: ServerEvent) -> Progress {
-        panic!("{event:?}: nobody waits")
+        panic!("{event:?}: no session is blocked")
     }
 
     fn pending(&self, _: &mut Vec<ServerEvent>) {}
@@ -314,8 +314,8 @@ impl Reduce for Registers {
     }
 }
 
-/// An instruction: what it does, with which register, and where a process goes on if the bit is set that it
-/// has read or written.
+/// An instruction: a read or write of a register, and the jump target that is taken if the bit read
+/// or written is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Instruction {
     writes: Option<bool>,
@@ -323,7 +323,7 @@ struct Instruction {
     jump: usize,
 }
 
-/// Processes, each a list of instructions.
+/// A list of processes, each a list of instructions.
 #[derive(Clone, Debug)]
 pub(crate) struct Program(Vec<Vec<Instruction>>);
 
@@ -351,7 +351,8 @@ async fn work(mut worker: Worker, code: Rc<[Instruction]>, at: usize) -> Control
 }
 
 impl Program {
-    /// A program that loses states if what has woken up is not explored in a state that is reached again.
+    /// Returns a program that loses states unless the choices that left the sleep set are explored
+    /// when a state is revisited.
     pub(crate) fn needing_re_expansion() -> Program {
         let reads = |register, jump| Instruction {
             writes: None,
@@ -380,7 +381,7 @@ impl Program {
         ])
     }
 
-    /// The exploration of it.
+    /// Returns an explorer for the program.
     pub(crate) fn explorer(&self) -> Explorer {
         let explorer = Explorer::new(Registers::default());
         let processes = self.0.iter().enumerate();
@@ -395,7 +396,7 @@ impl Program {
     }
 }
 
-/// Three processes of two to four instructions that jump anywhere.
+/// Generates three processes of two to four instructions with arbitrary jumps.
 pub(crate) fn programs() -> impl Strategy<Value = Program> {
     let writes = prop_oneof![Just(None), any::<bool>().prop_map(Some)];
     let instruction = (writes, 0..REGISTERS, 0..5usize);

@@ -1,5 +1,6 @@
-//! Run by run nothing is lost either, in whichever order choices are tried. What never happens in a run is in
-//! no race there: here are programs in which one step keeps another from happening, a program for each rule.
+//! Checks that DPOR loses no outcome, in any order of choices. A step that never occurs in an
+//! execution is in no race there, so these tests use programs in which one step disables another,
+//! one program per rule.
 
 use std::ops::Range;
 
@@ -19,10 +20,10 @@ use rowlock_sqlite::Sqlite;
 
 use super::compare_exactly;
 
-/// Orders in which the choices of each state are tried.
+/// The number of choice orders to try.
 const ORDERS: u64 = 20;
 
-/// A process that sends these statements; after an error it rolls back and is done.
+/// Returns a process that runs `statements`. After an error it rolls back and ends.
 fn process_running(name: &str, statements: &'static [&'static str]) -> ProcessSpec {
     ProcessSpec::new(name, move |mut worker: Worker| async move {
         let mut session = worker.session();
@@ -36,27 +37,28 @@ fn process_running(name: &str, statements: &'static [&'static str]) -> ProcessSp
     })
 }
 
-/// What the runs lose of the ends of all states, if anything, in some of many orders.
+/// Returns a final state of the stateful search that DPOR loses in some choice order, if there is
+/// one.
 fn lost_outcome(explorer: impl Fn() -> Explorer, bug: InjectedBug) -> Option<String> {
     lost_outcome_in(0..ORDERS, explorer, bug)
 }
 
-/// The same in these orders.
+/// Like `lost_outcome`, for the given choice orders.
 fn lost_outcome_in(
     mut orders: Range<u64>,
     explorer: impl Fn() -> Explorer,
     bug: InjectedBug,
 ) -> Option<String> {
     let states = explorer().reductions(Reductions::NONE).outcomes();
-    let states = states.expect("it can be explored");
+    let states = states.expect("the exploration runs");
     orders.find_map(|salt| {
         let runs = explorer()
             .injected_bug(bug)
             .shuffled(salt)
             .dpor_outcomes(1_000_000);
-        let runs = runs.expect("it can be explored");
-        let runs = runs.expect("it is a small program");
-        compare_exactly(&states, &runs, "run by run").err()
+        let runs = runs.expect("the exploration runs");
+        let runs = runs.expect("the program is small enough");
+        compare_exactly(&states, &runs, "DPOR").err()
     })
 }
 
@@ -69,7 +71,8 @@ fn violation_disables_a_timer() {
         "SELECT id FROM c WHERE v >= 1 FOR UPDATE",
         "COMMIT",
     ];
-    // The ends differ in what the sessions were told last, which counts once somebody asks for it.
+    // The final states differ in each session's last row count, which is part of the state once a
+    // statement reads it.
     let explorer = || {
         Explorer::new(MySql::new(Flavor::MARIADB_10_11))
             .setup(
@@ -117,7 +120,8 @@ fn last_process_to_finish_disables_clock_advances() {
     assert!(lost_outcome(explorer, InjectedBug::Deadlines).is_some());
 }
 
-/// A job that was running is done when it is asked to be.
+/// A monitor that checks that a running job can still be completed when its completion is
+/// requested.
 struct DoneInTime;
 
 impl DoneInTime {
@@ -167,7 +171,7 @@ impl Monitor for DoneInTime {
     }
 }
 
-/// A session that ends while its job runs, and another one that says that the job is done.
+/// One session closes while its job is running, and another marks the job as done.
 pub(crate) fn lease(mutant: Mutant) -> Explorer {
     let runs = |mut worker: Worker| async move {
         let mut session = worker.session();
@@ -190,7 +194,7 @@ pub(crate) fn lease(mutant: Mutant) -> Explorer {
 
 #[test]
 fn completing_a_job_disables_its_lease_expiry() {
-    // The session whose lease it is has gone, and does nothing that could be in a race.
+    // The session that holds the lease is gone and has no step left that could be in a race.
     let explorer = || lease(Mutant::DoneWithoutOwner).monitor(DoneInTime);
     assert_eq!(lost_outcome(explorer, InjectedBug::Nothing), None);
     assert!(lost_outcome(explorer, InjectedBug::DisabledSteps).is_some());
@@ -198,7 +202,8 @@ fn completing_a_job_disables_its_lease_expiry() {
 
 #[test]
 fn session_resumes_before_or_after_a_sibling_sessions_request() {
-    // A row that is locked shows that the first session waits: otherwise it could as well have asked later.
+    // The locked row shows that the first session is blocked. Without it, the session might simply
+    // have sent its statement later.
     let both = |mut worker: Worker| async move {
         let host = worker.host.clone();
         let (mut first, mut second) = (worker.session(), worker.session());
@@ -240,8 +245,8 @@ fn session_resumes_before_or_after_a_sibling_sessions_request() {
     assert!(lost_outcome(explorer, InjectedBug::Sessions).is_some());
 }
 
-/// Two transactions that meet in the other order, while two kinds of faults may hit them. They go on after any
-/// error, also on a session that is gone.
+/// Runs two transactions that lock rows in opposite order, with two kinds of fault. They send a
+/// rollback after any error, even on a terminated session.
 fn check_faults<D: Engine + Clone>(database: impl Fn() -> D) {
     let up = &[
         "BEGIN",

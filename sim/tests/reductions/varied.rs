@@ -1,5 +1,5 @@
-//! The random programs under other circumstances: with statements that pause before each row lock, with faults
-//! other than crashes, behind a pooler. Each of these has a state of its own, which others change.
+//! Runs the random programs in other configurations: at row granularity, with faults other than
+//! crashes, and through a pooler. Each adds state that other processes can change.
 
 use proptest::prelude::*;
 use proptest::test_runner::TestRng;
@@ -24,12 +24,12 @@ impl<S: Subject> Subject for ByRow<S> {
     }
 }
 
-/// A program of PostgreSQL with one fault of any kind.
+/// A PostgreSQL program with one fault of any kind and an optional pooler.
 #[derive(Debug)]
 struct FaultyProgram {
     program: Program,
     bounds: Bounds,
-    /// Server connections of the pooler; 0: there is none.
+    /// The number of server connections in the pool, or 0 for no pooler.
     pool: u8,
 }
 

@@ -1,6 +1,6 @@
-//! A [`Host`] under shuttle's scheduler: tasks of one process that share memory, over a simulated
-//! PostgreSQL. Every statement is a scheduling point; what the code does between two of them, and
-//! between two awaits, is one step (what is smaller than that is loom's).
+//! A [`Host`] that runs under shuttle's scheduler, for tasks of one process that share memory and
+//! use a simulated PostgreSQL. Every statement is a scheduling point. The code between two
+//! statements or awaits is one atomic step; loom covers finer interleavings.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,21 +24,21 @@ use shuttle::sync::atomic::AtomicUsize;
 struct ServerState {
     db: Postgres,
     isolation: Isolation,
-    /// Answers of sessions that had to wait.
+    /// The responses for sessions that were blocked.
     responses: BTreeMap<SessionId, Response>,
-    /// Tasks that wait for such an answer.
+    /// The tasks waiting for such a response.
     wakers: BTreeMap<SessionId, Waker>,
 }
 
 impl ServerState {
-    /// What the server does by itself: wakes waiters, in an order that it chooses, and ends deadlocks.
-    /// Returns whom to wake.
+    /// Performs pending server events in random order, resuming waiters and resolving deadlocks.
+    /// Returns the tasks to wake.
     fn settle(&mut self) -> Vec<Waker> {
         let mut woken = Vec::new();
         loop {
             let mut pending = Vec::new();
             self.db.pending(&mut pending);
-            // A lock that came free goes first: who looks for deadlocks waits a second before.
+            // Resume granted waiters first, because the deadlock check runs only after a second.
             let resumes = |i: &ServerEvent| matches!(i, ServerEvent::Resume(_));
             if pending.iter().any(resumes) {
                 pending.retain(resumes);
@@ -60,17 +60,17 @@ impl ServerState {
 }
 
 thread_local! {
-    /// The databases of the tests of this thread, by number: a database stays on one thread, and so do
-    /// all tasks under shuttle.
+    /// The databases of this thread's tests, by ID. A database stays on one thread, as do all tasks
+    /// under shuttle.
     static WORLDS: RefCell<BTreeMap<u64, ServerState>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// A database by its number; it is gone with this.
+/// A handle to a database. Dropping it removes the database.
 #[derive(Debug)]
 struct DatabaseHandle {
     number: u64,
-    /// Statements so far. What counts is that shuttle may let others run before it is counted up; to
-    /// yield is no such thing, since PCT puts last whoever does it.
+    /// The number of statements so far. Incrementing it is a scheduling point for shuttle. Yielding
+    /// would not work, because PCT gives a yielding task the lowest priority.
     statements: AtomicUsize,
 }
 
@@ -80,19 +80,19 @@ impl Drop for DatabaseHandle {
     }
 }
 
-/// A process. Clones are the same one.
+/// A simulated process. Clones refer to the same process.
 #[derive(Clone, Debug)]
 pub(crate) struct ShuttleHost(Arc<DatabaseHandle>);
 
 impl ShuttleHost {
-    /// A process over a database in which `setup` was run, whose sessions are at `isolation`.
+    /// Creates a process with a database initialized by `setup`. Its sessions use `isolation`.
     pub(crate) fn new(setup: &str, isolation: Isolation) -> ShuttleHost {
         let mut db = Postgres::default();
         let session = db.connect(None);
         let done = db.submit(session, &Request::Batch(setup.into()));
         assert!(
             matches!(&done, Progress::Done(Response::Batch(Ok(batch))) if batch.error.is_none()),
-            "the set-up failed: {done:?}"
+            "the setup failed: {done:?}"
         );
         db.terminate(session);
         let world = ServerState {
@@ -110,28 +110,28 @@ impl ShuttleHost {
         }))
     }
 
-    /// Others may do something here.
+    /// Lets shuttle switch to another task.
     fn scheduling_point(&self) {
         self.0.statements.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Nothing in `what` may wait.
+    /// Calls `f` with the database state. `f` must not block.
     fn with_server<T>(&self, f: impl FnOnce(&mut ServerState) -> T) -> T {
         WORLDS.with(|worlds| {
             let mut worlds = worlds.borrow_mut();
             f(worlds
                 .get_mut(&self.0.number)
-                .expect("it is there as long as its number"))
+                .expect("the database lives as long as its handle"))
         })
     }
 
-    /// A number that a query of what is committed gives.
+    /// Runs a query on the committed state and returns its integer result.
     pub(crate) fn query_int(&self, sql: &str) -> i64 {
         let rows = self.with_server(|world| {
             let query = world.db.prepare(sql);
             world.db.query(query, &[])
         });
-        rows.expect("the query is right")[0][0]
+        rows.expect("the query is valid")[0][0]
             .as_int()
             .expect("a number")
     }
@@ -155,7 +155,7 @@ impl Host for ShuttleHost {
     }
 
     async fn sleep(&self, duration: Duration) {
-        // Nothing here depends on the time.
+        // These tests do not depend on time.
         let _ = duration;
         yield_now().await;
     }
@@ -168,7 +168,7 @@ impl Host for ShuttleHost {
     where
         F::Output: Send,
     {
-        // The time does not run out: whoever waits for ever is a deadlock, which shuttle reports.
+        // Timeouts never fire. A task that blocks forever is a deadlock, which shuttle reports.
         let _ = duration;
         Ok(future.await)
     }
@@ -243,14 +243,14 @@ impl Session for ShuttleSession {
         let response = self.send(|db| Request::Exec(db.prepare(sql), args.into()));
         match response.await {
             Response::Exec(result) => result,
-            Response::Batch(_) => unreachable!("a statement was answered as a script"),
+            Response::Batch(_) => unreachable!("a single statement returned a batch result"),
         }
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         match self.send(|_| Request::Batch(sql.into())).await {
             Response::Batch(result) => result,
-            Response::Exec(_) => unreachable!("a script was answered as a statement"),
+            Response::Exec(_) => unreachable!("a batch returned a single-statement result"),
         }
     }
 

@@ -1,8 +1,9 @@
-//! Sessions that share memory, under shuttle: the production code of the write paths with its cache,
-//! its mutex and its pool, over a simulated PostgreSQL, scheduled at random and by PCT. What fails is
-//! written as a schedule of shuttle's, and fails again when that is replayed.
+//! Runs sessions that share memory under shuttle. The production write-path code, with its cache,
+//! mutex and pool, runs on a simulated PostgreSQL under random and PCT scheduling. A failure is
+//! saved as a shuttle schedule and must fail again when replayed.
 //!
-//! `cargo test --release -p rowlock-sim --test shuttle -- --ignored` runs what holds 20,000 times.
+//! `cargo test --release -p rowlock-sim --test shuttle -- --ignored` runs each passing test 20,000
+//! times.
 
 mod host;
 
@@ -22,13 +23,13 @@ use shuttle::{Config, FailurePersistence, Runner};
 
 use host::ShuttleHost;
 
-/// Executions of each scheduler.
+/// The number of executions per scheduler.
 const EXECUTIONS: usize = 300;
 
-/// Executions in the deep profile, and at most until something fails.
+/// The number of executions in the deep profile, and the limit when a failure is expected.
 const DEEP_EXECUTIONS: usize = 20_000;
 
-/// PCT: the number of ordering constraints that a failure may need.
+/// The PCT bug depth: the number of ordering constraints that a failure may require.
 const DEPTH: usize = 3;
 
 const SEED: u64 = 1;
@@ -41,7 +42,7 @@ enum Scheduling {
 
 const SCHEDULERS: [Scheduling; 2] = [Scheduling::Random, Scheduling::Pct];
 
-/// What went wrong, and shuttle's schedule.
+/// A failure message and its shuttle schedule.
 struct Failure {
     message: String,
     schedule: String,
@@ -56,23 +57,24 @@ fn message(panic: &(dyn std::any::Any + Send)) -> String {
 fn config(failures: FailurePersistence) -> Config {
     let mut config = Config::new();
     config.failure_persistence = failures;
-    // Statements are parsed and planned on the stack of the task that sends them.
+    // Statements are parsed and planned on the stack of the sending task.
     config.stack_size = 8 << 20;
     config
 }
 
-/// Where shuttle writes schedules: it takes the folder of the first run for all runs of a process.
+/// Returns the directory for failing schedules. shuttle uses the first run's directory for all runs
+/// in a process.
 fn schedule_dir() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("shuttle")
 }
 
-/// One test at a time: so the schedule in the folder is its own.
+/// Serializes the tests, so that the schedule in the directory belongs to the current test.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
-/// Runs `test` many times; the first failure.
+/// Runs `test` repeatedly and returns the first failure.
 fn explore(scheduling: Scheduling, executions: usize, test: fn()) -> Option<Failure> {
     let _ = std::fs::remove_dir_all(schedule_dir());
-    std::fs::create_dir_all(schedule_dir()).expect("a folder for schedules");
+    std::fs::create_dir_all(schedule_dir()).expect("the schedule directory can be created");
     let config = config(FailurePersistence::File(Some(schedule_dir())));
     let run = move || match scheduling {
         Scheduling::Random => {
@@ -82,16 +84,17 @@ fn explore(scheduling: Scheduling, executions: usize, test: fn()) -> Option<Fail
             Runner::new(PctScheduler::new_from_seed(SEED, DEPTH, executions), config).run(test)
         }
     };
-    // On one thread shuttle writes no second schedule of the same length.
+    // Use a new thread, because shuttle does not write a second schedule of the same length on one
+    // thread.
     match std::thread::spawn(run).join() {
         Ok(ran) => {
             assert_eq!(ran, executions);
             None
         }
         Err(panic) => {
-            let mut files = std::fs::read_dir(schedule_dir()).expect("the folder can be read");
+            let mut files = std::fs::read_dir(schedule_dir()).expect("the directory is readable");
             let file = files.next().expect("a schedule was written");
-            let file = file.expect("the folder can be read").path();
+            let file = file.expect("the directory is readable").path();
             Some(Failure {
                 message: message(&*panic),
                 schedule: std::fs::read_to_string(file).expect("the schedule can be read"),
@@ -100,7 +103,7 @@ fn explore(scheduling: Scheduling, executions: usize, test: fn()) -> Option<Fail
     }
 }
 
-/// The test holds under both schedulers.
+/// Asserts that `test` passes under both schedulers.
 fn assert_passes(executions: usize, test: fn()) {
     let _one = ONE_AT_A_TIME.lock();
     for scheduling in SCHEDULERS {
@@ -110,13 +113,14 @@ fn assert_passes(executions: usize, test: fn()) {
     }
 }
 
-/// The test fails with `what` under both schedulers, and again when the schedule is replayed.
+/// Asserts that `test` fails with `expected` under both schedulers, and again when the schedule is
+/// replayed.
 fn assert_fails(expected: &str, test: fn()) {
     let _one = ONE_AT_A_TIME.lock();
     for scheduling in SCHEDULERS {
-        // It ends with the first failure.
+        // The search stops at the first failure.
         let failure = explore(scheduling, DEEP_EXECUTIONS, test);
-        let failure = failure.unwrap_or_else(|| panic!("{scheduling:?} finds nothing"));
+        let failure = failure.unwrap_or_else(|| panic!("{scheduling:?} found no failure"));
         assert!(
             failure.message.contains(expected),
             "{scheduling:?}: {}",
@@ -144,7 +148,7 @@ const TOWER: &str = "
     INSERT INTO tower_acked VALUES (1, 1, 6);
 ";
 
-/// A store with so many connections and attempts.
+/// Creates a store with the given numbers of connections and attempts.
 fn store(host: &ShuttleHost, connections: usize, attempts: u32) -> Store<ShuttleHost> {
     let policy = RetryPolicy {
         attempts,
@@ -153,8 +157,8 @@ fn store(host: &ShuttleHost, connections: usize, attempts: u32) -> Store<Shuttle
     Store::new(Pool::new(host.clone(), connections), policy, None)
 }
 
-/// An acknowledgement, the close of its channel, and somebody who asks what is acknowledged: three
-/// tasks of one process.
+/// Runs three tasks of one process: one acknowledges an update, one closes its channel and one
+/// checks whether the update is acknowledged.
 fn tower(rules: TowerOptions, connections: usize, attempts: u32) {
     shuttle::future::block_on(async move {
         let host = ShuttleHost::new(TOWER, Isolation::RepeatableRead);
@@ -179,9 +183,9 @@ fn tower(rules: TowerOptions, connections: usize, attempts: u32) {
             let (tower, store) = (Arc::clone(&tower), store.clone());
             host.spawn(async move { tower.is_acked(&store, (1, 1), 7).await })
         };
-        let acked = acks.join().await.expect("nobody aborts it");
+        let acked = acks.join().await.expect("the task is not aborted");
         let _ = closes.join().await;
-        let asked = asks.join().await.expect("nobody aborts it");
+        let asked = asks.join().await.expect("the task is not aborted");
         let stored = host.query_int("SELECT count(*) FROM tower_acked WHERE height = 7") == 1;
         assert!(acked.is_err() || stored, "acknowledged, and not stored");
         assert!(
@@ -189,13 +193,13 @@ fn tower(rules: TowerOptions, connections: usize, attempts: u32) {
             "told of what is not stored"
         );
         if rules.cache != CacheRule::PublishAfterCommit {
-            // Who fills the cache beside an acknowledgement may leave it behind what is stored.
+            // Filling the cache concurrently with an acknowledgment may leave the cache stale.
             return;
         }
         let later = tower.is_acked(&store, (1, 1), 7).await;
         assert!(
             later.is_err() || later == Ok(stored),
-            "the cache is not what is stored"
+            "the cache differs from the database"
         );
     });
 }
@@ -289,7 +293,7 @@ fn passing_tests_pass_in_many_executions() {
     assert_passes(DEEP_EXECUTIONS, || graph(true, 1));
 }
 
-/// An edge is added while nodes without edges are pruned.
+/// Adds an edge while nodes without edges are being pruned.
 fn graph(is_guarded: bool, processes: usize) {
     shuttle::future::block_on(async move {
         let setup = "
@@ -314,13 +318,13 @@ fn graph(is_guarded: bool, processes: usize) {
         };
         adds.join()
             .await
-            .expect("nobody aborts it")
-            .expect("it is added");
+            .expect("the task is not aborted")
+            .expect("the edge is added");
         prunes
             .join()
             .await
-            .expect("nobody aborts it")
-            .expect("it is done");
+            .expect("the task is not aborted")
+            .expect("pruning succeeds");
         let nodes = host.query_int("SELECT count(*) FROM graph_node WHERE id IN (2, 3)");
         assert_eq!(nodes, 2, "an edge without its nodes");
     });

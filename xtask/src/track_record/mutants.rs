@@ -1,4 +1,4 @@
-//! The mistakes that the checker must tell from their correct forms.
+//! The mutants table: known bugs that the checker must distinguish from their correct counterparts.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -7,26 +7,27 @@ use serde_json::Value;
 
 use super::text;
 
-/// A mistake beside its correct form: what is right, what is wrong, and where both are shown, as
-/// file, variant of the mistake, variant of the correct form.
+/// A bug and its correct counterpart. Each example is a triple of scenario file, buggy variant and
+/// correct variant.
 struct Mutant {
     correct: &'static str,
     mutant: &'static str,
-    /// The parameter that makes the library's own code do it; empty if the scenario is plain SQL.
+    /// The parameter that enables the bug in the library's code. Empty if the scenario is plain
+    /// SQL.
     option: &'static str,
     examples: &'static [(&'static str, &'static str, &'static str)],
 }
 
 const MUTANTS: [Mutant; 16] = [
     Mutant {
-        correct: "settle by id and token",
-        mutant: "by id",
+        correct: "acknowledge by id and token",
+        mutant: "by id only",
         option: r#"mutation = "settle-without-token""#,
         examples: &[("claims/a09-settle-without-token.toml", "", "by token")],
     },
     Mutant {
-        correct: "a token that counts up",
-        mutant: "the end of the lease, in whole seconds",
+        correct: "an incrementing fencing token",
+        mutant: "the lease expiry, in whole seconds",
         option: r#"token = "expiry""#,
         examples: &[
             ("claims/a01-same-second-token.toml", "", "fenced"),
@@ -35,14 +36,14 @@ const MUTANTS: [Mutant; 16] = [
         ],
     },
     Mutant {
-        correct: "choose in a CTE",
-        mutant: "in a sub-select with LIMIT",
+        correct: "select in a CTE",
+        mutant: "in a subquery with LIMIT",
         option: "",
         examples: &[("claims/a11-limit-in-subquery.toml", "", "in a CTE")],
     },
     Mutant {
-        correct: "the claim repeats the condition",
-        mutant: "the condition is in the sub-select only",
+        correct: "the claim repeats the predicate",
+        mutant: "the predicate is only in the subquery",
         option: r#"mutation = "predicate-only-in-subquery""#,
         examples: &[
             ("claims/a10-predicate-only-in-subquery.toml", "", "repeated"),
@@ -54,8 +55,8 @@ const MUTANTS: [Mutant; 16] = [
         ],
     },
     Mutant {
-        correct: "a guard, then the head",
-        mutant: "the head only",
+        correct: "acquire a guard, then claim the head",
+        mutant: "claim the head without a guard",
         option: r#"mutation = "fifo-without-guard""#,
         examples: &[
             ("claims/a15-fifo-without-a-guard.toml", "", "guarded"),
@@ -67,8 +68,8 @@ const MUTANTS: [Mutant; 16] = [
         ],
     },
     Mutant {
-        correct: "look again under the advisory lock",
-        mutant: "do not",
+        correct: "recheck under the advisory lock",
+        mutant: "no recheck",
         option: r#"mutation = "take-without-check""#,
         examples: &[(
             "claims/a19-advisory-without-recheck.toml",
@@ -77,8 +78,8 @@ const MUTANTS: [Mutant; 16] = [
         )],
     },
     Mutant {
-        correct: "store, then unlock",
-        mutant: "unlock, then store",
+        correct: "commit, then unlock",
+        mutant: "unlock, then commit",
         option: r#"mutation = "unlock-before-settle""#,
         examples: &[(
             "claims/a20-unlock-before-commit.toml",
@@ -88,7 +89,7 @@ const MUTANTS: [Mutant; 16] = [
     },
     Mutant {
         correct: "close the connection unless the unlock is confirmed",
-        mutant: "ignore the answer",
+        mutant: "ignore the result",
         option: "",
         examples: &[
             ("claims/a21-reentrant-through-a-pool.toml", "", "closed"),
@@ -100,8 +101,8 @@ const MUTANTS: [Mutant; 16] = [
         ],
     },
     Mutant {
-        correct: "prove by `pg_locks`, with process and kind of key",
-        mutant: "by locking again; by the halves of the key",
+        correct: "verify ownership in `pg_locks`, by PID and key kind",
+        mutant: "by locking again; by the key halves only",
         option: r#"mutation = "prove-by-locking"`, `"prove-without-pid"`, `"prove-without-kind""#,
         examples: &[
             ("guards/b06-proof-by-locking.toml", "", "by looking"),
@@ -119,8 +120,8 @@ const MUTANTS: [Mutant; 16] = [
         examples: &[("guards/b07-deadline-of-zero.toml", "", "rounded up")],
     },
     Mutant {
-        correct: "make the conflict by a write",
-        mutant: "by a lock",
+        correct: "materialize the conflict with a write",
+        mutant: "with a lock",
         option: r#"touch = "lock""#,
         examples: &[
             (
@@ -141,7 +142,7 @@ const MUTANTS: [Mutant; 16] = [
         ],
     },
     Mutant {
-        correct: "an upsert at REPEATABLE READ, or the row tells",
+        correct: "an upsert at REPEATABLE READ, or a row that identifies its creator",
         mutant: "an upsert at READ COMMITTED; a bare INSERT",
         option: r#"creation = "bare""#,
         examples: &[
@@ -159,7 +160,7 @@ const MUTANTS: [Mutant; 16] = [
         ],
     },
     Mutant {
-        correct: "forget the cache before each attempt",
+        correct: "clear the cache before each attempt",
         mutant: "keep it",
         option: r#"cache = "keep""#,
         examples: &[
@@ -177,12 +178,12 @@ const MUTANTS: [Mutant; 16] = [
     },
     Mutant {
         correct: "roll back after a lock wait timeout",
-        mutant: "go on",
+        mutant: "continue",
         option: r#"mutation = "go-on-after-error""#,
         examples: &[("skew/c19-lock-wait-timeout.toml", "", "rolled back first")],
     },
     Mutant {
-        correct: "keep the transaction alive, and look at what COMMIT answers",
+        correct: "keep the transaction valid and check the COMMIT command tag",
         mutant: "ignore the error",
         option: r#"mutation = "ignore-commit-tag""#,
         examples: &[
@@ -206,10 +207,10 @@ const MUTANTS: [Mutant; 16] = [
     },
 ];
 
-/// Every mutant beside its correct form.
+/// Renders the table of mutants and their correct counterparts.
 pub(super) fn table(cases: &[Value]) -> Result<String, Box<dyn Error>> {
     let mut table = String::from(
-        "| correct | mutant | switched on in the library by | shown in |\n| --- | --- | --- | --- |\n",
+        "| correct | mutant | library option | scenarios |\n| --- | --- | --- | --- |\n",
     );
     for mutant in &MUTANTS {
         let mut links: Vec<String> = Vec::new();
@@ -222,7 +223,7 @@ pub(super) fn table(cases: &[Value]) -> Result<String, Box<dyn Error>> {
                 })
             };
             if !is(wrong, "violated") || !is(right, "holds") {
-                let why = "the mutant does not show beside its correct form";
+                let why = "expected the mutant to be violated and the correct variant to hold";
                 return Err(format!("{file}: `{wrong}`, `{right}`: {why}").into());
             }
             let name = file.rsplit('/').next().unwrap_or(file);

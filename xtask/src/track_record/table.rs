@@ -1,4 +1,4 @@
-//! The scenarios, a line each; and every case of them.
+//! Renders the scenario table, with one row per scenario, and the detailed list of cases.
 
 use std::fmt::Write as _;
 
@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use super::{Confirmed, catalog_numbers, text};
 
-/// The databases, as cases name them.
+/// The database names, as they appear in cases.
 const DATABASES: [&str; 4] = ["postgres", "mysql", "mariadb", "sqlite"];
 
-/// The cases of a file.
+/// The cases of one scenario file.
 struct Scenario<'a> {
     file: &'a str,
     cases: Vec<&'a Value>,
@@ -31,7 +31,7 @@ fn group_by_file(cases: &[Value]) -> Vec<Scenario<'_>> {
 }
 
 impl Scenario<'_> {
-    /// Its numbers in the catalogue, and what is left of its title.
+    /// Splits the title into its catalog numbers and the remaining text.
     fn title(&self) -> (String, &str) {
         let title = text(self.cases[0], "title");
         let numbers = catalog_numbers(title);
@@ -44,7 +44,7 @@ impl Scenario<'_> {
         (numbers.join(", "), rest)
     }
 
-    /// What is broken, each property once.
+    /// Returns the names of the violated properties, without duplicates.
     fn violated_properties(&self) -> String {
         let mut properties: Vec<&str> = Vec::new();
         for case in &self.cases {
@@ -57,7 +57,8 @@ impl Scenario<'_> {
         properties.join("; ")
     }
 
-    /// The shortest schedule that shows it on a database, and whether one came out the same there.
+    /// Returns the table cell for a database: the length of the shortest counterexample, in bold if
+    /// a live server confirmed one.
     fn cell(&self, database: &str, confirmed: &Confirmed) -> String {
         let here = |case: &&&Value| text(case, "database") == database;
         let cases: Vec<&&Value> = self.cases.iter().filter(here).collect();
@@ -75,9 +76,9 @@ impl Scenario<'_> {
     }
 }
 
-/// A line for every scenario.
+/// Renders one row per scenario.
 pub(super) fn scenarios(cases: &[Value], confirmed: &Confirmed) -> String {
-    let mut table = String::from("| | what it is about | what breaks |");
+    let mut table = String::from("| | description | violated properties |");
     for database in DATABASES {
         let _ = write!(table, " {} |", servers(cases, confirmed, database));
     }
@@ -107,7 +108,8 @@ pub(super) fn scenarios(cases: &[Value], confirmed: &Confirmed) -> String {
     let same = cases.iter().filter(|case| confirmed.server(case).is_some());
     let _ = writeln!(
         table,
-        "\n{} scenarios in {} cases, {} of them violated; the schedules of {} came out the same on a server.",
+        "\n{} scenarios with {} cases, of which {} are violated; {} counterexamples were \
+         confirmed on a live server.",
         scenarios.len(),
         cases.len(),
         violated.count(),
@@ -116,7 +118,7 @@ pub(super) fn scenarios(cases: &[Value], confirmed: &Confirmed) -> String {
     table
 }
 
-/// The versions of a database on which schedules came out the same.
+/// Returns the server versions on which schedules for `database` were confirmed.
 fn servers(cases: &[Value], confirmed: &Confirmed, database: &str) -> String {
     let here = cases
         .iter()
@@ -130,9 +132,9 @@ fn servers(cases: &[Value], confirmed: &Confirmed, database: &str) -> String {
     }
 }
 
-/// A line for every case, with tabs between the columns.
+/// Renders one tab-separated line per case.
 pub(super) fn details(cases: &[Value], confirmed: &Confirmed) -> String {
-    let mut lines = String::from("file\tvariant\tdatabase\tlevel\tverdict\tevents\tsame on\n");
+    let mut lines = String::from("file\tvariant\tdatabase\tlevel\tverdict\tevents\tconfirmed on\n");
     for case in cases {
         let events = match text(case, "verdict") {
             "violated" => case["events"].as_u64().unwrap_or_default().to_string(),

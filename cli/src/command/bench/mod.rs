@@ -1,4 +1,5 @@
-//! `rowlock bench claims`: how many rows a second the claim forms take and settle.
+//! `rowlock bench claims`: measures how many rows per second each claim strategy claims and
+//! settles.
 
 mod place;
 mod plot;
@@ -15,7 +16,7 @@ use crate::output::Output;
 use place::BenchDatabase;
 use work::{Load, Measurement, Workload};
 
-/// A configuration on one server, measured in each way.
+/// The measurements of one configuration on one server, for each strategy and baseline.
 struct BenchResult {
     server: String,
     load: Load,
@@ -23,13 +24,14 @@ struct BenchResult {
 }
 
 impl BenchResult {
-    /// The rows a second of a way: the median over its runs.
+    /// Returns the median throughput of a strategy over its runs, in rows per second.
     fn rows_per_second(&self, strategy: Workload) -> Option<f64> {
         let runs = &self.strategies.iter().find(|(w, _)| *w == strategy)?.1;
         Some(median(runs.iter().map(Measurement::rows_per_second)))
     }
 
-    /// What a form reaches of its limit: the median of the runs that followed each other.
+    /// Returns a strategy's throughput relative to its baseline: the median ratio over pairs of
+    /// runs from the same repetition.
     fn baseline_ratio(&self, strategy: Workload) -> Option<f64> {
         let baseline = strategy.baseline()?;
         let of = |strategy| Some(&self.strategies.iter().find(|(w, _)| *w == strategy)?.1);
@@ -40,7 +42,7 @@ impl BenchResult {
     }
 }
 
-/// The one in the middle; of two, the lower.
+/// Returns the median, or the lower of the two middle values for an even count.
 fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
@@ -48,7 +50,7 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     values.get(middle).copied().unwrap_or_default()
 }
 
-/// Measures every configuration on every database that was asked for.
+/// Measures every configuration on every selected database.
 pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> {
     let mut handlers = Vec::new();
     for text in &args.handler {
@@ -58,7 +60,7 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
     let counts = [args.rows, args.repeat];
     if counts.contains(&0) || args.workers.contains(&0) || args.batch.contains(&0) {
         return Err(Failure::Usage(
-            "--rows, --repeat, --workers and --batch are numbers from 1".to_owned(),
+            "--rows, --repeat, --workers and --batch must be at least 1".to_owned(),
         ));
     }
     let mut loads = Vec::new();
@@ -105,8 +107,8 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
     Ok(Exit::Passed)
 }
 
-/// One configuration: every way once, then every way again, so that what changes on the machine
-/// meanwhile changes for all.
+/// Measures one configuration. The strategies take turns within each repetition, so that changes in
+/// machine load affect them equally.
 async fn measure(server: &BenchDatabase, load: Load, repeat: u32) -> Result<BenchResult, String> {
     let mut strategies: Vec<(Workload, Vec<Measurement>)> = Workload::supported_by(server.dialect)
         .iter()
@@ -135,8 +137,8 @@ fn databases(on: &str) -> Result<Vec<Dialect>, Failure> {
     }
 }
 
-const TABLE_HEADER: &str = "way                    workers  batch  handler     rows/s  of limit  claim p50  claim p99  \
-     in claims  connections";
+const TABLE_HEADER: &str = "strategy               workers  batch  handler     rows/s  vs. base  claim p50  claim p99  \
+ in claims  connections";
 
 fn row(result: &BenchResult, strategy: Workload, runs: &[Measurement]) -> String {
     let load = result.load;
@@ -156,7 +158,7 @@ fn row(result: &BenchResult, strategy: Workload, runs: &[Measurement]) -> String
     )
 }
 
-/// Over all runs, the latency that so many of a hundred claims do not exceed: the median.
+/// Returns the given percentile of claim latency, as the median over all runs.
 fn percentile(runs: &[Measurement], percent: usize) -> Duration {
     let seconds = runs.iter().map(|run| run.percentile(percent).as_secs_f64());
     Duration::from_secs_f64(median(seconds))

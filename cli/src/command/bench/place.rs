@@ -1,4 +1,4 @@
-//! A throwaway server to measure on, with durability on.
+//! Starts a temporary database server, with durable commits, for the claim benchmark.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use rowlock::internals::model::{Dialect, Host, QueryResult, Session, Value};
 use rowlock::internals::real::server::{Flavor, MySqlServer, PostgresServer};
 use rowlock::internals::real::{LiveHost, LiveSession, SqliteTarget};
 
-/// Rows that one INSERT makes.
+/// The number of rows inserted per `INSERT` statement.
 const ROWS_PER_INSERT: u32 = 500;
 
-/// The server, gone when dropped.
+/// A temporary server, which is removed on drop.
 enum Server {
     Postgres(PostgresServer),
     MySql(MySqlServer),
@@ -25,7 +25,7 @@ impl Drop for Server {
     }
 }
 
-/// A database to measure on.
+/// The database that a benchmark runs against.
 pub(super) struct BenchDatabase {
     pub(super) dialect: Dialect,
     server: Server,
@@ -33,7 +33,7 @@ pub(super) struct BenchDatabase {
 }
 
 impl BenchDatabase {
-    /// Starts a server.
+    /// Starts a temporary server for `dialect` and verifies that its commits are durable.
     pub(super) async fn open(dialect: Dialect) -> Result<BenchDatabase, String> {
         let server = match dialect {
             Dialect::Postgres => PostgresServer::start_durable()
@@ -81,7 +81,7 @@ impl BenchDatabase {
         Ok(database)
     }
 
-    /// Refuses to measure commits that are answered before they are stored.
+    /// Returns an error if the server acknowledges commits before flushing them to disk.
     async fn check_durability(&self, admin: &mut LiveSession) -> Result<(), String> {
         let (sql, durable) = match self.dialect {
             Dialect::Postgres => ("SHOW fsync", "on"),
@@ -92,17 +92,17 @@ impl BenchDatabase {
         match reply.scalar() {
             Some(value) if value.to_string() == durable => Ok(()),
             other => Err(format!(
-                "{sql}: {other:?}, not {durable}: nothing would be durable"
+                "{sql} returned {other:?}, expected {durable}: commits would not be durable"
             )),
         }
     }
 
-    /// Product and version.
+    /// Returns the product name and version.
     pub(super) fn version(&self) -> &str {
         &self.version
     }
 
-    /// A host of its own for each worker.
+    /// Creates a host with the given name. Each worker uses its own.
     pub(super) fn host(&self, name: &str) -> LiveHost {
         match &self.server {
             Server::Postgres(server) => LiveHost::new(name, server.target("postgres")),
@@ -114,7 +114,7 @@ impl BenchDatabase {
         }
     }
 
-    /// A fresh table `job` with so many rows, indexed in claim order.
+    /// Recreates the table `job` with `rows` rows, indexed in claim order.
     pub(super) async fn fill(&self, rows: u32) -> Result<(), String> {
         let mut admin = connect(&self.host("bench")).await?;
         let timestamp_type = match self.dialect {
@@ -144,7 +144,7 @@ impl BenchDatabase {
         Ok(())
     }
 
-    /// How many rows are left.
+    /// Returns the number of rows remaining in `job`.
     pub(super) async fn remaining_rows(&self) -> Result<i64, String> {
         let mut admin = connect(&self.host("bench")).await?;
         let reply = run(&mut admin, "SELECT count(*) FROM job").await?;
@@ -152,12 +152,12 @@ impl BenchDatabase {
     }
 }
 
-/// A session.
+/// Opens a session on `host`.
 pub(super) async fn connect(host: &LiveHost) -> Result<LiveSession, String> {
     host.connect().await.map_err(|error| error.to_string())
 }
 
-/// A statement that must succeed.
+/// Executes a statement, and includes its SQL in the error message if it fails.
 pub(super) async fn run(session: &mut LiveSession, sql: &str) -> Result<QueryResult, String> {
     let reply = session.execute(sql, &[]).await;
     reply.map_err(|error| format!("{sql}: {error}"))

@@ -1,11 +1,11 @@
-//! The measurements as bars, in SVG.
+//! Renders benchmark results as an SVG bar chart.
 
 use std::fmt::Write as _;
 
 use super::BenchResult;
 use super::work::Workload;
 
-/// Pixels.
+/// Chart dimensions, in pixels.
 const WIDTH: f64 = 900.0;
 const LEFT: f64 = 190.0;
 const RIGHT: f64 = 220.0;
@@ -13,8 +13,8 @@ const BAR: f64 = 16.0;
 const GAP: f64 = 4.0;
 const HEAD: f64 = 30.0;
 
-/// One group of bars for each configuration, each bar with its rows a second; a limit is the same
-/// work without claim logic.
+/// Renders one group of bars per configuration. Each bar shows rows per second; a baseline is the
+/// same work without claim logic.
 pub(super) fn svg(results: &[BenchResult]) -> String {
     let bars: usize = results.iter().map(|result| result.strategies.len()).sum();
     let height = HEAD * (results.len() as f64 + 1.0) + (BAR + GAP) * bars as f64;
@@ -52,7 +52,7 @@ fn draw_group(svg: &mut String, result: &BenchResult, y: &mut f64) {
         let rows = result.rows_per_second(*workload).unwrap_or_default();
         let length = (WIDTH - LEFT - RIGHT) * rows / max_rate;
         let share = result.baseline_ratio(*workload);
-        let share = share.map_or(String::new(), |share| format!(" ({share:.2} of its limit)"));
+        let share = share.map_or(String::new(), |share| format!(" ({share:.2} of baseline)"));
         let _ = writeln!(
             svg,
             "<text x=\"{}\" y=\"{}\" text-anchor=\"end\">{}</text>\
@@ -70,7 +70,7 @@ fn draw_group(svg: &mut String, result: &BenchResult, y: &mut f64) {
     }
 }
 
-/// Forms in one colour, what they are compared with in another.
+/// Returns the bar color: one for claim strategies, another for the reference workloads.
 fn color(workload: Workload) -> &'static str {
     match workload.is_strategy() {
         true => "#7fb2e5",

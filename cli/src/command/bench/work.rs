@@ -1,4 +1,5 @@
-//! What is measured: the claim forms, and the same work without claim logic.
+//! Benchmark workloads: the claim strategies, and baselines that do the same work without claim
+//! logic.
 
 use std::time::{Duration, Instant};
 
@@ -11,25 +12,27 @@ use rowlock::internals::real::{LiveHost, LiveSession};
 
 use super::place::{BenchDatabase, connect, run};
 
-/// How rows are taken and settled.
+/// A method of claiming and acknowledging rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Workload {
-    /// The row-lock form.
+    /// The row-lock strategy.
     RowLock,
-    /// The lease form.
+    /// The lease strategy.
     Lease,
-    /// The advisory form.
+    /// The advisory-lock strategy.
     Advisory,
-    /// Reference: rows dealt out beforehand, read and deleted in one transaction a batch.
+    /// Baseline: rows are assigned to workers in advance, then read and deleted in one transaction
+    /// per batch.
     RawTransaction,
-    /// Reference: rows dealt out beforehand, stamped by one statement a batch, deleted one by one.
+    /// Baseline: rows are assigned to workers in advance, updated by one statement per batch, and
+    /// deleted one at a time.
     RawStatements,
-    /// Reference: what well-known queues do that delete the rows that they take.
+    /// Reference: deletes rows as it dequeues them, as some well-known queues do.
     Pop,
 }
 
 impl Workload {
-    /// What a database can do.
+    /// Returns the workloads that `dialect` supports.
     pub(super) fn supported_by(dialect: Dialect) -> &'static [Workload] {
         match dialect {
             Dialect::Postgres => &[
@@ -57,19 +60,19 @@ impl Workload {
         }
     }
 
-    /// For the reader.
+    /// Returns the display name.
     pub(super) fn name(self) -> &'static str {
         match self {
             Workload::RowLock => "row lock",
             Workload::Lease => "lease",
             Workload::Advisory => "advisory",
-            Workload::RawTransaction => "limit of row lock",
-            Workload::RawStatements => "limit of lease",
-            Workload::Pop => "delete what is taken",
+            Workload::RawTransaction => "row lock baseline",
+            Workload::RawStatements => "lease baseline",
+            Workload::Pop => "delete on dequeue",
         }
     }
 
-    /// The same work without claim logic.
+    /// Returns the workload that does the same work without claim logic, if there is one.
     pub(super) fn baseline(self) -> Option<Workload> {
         match self {
             Workload::RowLock => Some(Workload::RawTransaction),
@@ -81,7 +84,8 @@ impl Workload {
         }
     }
 
-    /// One of the library's forms, not a reference.
+    /// Returns whether this is one of the library's claim strategies rather than a reference
+    /// workload.
     pub(super) fn is_strategy(self) -> bool {
         matches!(
             self,
@@ -90,7 +94,7 @@ impl Workload {
     }
 }
 
-/// One configuration.
+/// The parameters of one benchmark configuration.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Load {
     pub(super) rows: u32,
@@ -99,11 +103,11 @@ pub(super) struct Load {
     pub(super) handler: Duration,
 }
 
-/// What came out.
+/// The result of one benchmark run.
 pub(super) struct Measurement {
     rows: u32,
     elapsed: Duration,
-    /// Of each claim that found something, sorted.
+    /// The latency of each nonempty claim, in ascending order.
     claim_latencies: Vec<Duration>,
     pub(super) connections: usize,
 }
@@ -113,30 +117,30 @@ impl Measurement {
         f64::from(self.rows) / self.elapsed.as_secs_f64()
     }
 
-    /// The part of the workers' time in which they claim.
+    /// Returns the fraction of total worker time spent claiming.
     pub(super) fn claim_time_fraction(&self, workers: u32) -> f64 {
         let claims: Duration = self.claim_latencies.iter().sum();
         claims.as_secs_f64()
             / (self.elapsed.as_secs_f64() * f64::from(workers)).max(f64::MIN_POSITIVE)
     }
 
-    /// The latency of a claim that so many of a hundred do not exceed.
+    /// Returns the given percentile of claim latency.
     pub(super) fn percentile(&self, percent: usize) -> Duration {
         let index = (self.claim_latencies.len() * percent).div_ceil(100).max(1) - 1;
         self.claim_latencies.get(index).copied().unwrap_or_default()
     }
 }
 
-/// What one worker did.
+/// The measurements of one worker.
 #[derive(Default)]
 struct WorkerStats {
     claim_latencies: Vec<Duration>,
     connections: usize,
-    /// When the last row was settled: looking for more is not part of the work.
+    /// When the worker acknowledged its last row. Polling after that point is not measured.
     finished_at: Option<Instant>,
 }
 
-/// Fills the table and drains it.
+/// Fills the table and measures how long the workload takes to drain it.
 pub(super) async fn measure(
     place: &BenchDatabase,
     workload: Workload,
@@ -177,11 +181,14 @@ pub(super) async fn measure(
     measurement.claim_latencies.sort();
     match place.remaining_rows().await? {
         0 => Ok(measurement),
-        left => Err(format!("{}: {left} rows are left", workload.name())),
+        left => Err(format!(
+            "{}: {left} rows were not processed",
+            workload.name()
+        )),
     }
 }
 
-/// Whether a worker goes on after an error.
+/// Returns `Ok` if a worker can continue after `error`.
 fn check_recoverable(error: &ClaimError) -> Result<(), String> {
     match error.recovery() {
         Recovery::GiveUp => Err(error.to_string()),
@@ -189,10 +196,11 @@ fn check_recoverable(error: &ClaimError) -> Result<(), String> {
     }
 }
 
-/// So many empty claims in a row, and a worker is done: keys and locks of others come free.
+/// The number of consecutive empty claims after which a worker stops. One is not enough, because
+/// other workers may still release keys and locks.
 const MAX_EMPTY_CLAIMS: u32 = 20;
 
-/// A queue of one of the forms.
+/// A queue that uses one of the claim strategies.
 enum Queue {
     RowLock(RowLock<LiveHost>),
     Lease(Lease<LiveHost>),
@@ -326,7 +334,7 @@ async fn advisory(
     Ok(true)
 }
 
-/// Begins a transaction at READ COMMITTED as the forms do: with one message.
+/// Begins a READ COMMITTED transaction in a single round trip, as the claim strategies do.
 async fn begin(session: &mut LiveSession) -> Result<(), String> {
     let sql = match session.dialect() {
         Dialect::MySql | Dialect::MariaDb => {
@@ -343,14 +351,15 @@ async fn begin(session: &mut LiveSession) -> Result<(), String> {
         .map_or(Ok(()), |error| Err(format!("{sql}: {error}")))
 }
 
-/// A statement with numbers as arguments.
+/// Executes a statement with integer arguments.
 async fn exec(session: &mut LiveSession, sql: &str, args: &[i64]) -> Result<(), String> {
     let args: Vec<Value> = args.iter().map(|n| Value::Int(*n)).collect();
     let reply = session.execute(sql, &args).await;
     reply.map(drop).map_err(|error| format!("{sql}: {error}"))
 }
 
-/// The rows of one worker, as the forms touch them, but known beforehand.
+/// Runs a baseline worker, which accesses rows as the claim strategies do but knows its rows in
+/// advance.
 async fn run_baseline(
     host: LiveHost,
     dialect: Dialect,
@@ -366,7 +375,7 @@ async fn run_baseline(
     let select = format!("SELECT id, attempt, body FROM job WHERE {range} ORDER BY id FOR UPDATE");
     let stamp = format!("UPDATE job SET attempt = attempt + 1 WHERE {range}");
     let delete = format!("DELETE FROM job WHERE id = {}", place(1));
-    // As many round trips as the forms need.
+    // Use the same number of round trips as the claim strategies.
     let stamps_in_transaction = matches!(dialect, Dialect::MySql | Dialect::MariaDb);
     let mut session = connect(&host).await?;
     let mut stats = WorkerStats {
@@ -403,7 +412,7 @@ async fn run_baseline(
     Ok(stats)
 }
 
-/// Takes by deleting: nothing comes back when a worker dies.
+/// Runs a worker that dequeues by deleting. Jobs are lost if the worker crashes.
 async fn pop(host: LiveHost, dialect: Dialect, load: Load) -> Result<WorkerStats, String> {
     let mut session = connect(&host).await?;
     let mut stats = WorkerStats {
@@ -432,7 +441,7 @@ async fn pop(host: LiveHost, dialect: Dialect, load: Load) -> Result<WorkerStats
     Ok(stats)
 }
 
-/// One statement that deletes and returns; how many rows.
+/// Dequeues with a single `DELETE ... RETURNING` and returns the number of rows.
 async fn pop_with_returning(
     session: &mut LiveSession,
     dialect: Dialect,
@@ -453,7 +462,8 @@ async fn pop_with_returning(
         .map_err(|error| error.to_string())
 }
 
-/// Where a DELETE returns nothing: choose, delete and commit; how many rows.
+/// Dequeues with `SELECT`, `DELETE` and `COMMIT`, for servers without `DELETE ... RETURNING`.
+/// Returns the number of rows.
 async fn pop_with_select(session: &mut LiveSession, batch: u32) -> Result<usize, String> {
     begin(session).await?;
     let sql = "SELECT id, body FROM job ORDER BY id LIMIT ? FOR UPDATE SKIP LOCKED";

@@ -1,26 +1,27 @@
-//! Statements that grow from `rules.txt`, which explains its notation, and simpler ones for each.
+//! Generates random statements from the grammar in `rules.txt`, which documents its own notation,
+//! and shrinks them.
 
 use std::collections::BTreeMap;
 
 use crate::grammar::Rng;
 
-/// From this depth on a rule takes its simplest form.
+/// At this depth and below, a rule always expands to its simplest production.
 const MAX_DEPTH: usize = 9;
 
-/// The forms of each rule that one product has.
+/// The productions of each grammar rule for one database product.
 pub(super) struct Rules(BTreeMap<&'static str, Vec<&'static str>>);
 
-/// A form whose holes are filled.
+/// A derivation tree: a production with all its placeholders expanded.
 #[derive(Clone)]
 pub(super) struct Shape {
     pub(super) rule: &'static str,
     production: &'static str,
-    /// Decides on `@` and `<one|other>`.
+    /// Seeds the choices for `@` and `<one|other>`.
     seed: u64,
     parts: Vec<Shape>,
 }
 
-/// The aliases that a part of a statement may name.
+/// The table aliases that are visible to a part of a statement.
 #[derive(Clone, Default)]
 struct Scope {
     level: usize,
@@ -29,7 +30,7 @@ struct Scope {
 }
 
 impl Rules {
-    /// The rules for the product with this letter.
+    /// Loads the rules for the product identified by this letter.
     pub(super) fn for_product(product: char) -> Rules {
         let mut rules = BTreeMap::<_, Vec<_>>::new();
         let mut name = "";
@@ -54,7 +55,7 @@ impl Rules {
         Rules(rules)
     }
 
-    /// A random shape of a rule.
+    /// Generates a random derivation of `rule`.
     pub(super) fn generate(&self, rule: &'static str, depth: usize, rng: &mut Rng) -> Shape {
         let forms = &self.0[rule];
         let form = match depth < MAX_DEPTH {
@@ -64,7 +65,9 @@ impl Rules {
         let seed = rng.next(usize::MAX) as u64;
         let parts = form.split('{').skip(1).map(|placeholder| {
             let placeholder = placeholder.trim_start_matches(['>', '!']);
-            let end = placeholder.find([' ', '}']).expect("a hole ends");
+            let end = placeholder
+                .find([' ', '}'])
+                .expect("unterminated placeholder");
             self.generate(&placeholder[..end], depth + 1, rng)
         });
         Shape {
@@ -75,7 +78,8 @@ impl Rules {
         }
     }
 
-    /// Shapes in which one part has given way to a simplest one, or to a part of its own.
+    /// Returns smaller candidates, in each of which one subtree is replaced by a minimal one or by
+    /// one of its descendants.
     pub(super) fn shrink(&self, shape: &Shape, rng: &mut Rng) -> Vec<Shape> {
         let mut found: Vec<_> = (0..3)
             .map(|_| self.generate(shape.rule, MAX_DEPTH, rng))
@@ -98,12 +102,12 @@ impl Rules {
 }
 
 impl Shape {
-    /// Of how many forms it is made.
+    /// Returns the number of productions in the tree.
     pub(super) fn size(&self) -> usize {
         1 + self.parts.iter().map(Shape::size).sum::<usize>()
     }
 
-    /// Its SQL.
+    /// Returns the SQL text.
     pub(super) fn text(&self) -> String {
         let text = self.text_in(&Scope::default());
         text.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -122,13 +126,13 @@ impl Shape {
             match sign {
                 "@" => text += scope.alias(&mut rng),
                 "{" => {
-                    (inside, rest) = rest.split_once('}').expect("a hole ends");
-                    let part = parts.next().expect("every hole is filled");
+                    (inside, rest) = rest.split_once('}').expect("unterminated placeholder");
+                    let part = parts.next().expect("every placeholder has a subtree");
                     text += &part.text_in(&scope.for_placeholder(inside));
                 }
                 _ if rest.is_empty() || rest.starts_with([' ', '=', '>']) => text += sign,
                 _ => {
-                    (inside, rest) = rest.split_once('>').expect("a choice ends");
+                    (inside, rest) = rest.split_once('>').expect("unterminated choice");
                     text += rng.pick(&inside.split('|').collect::<Vec<_>>());
                 }
             }
@@ -138,7 +142,8 @@ impl Shape {
 }
 
 impl Scope {
-    /// What makes the aliases of this query differ from those around it.
+    /// Returns the prefix that distinguishes the aliases of this query from those of enclosing
+    /// queries.
     fn prefix(&self) -> String {
         "i".repeat(self.level)
     }

@@ -1,17 +1,17 @@
-//! The advisory form: a claim is a lock of a session on a key that the row names.
+//! The advisory strategy: a row is claimed by taking a session-level advisory lock on its key.
 //!
-//! Guarantees: while the connection of a delivery lives, nobody else works on a row of its key,
-//! whatever any clock says, and no transaction is open meanwhile. A crash frees the key as soon as
-//! the server notices, and spends one attempt. The price is one connection for each delivery in work.
-//! A pooler that shares connections between transactions breaks the form: lock and unlock then run
-//! on different connections.
+//! While a delivery's connection is alive, no other worker processes a row with the same key. This
+//! does not depend on any clock, and no transaction stays open. A crash frees the key as soon as
+//! the server detects the disconnect, and uses up one attempt. Each in-flight delivery occupies one
+//! connection. The strategy does not work through a transaction-mode pooler, because the lock and
+//! the unlock can run on different server connections.
 //!
-//! SQLite has no locks of sessions: there the keys are locked in the process ([`KeyTable`]), and
-//! two processes on one file do not see each other.
+//! SQLite has no advisory locks, so keys are locked within the process ([`KeyTable`]). Two
+//! processes that share a database file do not exclude each other.
 //!
-//! The settlement names no token: it runs on the connection that holds the lock, and only then the
-//! lock is given back. The form tells the host what it holds ([`Host::note`]): `claimed` (id,
-//! attempt, null, host clock in microseconds), then `settled` (id, settlement) or `left`.
+//! A settlement needs no token: it runs on the connection that holds the lock, and the lock is
+//! released afterward. The strategy emits these events ([`Host::emit`]): `claimed` (id, attempt,
+//! null, host clock in microseconds), followed by `settled` (id, settlement) or `left`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,26 +29,27 @@ use crate::retry::Begin;
 use crate::sync::Lock;
 use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
 
-/// How long the release of a dropped delivery may take before its connection is closed.
+/// The time allowed for releasing a dropped delivery before its connection is closed instead.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The settings of an advisory queue.
+/// Options for an advisory queue.
 #[derive(Clone, Debug, Default)]
 pub struct AdvisoryOptions {
-    /// Whose clock says what is due and what is done.
+    /// The clock that decides when a row is due and timestamps its completion.
     pub clock: Clock,
-    /// The group to claim from, for tables with a group column.
+    /// The group to claim from, if the table has a group column.
     pub group: Option<Value>,
-    /// Do not ask which keys are held while choosing candidates: read past them instead. On
-    /// PostgreSQL this keeps claimers from turning each other away for a moment.
+    /// Over-fetches candidates instead of filtering out locked keys in the query. On PostgreSQL
+    /// this avoids probes that briefly make other claimers' lock attempts fail.
     pub without_probe: bool,
-    /// SQLite: the keys that this process holds; shared by all queues on the same file.
+    /// SQLite only: the keys locked by this process. Share one table among all queues on the same
+    /// file.
     pub keys: KeyTable,
-    /// A deliberate mistake, for checkers only.
+    /// A bug to inject. For testing only.
     pub mutation: Option<Mutation>,
 }
 
-/// A queue of rows that are claimed by advisory locks.
+/// A job queue that claims rows with advisory locks.
 pub struct Advisory<H: Host> {
     shared: Arc<Shared<H>>,
 }
@@ -62,13 +63,14 @@ struct Shared<H: Host> {
     state: Lock<State<H>>,
 }
 
-/// What the queue and its deliveries share.
+/// Mutable state shared by the queue and its deliveries.
 struct State<H: Host> {
     closed: bool,
-    /// The locks that are held, by delivery.
+    /// The held locks, by delivery number.
     held: Vec<(u64, HeldLock<H>)>,
     next: u64,
-    /// Keys of deliveries in work, held or not (a delivery in its transaction has its lock itself).
+    /// The number of in-flight deliveries, including those with an open transaction, which own
+    /// their lock and are not in `held`.
     in_flight: usize,
 }
 
@@ -83,7 +85,8 @@ impl<H: Host> Default for State<H> {
     }
 }
 
-/// A connection whose session holds a key. Dropping it closes the connection, and so unlocks.
+/// A connection whose session holds the lock on a key. Dropping it closes the connection, which
+/// releases the lock.
 struct HeldLock<H: Host> {
     session: Pooled<H>,
     key: Arc<str>,
@@ -109,8 +112,8 @@ impl<H: Host> Shared<H> {
         self.options.mutation == Some(mutation)
     }
 
-    /// Gives a key back, and returns the connection if it is clean: unless the server confirms that
-    /// the key was held, it is closed.
+    /// Unlocks a key and returns the connection for reuse. If the server does not confirm that the
+    /// lock was held, closes the connection and returns `None`.
     async fn unlock(&self, mut held: HeldLock<H>) -> Option<Pooled<H>> {
         let confirmed = match &self.statements.unlock {
             None => true,
@@ -124,12 +127,12 @@ impl<H: Host> Shared<H> {
             }
         };
         let HeldLock { session, local, .. } = held;
-        // The key before the connection: the next user of the connection may want it.
+        // Release the key before the connection: the connection's next user may try to lock it.
         drop(local);
         (confirmed || self.mutated(Mutation::IgnoreUnlock)).then_some(session)
     }
 
-    /// Gives a key back and the connection to the pool.
+    /// Unlocks a key and returns the connection to the pool.
     async fn release(&self, held: HeldLock<H>) {
         if let Some(session) = self.unlock(held).await {
             session.put_back();
@@ -137,7 +140,7 @@ impl<H: Host> Shared<H> {
     }
 }
 
-/// Whether a reply is one true value. `NULL` is no.
+/// Returns whether a result is a single true value. `NULL` counts as false.
 pub(super) fn is_true(reply: &QueryResult) -> bool {
     match reply.scalar() {
         Some(Value::Bool(yes)) => *yes,
@@ -146,18 +149,20 @@ pub(super) fn is_true(reply: &QueryResult) -> bool {
     }
 }
 
-/// What one attempt to take a candidate came to.
+/// The outcome of trying to claim one candidate row.
 enum TakeOutcome<H: Host> {
     Claimed(Job, HeldLock<H>),
-    /// Somebody holds the key, or the row was settled meanwhile; the connection is clean.
+    /// The key is locked by another session, or the row has been settled in the meantime. Holds the
+    /// connection if it is reusable.
     Skipped(Option<Pooled<H>>),
 }
 
 impl<H: Host> Advisory<H> {
-    /// A queue on `table`, with connections from `pool`: one for each delivery in work.
+    /// Opens a queue on `table`. Each in-flight delivery uses one connection from `pool`.
     ///
     /// # Errors
-    /// [`ClaimError::Declaration`]: the table lacks what the form or a setting needs.
+    /// Returns [`ClaimError::Declaration`] if the table lacks something that the strategy or an
+    /// option requires.
     pub fn open(
         pool: Pool<H>,
         dialect: Dialect,
@@ -182,12 +187,12 @@ impl<H: Host> Advisory<H> {
         })
     }
 
-    /// Takes at most `limit` rows into work, in claim order, no two of one key. Waits for one
-    /// connection at most: further deliveries only as far as the pool has connections to spare.
+    /// Claims up to `limit` rows with distinct keys, in claim order. Waits only for the first
+    /// connection; further rows are claimed only while the pool has spare connections.
     ///
     /// # Errors
-    /// Rows that were taken before the error are given back, with their attempts counted.
-    /// [`ClaimError::Ambiguous`]: the same, and perhaps one attempt more.
+    /// On any error, rows already claimed by this call are released, and their attempts stay
+    /// counted. After [`ClaimError::Ambiguous`], one more attempt may have been counted.
     pub async fn claim(&self, limit: u32) -> Result<Vec<AdvisoryDelivery<H>>, ClaimError> {
         let shared = &self.shared;
         if shared.state.with(|state| state.closed) {
@@ -202,13 +207,14 @@ impl<H: Host> Advisory<H> {
             if deliveries.len() >= limit as usize {
                 break;
             }
-            // Two rows of one key: the lock would be had twice by one session, or block itself.
+            // Skip a second row with the same key: one session would take the lock twice, or the
+            // claim would block itself.
             if keys.contains(&key) {
                 continue;
             }
             let connection = match session.take() {
                 Some(connection) => connection,
-                // Waiting for a connection while holding others could wait for ourselves.
+                // Waiting for a connection while holding others could self-deadlock.
                 None => match shared
                     .pool
                     .try_acquire()
@@ -233,7 +239,7 @@ impl<H: Host> Advisory<H> {
         Ok(deliveries)
     }
 
-    /// Rows that may be claimed, with their keys.
+    /// Returns the ids and keys of claimable rows.
     async fn candidates(
         &self,
         session: &mut Option<Pooled<H>>,
@@ -246,7 +252,7 @@ impl<H: Host> Advisory<H> {
         let mut values = shared.values();
         values.limit = i64::from(limit);
         if !shared.statements.probes {
-            // Read past the keys in work, which the database cannot leave out.
+            // The query cannot exclude in-flight keys, so fetch enough extra rows to skip them.
             let in_flight = shared.state.with(|state| state.in_flight);
             let in_flight = in_flight.max(shared.options.keys.held_count());
             values.limit = values.limit.saturating_add(in_flight as i64);
@@ -264,7 +270,7 @@ impl<H: Host> Advisory<H> {
                 {
                     connection.put_back();
                 }
-                // Nothing was written: a lost connection leaves nothing open.
+                // Nothing was written, so even a lost connection is not ambiguous.
                 return Err(ClaimError::Database(error));
             }
         };
@@ -273,14 +279,15 @@ impl<H: Host> Advisory<H> {
             match (row.first(), key) {
                 (Some(id), Some(key)) => Ok((id.clone(), Arc::from(key))),
                 _ => Err(ClaimError::InvalidData(
-                    "a candidate without id or key".into(),
+                    "a candidate row has no id or key".into(),
                 )),
             }
         };
         reply.rows.iter().map(candidate).collect()
     }
 
-    /// Locks the key of a candidate without waiting, then takes the row if it is still claimable.
+    /// Tries to lock a candidate's key without blocking, then claims the row if it is still
+    /// claimable.
     async fn try_claim(
         &self,
         mut session: Pooled<H>,
@@ -289,7 +296,7 @@ impl<H: Host> Advisory<H> {
     ) -> Result<TakeOutcome<H>, ClaimError> {
         let shared = &self.shared;
         let mut local = None;
-        // From here on the session may hold the key: an early return closes it.
+        // From here on the session may hold the lock, so an early return closes the connection.
         match &shared.statements.lock {
             None => match shared.options.keys.try_lock(key) {
                 Some(hold) => local = Some(hold),
@@ -365,8 +372,8 @@ impl<H: Host> Advisory<H> {
         }
     }
 
-    /// Stops claiming and gives every key back by closing its connection; deliveries that are not
-    /// in a transaction of their own can no longer be settled.
+    /// Closes the queue and releases its keys by closing their connections. Afterward, only
+    /// deliveries with an open transaction can still be settled.
     pub fn close(&self) {
         let held = self.shared.state.with(|state| {
             state.closed = true;
@@ -397,25 +404,26 @@ impl<H: Host> std::fmt::Debug for Advisory<H> {
     }
 }
 
-/// A row in work, with the lock on its key. Settle it; one that is dropped unsettled gives its key
-/// back in the background, and its row is delivered again.
+/// An in-flight job and the lock on its key. If it is dropped without being settled, the key is
+/// released in the background and the row is redelivered.
 pub struct AdvisoryDelivery<H: Host> {
     shared: Arc<Shared<H>>,
     job: Job,
     number: u64,
-    /// The lock's connection while a transaction of the handler is open on it.
+    /// The connection that holds the lock, while the handler has a transaction open on it.
     transaction: Option<HeldLock<H>>,
-    /// Not settled yet.
+    /// Whether the delivery is still unsettled.
     unsettled: bool,
 }
 
 impl<H: Host> AdvisoryDelivery<H> {
-    /// The claimed row.
+    /// Returns the claimed row.
     pub fn job(&self) -> &Job {
         &self.job
     }
 
-    /// Takes the lock's connection out of the queue's hands; `None` if the queue was closed.
+    /// Takes ownership of the connection that holds the lock. Returns `None` if the queue was
+    /// closed.
     fn take_lock(&mut self) -> Option<HeldLock<H>> {
         self.shared.state.with(|state| {
             let number = self.number;
@@ -424,12 +432,12 @@ impl<H: Host> AdvisoryDelivery<H> {
         })
     }
 
-    /// Begins a transaction on the lock's connection and returns the connection. What is written
-    /// there is stored by an [`ack`](Settlement::Ack) together with it; any other settlement rolls
-    /// it back first. Do not end the transaction on it.
+    /// Begins a transaction on the connection that holds the lock, and returns that connection. An
+    /// [`ack`](Settlement::Ack) commits the transaction together with the settlement; any other
+    /// settlement rolls it back first. The caller must not end the transaction.
     ///
     /// # Errors
-    /// [`ClaimError::Closed`]; or what the database answered, and the delivery is over.
+    /// Returns [`ClaimError::Closed`] if the queue is closed. A database error ends the delivery.
     pub async fn transaction(
         &mut self,
         isolation: Option<Isolation>,
@@ -448,13 +456,16 @@ impl<H: Host> AdvisoryDelivery<H> {
         }
     }
 
-    /// Settles the delivery on the lock's own connection, stores that, and then gives the key back.
+    /// Settles the delivery on the connection that holds the lock, commits, and then releases the
+    /// key.
     ///
     /// # Errors
-    /// [`ClaimError::Closed`]: the queue was closed, or the delivery settled before.
-    /// [`ClaimError::RowGone`]: the row is not there any more, so somebody who does not heed the
-    /// lock has deleted it. [`ClaimError::Ambiguous`]: not known. Whatever it is, the key is given
-    /// back, and the row is delivered again if the settlement had no effect.
+    /// * [`ClaimError::Closed`]: the queue is closed, or the delivery is already settled.
+    /// * [`ClaimError::RowGone`]: the row was deleted by a session that ignores the lock.
+    /// * [`ClaimError::Ambiguous`]: the outcome is unknown.
+    ///
+    /// In every case the key is released, and the row is redelivered if the settlement did not take
+    /// effect.
     pub async fn settle(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
         if !self.unsettled {
             return Err(ClaimError::Closed);
@@ -494,7 +505,8 @@ impl<H: Host> AdvisoryDelivery<H> {
         result
     }
 
-    /// The mistake: the key first, the settlement afterwards on another connection.
+    /// Implements the `UnlockBeforeSettle` mutation: releases the key first, then settles on
+    /// another connection.
     async fn settle_unlocked(
         &mut self,
         held: HeldLock<H>,
@@ -512,7 +524,7 @@ impl<H: Host> AdvisoryDelivery<H> {
         self.finish_settlement(result, settlement)
     }
 
-    /// What the answer to a settlement means.
+    /// Interprets the result of a settlement and emits the matching event.
     fn finish_settlement(
         &self,
         result: Result<Option<u64>, ClaimError>,
@@ -547,13 +559,13 @@ impl<H: Host> Drop for AdvisoryDelivery<H> {
         let host = self.shared.pool.host().clone();
         host.emit("left", &[self.job.id().clone(), "release".into()]);
         self.shared.state.with(|state| state.in_flight -= 1);
-        // In a transaction: closing the connection rolls back and unlocks.
+        // If a transaction is open, closing the connection rolls it back and releases the lock.
         drop(self.transaction.take());
         if let Some(held) = self.take_lock() {
             let shared = Arc::clone(&self.shared);
             let release = host.clone();
             host.spawn(async move {
-                // Dropped when the time runs out, which closes the connection.
+                // On timeout the future is dropped, which closes the connection.
                 let _ = release.timeout(RELEASE_TIMEOUT, shared.release(held)).await;
             });
         }

@@ -1,4 +1,4 @@
-//! How a claim or a settlement fails, and what the caller does next.
+//! Errors of claims and settlements, and how a caller should recover from them.
 
 use std::sync::Arc;
 
@@ -6,88 +6,88 @@ use super::table::DeclarationError;
 use super::version::Version;
 use rowlock_model::{DbError, Dialect, ErrorClass};
 
-/// What was going on when the connection was lost.
+/// The operation that was in progress when the connection was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// Taking rows into work.
+    /// Claiming rows.
     Claim,
-    /// Settling one.
+    /// Settling a row.
     Settle,
-    /// Committing what was settled.
+    /// Committing a settlement.
     Commit,
 }
 
-/// Why a claim or a settlement did not succeed.
+/// An error from claiming or settling a job.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClaimError {
-    /// No connection was to be had. Nothing was done.
-    #[error("no connection: {0}")]
+    /// No connection could be opened. The operation had no effect.
+    #[error("could not connect: {0}")]
     Connect(DbError),
-    /// The database refused. Nothing was done: the row-lock form has rolled back and its rows are
-    /// free again, in the lease form the row stays leased.
+    /// The database returned an error, and the operation had no effect. With the row-lock strategy
+    /// the transaction is rolled back and its rows are free again; with the lease strategy the row
+    /// stays leased.
     #[error(transparent)]
     Database(DbError),
-    /// The lease is somebody else's by now, or was given back: what the handler did may be done a
-    /// second time. Do not settle again.
+    /// The lease was taken over by another worker or released, so the handler's work may be
+    /// repeated. Do not settle again.
     #[error("the lease was lost")]
     LeaseLost,
-    /// Row-lock and advisory form: the row is not there any more, so the lock was not held, or
-    /// somebody does not heed it.
-    #[error("the claimed row is gone")]
+    /// Row-lock and advisory strategies: the row no longer exists. Either the lock was not held, or
+    /// another session ignores it.
+    #[error("the claimed row no longer exists")]
     RowGone,
-    /// Row-lock form: the transaction had failed before, and `COMMIT` was answered by `ROLLBACK`.
-    /// Nothing was stored, the rows will be delivered again.
+    /// Row-lock strategy: the transaction had already failed, so the server turned `COMMIT` into
+    /// `ROLLBACK`. Nothing was stored, and the rows will be redelivered.
     #[error("the transaction had failed and was rolled back")]
     RolledBack,
-    /// The connection was lost on the way: it is not known whether this took effect. If it did not,
-    /// the rows will be delivered again; none is lost.
-    #[error("the connection was lost, the outcome is not known: {error}")]
+    /// The connection was lost with a statement in flight, so the operation may or may not have
+    /// taken effect. If it did not, the rows will be redelivered; none is lost.
+    #[error("the connection was lost and the outcome is unknown: {error}")]
     Ambiguous {
-        /// What was going on.
+        /// The operation that was in progress.
         phase: Phase,
-        /// What the connection said.
+        /// The connection error.
         error: DbError,
     },
-    /// The server is older than what the forms need; see [`super::check_server`].
-    #[error("{product} {found} is too old for the {form} form: it needs {floor} or newer")]
+    /// The server version is too old for the claim strategy; see [`super::check_server`].
+    #[error("{product} {found} is too old for the {form} strategy: {floor} or newer is required")]
     ServerTooOld {
-        /// Which database.
+        /// The database product.
         product: Dialect,
-        /// What the server calls itself.
+        /// The version that the server reports.
         found: Version,
-        /// The oldest one that will do.
+        /// The minimum supported version.
         floor: Version,
-        /// The form that was asked for.
+        /// The name of the requested claim strategy.
         form: &'static str,
     },
-    /// The queue was closed.
+    /// The queue is closed.
     #[error("the queue is closed")]
     Closed,
-    /// The table is not what it was said to be, or cannot do what was asked.
+    /// The table declaration is invalid or does not support the requested operation.
     #[error(transparent)]
     Declaration(#[from] DeclarationError),
-    /// The table's contents contradict its description; what is wrong.
-    #[error("the table is not as described: {0}")]
+    /// The table's contents contradict its declaration. Holds a description of the mismatch.
+    #[error("the table does not match its declaration: {0}")]
     InvalidData(Arc<str>),
 }
 
-/// What the caller of a failed operation does next.
+/// How the caller should proceed after a failed operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Recovery {
-    /// Try the same again, after a pause.
+    /// Retry the same operation after a pause.
     TryAgain,
-    /// Leave the delivery: its row is, or will be, delivered again. Handlers must bear that.
+    /// Abandon the delivery: its row has been or will be redelivered. Handlers must tolerate this.
     Redelivered,
-    /// Leave the delivery: whether its row will be delivered again is not known.
+    /// Abandon the delivery: its row may or may not be redelivered.
     MaybeRedelivered,
-    /// Trying again will not help: the program or the table must be corrected, or the queue is
-    /// closed.
+    /// Retrying will not help: the program or the table must be fixed, or the queue is closed.
     GiveUp,
 }
 
 impl ClaimError {
-    /// What to do next.
+    /// Returns how the caller should proceed after this error.
     pub fn recovery(&self) -> Recovery {
         match self {
             ClaimError::Connect(_) => Recovery::TryAgain,
@@ -114,7 +114,7 @@ impl ClaimError {
         }
     }
 
-    /// Whether the connection is gone.
+    /// Returns whether the connection was lost.
     pub(super) fn is_connection_lost(&self) -> bool {
         match self {
             ClaimError::Ambiguous { .. } => true,
@@ -123,17 +123,18 @@ impl ClaimError {
         }
     }
 
-    /// A settlement under a lock hit `rows` rows, and not one.
+    /// Returns the error for a settlement under a lock that affected `rows` rows instead of one.
     pub(super) fn unexpected_row_count(rows: u64) -> ClaimError {
         match rows {
             0 => ClaimError::RowGone,
             rows => ClaimError::InvalidData(
-                format!("one settlement hit {rows} rows: the id is not unique").into(),
+                format!("a settlement affected {rows} rows: the id column is not unique").into(),
             ),
         }
     }
 
-    /// An error of the database while `doing`: the loss of the connection leaves the outcome open.
+    /// Wraps a database error that occurred in the given phase. A lost connection makes the outcome
+    /// ambiguous.
     pub(super) fn from_db_error(phase: Phase, error: DbError) -> ClaimError {
         match error.class {
             ErrorClass::ConnectionLost => ClaimError::Ambiguous { phase, error },

@@ -1,4 +1,4 @@
-//! The keeper of a lease queue: extends what is held, every half lease.
+//! The heartbeat task of a lease queue, which renews all held leases every half lease period.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use super::pool::Pooled;
 use super::text::Params;
 use rowlock_model::{Dialect, ErrorClass, Host};
 
-/// Extends the leases of all deliveries that are held, every half lease, until it is aborted.
+/// Renews the leases of all held deliveries every half lease period, until the task is aborted.
 ///
-/// Ticks are counted from the opening of the queue, not from the claims. A round that takes longer
-/// delays the next tick; missed ticks are not made up for.
+/// Ticks are counted from when the queue was opened, not from each claim. A round that overruns
+/// delays the next tick, and missed ticks are skipped.
 pub(super) async fn run_heartbeat<H: Host>(shared: Arc<Shared<H>>) {
     let host = shared.pool.host().clone();
     let period = shared.options.lease.half();
@@ -20,17 +20,18 @@ pub(super) async fn run_heartbeat<H: Host>(shared: Arc<Shared<H>>) {
         host.sleep(pause).await;
         let started = host.now_micros();
         renew_leases(&shared).await;
-        // The clock may have stepped; the pause stays between nothing and a period.
+        // The clock may have jumped, so clamp the pause between zero and one period.
         let spent = host.now_micros().saturating_sub(started).max(0);
         pause = period.saturating_sub(Duration::from_micros(spent.unsigned_abs()));
     }
 }
 
-/// One round: one connection, one new end for all, one statement a row.
+/// Runs one renewal round on one connection, with one statement per row and the same new expiry for
+/// all rows.
 ///
-/// Rows are marked one at a time, so that a settlement never waits for more than its own statement.
-/// A statement that fails leaves the outcome unknown: the delivery keeps its old token, and the
-/// next round tries again.
+/// Slots are marked one at a time, so a settlement waits for at most the renewal of its own row. If
+/// a statement fails, its outcome is unknown: the delivery keeps its old token and the next round
+/// retries.
 async fn renew_leases<H: Host>(shared: &Shared<H>) {
     let held = shared.slots.held_keys();
     if held.is_empty() {
@@ -74,8 +75,8 @@ async fn renew_leases<H: Host>(shared: &Shared<H>) {
     session.put_back();
 }
 
-/// Whether the lease is held although its extension hit no row: a client of MySQL or MariaDB that
-/// counts changed rows is told 0 where the end of the lease is what it was.
+/// Returns whether the lease is still held although its renewal affected no rows. A MySQL or
+/// MariaDB client that counts changed rows sees 0 when the new expiry equals the old one.
 async fn is_still_held<H: Host>(
     shared: &Shared<H>,
     session: &mut Pooled<H>,
@@ -87,7 +88,7 @@ async fn is_still_held<H: Host>(
     let prove = &shared.statements.verify;
     match shared.exec(session, "prove", prove, values).await {
         Ok(reply) => !reply.rows.is_empty(),
-        // Not known: the token stays, and the next round asks again.
+        // Unknown: keep the token, and check again in the next round.
         Err(_) => true,
     }
 }

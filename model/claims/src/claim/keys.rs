@@ -1,26 +1,27 @@
-//! Keys that are locked within one process, where the database has no locks of sessions (SQLite).
+//! In-process key locks for databases that have no advisory locks (SQLite).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::sync::Lock;
 
-/// The keys that deliveries of this process hold.
+/// The set of keys locked by this process's deliveries.
 ///
-/// All queues of a process on one database file share one table (clones are the same table). It
-/// knows nothing of other processes: **two processes on one file need the lease form.**
+/// All queues of a process that use the same database file must share one table; clones refer to
+/// the same table. It does not exclude other processes: **use the lease strategy if several
+/// processes share a file.**
 #[derive(Clone, Debug, Default)]
 pub struct KeyTable {
     held_count: Arc<Lock<BTreeSet<Arc<str>>>>,
 }
 
 impl KeyTable {
-    /// A table in which nothing is held.
+    /// Creates an empty table.
     pub fn new() -> KeyTable {
         KeyTable::default()
     }
 
-    /// Takes a key unless somebody holds it.
+    /// Locks a key, or returns `None` if it is already locked.
     pub fn try_lock(&self, key: &Arc<str>) -> Option<KeyGuard> {
         let taken = self.held_count.with(|held| held.insert(Arc::clone(key)));
         taken.then(|| KeyGuard {
@@ -29,13 +30,13 @@ impl KeyTable {
         })
     }
 
-    /// How many keys are held.
+    /// Returns the number of locked keys.
     pub fn held_count(&self) -> usize {
         self.held_count.with(|held| held.len())
     }
 }
 
-/// A key that is held until this is dropped.
+/// A lock on a key, released on drop.
 #[derive(Debug)]
 pub struct KeyGuard {
     table: KeyTable,

@@ -1,14 +1,16 @@
-//! The lease form: a claim writes into the row until when it is taken, and commits.
+//! The lease strategy: a claim writes an expiry timestamp into the row and commits.
 //!
-//! No connection is held while a handler runs. What returns the row of a crashed process is time.
-//! Guarantees, as long as host clocks differ by less than half a lease: at most one delivery of a
-//! row has a lease that runs; only the holder settles ([`TokenRule`]); a crash spends one attempt,
-//! and the row is free again after the lease, rounded up to a second, plus the skew.
+//! No connection is held while a handler runs. The row of a crashed process becomes claimable when
+//! its lease expires. As long as host clocks differ by less than half a lease:
+//!
+//! * At most one delivery of a row has an unexpired lease.
+//! * Only the lease holder can settle the row ([`TokenRule`]).
+//! * A crash uses up one attempt, and the row is free again after the lease duration, rounded up to
+//!   a second, plus the clock skew.
 
-//!
-//! The form tells the host what it holds, for logs and for monitors ([`Host::note`]): `claimed`
-//! (id, attempt, end of the lease, host clock, both in microseconds), `extended` (id, new end), then one of
-//! `settled`, `lost`, `left` (id, settlement).
+//! The strategy emits these events for logs and monitors ([`Host::emit`]): `claimed` (id, attempt,
+//! lease expiry and host clock, both in microseconds), `extended` (id, new expiry), and then one of
+//! `settled`, `lost` and `left` (id, settlement).
 
 use std::sync::Arc;
 
@@ -31,35 +33,36 @@ use rowlock_model::{
     DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Task, Value,
 };
 
-/// The settings of a lease queue.
+/// Options for a lease queue.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseOptions {
-    /// How long a claim holds without being extended; 30 seconds by default.
+    /// How long a claim lasts without renewal. Defaults to 30 seconds.
     pub lease: LeaseDuration,
-    /// What a settlement must match.
+    /// The token that a settlement must match to take effect.
     pub token: TokenRule,
-    /// Whose clock decides.
+    /// The clock that decides when leases expire and rows are due.
     pub clock: Clock,
-    /// The group to claim from, for tables with a group column.
+    /// The group to claim from, if the table has a group column.
     pub group: Option<Value>,
-    /// The queue is FIFO: only its first unfinished row is claimed, and only while no row of it has
-    /// a lease that runs. A queue is the rows of one group, or the table.
+    /// Makes the queue FIFO: only its first unfinished row is claimed, and only while none of its
+    /// rows has an unexpired lease. The queue is one group, or the whole table if there are no
+    /// groups.
     pub fifo: Option<FifoGuard>,
-    /// Do not extend leases: handlers are done within one, or lose it.
+    /// Disables lease renewal. A handler that does not finish within one lease loses it.
     pub without_heartbeat: bool,
-    /// A deliberate mistake, for checkers only.
+    /// A bug to inject. For testing only.
     pub mutation: Option<Mutation>,
 }
 
-/// A queue of rows that are claimed by lease.
+/// A job queue that claims rows with leases.
 ///
-/// Dropping it stops the extension of leases; deliveries can still be settled.
+/// Dropping the queue stops lease renewal. Existing deliveries can still be settled.
 pub struct Lease<H: Host> {
     shared: Arc<Shared<H>>,
     heartbeat: Option<H::Task<()>>,
 }
 
-/// What the queue, its keeper and its deliveries share.
+/// State shared by the queue, its heartbeat task and its deliveries.
 pub(super) struct Shared<H: Host> {
     pub(super) pool: Pool<H>,
     pub(super) statements: LeaseStatements,
@@ -72,7 +75,7 @@ pub(super) struct Shared<H: Host> {
 }
 
 impl<H: Host> Shared<H> {
-    /// Values that do not depend on a row.
+    /// Returns the statement parameters that do not depend on a row.
     pub(super) fn values(&self, now_micros: i64) -> Params {
         Params {
             timestamp_type: self.table.timestamp_type_on(self.dialect),
@@ -90,7 +93,7 @@ impl<H: Host> Shared<H> {
         }
     }
 
-    /// Sends a statement under the name of a step.
+    /// Executes a statement as a named step.
     pub(super) async fn exec(
         &self,
         session: &mut Pooled<H>,
@@ -104,21 +107,22 @@ impl<H: Host> Shared<H> {
             .await
     }
 
-    /// The token of a job just claimed.
+    /// Returns the token of a newly claimed job.
     fn token(&self, job: &Job, expiry_micros: i64) -> Token {
         Token {
             expiry_micros,
-            // The row is answered as it was before the claim counted.
+            // The claim returns the fence value from before its increment.
             fence: job.fence.map(|before| before.saturating_add(1)),
         }
     }
 }
 
 impl<H: Host> Lease<H> {
-    /// A queue on `table`, with connections from `pool`. Starts the keeper.
+    /// Opens a queue on `table` that uses connections from `pool`, and starts the heartbeat task.
     ///
     /// # Errors
-    /// [`ClaimError::Declaration`]: the table lacks what the form or a setting needs.
+    /// Returns [`ClaimError::Declaration`] if the table lacks something that the strategy or an
+    /// option requires.
     pub fn open(
         pool: Pool<H>,
         dialect: Dialect,
@@ -151,11 +155,11 @@ impl<H: Host> Lease<H> {
         Ok(Lease { shared, heartbeat })
     }
 
-    /// Takes at most `limit` rows into work, in claim order.
+    /// Claims up to `limit` rows, in claim order.
     ///
     /// # Errors
-    /// [`ClaimError::Ambiguous`] if the connection was lost: rows that were claimed nevertheless
-    /// come back when their leases end.
+    /// Returns [`ClaimError::Ambiguous`] if the connection was lost. Any rows that were claimed
+    /// regardless become claimable again when their leases expire.
     pub async fn claim(&self, limit: u32) -> Result<Vec<LeaseDelivery<H>>, ClaimError> {
         let shared = &self.shared;
         if shared.closed.with(|closed| *closed) {
@@ -164,7 +168,8 @@ impl<H: Host> Lease<H> {
         let host = shared.pool.host();
         let early = host.now_micros();
         let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
-        // Read after the connection is had, so that waiting for one does not eat the lease.
+        // Read the clock after acquiring the connection, so that waiting for one does not shorten
+        // the lease.
         let now = match shared.options.mutation {
             Some(Mutation::ClockBeforeConnection) => early,
             _ => host.now_micros(),
@@ -178,7 +183,7 @@ impl<H: Host> Lease<H> {
                 jobs
             }
             Err(error) => {
-                // A connection on which a guard or a transaction may be left is closed.
+                // Close the connection if it might still hold a guard or have an open transaction.
                 if matches!(&error, ClaimError::Database(_)) && self.is_single_statement() {
                     session.put_back();
                 }
@@ -207,8 +212,8 @@ impl<H: Host> Lease<H> {
         statements.guard.is_none() && matches!(statements.claim, LeaseClaim::Single(_))
     }
 
-    /// Runs the claim: as one statement where that is enough, otherwise in a transaction at READ
-    /// COMMITTED, behind the guard of a FIFO queue.
+    /// Runs the claim as a single statement if possible. Otherwise runs it in a READ COMMITTED
+    /// transaction, after taking the guard if the queue is FIFO.
     async fn run_claim(
         &self,
         session: &mut Pooled<H>,
@@ -260,7 +265,8 @@ impl<H: Host> Lease<H> {
         }
         let release = shared.statements.guard.as_ref();
         if let Some(release) = release.and_then(|guard| guard.release.as_ref()) {
-            // Answered 0 if the guard was not had; an error closes the connection, and so frees it.
+            // Returns 0 if the guard was not held. On error, close the connection, which also
+            // releases the guard.
             let released = shared.exec(session, "unguard", release, values).await;
             if released.is_err() {
                 session.close_when_dropped();
@@ -269,8 +275,9 @@ impl<H: Host> Lease<H> {
         Ok(jobs)
     }
 
-    /// Writes the lease into rows that this transaction has locked, all in one statement: all of them or
-    /// none, since nobody else can have changed one. Says how many; anything between is an error.
+    /// Writes the lease into the rows that this transaction has locked, in one statement, and
+    /// returns the number of rows updated. No other session can have changed them, so this is all
+    /// or none; any other count is an error.
     async fn write_lease(
         &self,
         session: &mut Pooled<H>,
@@ -286,11 +293,12 @@ impl<H: Host> Lease<H> {
         if affected == 0 || affected == rows {
             return Ok(affected);
         }
-        let message = format!("a lease was written into {affected} of {rows} locked rows");
+        let message = format!("the lease was written to only {affected} of {rows} locked rows");
         Err(ClaimError::InvalidData(message.into()))
     }
 
-    /// The guard and the choice of the rows, in a transaction; `None`: the queue is not free.
+    /// Takes the FIFO guard, if any, and selects the rows in the open transaction. Returns `None`
+    /// if the guard is busy.
     async fn select_rows(
         &self,
         session: &mut Pooled<H>,
@@ -315,7 +323,8 @@ impl<H: Host> Lease<H> {
             .map(Some)
     }
 
-    /// Stops claiming and extending. Deliveries can still be settled while their leases last.
+    /// Stops claiming and lease renewal. Existing deliveries can still be settled while their
+    /// leases last.
     pub fn close(&self) {
         self.shared.closed.with(|closed| *closed = true);
         if let Some(heartbeat) = &self.heartbeat {
@@ -338,51 +347,54 @@ impl<H: Host> std::fmt::Debug for Lease<H> {
     }
 }
 
-/// A row in work. Settle it; one that is dropped unsettled is given back in the background.
+/// An in-flight job and its lease. If it is dropped without being settled, the row is released in
+/// the background.
 pub struct LeaseDelivery<H: Host> {
     shared: Arc<Shared<H>>,
     job: Job,
     slot: SlotKey,
-    /// Not settled yet, as far as is known.
+    /// Whether the delivery is still unsettled, as far as this process knows.
     unsettled: bool,
 }
 
 impl<H: Host> LeaseDelivery<H> {
-    /// The claimed row.
+    /// Returns the claimed row.
     pub fn job(&self) -> &Job {
         &self.job
     }
 
-    /// Whether the keeper found the lease lost. The handler may then stop early.
+    /// Returns whether the heartbeat task found that the lease was lost. A handler can use this to
+    /// stop early.
     pub fn is_lost(&self) -> bool {
         self.unsettled && self.shared.slots.is_lost(self.slot)
     }
 
-    /// The work is done. See [`settle`](Self::settle).
+    /// Marks the job as done. See [`settle`](Self::settle).
     ///
     /// # Errors
-    /// As [`settle`](Self::settle).
+    /// Same as [`settle`](Self::settle).
     pub async fn ack(&mut self) -> Result<(), ClaimError> {
         self.settle(Settlement::Ack).await
     }
 
-    /// Deliver it again. See [`settle`](Self::settle).
+    /// Releases the job for immediate redelivery. See [`settle`](Self::settle).
     ///
     /// # Errors
-    /// As [`settle`](Self::settle).
+    /// Same as [`settle`](Self::settle).
     pub async fn retry(&mut self) -> Result<(), ClaimError> {
         self.settle(Settlement::Retry).await
     }
 
-    /// Settles the delivery, on a connection of its own, after an extension that may be on its way.
+    /// Settles the delivery on a pooled connection, after waiting for any renewal in flight.
     ///
-    /// If the connection is lost and the token is fenced, the settlement is sent once more: where
-    /// the first one had no effect, the second one has.
+    /// If the connection is lost and the queue uses fencing tokens, the settlement is sent once
+    /// more. The second attempt takes effect only if the first did not.
     ///
     /// # Errors
-    /// [`ClaimError::LeaseLost`]: the row is not ours any more. [`ClaimError::Ambiguous`]: not
-    /// known; the delivery is over. After any other error the delivery is held as before: settle
-    /// again, or drop it.
+    /// * [`ClaimError::LeaseLost`]: this delivery no longer holds the row.
+    /// * [`ClaimError::Ambiguous`]: the outcome is unknown, and the delivery has ended.
+    ///
+    /// After any other error the delivery is still held: settle it again or drop it.
     pub async fn settle(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
         if !self.unsettled {
             return Err(ClaimError::LeaseLost);
@@ -395,7 +407,7 @@ impl<H: Host> LeaseDelivery<H> {
             (Err(ClaimError::Ambiguous { phase, error }), TokenRule::Fenced) => {
                 match self.send_pooled(&settling, settlement).await {
                     Ok(affected @ 1..) => Ok(affected),
-                    // No row: perhaps the first one was it.
+                    // No row matched, possibly because the first attempt took effect.
                     Ok(0) | Err(_) => Err(ClaimError::Ambiguous { phase, error }),
                 }
             }
@@ -404,16 +416,16 @@ impl<H: Host> LeaseDelivery<H> {
         self.finish_settlement(settling, settlement, result)
     }
 
-    /// Settles the delivery inside a transaction that the caller has open in `session`, so that
-    /// what the handler wrote there is stored if and only if the lease still held. Roll back on
-    /// any error.
+    /// Settles the delivery in the transaction that the caller has open on `session`, so that the
+    /// handler's writes are committed if and only if the lease was still held. The caller must roll
+    /// back on any error.
     ///
-    /// Does not wait for an extension on its way, since that may be waiting for this transaction.
-    /// The delivery counts as settled at once: if the transaction is rolled back, the row comes
-    /// back when its lease ends.
+    /// Does not wait for a renewal in flight, because the renewal may be blocked by this
+    /// transaction. The delivery counts as settled immediately. If the transaction is rolled back,
+    /// the row becomes claimable when its lease expires.
     ///
     /// # Errors
-    /// As [`settle`](Self::settle).
+    /// Same as [`settle`](Self::settle).
     pub async fn settle_in<S: Session>(
         &mut self,
         session: &mut S,
@@ -429,13 +441,12 @@ impl<H: Host> LeaseDelivery<H> {
         self.finish_settlement(settling, settlement, result)
     }
 
-    /// Proves inside a transaction that the caller has open in `session` that the lease is held, and
-    /// keeps it from being taken until that transaction ends. For settlements in the caller's own
-    /// words, which name no token: prove first, then settle, then commit, then
-    /// [`forget`](Self::forget).
+    /// Verifies that the lease is still held, and prevents a takeover until the transaction that
+    /// the caller has open on `session` ends. Use this to settle with custom SQL that does not
+    /// check the token: verify, settle, commit, and then call [`forget`](Self::forget).
     ///
     /// # Errors
-    /// [`ClaimError::LeaseLost`]; or what the database answered.
+    /// Returns [`ClaimError::LeaseLost`] if the lease is not held, or the database error.
     pub async fn verify_in<S: Session>(&mut self, session: &mut S) -> Result<(), ClaimError> {
         let shared = Arc::clone(&self.shared);
         let lost = |_| ClaimError::LeaseLost;
@@ -456,7 +467,7 @@ impl<H: Host> LeaseDelivery<H> {
         }
     }
 
-    /// Sends a settlement on a connection of the pool; how many rows it hit.
+    /// Sends a settlement on a pooled connection and returns the number of affected rows.
     async fn send_pooled(
         &self,
         settling: &Settling<'_>,
@@ -475,7 +486,7 @@ impl<H: Host> LeaseDelivery<H> {
         Ok(result?.unwrap_or(1))
     }
 
-    /// Sends a settlement in the caller's transaction; how many rows it hit.
+    /// Sends a settlement in the caller's transaction and returns the number of affected rows.
     async fn send<S: Session>(
         &self,
         session: &mut S,
@@ -492,7 +503,7 @@ impl<H: Host> LeaseDelivery<H> {
         }
     }
 
-    /// The values of a settlement.
+    /// Returns the statement parameters for a settlement.
     fn values(&self, settling: &Settling<'_>, settlement: Settlement) -> Params {
         let shared = &self.shared;
         let mut values = shared.values(shared.pool.host().now_micros());
@@ -502,7 +513,7 @@ impl<H: Host> LeaseDelivery<H> {
         values
     }
 
-    /// What the answer to a settlement means for the delivery.
+    /// Updates the delivery from the result of a settlement and emits the matching event.
     fn finish_settlement(
         &mut self,
         settling: Settling<'_>,
@@ -533,7 +544,7 @@ impl<H: Host> LeaseDelivery<H> {
         }
     }
 
-    /// Leaves the delivery without giving it back: the row stays leased until the lease ends.
+    /// Abandons the delivery without releasing it. The row stays leased until the lease expires.
     pub fn forget(mut self) {
         self.unsettled = false;
         let values = [self.job.id().clone(), Value::from("forget")];
@@ -565,7 +576,8 @@ impl<H: Host> std::fmt::Debug for LeaseDelivery<H> {
     }
 }
 
-/// Gives a row back whose delivery was dropped. If that fails the row comes back with its lease.
+/// Releases the row of a dropped delivery. If this fails, the row becomes claimable when its lease
+/// expires.
 async fn release<H: Host>(shared: Arc<Shared<H>>, slot: SlotKey) {
     let Ok(settling) = shared.slots.begin_settle(slot).await else {
         return shared.slots.free(slot);

@@ -1,4 +1,5 @@
-//! The slots under loom: every interleaving of the keeper with a settlement, on threads.
+//! Loom tests that run every thread interleaving of the heartbeat task and a settlement on the
+//! lease slots, and of the synchronization primitives.
 
 use loom::future::block_on;
 use loom::sync::{Arc, Mutex};
@@ -17,15 +18,16 @@ fn token(expiry_micros: i64) -> Token {
     }
 }
 
-/// A row as the server has it: which end of the lease it holds, and whether it was settled.
+/// The server's view of a row: its lease expiry and how many times it was settled.
 #[derive(Debug, Default)]
 struct Row {
     until: i64,
     settled: u32,
 }
 
-/// An extension and a settlement, both by token against one row. The settlement must find the
-/// token that the extension left, whichever comes first and however the extension ends.
+/// Races a renewal against a settlement of the same row, both checked by token. The settlement must
+/// use the token that the renewal left in the row, whichever starts first and however the renewal
+/// ends.
 fn extension_against_settlement(reply_lost: bool) {
     loom::model(move || {
         let slots = Arc::new(Slots::default());
@@ -42,7 +44,8 @@ fn extension_against_settlement(reply_lost: bool) {
                 };
                 let hit = {
                     let mut row = row.lock().unwrap();
-                    // What never arrived, and was answered by an error: the old token stays.
+                    // A renewal that fails without reaching the server leaves the old token in
+                    // place.
                     if !reply_lost && row.settled == 0 && row.until == extension.held.expiry_micros
                     {
                         row.until = 20;
@@ -58,16 +61,19 @@ fn extension_against_settlement(reply_lost: bool) {
                 }
             })
         };
-        let settling = block_on(slots.begin_settle(key)).expect("nobody took the row");
+        let settling = block_on(slots.begin_settle(key)).expect("no other worker claimed the row");
         {
             let mut row = row.lock().unwrap();
-            assert_eq!(row.until, settling.token.expiry_micros, "a false loss");
+            assert_eq!(
+                row.until, settling.token.expiry_micros,
+                "the lease was wrongly considered lost"
+            );
             row.settled += 1;
         }
         settling.done();
         keeper.join().unwrap();
         assert_eq!(row.lock().unwrap().settled, 1);
-        // The keeper must not have brought the slot back.
+        // The heartbeat must not have revived the slot.
         assert!(slots.held().is_empty());
     });
 }
@@ -93,7 +99,7 @@ fn loom_lost_lease_is_seen_by_the_settlement_that_waits() {
             thread::spawn(move || block_on(slots.begin_settle(key)).is_err())
         };
         extension.lost();
-        assert!(settler.join().unwrap(), "settled what was lost");
+        assert!(settler.join().unwrap(), "a lost lease was settled");
         assert!(slots.is_lost(key));
     });
 }
@@ -130,7 +136,8 @@ fn loom_a_slot_used_again_is_not_touched_by_the_round_before() {
             thread::spawn(move || {
                 for key in slots.held() {
                     if let Some(extension) = slots.begin_extend(key, 20) {
-                        // By the token that belongs to the row, or not at all.
+                        // A renewal uses the token of the row that currently occupies the slot, or
+                        // does not run.
                         let old = extension.id == Value::Int(1);
                         assert_eq!(extension.held, token(if old { 10 } else { 15 }));
                         extension.lost();
@@ -193,7 +200,11 @@ fn loom_keys_exclude_and_come_free() {
                 return false;
             };
             *inside.lock().unwrap() += 1;
-            assert_eq!(*inside.lock().unwrap(), 1, "two deliveries of one key");
+            assert_eq!(
+                *inside.lock().unwrap(),
+                1,
+                "two deliveries hold the same key"
+            );
             *inside.lock().unwrap() -= 1;
             drop(hold);
             true
@@ -204,7 +215,7 @@ fn loom_keys_exclude_and_come_free() {
         };
         let mine = work(table.clone(), key, inside);
         let others = other.join().unwrap();
-        assert!(mine || others, "a free key is had by somebody");
+        assert!(mine || others, "one of the threads must acquire a free key");
         assert_eq!(table.held(), 0);
     });
 }
@@ -217,15 +228,15 @@ fn loom_a_permit_that_is_tried_for_is_given_back() {
             let semaphore = Arc::clone(&semaphore);
             thread::spawn(move || drop(semaphore.try_acquire()))
         };
-        // Whoever waits is served, also behind one who only tries.
+        // A waiter gets the permit even if it races with `try_acquire`.
         drop(block_on(semaphore.acquire()));
         other.join().unwrap();
         assert!(semaphore.try_acquire().is_some());
     });
 }
 
-/// A cached index that is changed by attempts which may be rolled back: what it says to a reader is
-/// stored, since it is changed under its mutex only after the commit.
+/// Models a cached index that is updated by attempts that may roll back. Readers only see committed
+/// values, because the cache is updated under its mutex after the commit.
 #[test]
 fn loom_a_cache_behind_its_mutex_never_runs_ahead_of_the_store() {
     loom::model(|| {
@@ -235,7 +246,7 @@ fn loom_a_cache_behind_its_mutex_never_runs_ahead_of_the_store() {
             let (stored, cache) = (Arc::clone(&stored), Arc::clone(&cache));
             thread::spawn(move || {
                 let mut cached = block_on(cache.lock());
-                // The first attempt is rolled back: nothing may be left of it. The second commits.
+                // The first attempt rolls back and must leave no trace. The second commits.
                 for commits in [false, true] {
                     let next = *cached + 1;
                     if commits {
@@ -248,7 +259,7 @@ fn loom_a_cache_behind_its_mutex_never_runs_ahead_of_the_store() {
         let seen = *block_on(cache.lock());
         assert!(
             seen <= *stored.lock().unwrap(),
-            "acknowledged and not stored"
+            "the cache shows a value that was not stored"
         );
         writer.join().unwrap();
         assert_eq!(*block_on(cache.lock()), 1);

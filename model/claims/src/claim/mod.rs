@@ -1,16 +1,20 @@
-//! Claiming rows of a table as jobs: the code that services run, and that the explorer checks.
+//! Job queues on top of a database table. The same code runs in production and under the model
+//! checker.
 //!
-//! | form | what holds a row while its handler runs | what returns the row of a crashed process |
+//! There are three claim strategies:
+//!
+//! | Strategy | Protects a row while its handler runs | Frees the row after a crash |
 //! | --- | --- | --- |
-//! | [`RowLock`] | a row lock of an open transaction | the end of its connection |
-//! | [`Lease`] | an instant written into the row | time |
-//! | [`Advisory`] | a lock of a session on a key that the row names | the end of its connection |
+//! | [`RowLock`] | a row lock held by an open transaction | the connection closes |
+//! | [`Lease`] | an expiry timestamp stored in the row | the lease expires |
+//! | [`Advisory`] | a session-level advisory lock on the row's key | the connection closes |
 //!
-//! A [`Table`] says which columns there are; a form writes its statements for it once. All of it is
-//! generic over [`rowlock_model::Host`] and [`rowlock_model::Session`] and needs no runtime.
+//! A [`Table`] describes the columns, and each strategy generates its SQL from that description
+//! once. The code is generic over [`crate::Host`] and [`crate::Session`] and does not depend on an
+//! async runtime.
 //!
-//! Delivery is *at least once*: whatever happens, no row is lost, and a row is settled once; but a
-//! handler may run again for the same row, and what it did outside the database with it.
+//! Delivery is *at least once*: no row is lost and each row is settled once, but a handler may run
+//! more than once for the same row, repeating any side effects outside the database.
 
 mod advisory;
 mod error;
@@ -47,7 +51,7 @@ use std::sync::Arc;
 
 use rowlock_model::Value;
 
-/// What a FIFO queue locks: the table and the group, as this service names them.
+/// Returns the lock key of a FIFO queue: the table name, as this service spells it, and the group.
 fn queue_key(table: &Table, group: Option<&Value>) -> Arc<str> {
     let schema = table.schema.as_deref().unwrap_or_default();
     let dot = if schema.is_empty() { "" } else { "." };

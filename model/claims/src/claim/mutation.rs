@@ -1,49 +1,51 @@
-//! Deliberate mistakes, for checkers.
+//! Known bugs that can be injected into the claim library to test the model checker.
 
 use std::str::FromStr;
 
-/// A mistake that is known from real code, put into the claim library on request, so that a test
-/// can show that the checker finds it. **Never for production**: every one of them loses rows or
-/// gives one row to two workers.
+/// A bug seen in real code, injected into the claim library so that a test can show that the
+/// checker finds it. **Never use in production**: each mutation can lose rows or deliver one row to
+/// two workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Mutation {
-    /// Lease form: settle by id alone. A late holder settles what somebody else holds by now.
+    /// Lease strategy: settles by id alone. A stale holder settles a row that another worker now
+    /// holds.
     SettleWithoutToken,
-    /// Lease form: extend by id alone. A late keeper extends what somebody else holds by now.
+    /// Lease strategy: renews by id alone. A stale heartbeat renews a lease that another worker now
+    /// holds.
     ExtendWithoutToken,
-    /// Lease form: claim rows whose lease still runs.
+    /// Lease strategy: claims rows whose lease has not expired.
     ClaimWithoutLease,
-    /// Lease form: choose the rows in a sub-select behind `IN` that has the limit. PostgreSQL may
-    /// run the sub-select again for each row, and then claims more rows than the limit.
+    /// Lease strategy: selects rows with an `IN` subquery that contains the `LIMIT`. PostgreSQL may
+    /// re-run the subquery for each row and claim more rows than the limit.
     LimitInSubquery,
-    /// Lease form: choose the row in a sub-select without a lock, and do not repeat the condition
-    /// in the update. Two claims choose the same row; the second one waits and then takes it too.
+    /// Lease strategy: selects the row in a non-locking subquery and does not repeat the predicate
+    /// in the `UPDATE`. Two claims select the same row; the second waits and then claims it too.
     PredicateOnlyInSubquery,
-    /// Lease form: read the clock before the connection is had. A wait for a connection longer
-    /// than the lease gives a lease that has ended before it begins.
+    /// Lease strategy: reads the clock before acquiring a connection. If the wait for a connection
+    /// is longer than the lease, the lease has already expired when it is written.
     ClockBeforeConnection,
-    /// Row-lock form: choose the rows without locking them.
+    /// Row-lock strategy: selects rows without locking them.
     ClaimWithoutLock,
-    /// Row-lock form: believe that `COMMIT` commits, whatever its answer.
+    /// Row-lock strategy: assumes that `COMMIT` succeeded without checking its command tag.
     IgnoreCommitTag,
-    /// FIFO queue: look for the head without a guard. A row inserted in front of a head in work is
-    /// the next claimer's head.
+    /// FIFO queue: looks for the head without taking the guard. A row inserted ahead of an
+    /// in-flight head becomes the next claimer's head.
     FifoWithoutGuard,
-    /// FIFO queue on PostgreSQL: lock the name of the table as this service happens to spell it.
+    /// FIFO queue on PostgreSQL: locks the table name as this service happens to spell it.
     FifoKeyAsDescribed,
-    /// Advisory form: do not look again once the lock is had. The row may have been settled between
-    /// the choice and the lock, and is taken again.
+    /// Advisory strategy: does not recheck the row after acquiring the lock. A row that was settled
+    /// between the selection and the lock is claimed again.
     TakeWithoutCheck,
-    /// Advisory form: give the lock back before the settlement is stored.
+    /// Advisory strategy: releases the lock before the settlement is committed.
     UnlockBeforeSettle,
-    /// Advisory form: give the connection back to the pool whatever the unlock answered, or without
-    /// unlocking at all where it fails.
+    /// Advisory strategy: returns the connection to the pool regardless of the result of the
+    /// unlock, even if it failed.
     IgnoreUnlock,
 }
 
 impl Mutation {
-    /// Every mutation with the name that scenario files use.
+    /// All mutations, with their names in scenario files.
     pub const NAMED: [(&'static str, Mutation); 13] = [
         ("settle-without-token", Mutation::SettleWithoutToken),
         ("extend-without-token", Mutation::ExtendWithoutToken),
@@ -63,7 +65,7 @@ impl Mutation {
         ("ignore-unlock", Mutation::IgnoreUnlock),
     ];
 
-    /// The name that scenario files use.
+    /// Returns the mutation's name in scenario files.
     pub fn name(self) -> &'static str {
         Self::NAMED
             .iter()
@@ -72,7 +74,7 @@ impl Mutation {
     }
 }
 
-/// There is no such mutation.
+/// The error returned when parsing an unknown mutation name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown mutation `{0}`")]
 pub struct UnknownMutation(String);

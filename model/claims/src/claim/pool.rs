@@ -1,4 +1,4 @@
-//! A small pool of connections.
+//! A minimal connection pool.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 use crate::sync::{Lock, Permit, Semaphore};
 use rowlock_model::{DbError, Host};
 
-/// Connections that are used again, at most so many at a time, served in the order of arrival.
+/// A bounded pool of reusable connections. Waiters are served in FIFO order.
 ///
-/// A connection goes back only when whoever used it says that it is clean
-/// ([`Pooled::put_back`]). One that is dropped (a cancelled task, an early return) is closed, so
-/// that no transaction, lock or half-read reply reaches the next user.
+/// A connection returns to the pool only when its user declares it clean with [`Pooled::put_back`].
+/// A dropped connection (after task cancellation or an early return) is closed, so that no
+/// transaction, lock or partly read result reaches the next user.
 #[derive(Debug)]
 pub struct Pool<H: Host> {
     inner: Arc<Inner<H>>,
@@ -37,7 +37,7 @@ impl<H: Host> std::fmt::Debug for Inner<H> {
 }
 
 impl<H: Host> Pool<H> {
-    /// A pool of at most `max` connections (at least one) of `host`. None is opened yet.
+    /// Creates a pool of at most `max` connections (at least one), opened on demand through `host`.
     pub fn new(host: H, max: usize) -> Pool<H> {
         Pool {
             inner: Arc::new(Inner {
@@ -48,38 +48,38 @@ impl<H: Host> Pool<H> {
         }
     }
 
-    /// A pool of exactly these connections of `host`, and of new ones in their places once they
-    /// are closed.
+    /// Creates a pool from existing connections of `host`. Its size is the number of connections
+    /// given, and closed ones are replaced on demand.
     pub fn with_sessions(host: H, sessions: Vec<H::Session>) -> Pool<H> {
         let pool = Pool::new(host, sessions.len());
         pool.inner.idle.with(|idle| *idle = sessions);
         pool
     }
 
-    /// The host that the connections belong to.
+    /// Returns the host that opens the connections.
     pub fn host(&self) -> &H {
         &self.inner.host
     }
 
-    /// How many connections wait for their next user: all that were opened, if none is in use and
-    /// none was closed.
+    /// Returns the number of idle connections. If none is in use and none was closed, this is the
+    /// number opened.
     pub fn idle_count(&self) -> usize {
         self.inner.idle.with(|idle| idle.len())
     }
 
-    /// Waits for a connection, and opens one if none is idle.
+    /// Waits until a connection is available, and opens a new one if none is idle.
     ///
     /// # Errors
-    /// What connecting answered.
+    /// Returns the error from connecting.
     pub async fn acquire(&self) -> Result<Pooled<H>, DbError> {
         let permit = self.inner.permits.acquire().await;
         self.open(permit).await
     }
 
-    /// A connection if one may be had without waiting for somebody to give his back.
+    /// Returns a connection, or `None` if that would require waiting for one to be released.
     ///
     /// # Errors
-    /// What connecting answered.
+    /// Returns the error from connecting.
     pub async fn try_acquire(&self) -> Result<Option<Pooled<H>>, DbError> {
         match self.inner.permits.try_acquire() {
             Some(permit) => self.open(permit).await.map(Some),
@@ -101,28 +101,29 @@ impl<H: Host> Pool<H> {
     }
 }
 
-/// A connection of a [`Pool`]. Closed when dropped; see [`Pooled::put_back`].
+/// A connection checked out of a [`Pool`]. It is closed on drop unless returned with
+/// [`Pooled::put_back`].
 pub struct Pooled<H: Host> {
-    /// Empty only between `put_back` and the drop that follows.
+    /// `None` only between `put_back` and the drop that follows.
     session: Option<H::Session>,
     pool: Arc<Inner<H>>,
-    /// Not to be used by anybody else.
+    /// Whether the connection must not be reused.
     tainted: bool,
 }
 
 impl<H: Host> Pooled<H> {
-    /// The host that the connection belongs to.
+    /// Returns the host that opened the connection.
     pub fn host(&self) -> &H {
         &self.pool.host
     }
 
-    /// Whatever comes: this connection is closed, and not given to the next user.
+    /// Marks the connection to be closed instead of reused, even if it is put back.
     pub(super) fn close_when_dropped(&mut self) {
         self.tainted = true;
     }
 
-    /// Gives the connection to the next user. Only for one without transaction, locks and
-    /// statements on their way.
+    /// Returns the connection to the pool. It must have no open transaction, locks or statements in
+    /// flight.
     pub fn put_back(mut self) {
         if let Some(session) = self.session.take()
             && !self.tainted
@@ -134,7 +135,7 @@ impl<H: Host> Pooled<H> {
 
 impl<H: Host> Drop for Pooled<H> {
     fn drop(&mut self) {
-        // Closed before the permit is given back: never more than `max` are open.
+        // Close before releasing the permit, so that no more than `max` connections are ever open.
         self.session = None;
         self.pool.permits.restore();
     }
@@ -144,13 +145,17 @@ impl<H: Host> Deref for Pooled<H> {
     type Target = H::Session;
 
     fn deref(&self) -> &H::Session {
-        self.session.as_ref().expect("present until it is put back")
+        self.session
+            .as_ref()
+            .expect("the session is present until put_back")
     }
 }
 
 impl<H: Host> DerefMut for Pooled<H> {
     fn deref_mut(&mut self) -> &mut H::Session {
-        self.session.as_mut().expect("present until it is put back")
+        self.session
+            .as_mut()
+            .expect("the session is present until put_back")
     }
 }
 

@@ -1,11 +1,12 @@
-//! The row-lock form: a claim is a transaction that stays open while the handler runs.
+//! The row-lock strategy: a claim is a transaction that stays open while the handler runs.
 //!
-//! Guarantees: while its connection lives, nobody else works on a claimed row, whatever any clock
-//! says; a crash frees it as soon as the server notices, and spends no attempt. The price is one
-//! connection and one open transaction for each batch in work.
+//! While the claim's connection is alive, no other worker processes its rows. This does not depend
+//! on any clock. A crash frees the rows as soon as the server detects the disconnect, and does not
+//! use up an attempt. Each in-flight batch occupies one connection and one open transaction.
 //!
-//! The form tells the host what it holds, for logs and for monitors ([`Host::note`]): `claimed`
-//! (id, attempt, null, host clock in microseconds), then `settled` (id, settlement) when that is committed, or `left`.
+//! The strategy emits these events for logs and monitors ([`Host::emit`]): `claimed` (id, attempt,
+//! null, host clock in microseconds), followed by `settled` (id, settlement) after the commit, or
+//! `left`.
 
 use std::sync::Arc;
 
@@ -22,42 +23,43 @@ use super::token::Clock;
 use crate::retry::Begin;
 use rowlock_model::{Dialect, Host, Isolation, QueryResult, Session, Value};
 
-/// How the transaction of a claim begins.
+/// The isolation level of a claim's transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ClaimIsolation {
-    /// At READ COMMITTED, whatever the default of the database is. At the higher levels a claim
-    /// fails with a serialization error when a row was settled after its snapshot, `SKIP LOCKED`
-    /// or not, and at SERIALIZABLE a finished handler may find its commit refused.
+    /// READ COMMITTED, regardless of the database's default. At higher levels, a claim fails with a
+    /// serialization error if a row was settled after its snapshot, even with `SKIP LOCKED`. At
+    /// SERIALIZABLE, the commit can also fail after the handler has finished.
     #[default]
     ReadCommitted,
-    /// With a plain `BEGIN` or `START TRANSACTION`: at the level that the database or the session has as its default.
+    /// The default level of the database or session, using a plain `BEGIN` or `START TRANSACTION`.
     DatabaseDefault,
-    /// At this level. PostgreSQL has no READ UNCOMMITTED, and it is refused there.
+    /// The given level. READ UNCOMMITTED is rejected on PostgreSQL, which does not implement it.
     At(Isolation),
 }
 
-/// The settings of a row-lock queue.
+/// Options for a row-lock queue.
 #[derive(Clone, Debug, Default)]
 pub struct RowLockOptions {
-    /// How the transaction begins.
+    /// The isolation level of the claim's transaction.
     pub transaction: ClaimIsolation,
-    /// Whose clock says what is due and what is done.
+    /// The clock that decides when a row is due and timestamps its completion.
     pub clock: Clock,
-    /// The group to claim from, for tables with a group column.
+    /// The group to claim from, if the table has a group column.
     pub group: Option<Value>,
-    /// Undo what the handler wrote in the claim's transaction unless it acknowledges: a savepoint
-    /// is set right after the claim, and other settlements roll back to it first. For batches of
-    /// one; a larger claim is refused, since its jobs share the transaction.
+    /// Rolls back the handler's writes in the claim's transaction unless the job is acknowledged. A
+    /// savepoint is set right after the claim, and every other settlement rolls back to it first.
+    /// Claims of more than one row are rejected, because their jobs would share the transaction.
     pub undo_unless_acked: bool,
-    /// The queue is FIFO: only its first unfinished row is claimed, and only while no other one is
-    /// in work. A queue is the rows of one group, or the table. Only at READ COMMITTED: a higher
-    /// level would look for the head as it was before the guard was had.
+    /// Makes the queue FIFO: only its first unfinished row is claimed, and only while none of its
+    /// rows is in flight. The queue is one group, or the whole table if there are no groups.
+    /// Requires READ COMMITTED: a higher level would look for the head in a snapshot taken before
+    /// the guard was acquired.
     pub fifo: Option<FifoGuard>,
-    /// A deliberate mistake, for checkers only.
+    /// A bug to inject. For testing only.
     pub mutation: Option<Mutation>,
 }
 
-/// A queue of rows that are claimed by locking them.
+/// A job queue that claims rows with row locks.
 pub struct RowLock<H: Host> {
     shared: Arc<Shared<H>>,
 }
@@ -91,28 +93,30 @@ impl<H: Host> Shared<H> {
     }
 }
 
-/// How a transaction begins.
+/// Returns the statements that begin a claim's transaction, after validating the isolation level.
 fn begin(dialect: Dialect, options: &RowLockOptions) -> Result<Begin, DeclarationError> {
     let reject = |reason: &str| Err(DeclarationError::Invalid(reason.into()));
     match options.transaction {
-        // On MySQL and MariaDB locking reads are the same at both levels.
-        ClaimIsolation::At(Isolation::ReadUncommitted) if dialect == Dialect::Postgres => {
-            reject("the row-lock form is refused at READ UNCOMMITTED, which postgres does not have")
-        }
+        // On MySQL and MariaDB, locking reads behave the same at READ UNCOMMITTED and READ
+        // COMMITTED.
+        ClaimIsolation::At(Isolation::ReadUncommitted) if dialect == Dialect::Postgres => reject(
+            "the row-lock strategy cannot use READ UNCOMMITTED, which postgres does not \
+             implement",
+        ),
         ClaimIsolation::ReadCommitted | ClaimIsolation::At(Isolation::ReadCommitted) => {
             Ok(Begin::new(dialect, Some(Isolation::ReadCommitted)))
         }
-        _ if options.fifo.is_some() => reject("a FIFO queue is claimed at READ COMMITTED"),
+        _ if options.fifo.is_some() => reject("a FIFO queue requires READ COMMITTED"),
         ClaimIsolation::At(level) => Ok(Begin::new(dialect, Some(level))),
         ClaimIsolation::DatabaseDefault => Ok(Begin::new(dialect, None)),
     }
 }
 
 impl<H: Host> RowLock<H> {
-    /// A queue on `table`, with connections from `pool`: one for each batch in work.
+    /// Opens a queue on `table`. Each in-flight batch uses one connection from `pool`.
     ///
     /// # Errors
-    /// [`ClaimError::Declaration`]: the table lacks what a setting needs.
+    /// Returns [`ClaimError::Declaration`] if the table lacks something that an option requires.
     pub fn open(
         pool: Pool<H>,
         dialect: Dialect,
@@ -137,15 +141,15 @@ impl<H: Host> RowLock<H> {
         })
     }
 
-    /// Takes at most `limit` rows into work, in claim order; `None` if there are none.
+    /// Claims up to `limit` rows, in claim order. Returns `None` if no row is claimable.
     ///
     /// # Errors
-    /// Whatever it is, no row is locked afterwards.
+    /// No row stays locked after an error.
     pub async fn claim(&self, limit: u32) -> Result<Option<RowLockBatch<H>>, ClaimError> {
         let shared = &self.shared;
         if shared.options.undo_unless_acked && limit > 1 {
             return Err(ClaimError::Declaration(DeclarationError::Invalid(
-                "undo_unless_acked claims one row at a time".into(),
+                "undo_unless_acked requires claiming one row at a time".into(),
             )));
         }
         let session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
@@ -236,15 +240,15 @@ impl<H: Host> std::fmt::Debug for RowLock<H> {
     }
 }
 
-/// A connection with an open transaction. Dropping it closes the connection, and so rolls back.
+/// A connection with an open transaction. Dropping it closes the connection, which rolls back.
 struct OpenTransaction<H: Host> {
     session: Pooled<H>,
-    /// What gives the guard of a FIFO queue back after the transaction, where its end does not.
+    /// The statement that releases the FIFO guard, if ending the transaction does not release it.
     release: Option<(Statement, Params)>,
 }
 
 impl<H: Host> OpenTransaction<H> {
-    /// Sends a statement under the name of a step.
+    /// Executes a statement as a named step.
     async fn exec(
         &mut self,
         phase: Phase,
@@ -255,13 +259,13 @@ impl<H: Host> OpenTransaction<H> {
         self.session.host().name_step(step);
         let result = self.session.execute(sql, args).await;
         result.map_err(|error| match phase {
-            // Nothing is stored before the commit: a lost connection rolls back.
+            // Not ambiguous: nothing is stored before the commit, and a lost connection rolls back.
             Phase::Claim | Phase::Settle => ClaimError::Database(error),
             Phase::Commit => ClaimError::from_db_error(phase, error),
         })
     }
 
-    /// Rolls back; if that fails the connection is closed, which does the same.
+    /// Rolls back. If that fails, closes the connection, which also rolls back.
     async fn roll_back(mut self) {
         self.session.host().name_step("rollback");
         if self.session.execute("ROLLBACK", &[]).await.is_ok() {
@@ -269,15 +273,16 @@ impl<H: Host> OpenTransaction<H> {
         }
     }
 
-    /// Rolls back unless the connection is gone.
+    /// Rolls back, unless `error` shows that the connection was lost.
     async fn roll_back_after(self, error: &ClaimError) {
         if !error.is_connection_lost() {
             self.roll_back().await;
         }
     }
 
-    /// After the end of the transaction: gives the guard back, and the connection to the pool.
-    /// Unless the server confirms that the guard was held the connection is closed, which frees it.
+    /// Releases the guard and returns the connection to the pool, once the transaction has ended.
+    /// If the server does not confirm that the guard was held, closes the connection instead, which
+    /// frees the guard.
     async fn put_back(mut self) {
         if let Some((release, values)) = self.release.take() {
             self.session.host().name_step("unguard");
@@ -293,42 +298,42 @@ impl<H: Host> OpenTransaction<H> {
     }
 }
 
-/// Claimed rows in one transaction: they are settled one by one and take effect together, with
-/// [`commit`](RowLockBatch::commit). Dropped before that, all of them are free again, and the
-/// connection is closed.
+/// Rows claimed in one transaction. They are settled individually, and all settlements take effect
+/// together on [`commit`](RowLockBatch::commit). Dropping the batch before that closes the
+/// connection and frees all its rows.
 pub struct RowLockBatch<H: Host> {
     shared: Arc<Shared<H>>,
-    /// Empty once the transaction has ended.
+    /// `None` once the transaction has ended.
     open: Option<OpenTransaction<H>>,
     jobs: Vec<Job>,
-    /// What each job was settled as.
+    /// The settlement of each job, if any.
     settled: Vec<Option<Settlement>>,
-    /// Something was written that only a commit stores.
+    /// Whether the transaction may have writes to commit.
     has_writes: bool,
-    /// The host was told what became of the jobs.
+    /// Whether the final events for the jobs have been emitted.
     events_emitted: bool,
 }
 
 impl<H: Host> RowLockBatch<H> {
-    /// The claimed rows, in claim order.
+    /// Returns the claimed rows, in claim order.
     pub fn jobs(&self) -> &[Job] {
         &self.jobs
     }
 
-    /// The connection of the claim, for what the handler writes in the same transaction: it is
-    /// stored with the settlement, or not at all. Do not end the transaction on it.
+    /// Returns the claim's connection, so that the handler can write in the same transaction. Those
+    /// writes commit atomically with the settlement. The caller must not end the transaction.
     ///
-    /// `None` after an error has ended the transaction.
+    /// Returns `None` if an error has ended the transaction.
     pub fn session(&mut self) -> Option<&mut H::Session> {
         self.has_writes = true;
         self.open.as_mut().map(|open| &mut *open.session)
     }
 
-    /// Settles the job at `index` of [`jobs`](Self::jobs). Takes effect with the commit.
+    /// Settles the job at `index` in [`jobs`](Self::jobs). The settlement takes effect on commit.
     ///
     /// # Errors
-    /// After any of them but [`ClaimError::Declaration`] the transaction is rolled back: every job
-    /// of the batch will be delivered again, and no attempt was counted.
+    /// Any error other than [`ClaimError::Declaration`] rolls back the transaction: every job in
+    /// the batch is redelivered, and no attempt is counted.
     pub async fn settle(&mut self, index: usize, settlement: Settlement) -> Result<(), ClaimError> {
         let Some(job) = self
             .jobs
@@ -350,7 +355,7 @@ impl<H: Host> RowLockBatch<H> {
         let mut values = shared.values();
         values.id = Some(job.id().clone());
         values.set_retry_delay(settlement);
-        // While the statement runs the connection belongs to this future: cancelled, it is closed.
+        // This future owns the connection while the statement runs, so cancellation closes it.
         let result = async {
             if undo {
                 open.exec(Phase::Settle, "undo", ROLLBACK_TO, &[]).await?;
@@ -361,7 +366,8 @@ impl<H: Host> RowLockBatch<H> {
                 Ok(None) => Ok(false),
                 Ok(Some(1)) => Ok(true),
                 Ok(Some(rows)) => Err(ClaimError::unexpected_row_count(rows)),
-                // Nothing is stored before the commit: a lost connection rolls back.
+                // Not ambiguous: nothing is stored before the commit, and a lost connection rolls
+                // back.
                 Err(error) => Err(ClaimError::Database(error)),
             }
         }
@@ -380,13 +386,14 @@ impl<H: Host> RowLockBatch<H> {
         }
     }
 
-    /// Ends the transaction. Jobs that were not settled are free again, as they were.
+    /// Commits the transaction. Unsettled jobs are released unchanged.
     ///
     /// # Errors
-    /// [`ClaimError::RolledBack`]: the transaction had failed, on a statement whose error somebody
-    /// did not pass on; nothing was stored. [`ClaimError::Ambiguous`]: the connection was lost, and
-    /// it is not known whether the commit took effect. [`ClaimError::Database`]: refused, nothing
-    /// was stored.
+    /// * [`ClaimError::RolledBack`]: an earlier statement failed and its error was ignored. Nothing
+    ///   was stored.
+    /// * [`ClaimError::Ambiguous`]: the connection was lost, and the commit may or may not have
+    ///   taken effect.
+    /// * [`ClaimError::Database`]: the server rejected the commit. Nothing was stored.
     pub async fn commit(mut self) -> Result<(), ClaimError> {
         let mut open = self.open.take().ok_or(ClaimError::RolledBack)?;
         if !self.has_writes {
@@ -397,8 +404,8 @@ impl<H: Host> RowLockBatch<H> {
         match open.exec(Phase::Commit, "commit", "COMMIT", &[]).await {
             Ok(reply) => {
                 open.put_back().await;
-                // A server answers the COMMIT of a failed transaction with ROLLBACK, and calls
-                // that a success.
+                // In a failed transaction, the server reports success for COMMIT but returns the
+                // tag ROLLBACK.
                 let ignore = self.shared.options.mutation == Some(Mutation::IgnoreCommitTag);
                 if &*reply.tag == "COMMIT" || ignore {
                     self.emit_settled();
@@ -414,7 +421,7 @@ impl<H: Host> RowLockBatch<H> {
         }
     }
 
-    /// Tells the host what was settled; see [`Host::note`].
+    /// Emits a `settled` event for each settled job; see [`Host::emit`].
     fn emit_settled(&mut self) {
         for (job, settled) in self.jobs.iter().zip(&self.settled) {
             if let Some(settlement) = settled {
@@ -425,10 +432,10 @@ impl<H: Host> RowLockBatch<H> {
         self.events_emitted = true;
     }
 
-    /// Settles the only job of the batch, or all of them alike, and commits.
+    /// Applies `settlement` to every unsettled job in the batch, and commits.
     ///
     /// # Errors
-    /// As [`settle`](Self::settle) and [`commit`](Self::commit).
+    /// Same as [`settle`](Self::settle) and [`commit`](Self::commit).
     pub async fn settle_all(mut self, settlement: Settlement) -> Result<(), ClaimError> {
         for index in 0..self.jobs.len() {
             if self.settled[index].is_none() {
@@ -438,7 +445,7 @@ impl<H: Host> RowLockBatch<H> {
         self.commit().await
     }
 
-    /// Rolls back: every job is free again, as it was before.
+    /// Rolls back, releasing every job unchanged.
     pub async fn release(mut self) {
         if let Some(open) = self.open.take() {
             open.roll_back().await;

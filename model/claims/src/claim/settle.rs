@@ -1,4 +1,4 @@
-//! What becomes of a delivery, and what a delivery carries.
+//! Claimed jobs and their settlement.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -10,30 +10,30 @@ use super::text::{Params, Statement};
 use crate::retry::Begin;
 use rowlock_model::{Column, DbError, ErrorClass, Host, QueryResult, Row, Session, Value};
 
-/// What becomes of a claimed row.
+/// The disposition of a claimed row.
 ///
-/// | | row-lock form | lease and advisory form |
+/// | Settlement | Row-lock strategy | Lease and advisory strategies |
 /// | --- | --- | --- |
-/// | ack, drop | deleted, or marked as processed | the same |
-/// | retry | free at once, attempt + 1 | free at once; the claim has counted |
-/// | retry after | due later, attempt + 1 | due later; the claim has counted |
-/// | dead letter | another group or table | the same |
+/// | ack, drop | deleted, or marked as processed | same |
+/// | retry | claimable immediately, attempt + 1 | claimable immediately; the claim counted the attempt |
+/// | retry after | due later, attempt + 1 | due later; the claim counted the attempt |
+/// | dead letter | moved to another group or table | same |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Settlement {
-    /// The work is done.
+    /// The job is done.
     Ack,
-    /// The work shall not be done.
+    /// Discard the job without processing it.
     Drop,
-    /// Deliver it again at once.
+    /// Redeliver the job immediately.
     Retry,
-    /// Deliver it again after this time.
+    /// Redeliver the job after this delay.
     RetryAfter(Duration),
-    /// Nobody can do this: put it aside.
+    /// The job cannot be processed: move it to the dead-letter group or table.
     DeadLetter,
 }
 
 impl Settlement {
-    /// The name of the step that carries it out, for schedules and reports.
+    /// Returns the name of the settlement's step in schedules and reports.
     pub fn name(self) -> &'static str {
         match self {
             Settlement::Ack => "ack",
@@ -50,37 +50,39 @@ impl Settlement {
 pub struct Job {
     id: Value,
     attempt: Option<i64>,
-    /// The fencing number before the claim.
+    /// The fencing token before the claim incremented it.
     pub(super) fence: Option<i64>,
     columns: Arc<[Column]>,
     row: Row,
 }
 
 impl Job {
-    /// The value of the id column.
+    /// Returns the value of the id column.
     pub fn id(&self) -> &Value {
         &self.id
     }
 
-    /// Which delivery of the row this is, from 1; `None` if the table does not count.
+    /// Returns the attempt number of this delivery, starting at 1, or `None` if the table has no
+    /// attempt column.
     pub fn attempt(&self) -> Option<i64> {
         self.attempt
     }
 
-    /// The value of a payload column (also: priority, due instant), by its name in the table.
+    /// Returns the value of a payload, priority or due-time column by name.
     pub fn get(&self, column: &str) -> Option<&Value> {
         let index = self.columns.iter().position(|c| &*c.name == column)?;
         self.row.get(index)
     }
 
-    /// The jobs in a reply, in its order.
+    /// Builds one job per row of a query result, preserving the order.
     pub(super) fn from_result(
         reply: &QueryResult,
         table: &Table,
         fence: Option<&Arc<str>>,
     ) -> Result<Vec<Job>, ClaimError> {
         let index = |name: &str| reply.columns.iter().position(|c| &*c.name == name);
-        let missing = |name: &str| ClaimError::InvalidData(format!("no column `{name}`").into());
+        let missing =
+            |name: &str| ClaimError::InvalidData(format!("column `{name}` is missing").into());
         let id = index(&table.id).ok_or_else(|| missing(&table.id))?;
         let number = |row: &Row, column: Option<&Arc<str>>| {
             let Some(name) = column else { return Ok(None) };
@@ -88,7 +90,7 @@ impl Job {
             match value.ok_or_else(|| missing(name))?.as_int() {
                 Some(number) => Ok(Some(number)),
                 None => Err(ClaimError::InvalidData(
-                    format!("column `{name}` has a value that is no integer").into(),
+                    format!("column `{name}` contains a non-integer value").into(),
                 )),
             }
         };
@@ -105,7 +107,8 @@ impl Job {
     }
 }
 
-/// Puts jobs in claim order as SQLite has it, whose `UPDATE .. RETURNING` answers in any order.
+/// Sorts jobs into claim order using SQLite's comparison rules. SQLite's `UPDATE .. RETURNING`
+/// returns rows in arbitrary order.
 pub(super) fn sort_in_claim_order(mut jobs: Vec<Job>, table: &Table) -> Vec<Job> {
     let null = Value::Null;
     jobs.sort_by(|a, b| {
@@ -117,7 +120,7 @@ pub(super) fn sort_in_claim_order(mut jobs: Vec<Job>, table: &Table) -> Vec<Job>
     jobs
 }
 
-/// `NULL`, then numbers, texts by their bytes, and blobs.
+/// Compares values as SQLite does: `NULL` first, then numbers, text (bytewise) and blobs.
 fn sqlite_order(a: &Value, b: &Value) -> Ordering {
     let class = |value: &Value| match value {
         Value::Null => 0,
@@ -136,8 +139,8 @@ fn sqlite_order(a: &Value, b: &Value) -> Ordering {
     }
 }
 
-/// Runs the statements of a settlement in a session as it is; how many rows the last one hit, or
-/// `None` if there is nothing to write.
+/// Runs the statements of a settlement without any transaction control. Returns the number of rows
+/// that the last statement affected, or `None` if there is nothing to write.
 pub(super) async fn run_settlement<H: Host, S: Session>(
     host: &H,
     session: &mut S,
@@ -156,12 +159,12 @@ pub(super) async fn run_settlement<H: Host, S: Session>(
     Ok(rows)
 }
 
-/// Settles in a session of our own and stores that; how many rows were hit, or `None` if there was
-/// nothing to write.
+/// Runs and commits a settlement on a connection owned by the queue. Returns the number of affected
+/// rows, or `None` if there is nothing to write.
 ///
-/// Where a transaction is open (`in_transaction`), an ack ends it, and any other settlement rolls
-/// it back first. More than one statement, or one in a transaction, is stored only if it hit
-/// exactly one row.
+/// If a transaction is open (`in_transaction`), an ack commits it, and any other settlement rolls
+/// it back first. A settlement that has several statements or runs in a transaction is committed
+/// only if it affected exactly one row.
 pub(super) async fn send_settlement<H: Host, S: Session>(
     host: &H,
     session: &mut S,
@@ -201,7 +204,7 @@ pub(super) async fn send_settlement<H: Host, S: Session>(
         Err(error) => {
             if error.class != ErrorClass::ConnectionLost {
                 host.name_step("rollback");
-                // If that fails as well, the caller closes the connection.
+                // If the rollback fails too, the caller closes the connection.
                 let _ = session.execute("ROLLBACK", &[]).await;
             }
             Err(ClaimError::Database(error))
@@ -209,7 +212,7 @@ pub(super) async fn send_settlement<H: Host, S: Session>(
     }
 }
 
-/// Commits; an answer of `ROLLBACK` is a failure.
+/// Commits, treating a `ROLLBACK` command tag as a failure.
 pub(super) async fn commit<H: Host, S: Session>(
     host: &H,
     session: &mut S,

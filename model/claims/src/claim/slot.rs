@@ -1,5 +1,5 @@
-//! The slots of a lease queue: one for each delivery that is held, shared between the keeper that
-//! extends leases and the tasks that settle deliveries.
+//! Per-delivery lease state. A lease queue has one slot for each held delivery, shared between the
+//! heartbeat task that renews leases and the tasks that settle deliveries.
 //!
 //! ```text
 //!            insert                 begin_extend
@@ -12,32 +12,32 @@
 //!                            +--------------------------------------+
 //! ```
 //!
-//! A settlement waits while its slot is being extended: the token it then uses is the one that the
-//! extension left. The state machine is checked under loom (`RUSTFLAGS="--cfg loom"`).
+//! A settlement waits while its slot is being renewed, and then uses the token that the renewal
+//! left. The state machine is tested with loom (`RUSTFLAGS="--cfg loom"`).
 
 use super::token::Token;
 use crate::sync::{Lock, Notify};
 use rowlock_model::Value;
 
-/// A slot by its position. Free positions are used again, lowest first.
+/// The index of a slot. Free indexes are reused, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SlotKey(usize);
 
-/// What is going on with a held delivery.
+/// The state of a held delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SlotState {
-    /// The lease is ours, as far as we know.
+    /// The lease is held, as far as this process knows.
     Held(Token),
-    /// A statement that extends it is on its way.
+    /// A renewal is in flight.
     Extending {
-        /// What holds if that statement has no effect.
+        /// The token that applies if the renewal has no effect.
         held: Token,
-        /// What holds if it succeeds.
+        /// The token that applies if the renewal succeeds.
         next: Token,
     },
-    /// A statement that settles it is on its way.
+    /// A settlement is in flight.
     Settling(Token),
-    /// A statement with our token hit no row.
+    /// A statement with this delivery's token matched no row.
     Lost,
 }
 
@@ -51,16 +51,16 @@ struct Slot {
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     slots: Lock<Vec<Option<Slot>>>,
-    /// An extension came to its end.
+    /// Notified when a renewal ends.
     extended: Notify,
 }
 
-/// The lease is not ours any more; known without asking.
+/// The error for a lease that is known to be lost without querying the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lost;
 
 impl Slots {
-    /// A slot for a row just claimed.
+    /// Allocates a slot for a newly claimed row.
     pub(super) fn insert(&self, id: Value, token: Token) -> SlotKey {
         let slot = Some(Slot {
             id,
@@ -79,7 +79,7 @@ impl Slots {
             })
     }
 
-    /// The slots that a round of the keeper goes through.
+    /// Returns the slots in the `Held` state, which a heartbeat round renews.
     pub(super) fn held_keys(&self) -> Vec<SlotKey> {
         self.slots.with(|slots| {
             let held = |slot: &Option<Slot>| {
@@ -90,13 +90,13 @@ impl Slots {
         })
     }
 
-    /// Whether the lease of a slot is known to be lost.
+    /// Returns whether the slot's lease is known to be lost.
     pub(super) fn is_lost(&self, key: SlotKey) -> bool {
         self.slots
             .with(|slots| !matches!(get(slots, key), Some(slot) if slot.state != SlotState::Lost))
     }
 
-    /// Begins to extend a slot; `None` if it is not held (any more).
+    /// Starts renewing a slot's lease. Returns `None` if the slot is not in the `Held` state.
     pub(super) fn begin_extend(&self, key: SlotKey, expiry_micros: i64) -> Option<Extension<'_>> {
         self.slots.with(|slots| {
             let slot = get(slots, key)?;
@@ -115,7 +115,7 @@ impl Slots {
         })
     }
 
-    /// Begins to settle a slot, after the extension that may be on its way.
+    /// Starts settling a slot, after waiting for any renewal in flight.
     pub(super) async fn begin_settle(&self, key: SlotKey) -> Result<Settling<'_>, Lost> {
         loop {
             let extended = self.extended.listen();
@@ -126,16 +126,16 @@ impl Slots {
         }
     }
 
-    /// Begins to settle a slot without waiting for an extension on its way, because that may in
-    /// turn wait for the transaction in which this settlement runs.
+    /// Starts settling a slot without waiting for a renewal in flight, which may itself be blocked
+    /// by the transaction that this settlement runs in.
     ///
-    /// Under [`super::TokenRule::Expiry`] the token may then be outdated, and the settlement finds
-    /// the lease lost although nobody took it; a fenced token does not change.
+    /// With [`super::TokenRule::Expiry`] the token may then be stale, so the settlement can report
+    /// a lost lease although no other worker took it. Fencing tokens do not change on renewal.
     pub(super) fn begin_settle_nowait(&self, key: SlotKey) -> Result<Settling<'_>, Lost> {
         self.try_settle(key, true).unwrap_or(Err(Lost))
     }
 
-    /// `None`: an extension is on its way.
+    /// Starts settling a slot. Returns `None` if the caller must wait for a renewal in flight.
     fn try_settle(&self, key: SlotKey, nowait: bool) -> Option<Result<Settling<'_>, Lost>> {
         self.slots.with(|slots| {
             let Some(slot) = get(slots, key) else {
@@ -145,7 +145,7 @@ impl Slots {
                 SlotState::Held(token) => token,
                 SlotState::Extending { held, .. } if nowait => held,
                 SlotState::Extending { .. } => return None,
-                // Settling twice at once is excluded by `&mut Delivery`.
+                // `&mut Delivery` rules out two concurrent settlements.
                 SlotState::Settling(_) | SlotState::Lost => return Some(Err(Lost)),
             };
             slot.state = SlotState::Settling(token);
@@ -158,7 +158,7 @@ impl Slots {
         })
     }
 
-    /// Frees a slot whose delivery is gone.
+    /// Frees the slot of a delivery that has ended.
     pub(super) fn free(&self, key: SlotKey) {
         self.slots.with(|slots| {
             if let Some(slot) = slots.get_mut(key.0) {
@@ -167,7 +167,7 @@ impl Slots {
         });
     }
 
-    /// Changes the state of a slot if it is still `from`.
+    /// Sets the state of a slot to `to` if it is still `from`.
     fn transition(&self, key: SlotKey, from: SlotState, to: SlotState) {
         self.slots.with(|slots| {
             if let Some(slot) = get(slots, key)
@@ -183,7 +183,8 @@ fn get(slots: &mut [Option<Slot>], key: SlotKey) -> Option<&mut Slot> {
     slots.get_mut(key.0)?.as_mut()
 }
 
-/// An extension on its way. Dropped without a word, its outcome is unknown: the old token stays.
+/// A renewal in flight. If it is dropped without reporting a result, the outcome is unknown and the
+/// old token is kept.
 #[derive(Debug)]
 pub(super) struct Extension<'a> {
     slots: &'a Slots,
@@ -194,12 +195,12 @@ pub(super) struct Extension<'a> {
 }
 
 impl Extension<'_> {
-    /// The statement hit the row.
+    /// Records that the statement matched the row.
     pub(super) fn succeeded(self) {
         self.end(SlotState::Held(self.next));
     }
 
-    /// The statement hit no row.
+    /// Records that the statement matched no row.
     pub(super) fn lost(self) {
         self.end(SlotState::Lost);
     }
@@ -214,12 +215,12 @@ impl Extension<'_> {
 
 impl Drop for Extension<'_> {
     fn drop(&mut self) {
-        // Changes nothing if the end was reported: the state is not `Extending` any more.
+        // A no-op if a result was reported, because the state is then not `Extending`.
         self.end(SlotState::Held(self.held));
     }
 }
 
-/// A settlement on its way. Dropped without a word, the delivery is held as before.
+/// A settlement in flight. If it is dropped without reporting a result, the delivery stays held.
 #[derive(Debug)]
 pub(super) struct Settling<'a> {
     slots: &'a Slots,
@@ -229,12 +230,12 @@ pub(super) struct Settling<'a> {
 }
 
 impl Settling<'_> {
-    /// The delivery is settled, or will never be known to be: the slot becomes free.
+    /// Frees the slot: the delivery is settled, or its outcome will never be known.
     pub(super) fn done(self) {
         self.slots.free(self.key);
     }
 
-    /// The statement hit no row.
+    /// Records that the statement matched no row.
     pub(super) fn lost(self) {
         self.slots
             .transition(self.key, SlotState::Settling(self.token), SlotState::Lost);

@@ -1,25 +1,25 @@
-//! The description of a table whose rows are claimed.
+//! The declaration of a job table: its name and the role of each column.
 
 use std::sync::Arc;
 
 use rowlock_model::Dialect;
 
-/// The type of the columns that hold instants.
+/// The SQL type of a table's timestamp columns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum TimestampType {
     /// `timestamp with time zone` (PostgreSQL `timestamptz`).
     #[default]
     WithTimeZone,
-    /// `timestamp` without time zone, holding UTC (MySQL and MariaDB: `DATETIME`, whatever its
-    /// fraction: ends of leases are whole seconds).
+    /// `timestamp` without time zone, holding UTC. On MySQL and MariaDB this is `DATETIME` of any
+    /// precision, because lease expiries are whole seconds.
     WithoutTimeZone,
-    /// An integer: microseconds since 1970-01-01 00:00:00 UTC.
+    /// An integer number of microseconds since 1970-01-01 00:00:00 UTC.
     Microseconds,
 }
 
 impl TimestampType {
-    /// The type that is meant where a table does not say: `timestamptz` on PostgreSQL, `DATETIME`
-    /// on MySQL and MariaDB, an integer on SQLite.
+    /// Returns the default type: `timestamptz` on PostgreSQL, `DATETIME` on MySQL and MariaDB, and
+    /// an integer on SQLite.
     fn default_for(dialect: Dialect) -> TimestampType {
         match dialect {
             Dialect::Postgres => TimestampType::WithTimeZone,
@@ -29,25 +29,25 @@ impl TimestampType {
     }
 }
 
-/// How rows are claimed; follows from the description of the table ([`Table::form`]).
+/// The way rows are claimed, which follows from the table declaration ([`Table::strategy`]).
 ///
-/// | form | named in the table | what holds a row | what returns it after a crash |
+/// | Strategy | Selected by | Protects a row | Frees the row after a crash |
 /// | --- | --- | --- | --- |
-/// | row lock | nothing | a row lock of an open transaction | the end of the connection |
-/// | lease | `locked_until` | an instant in the row | time |
-/// | advisory | `advisory_lock` | a lock of a session on a key | the end of the connection |
+/// | row lock | the default | a row lock held by an open transaction | the connection closes |
+/// | lease | `locked_until` | an expiry timestamp in the row | the lease expires |
+/// | advisory | `advisory_lock` | a session-level lock on a key | the connection closes |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ClaimStrategy {
-    /// [`super::RowLock`].
+    /// Row locks; see [`super::RowLock`].
     RowLock,
-    /// [`super::Lease`].
+    /// Leases; see [`super::Lease`].
     Lease,
-    /// [`super::Advisory`].
+    /// Advisory locks; see [`super::Advisory`].
     Advisory,
 }
 
 impl ClaimStrategy {
-    /// Its name in messages.
+    /// Returns the strategy's name as used in messages.
     pub fn name(self) -> &'static str {
         match self {
             ClaimStrategy::RowLock => "row lock",
@@ -57,27 +57,27 @@ impl ClaimStrategy {
     }
 }
 
-/// A piece of the text of an advisory key.
+/// One part of an advisory key template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum KeyPart {
-    /// The same in every row.
+    /// Literal text.
     Text(Arc<str>),
     /// The value of a column.
     Column(Arc<str>),
 }
 
-/// What a column of the table is for. Only the id is required.
+/// The declaration of a job table, which assigns a role to each column. Only the id is required.
 ///
-/// | role | meaning |
+/// | Role | Meaning |
 /// | --- | --- |
-/// | `group` | only rows of the claimer's group are claimed |
-/// | `priority` | smaller first |
-/// | `retry_after` | not before this instant; `NULL` is at once |
-/// | `processed_at` | `NULL` while unfinished; without it, finished rows are deleted |
-/// | `attempt` | number of this delivery; not null, default 1 |
-/// | `locked_until` | the lease; `NULL` while free |
-/// | `fence` | counts claims; not null, default 0; see [`super::TokenRule::Fenced`] |
-/// | payload | what the handler reads |
+/// | `group` | only rows in the claimer's group are claimed |
+/// | `priority` | lower values are claimed first |
+/// | `retry_after` | the row is not due before this time; `NULL` means immediately |
+/// | `processed_at` | `NULL` while unfinished; without this column, finished rows are deleted |
+/// | `attempt` | the attempt number; not null, default 1 |
+/// | `locked_until` | the lease expiry; `NULL` while not leased |
+/// | `fence` | the fencing token; not null, default 0; see [`super::TokenRule::Fenced`] |
+/// | payload | the columns that the handler reads |
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
     pub(super) schema: Option<Arc<str>>,
@@ -96,54 +96,54 @@ pub struct Table {
     pub(super) advisory_lock: Option<Arc<str>>,
 }
 
-/// Where dead letters go.
+/// The destination of dead-lettered rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DeadLetter {
-    /// The row stays and changes its group.
+    /// The row stays in the table and moves to this group.
     Group(Arc<str>),
-    /// The row moves to another table of the same schema, which has the id and payload columns.
+    /// The row moves to this table, which is in the same schema and has the id and payload columns.
     Table(Arc<str>),
 }
 
-/// The description of a table cannot be used; the message says why. A mistake in the program.
+/// An invalid table declaration or combination of options. This indicates a programming error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeclarationError {
-    /// An identifier is empty, too long for the database, or has a NUL in it.
-    #[error("`{name}` is no identifier of {dialect}: {why}")]
+    /// An identifier is empty, is too long for the database, or contains a NUL character.
+    #[error("`{name}` is not a valid {dialect} identifier: {why}")]
     Identifier {
-        /// The text given.
+        /// The invalid identifier.
         name: Arc<str>,
-        /// The database that would refuse it.
+        /// The database that would reject it.
         dialect: Dialect,
-        /// What is wrong with it.
+        /// The reason that it is invalid.
         why: &'static str,
     },
-    /// One column was given two roles.
-    #[error("the column `{column}` is both {first} and {second}")]
+    /// The same column was assigned two roles.
+    #[error("column `{column}` is declared as both {first} and {second}")]
     DuplicateRole {
-        /// The column.
+        /// The column name.
         column: Arc<str>,
-        /// One of its roles.
+        /// The first role.
         first: &'static str,
-        /// The other one.
+        /// The second role.
         second: &'static str,
     },
-    /// A form or a setting needs a column that the table does not name.
-    #[error("{needs} needs a column `{role}`")]
+    /// A strategy or option requires a column that the table does not declare.
+    #[error("{needs} requires a column with the role `{role}`")]
     Missing {
-        /// What needs it.
+        /// The strategy or option that requires the column.
         needs: &'static str,
-        /// The role of the column.
+        /// The role of the missing column.
         role: &'static str,
     },
-    /// The settings contradict each other, or the database has no such thing.
+    /// The options conflict, or the database does not support them.
     #[error("{0}")]
     Invalid(Arc<str>),
 }
 
 impl Table {
-    /// A table with an id column and nothing else. The id is unique and never `NULL`.
+    /// Declares a table with only an id column, which must be unique and not null.
     pub fn new(name: impl Into<Arc<str>>, id: impl Into<Arc<str>>) -> Table {
         Table {
             schema: None,
@@ -163,87 +163,87 @@ impl Table {
         }
     }
 
-    /// The schema of the table, where the search path shall not decide.
+    /// Sets the table's schema instead of relying on the search path.
     #[must_use]
     pub fn schema(mut self, schema: impl Into<Arc<str>>) -> Table {
         self.schema = Some(schema.into());
         self
     }
 
-    /// The group column.
+    /// Sets the group column. A queue claims only rows in its own group.
     #[must_use]
     pub fn group(mut self, column: impl Into<Arc<str>>) -> Table {
         self.group = Some(column.into());
         self
     }
 
-    /// The priority column.
+    /// Sets the priority column. Lower values are claimed first.
     #[must_use]
     pub fn priority(mut self, column: impl Into<Arc<str>>) -> Table {
         self.priority = Some(column.into());
         self
     }
 
-    /// The column of the instant before which a row is not due.
+    /// Sets the column that holds the time at which a row becomes due.
     #[must_use]
     pub fn retry_after(mut self, column: impl Into<Arc<str>>) -> Table {
         self.retry_after = Some(column.into());
         self
     }
 
-    /// The column that marks finished rows.
+    /// Sets the column that marks finished rows. Without it, finished rows are deleted.
     #[must_use]
     pub fn processed_at(mut self, column: impl Into<Arc<str>>) -> Table {
         self.processed_at = Some(column.into());
         self
     }
 
-    /// The attempt column.
+    /// Sets the column that holds the attempt number.
     #[must_use]
     pub fn attempt(mut self, column: impl Into<Arc<str>>) -> Table {
         self.attempt = Some(column.into());
         self
     }
 
-    /// The column of the lease.
+    /// Sets the column that holds the lease expiry, which selects the lease strategy.
     #[must_use]
     pub fn locked_until(mut self, column: impl Into<Arc<str>>) -> Table {
         self.locked_until = Some(column.into());
         self
     }
 
-    /// A column that counts claims, for tables whose attempt column is reset by somebody.
+    /// Sets a dedicated fencing token column. Use it if other code resets the attempt column.
     #[must_use]
     pub fn fence(mut self, column: impl Into<Arc<str>>) -> Table {
         self.fence = Some(column.into());
         self
     }
 
-    /// The columns that a delivery carries, in this order, after those given before.
+    /// Appends payload columns, which each delivery carries in this order.
     #[must_use]
     pub fn payload<C: Into<Arc<str>>>(mut self, columns: impl IntoIterator<Item = C>) -> Table {
         self.payload.extend(columns.into_iter().map(Into::into));
         self
     }
 
-    /// The type of the instants. If not said: `timestamptz` on PostgreSQL, `DATETIME` on MySQL and
-    /// MariaDB, [`InstantType::Microseconds`] on SQLite.
+    /// Sets the type of the timestamp columns. The default is `timestamptz` on PostgreSQL,
+    /// `DATETIME` on MySQL and MariaDB, and [`TimestampType::Microseconds`] on SQLite.
     #[must_use]
     pub fn timestamp_type(mut self, instants: TimestampType) -> Table {
         self.timestamp_type = Some(instants);
         self
     }
 
-    /// Rows are claimed by an advisory lock on this text, in which `{column}` stands for the value
-    /// of a column: `"tenant-{tenant}"`. Rows with the same text exclude one another, in all tables
-    /// of the database.
+    /// Selects the advisory strategy with this key template, in which `{column}` is replaced by the
+    /// column's value, as in `"tenant-{tenant}"`. Rows with the same key exclude each other across
+    /// all tables of the database.
     #[must_use]
     pub fn advisory_lock(mut self, key: impl Into<Arc<str>>) -> Table {
         self.advisory_lock = Some(key.into());
         self
     }
 
-    /// How the rows of this table are claimed.
+    /// Returns the claim strategy that the declaration selects.
     pub fn strategy(&self) -> ClaimStrategy {
         match (&self.advisory_lock, &self.locked_until) {
             (Some(_), _) => ClaimStrategy::Advisory,
@@ -252,17 +252,17 @@ impl Table {
         }
     }
 
-    /// The type of the instants on `dialect`.
+    /// Returns the type of the timestamp columns on `dialect`.
     pub(super) fn timestamp_type_on(&self, dialect: Dialect) -> TimestampType {
         self.timestamp_type
             .unwrap_or(TimestampType::default_for(dialect))
     }
 
-    /// The text of the advisory key in pieces.
+    /// Parses the advisory key template.
     pub(super) fn key_parts(&self) -> Result<Vec<KeyPart>, DeclarationError> {
         let Some(key) = &self.advisory_lock else {
             return Err(DeclarationError::Missing {
-                needs: "the advisory form",
+                needs: "the advisory strategy",
                 role: "advisory_lock",
             });
         };
@@ -277,10 +277,10 @@ impl Table {
             }
             let column = from
                 .strip_prefix('{')
-                .ok_or_else(|| malformed("closes a brace that is not open"))?;
+                .ok_or_else(|| malformed("has an unmatched closing brace"))?;
             let end = column
                 .find('}')
-                .ok_or_else(|| malformed("opens a brace and does not close it"))?;
+                .ok_or_else(|| malformed("has an unmatched opening brace"))?;
             parts.push(KeyPart::Column(column[..end].into()));
             rest = &column[end + 1..];
         }
@@ -293,24 +293,25 @@ impl Table {
         Ok(parts)
     }
 
-    /// Dead letters stay in the table, in this group.
+    /// Dead-letters rows by moving them to this group of the same table.
     #[must_use]
     pub fn dead_letter_group(mut self, group: impl Into<Arc<str>>) -> Table {
         self.dead_letter = Some(DeadLetter::Group(group.into()));
         self
     }
 
-    /// Dead letters move to this table, which has columns named as the id and the payload here.
+    /// Dead-letters rows by moving them to this table, which must have id and payload columns with
+    /// the same names.
     #[must_use]
     pub fn dead_letter_table(mut self, table: impl Into<Arc<str>>) -> Table {
         self.dead_letter = Some(DeadLetter::Table(table.into()));
         self
     }
 
-    /// Checks names and roles for `dialect`.
+    /// Validates the identifiers and column roles for `dialect`.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// Returns the first problem found.
     pub fn validate(&self, dialect: Dialect) -> Result<(), DeclarationError> {
         let roles = self.roles();
         let tables = [Some(&self.name), self.schema.as_ref(), self.dead_table()];
@@ -331,7 +332,7 @@ impl Table {
         if self.advisory_lock.is_some() {
             if self.locked_until.is_some() {
                 return Err(DeclarationError::Invalid(
-                    "a table has leases or an advisory key, not both".into(),
+                    "a table cannot have both a lease column and an advisory key".into(),
                 ));
             }
             for part in self.key_parts()? {
@@ -342,30 +343,30 @@ impl Table {
         }
         if matches!(self.dead_letter, Some(DeadLetter::Group(_))) && self.group.is_none() {
             return Err(DeclarationError::Missing {
-                needs: "a dead letter group",
+                needs: "a dead-letter group",
                 role: "group",
             });
         }
         Ok(())
     }
 
-    /// Whether the database has the type of the instants.
+    /// Checks that the database supports the timestamp type.
     fn validate_timestamp_type(&self, dialect: Dialect) -> Result<(), DeclarationError> {
         let why = match (dialect, self.timestamp_type_on(dialect)) {
             (Dialect::Postgres, _)
             | (_, TimestampType::Microseconds)
             | (Dialect::MySql | Dialect::MariaDb, TimestampType::WithoutTimeZone) => return Ok(()),
             (Dialect::MySql | Dialect::MariaDb, _) => {
-                "has no type for instants with a time zone that reads back as written in every \
+                "has no timestamp type with a time zone that reads back unchanged in every \
                  session; use DATETIME holding UTC (WithoutTimeZone), or Microseconds"
             }
-            // Texts of different precision do not compare as instants do.
-            (Dialect::Sqlite, _) => "has no type for instants; use Microseconds",
+            // Text timestamps of different precision do not compare chronologically.
+            (Dialect::Sqlite, _) => "has no timestamp type; use Microseconds",
         };
         Err(DeclarationError::Invalid(format!("{dialect} {why}").into()))
     }
 
-    /// Every column with its role.
+    /// Returns each declared column with its role.
     fn roles(&self) -> Vec<(&Arc<str>, &'static str)> {
         let optional = [
             (&self.group, "group"),
@@ -386,7 +387,7 @@ impl Table {
             .collect()
     }
 
-    /// The group of dead letters, where they stay in the table.
+    /// Returns the dead-letter group, if there is one.
     pub(super) fn dead_letter_group_name(&self) -> Option<&Arc<str>> {
         match &self.dead_letter {
             Some(DeadLetter::Group(group)) => Some(group),
@@ -401,7 +402,7 @@ impl Table {
         }
     }
 
-    /// The columns by which rows are claimed, first to last.
+    /// Returns the columns that define claim order, most significant first.
     pub(super) fn order_columns(&self) -> impl Iterator<Item = &Arc<str>> {
         [self.priority.as_ref(), self.retry_after.as_ref()]
             .into_iter()
@@ -410,15 +411,15 @@ impl Table {
     }
 }
 
-/// Whether `name` can be a quoted identifier.
+/// Checks that `name` is valid as a quoted identifier.
 fn validate_identifier(name: &Arc<str>, dialect: Dialect) -> Result<(), DeclarationError> {
     let why = match dialect {
         _ if name.is_empty() => "it is empty",
-        _ if name.contains('\0') => "it has a NUL in it",
-        // A longer name would be cut off by the server, and could then name another table.
-        Dialect::Postgres if name.len() > 63 => "it has more than 63 bytes",
+        _ if name.contains('\0') => "it contains a NUL character",
+        // The server would truncate a longer name, which could then refer to another table.
+        Dialect::Postgres if name.len() > 63 => "it is longer than 63 bytes",
         Dialect::MySql | Dialect::MariaDb if name.chars().count() > 64 => {
-            "it has more than 64 characters"
+            "it is longer than 64 characters"
         }
         _ => return Ok(()),
     };
@@ -440,9 +441,9 @@ mod tests {
         let empty = Table::new("", "id").validate(Dialect::Postgres);
         assert_eq!(
             empty.unwrap_err().to_string(),
-            "`` is no identifier of postgres: it is empty"
+            "`` is not a valid postgres identifier: it is empty"
         );
-        // "ä" has two bytes: PostgreSQL counts bytes, MySQL characters.
+        // "ä" is two bytes long. PostgreSQL limits bytes, and MySQL limits characters.
         let long: String = "ä".repeat(32);
         assert!(
             Table::new(&*long, "id")
@@ -453,12 +454,12 @@ mod tests {
         let twice = Table::new("job", "id").priority("n").attempt("n");
         assert_eq!(
             twice.validate(Dialect::Postgres).unwrap_err().to_string(),
-            "the column `n` is both priority and attempt"
+            "column `n` is declared as both priority and attempt"
         );
         let dead = Table::new("job", "id").dead_letter_group("dead");
         assert_eq!(
             dead.validate(Dialect::Postgres).unwrap_err().to_string(),
-            "a dead letter group needs a column `group`"
+            "a dead-letter group requires a column with the role `group`"
         );
     }
 }

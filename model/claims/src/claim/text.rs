@@ -1,4 +1,4 @@
-//! Writing SQL texts: identifiers quoted, arguments numbered.
+//! A small SQL writer that quotes identifiers and tracks placeholders.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -8,51 +8,53 @@ use super::table::TimestampType;
 use super::token::Token;
 use rowlock_model::{Dialect, Value};
 
-/// What is put in place of a placeholder.
+/// The meaning of a statement parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Arg {
-    /// The host's clock.
+    /// The host's current time.
     Now,
-    /// The end of the lease that is being taken or extended.
+    /// The expiry of the lease being acquired or renewed.
     Expiry,
-    /// The length of the lease, an interval.
+    /// The lease duration, as an interval.
     Lease,
-    /// The length of the lease in microseconds, a number.
+    /// The lease duration, in microseconds.
     LeaseMicros,
-    /// The group of the claimer.
+    /// The claimer's group.
     Group,
-    /// How many rows at most.
+    /// The maximum number of rows.
     Limit,
     /// The row's id.
     Id,
-    /// The end of the lease that is held.
+    /// The expiry of the lease that is currently held.
     HeldExpiry,
-    /// The fencing number that is held.
+    /// The fencing token that is currently held.
     Fence,
-    /// When the row is due again.
+    /// The time at which the row is due again.
     RetryAt,
-    /// How long until the row is due again, an interval.
+    /// The retry delay, as an interval.
     RetryIn,
-    /// How long until the row is due again in microseconds, a number.
+    /// The retry delay, in microseconds.
     RetryMicros,
-    /// The group of dead letters.
+    /// The dead-letter group.
     DeadGroup,
-    /// The text of an advisory key.
+    /// The advisory key.
     Key,
-    /// The text that a FIFO queue locks.
+    /// The lock key of a FIFO queue.
     QueueKey,
 }
 
-/// A statement text with what its placeholders stand for, in their order.
+/// A SQL statement and the meaning of each of its placeholders, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Statement {
     sql: Arc<str>,
     args: Vec<Arg>,
-    /// Where the number of rows belongs, for texts that have it in them; see [`Writer::limit`].
+    /// The byte offset at which to insert the row limit, if it is part of the text; see
+    /// [`SqlWriter::limit`].
     limit_at: Option<usize>,
 }
 
-/// The values for one execution. What a statement does not use may be left at its default.
+/// The parameter values for one execution. Fields that a statement does not use can keep their
+/// defaults.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Params {
     pub(super) timestamp_type: TimestampType,
@@ -78,7 +80,7 @@ impl Params {
         }
     }
 
-    /// Sets what depends on the kind of a settlement.
+    /// Sets the retry delay from the settlement, if it has one.
     pub(super) fn set_retry_delay(&mut self, settlement: Settlement) {
         if let Settlement::RetryAfter(delay) = settlement {
             self.retry_in_micros = i64::try_from(delay.as_micros()).unwrap_or(i64::MAX / 2);
@@ -117,7 +119,7 @@ impl Params {
 }
 
 impl Statement {
-    /// The text for these values.
+    /// Returns the SQL text for these values.
     pub(super) fn text(&self, values: &Params) -> Cow<'_, str> {
         match self.limit_at {
             None => Cow::Borrowed(&self.sql),
@@ -128,24 +130,24 @@ impl Statement {
         }
     }
 
-    /// The arguments in the order of the placeholders.
+    /// Returns the arguments in placeholder order.
     pub(super) fn bind(&self, values: &Params) -> Vec<Value> {
         self.args.iter().map(|arg| values.get(*arg)).collect()
     }
 }
 
-/// A statement for so many rows, named by their ids. For MySQL, MariaDB and SQLite, whose placeholders have no
-/// numbers.
+/// A statement on a variable number of rows, identified by id. Only for MySQL, MariaDB and SQLite,
+/// whose placeholders are not numbered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct IdListStatement {
-    /// The text up to the id column of a condition, that included.
+    /// The text up to and including the id column in the predicate.
     pub(super) before: Statement,
-    /// The rest of the conditions.
+    /// The remaining predicates.
     pub(super) after: Statement,
 }
 
 impl IdListStatement {
-    /// The text for so many rows.
+    /// Returns the SQL text for `rows` ids.
     pub(super) fn sql(&self, rows: usize) -> String {
         let (before, after) = (&self.before.sql, &self.after.sql);
         match rows {
@@ -154,7 +156,7 @@ impl IdListStatement {
         }
     }
 
-    /// The arguments for these rows.
+    /// Returns the arguments for the given ids.
     pub(super) fn bind(&self, values: &Params, ids: impl Iterator<Item = Value>) -> Vec<Value> {
         let mut args = self.before.bind(values);
         args.extend(ids);
@@ -163,7 +165,7 @@ impl IdListStatement {
     }
 }
 
-/// A text in the making.
+/// Builds the text of a statement incrementally.
 #[derive(Debug)]
 pub(super) struct SqlWriter {
     dialect: Dialect,
@@ -182,13 +184,13 @@ impl SqlWriter {
         }
     }
 
-    /// Words of SQL, as they are.
+    /// Appends SQL text verbatim.
     pub(super) fn raw(&mut self, words: &str) -> &mut SqlWriter {
         self.sql.push_str(words);
         self
     }
 
-    /// A quoted identifier.
+    /// Appends a quoted identifier.
     pub(super) fn ident(&mut self, name: &str) -> &mut SqlWriter {
         let quote = match self.dialect {
             Dialect::Postgres | Dialect::Sqlite => '"',
@@ -205,13 +207,13 @@ impl SqlWriter {
         self
     }
 
-    /// A text as a literal. The caller makes sure that it has no backslash on MySQL and MariaDB,
-    /// where that is an escape.
+    /// Appends a string literal. On MySQL and MariaDB the caller must ensure that it contains no
+    /// backslash, which is an escape character there.
     pub(super) fn literal(&mut self, text: &str) -> &mut SqlWriter {
         self.raw("'").raw(&text.replace('\'', "''")).raw("'")
     }
 
-    /// A column of the alias `alias`.
+    /// Appends a column name, qualified with `alias` unless that is empty.
     pub(super) fn column(&mut self, alias: &str, name: &str) -> &mut SqlWriter {
         if !alias.is_empty() {
             self.raw(alias).raw(".");
@@ -219,7 +221,8 @@ impl SqlWriter {
         self.ident(name)
     }
 
-    /// A placeholder. PostgreSQL numbers them: the same argument is sent once.
+    /// Appends a placeholder. PostgreSQL's placeholders are numbered, so a repeated argument is
+    /// sent only once.
     pub(super) fn arg(&mut self, arg: Arg) -> &mut SqlWriter {
         if self.dialect != Dialect::Postgres {
             self.args.push(arg);
@@ -234,9 +237,9 @@ impl SqlWriter {
         self
     }
 
-    /// `LIMIT` and how many rows. On PostgreSQL the number is part of the text: with a placeholder the
-    /// server expects a tenth of the table, finds such a plan dear, and plans every claim anew, which
-    /// takes longer than the claim.
+    /// Appends the `LIMIT` clause. On PostgreSQL the limit is inlined. With a placeholder, the
+    /// planner assumes a tenth of the table, finds the generic plan too expensive, and re-plans
+    /// every claim, which takes longer than the claim itself.
     pub(super) fn limit(&mut self) -> &mut SqlWriter {
         self.raw(" LIMIT ");
         if self.dialect != Dialect::Postgres {
@@ -246,7 +249,7 @@ impl SqlWriter {
         self
     }
 
-    /// Items with `separator` between them.
+    /// Appends `items`, separated by `separator`.
     pub(super) fn list<T>(
         &mut self,
         separator: &str,
@@ -262,7 +265,7 @@ impl SqlWriter {
         self
     }
 
-    /// The finished statement.
+    /// Returns the finished statement.
     pub(super) fn finish(self) -> Statement {
         Statement {
             sql: self.sql.into(),

@@ -1,4 +1,4 @@
-//! Which servers the claim forms run on.
+//! Minimum server versions for the claim strategies.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,14 +8,14 @@ use super::pool::Pool;
 use super::table::ClaimStrategy;
 use rowlock_model::{Dialect, Host, Session, Value};
 
-/// The version of a server: its leading numbers.
+/// The numeric part of a server's version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Version {
-    /// First number.
+    /// The major version.
     pub major: u32,
-    /// Second number; 0 if there is none.
+    /// The minor version, or 0 if absent.
     pub minor: u32,
-    /// Third number; 0 if there is none.
+    /// The patch version, or 0 if absent.
     pub patch: u32,
 }
 
@@ -28,16 +28,16 @@ impl Version {
         }
     }
 
-    /// The oldest server on which a form runs.
+    /// Returns the oldest server version that supports a strategy.
     fn minimum(dialect: Dialect, form: ClaimStrategy) -> Version {
         match (dialect, form) {
-            // hashtextextended; SKIP LOCKED is older.
+            // Needs hashtextextended, which is newer than SKIP LOCKED.
             (Dialect::Postgres, ClaimStrategy::Advisory) => Version::new(11, 0, 0),
             (Dialect::Postgres, _) => Version::new(9, 5, 0),
-            // SKIP LOCKED.
+            // Needs SKIP LOCKED.
             (Dialect::MySql, _) => Version::new(8, 0, 1),
             (Dialect::MariaDb, _) => Version::new(10, 6, 0),
-            // UPDATE .. RETURNING.
+            // Needs UPDATE .. RETURNING.
             (Dialect::Sqlite, _) => Version::new(3, 35, 0),
         }
     }
@@ -49,16 +49,16 @@ impl fmt::Display for Version {
     }
 }
 
-/// A text does not begin with a number.
+/// The error returned when a version string does not start with a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a version")]
+#[error("invalid version string")]
 pub struct ParseVersionError;
 
 impl FromStr for Version {
     type Err = ParseVersionError;
 
-    /// From what a server says: `10.11.14-MariaDB-0+deb12u2`, `8.0.36-log`, `15.18 (Debian ..)`. An
-    /// old prefix of MariaDB for clients that expect 5.5 is skipped.
+    /// Parses a version as a server reports it, such as `10.11.14-MariaDB-0+deb12u2`, `8.0.36-log`
+    /// or `15.18 (Debian ..)`. Skips the `5.5.5-` prefix that MariaDB adds for old clients.
     fn from_str(text: &str) -> Result<Version, ParseVersionError> {
         let text = match text.strip_prefix("5.5.5-") {
             Some(rest) if rest.contains("MariaDB") => rest,
@@ -75,11 +75,13 @@ impl FromStr for Version {
     }
 }
 
-/// Asks the server for its version; a service does that once, before it opens a queue.
+/// Queries the server's version and checks that it supports the claim strategy. Call this once
+/// before opening a queue.
 ///
 /// # Errors
-/// [`ClaimError::ServerTooOld`]: MySQL before 8.0.1 and MariaDB before 10.6 (no `SKIP LOCKED`),
-/// PostgreSQL before 9.5 (advisory form: 11), SQLite before 3.35.
+/// Returns [`ClaimError::ServerTooOld`] for MySQL before 8.0.1 and MariaDB before 10.6 (no
+/// `SKIP LOCKED`), PostgreSQL before 9.5 (before 11 for the advisory strategy), and SQLite before
+/// 3.35.
 pub async fn check_server<H: Host>(
     pool: &Pool<H>,
     dialect: Dialect,
@@ -96,7 +98,7 @@ pub async fn check_server<H: Host>(
     session.put_back();
     let text = reply.scalar().and_then(Value::as_str).unwrap_or_default();
     let found: Version = text.parse().map_err(|_| {
-        ClaimError::InvalidData(format!("`{text}` is no version of a server").into())
+        ClaimError::InvalidData(format!("`{text}` is not a valid server version").into())
     })?;
     let floor = Version::minimum(dialect, form);
     match found >= floor {

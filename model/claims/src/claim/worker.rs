@@ -1,4 +1,4 @@
-//! Rounds of a worker: claim, handle, settle.
+//! Worker loops. Each round claims jobs, runs a handler on them and settles them.
 
 use std::future::Future;
 
@@ -9,32 +9,33 @@ use super::row_lock::RowLock;
 use super::settle::{Job, Settlement};
 use rowlock_model::Host;
 
-/// What is done for a job.
+/// Processes claimed jobs.
 pub trait Handler: Send + Sync {
-    /// Does the work, and says what becomes of the row. May run more than once for one row.
+    /// Processes a job and returns how to settle it. May be called more than once for the same row.
     fn handle(&self, job: &Job) -> impl Future<Output = Settlement> + Send;
 }
 
-/// The handler that does nothing and says the same about every job.
+/// A handler that does no work and settles every job the same way.
 impl Handler for Settlement {
     async fn handle(&self, _job: &Job) -> Settlement {
         *self
     }
 }
 
-/// What became of the rows of a round.
+/// Counts of the jobs processed in one round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RoundStats {
-    /// Rows taken into work.
+    /// The number of rows claimed.
     pub claimed: u32,
-    /// Of them, settled as the handler said.
+    /// The number of rows settled as the handler requested.
     pub settled: u32,
-    /// Of them, lost to somebody else, or to an outcome that is not known: perhaps delivered again.
+    /// The number of rows that were lost to another worker or whose outcome is unknown. They may be
+    /// redelivered.
     pub redelivered: u32,
 }
 
 impl RoundStats {
-    /// Counts how a settlement ended; errors that tell of more than one row are passed on.
+    /// Records the result of settling `rows` rows. Returns the error if it is unrecoverable.
     fn record(&mut self, rows: u32, result: Result<(), ClaimError>) -> Result<(), ClaimError> {
         match result {
             Ok(()) => self.settled += rows,
@@ -45,10 +46,10 @@ impl RoundStats {
     }
 }
 
-/// One round of a worker of the lease form: at most `limit` rows, one after the other.
+/// Runs one round on a lease queue: claims up to `limit` rows and processes them in order.
 ///
 /// # Errors
-/// The claim failed, or the table is not as described. What was claimed is given back.
+/// Fails if the claim fails or the table does not match its declaration. Claimed rows are released.
 pub async fn lease_round<H: Host>(
     queue: &Lease<H>,
     limit: u32,
@@ -64,11 +65,11 @@ pub async fn lease_round<H: Host>(
     Ok(round)
 }
 
-/// One round of a worker of the row-lock form: at most `limit` rows, one after the other, committed
-/// together.
+/// Runs one round on a row-lock queue: claims up to `limit` rows, processes them in order and
+/// commits them together.
 ///
 /// # Errors
-/// The claim failed, or the table is not as described. What was claimed is free again.
+/// Fails if the claim fails or the table does not match its declaration. Claimed rows are released.
 pub async fn row_lock_round<H: Host>(
     queue: &RowLock<H>,
     limit: u32,
@@ -91,10 +92,10 @@ pub async fn row_lock_round<H: Host>(
     Ok(round)
 }
 
-/// One round of a worker of the advisory form: at most `limit` rows, one after the other.
+/// Runs one round on an advisory queue: claims up to `limit` rows and processes them in order.
 ///
 /// # Errors
-/// The claim failed, or the table is not as described. What was claimed is given back.
+/// Fails if the claim fails or the table does not match its declaration. Claimed rows are released.
 pub async fn advisory_round<H: Host>(
     queue: &Advisory<H>,
     limit: u32,

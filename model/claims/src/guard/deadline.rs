@@ -1,9 +1,9 @@
-//! How long an acquisition may wait.
+//! The timeout for acquiring a guard.
 
 use super::error::GuardError;
 
-/// How long the guard waits for its lock, in whole milliseconds, rounded up. Never 0, which means
-/// *for ever* to the server.
+/// How long the guard waits for its lock, rounded up to whole milliseconds. Never 0, which the
+/// server treats as no timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Deadline(u32);
 
@@ -15,23 +15,25 @@ impl Default for Deadline {
 }
 
 impl Deadline {
-    /// The shortest, in seconds.
+    /// The minimum, in seconds.
     pub const MIN_SECONDS: f64 = 0.001;
-    /// The longest, in seconds.
+    /// The maximum, in seconds.
     pub const MAX_SECONDS: f64 = 300.0;
 
-    /// `seconds`, from 0.001 to 300 inclusive.
+    /// Creates a deadline from `seconds`, which must be between 0.001 and 300 inclusive.
     ///
     /// # Errors
-    /// [`GuardError::Deadline`]: outside of that, or no number. No connection is opened for it.
+    /// Returns [`GuardError::Deadline`] if the value is out of range or NaN. No connection is
+    /// opened.
     pub fn from_seconds(seconds: f64) -> Result<Deadline, GuardError> {
-        // Not a number is in no range.
+        // This also rejects NaN, which no range contains.
         if !(Self::MIN_SECONDS..=Self::MAX_SECONDS).contains(&seconds) {
             return Err(GuardError::Deadline);
         }
         let exact = seconds * 1000.0;
         let rounded = exact.round();
-        // What is a whole number of milliseconds in decimals may be a hair above it in binary.
+        // A whole number of milliseconds in decimal can be slightly larger in binary floating
+        // point.
         let millis = match (exact - rounded).abs() < 1e-9 * rounded.max(1.0) {
             true => rounded,
             false => exact.ceil(),
@@ -39,12 +41,12 @@ impl Deadline {
         Ok(Deadline(millis as u32))
     }
 
-    /// In milliseconds.
+    /// Returns the deadline in milliseconds.
     pub fn millis(self) -> u32 {
         self.0
     }
 
-    /// Rounded down, for checkers: what is below a millisecond becomes 0.
+    /// Rounds down, so that less than a millisecond becomes 0. Used only by a mutation.
     pub(super) fn floored(seconds: f64) -> Deadline {
         Deadline((seconds * 1000.0).floor() as u32)
     }
@@ -83,6 +85,6 @@ mod tests {
         ] {
             assert_eq!(Deadline::from_seconds(seconds), Err(GuardError::Deadline));
         }
-        assert_eq!(Deadline::floored(0.0005).millis(), 0, "the mistake");
+        assert_eq!(Deadline::floored(0.0005).millis(), 0, "the injected bug");
     }
 }

@@ -1,5 +1,5 @@
-//! How the guard fails. The texts are fixed; what the server or the network said comes as a cause,
-//! in which secrets are masked.
+//! Guard errors. Their messages are fixed; text from the server or network is attached as a cause,
+//! with secrets masked.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,28 +7,28 @@ use std::sync::Arc;
 use super::redact::Secrets;
 use rowlock_model::DbError;
 
-/// Why the guard refused.
+/// An error from acquiring, verifying or releasing a guard.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GuardError {
     /// The deadline is out of range. No connection was opened.
-    #[error("the deadline of the write guard must be from 0.001 to 300 seconds")]
+    #[error("the write guard's deadline must be between 0.001 and 300 seconds")]
     Deadline,
     /// Another writer held the configuration until the deadline.
     #[error("another writer holds the configuration")]
     Contention(#[source] Cause),
-    /// The guard could not be had, for another reason than another writer.
+    /// The guard could not be acquired, for a reason other than contention.
     #[error("the write guard is not available")]
     Unavailable(#[source] Cause),
-    /// The guard is not held any more, or that it is could not be proved.
+    /// The guard was lost, or its ownership could not be verified.
     #[error("the write guard is not held")]
     Ownership(#[source] Cause),
-    /// The guard was not given back in good order: whether it was held until the end is not known.
-    #[error("the release of the write guard is not confirmed")]
+    /// The guard was not released cleanly, so it may not have been held until the end.
+    #[error("the release of the write guard was not confirmed")]
     Release(#[source] Cause),
 }
 
-/// What lay behind an error, outermost first, with secrets masked.
+/// The chain of causes of an error, outermost first, with secrets masked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {
     text: Arc<str>,
@@ -36,7 +36,7 @@ pub struct Cause {
 }
 
 impl Cause {
-    /// A cause in our own words.
+    /// Creates a cause with a fixed message.
     pub(super) fn fixed(text: &'static str) -> Cause {
         Cause {
             text: text.into(),
@@ -44,7 +44,7 @@ impl Cause {
         }
     }
 
-    /// What the database said. Its DETAIL is a cause of its own.
+    /// Creates a cause from a database error. Its DETAIL becomes a nested cause.
     pub(super) fn from_db_error(error: &DbError, secrets: &Secrets) -> Cause {
         let detail = error.detail.as_ref().map(|detail| {
             Arc::new(Cause {
@@ -58,7 +58,7 @@ impl Cause {
         }
     }
 
-    /// Rebuilds the chain of any error, with nothing of the original left but masked texts.
+    /// Copies the source chain of any error, keeping only the masked messages.
     pub fn from_error_chain(error: &(dyn std::error::Error + 'static), secrets: &Secrets) -> Cause {
         Cause {
             text: secrets.mask(&error.to_string()).into(),

@@ -1,20 +1,21 @@
-//! The key of a configuration.
+//! Derivation of a configuration's advisory lock key.
 
 use sha2::{Digest, Sha256};
 
-/// What stands in front of the configuration id when it is hashed.
+/// The prefix that is hashed together with the configuration id.
 const PREFIX: &str = "infrahub-sync:apply:v1:";
 
-/// The advisory key of a configuration: the first eight bytes of the SHA-256 of a prefix and the
-/// configuration's id, as a big-endian signed number. All versions of a configuration share it.
+/// The advisory lock key of a configuration: the first eight bytes of the SHA-256 of a prefix and
+/// the configuration id, as a big-endian signed integer. All versions of a configuration share the
+/// key.
 ///
-/// Every participant must derive it in this way; writers with different keys do not exclude each
-/// other.
+/// Every writer must derive the key this way, because writers with different keys do not exclude
+/// each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Key(i64);
 
 impl Key {
-    /// The key of the configuration `id`.
+    /// Derives the key of configuration `id`.
     pub fn from_id(id: &str) -> Key {
         let mut hash = Sha256::new();
         hash.update(PREFIX.as_bytes());
@@ -24,17 +25,18 @@ impl Key {
         Key(i64::from_be_bytes([a, b, c, d, e, f, g, h]))
     }
 
-    /// The same bytes read in the wrong order, for checkers.
+    /// Returns the key in the wrong byte order. Used only by a mutation.
     pub(super) fn swapped(self) -> Key {
         Key(self.0.swap_bytes())
     }
 
-    /// As the lock functions take it (`bigint`).
+    /// Returns the key as the `bigint` that the lock functions take.
     pub fn value(self) -> i64 {
         self.0
     }
 
-    /// As `pg_locks` shows it: `classid` is the high half, `objid` the low half, both unsigned.
+    /// Returns the key as `pg_locks` shows it: the high half (`classid`) and the low half
+    /// (`objid`), both unsigned.
     pub fn halves(self) -> (u32, u32) {
         let bits = self.0.cast_unsigned();
         ((bits >> 32) as u32, bits as u32)

@@ -1,4 +1,4 @@
-//! Taking, proving and giving back the lock.
+//! Acquiring, verifying and releasing the guard's advisory lock.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -17,37 +17,37 @@ const CHECK_OWNERSHIP: &str = "SELECT pg_backend_pid() AS pid, EXISTS (SELECT 1 
      AND classid::bigint = $1 AND objid::bigint = $2 AND objsubid = 1) AS held";
 const UNLOCK: &str = "SELECT pg_advisory_unlock($1) AS unlocked, pg_backend_pid() AS pid";
 
-/// The settings of a guard.
+/// Options for a guard.
 #[derive(Clone, Debug, Default)]
 pub struct GuardOptions {
-    /// How long the lock is waited for.
+    /// How long to wait for the lock.
     pub deadline: Deadline,
-    /// What errors must not show.
+    /// The secrets to mask in error messages.
     pub secrets: Secrets,
-    /// A deliberate mistake, for checkers only.
+    /// A bug to inject. For testing only.
     pub mutation: Option<Mutation>,
 }
 
-/// Where a guard is in its life. It never goes back.
+/// The lifecycle state of a guard. A released or retired guard cannot be held again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// The lock was had, and nothing says that it is lost.
+    /// The lock was acquired and is not known to be lost.
     Held,
-    /// Given back in good order.
+    /// The lock was released cleanly.
     Released,
-    /// Given up: the connection is closed, and whatever was locked on it is free.
+    /// The guard was abandoned: its connection is closed, which frees all its locks.
     Retired,
 }
 
-/// A configuration's write lock, on a connection of its own in autocommit.
+/// The write lock on a configuration, held on a dedicated connection in autocommit mode.
 ///
-/// Dropping it closes the connection, and so gives the lock back without confirmation. That is also
-/// what the cancellation of any of its calls leaves behind: the lock is never held by a connection
-/// that nobody has.
+/// Dropping the guard closes the connection, which releases the lock without confirmation.
+/// Canceling any of its methods has the same effect, so the lock never stays on an orphaned
+/// connection.
 pub struct Guard<S: Session> {
-    /// Present while held, and not during a call.
+    /// The connection. `None` during a call and once the guard is not held.
     session: Option<S>,
-    /// The server process that the lock was taken in.
+    /// The PID of the backend that acquired the lock.
     pid: Value,
     key: Key,
     state: State,
@@ -65,11 +65,11 @@ impl<S: Session> std::fmt::Debug for Guard<S> {
 }
 
 impl<S: Session> Guard<S> {
-    /// Opens a connection and takes the lock of the configuration `id` on it.
+    /// Opens a connection and acquires the lock for configuration `id` on it.
     ///
     /// # Errors
-    /// [`GuardError::Contention`] after the deadline, [`GuardError::Unavailable`] otherwise. The
-    /// connection is closed.
+    /// Returns [`GuardError::Contention`] if the deadline passes, and [`GuardError::Unavailable`]
+    /// for any other failure. The connection is closed in both cases.
     pub async fn acquire<H: Host<Session = S>>(
         host: &H,
         id: &str,
@@ -85,10 +85,11 @@ impl<S: Session> Guard<S> {
         }
     }
 
-    /// Takes the lock on a connection that serves nothing else, outside of a transaction.
+    /// Acquires the lock on an existing connection, which must be dedicated to the guard and not in
+    /// a transaction.
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire).
+    /// Same as [`acquire`](Self::acquire).
     pub async fn acquire_on<H: Host>(
         host: &H,
         mut session: S,
@@ -110,18 +111,18 @@ impl<S: Session> Guard<S> {
                 options,
             }),
             Err(error) => {
-                // Whatever closing answers: the first error says what happened.
+                // Ignore errors from closing: the original error is the one to report.
                 let _ = session.close().await;
                 Err(error)
             }
         }
     }
 
-    /// Proves that the lock is held: by this session, which has kept its server process, and not by
-    /// taking it again. Any doubt retires the guard.
+    /// Verifies, without acquiring the lock again, that this session still holds it and still has
+    /// the same backend. Any failure retires the guard.
     ///
     /// # Errors
-    /// [`GuardError::Ownership`], now and from now on.
+    /// Returns [`GuardError::Ownership`], as do all later calls.
     pub async fn require_ownership<H: Host>(&mut self, host: &H) -> Result<(), GuardError> {
         let lost = |cause| Err(GuardError::Ownership(cause));
         let Some(mut session) = self.take_session() else {
@@ -137,10 +138,10 @@ impl<S: Session> Guard<S> {
                     return Ok(());
                 }
                 Some((pid, _)) if !self.is_same_backend(pid) => {
-                    Cause::fixed("the session has another server process than before")
+                    Cause::fixed("the session's backend process has changed")
                 }
-                Some(_) => Cause::fixed("the server does not show the lock"),
-                None => Cause::fixed("the server's answer has another shape"),
+                Some(_) => Cause::fixed("the server does not show the lock as held"),
+                None => Cause::fixed("the server returned an unexpected result"),
             },
             Err(error) => Cause::from_db_error(&error, &self.options.secrets),
         };
@@ -148,11 +149,11 @@ impl<S: Session> Guard<S> {
         lost(cause)
     }
 
-    /// Gives the lock back and closes the connection. Twice is once.
+    /// Releases the lock and closes the connection. This is idempotent.
     ///
     /// # Errors
-    /// [`GuardError::Release`]: the server did not confirm that this session held it, or closing
-    /// failed, or the guard was retired before. It stays so.
+    /// Returns [`GuardError::Release`] if the server does not confirm that this session held the
+    /// lock, closing fails, or the guard was already retired. Later calls also fail.
     pub async fn release<H: Host>(&mut self, host: &H) -> Result<(), GuardError> {
         let unconfirmed = |cause| Err(GuardError::Release(cause));
         if self.state == State::Released {
@@ -168,10 +169,10 @@ impl<S: Session> Guard<S> {
         let failure = match result {
             Ok(reply) => match (reply.first("unlocked"), reply.first("pid")) {
                 (Some(Value::Bool(true)), Some(pid)) if *pid == self.pid => None,
-                (Some(Value::Bool(true)), Some(_)) => Some(Cause::fixed(
-                    "the session has another server process than before",
-                )),
-                _ => Some(Cause::fixed("the lock was not held any more")),
+                (Some(Value::Bool(true)), Some(_)) => {
+                    Some(Cause::fixed("the session's backend process has changed"))
+                }
+                _ => Some(Cause::fixed("the lock was no longer held")),
             },
             Err(error) => Some(Cause::from_db_error(&error, &self.options.secrets)),
         };
@@ -187,16 +188,16 @@ impl<S: Session> Guard<S> {
         }
     }
 
-    /// Closes the connection without unlocking. For failures, whose own error is what counts: this
-    /// one tells nothing of its own.
+    /// Closes the connection without unlocking. Intended for error paths, so it reports no error of
+    /// its own.
     pub async fn retire(&mut self) {
         if let Some(session) = self.take_session() {
             let _ = session.close().await;
         }
     }
 
-    /// The connection, for one call: until that call has put it back the guard is retired, so that
-    /// its cancellation leaves it so.
+    /// Takes the connection for one call. The guard counts as retired until the call puts it back,
+    /// so cancellation leaves it retired.
     fn take_session(&mut self) -> Option<S> {
         if self.state != State::Held {
             return None;
@@ -207,8 +208,8 @@ impl<S: Session> Guard<S> {
 
     fn not_held_cause(&self) -> Cause {
         Cause::fixed(match self.state {
-            State::Released => "it was given back before",
-            State::Held | State::Retired => "it was given up before",
+            State::Released => "the guard was already released",
+            State::Held | State::Retired => "the guard was already retired",
         })
     }
 
@@ -221,7 +222,7 @@ impl<S: Session> Guard<S> {
     }
 }
 
-/// The text of the proof.
+/// Returns the SQL of the ownership check.
 fn ownership_check_sql(mutation: Option<Mutation>) -> Arc<str> {
     match mutation {
         Some(Mutation::ProveByLocking) => {
@@ -243,13 +244,13 @@ fn ownership_check_args(key: Key, mutation: Option<Mutation>) -> Vec<Value> {
     vec![Value::Int(high.into()), Value::Int(low.into())]
 }
 
-/// Process and answer of a proof.
+/// Extracts the backend PID and whether the lock is held from the result of an ownership check.
 fn parse_ownership_check(reply: &QueryResult) -> Option<(&Value, bool)> {
     let held = reply.first("held").and_then(Value::as_bool)?;
     Some((reply.first("pid")?, held))
 }
 
-/// The three statements of an acquisition; the server process of the session.
+/// Sets the timeout, acquires the lock and verifies it. Returns the session's backend PID.
 async fn acquire_lock<H: Host, S: Session>(
     host: &H,
     session: &mut S,
@@ -274,7 +275,8 @@ async fn acquire_lock<H: Host, S: Session>(
     host.name_step("lock");
     let locked = session.execute(LOCK, &[Value::Int(key.value())]).await;
     locked.map_err(|error| match (error.class, &*error.code) {
-        // What the server itself says about a lock; not whatever happens to carry that code.
+        // Require both the class and the code, so that only the server's own lock timeout counts as
+        // contention.
         (ErrorClass::Contention, "55P03") => {
             GuardError::Contention(Cause::from_db_error(&error, secrets))
         }
@@ -288,46 +290,46 @@ async fn acquire_lock<H: Host, S: Session>(
     let reply = reply.map_err(unavailable)?;
     match parse_ownership_check(&reply) {
         Some((pid, true)) => Ok(pid.clone()),
-        // A pooler: the lock is on another server process.
+        // Behind a pooler, the lock may be on a different backend.
         _ => Err(GuardError::Unavailable(Cause::fixed(
-            "the server does not show the lock that was just taken",
+            "the server does not show the lock that was just acquired",
         ))),
     }
 }
 
-/// What is done while a guard is held.
+/// The work to run while a guard is held.
 pub trait GuardedWork<S: Session>: Send {
-    /// What it gives.
+    /// The result of the work.
     type Output: Send;
-    /// How it fails.
+    /// The error type of the work.
     type Error: Send;
 
-    /// Does it. The guard is there to be proved.
+    /// Runs the work. Use `guard` to verify ownership along the way.
     fn run(
         &mut self,
         guard: &mut Guard<S>,
     ) -> impl Future<Output = Result<Self::Output, Self::Error>> + Send;
 }
 
-/// How something under a guard failed.
+/// An error from running work under a guard.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GuardedError<E> {
-    /// The guard was not had: nothing was done.
+    /// The guard was not acquired, and the work did not run.
     #[error(transparent)]
     NotAcquired(GuardError),
-    /// The body failed, whatever came of the guard then.
+    /// The work failed. The guard may or may not have been held throughout.
     #[error("the guarded work failed")]
     Body(E),
-    /// The body was done, but not certainly under the guard until its end.
+    /// The work completed, but the guard may have been lost before it finished.
     #[error(transparent)]
     Unconfirmed(GuardError),
 }
 
-/// Runs `body` under the guard of the configuration `id`.
+/// Runs `body` while holding the guard for configuration `id`.
 ///
 /// # Errors
-/// The body's own error comes first: then the connection is closed, and what that answers is of no
-/// interest. A body that swallowed a failed proof and went on is found out at the release.
+/// An error from the body takes precedence: the connection is then closed, and errors from closing
+/// are ignored. If the body ignores a failed ownership check and continues, the release fails.
 pub async fn guarded<H: Host, B: GuardedWork<H::Session>>(
     host: &H,
     id: &str,

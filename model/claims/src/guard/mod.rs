@@ -1,23 +1,22 @@
-//! The configuration write guard: at most one writer at a time for one configuration.
+//! A write guard: an advisory-lock mutex that allows one writer per configuration at a time.
 //!
-//! A writer holds an advisory lock of PostgreSQL, on a key that follows from the configuration, on a
-//! connection that serves nothing else. Before each operation it proves to itself that it still
-//! holds the lock. What goes to the destination goes through another client, so a lock that is
-//! lost between proof and write is noticed only by the next proof: the outcome is then *ambiguous*,
-//! never quietly a success.
+//! A writer holds a PostgreSQL advisory lock, keyed by the configuration, on a dedicated
+//! connection. Before each operation it verifies that it still holds the lock. Writes to the
+//! destination use a different client, so a lock lost between the check and the write is detected
+//! only by the next check. The outcome is then reported as *ambiguous*, never as a success.
 //!
-//! | question | place |
+//! | Topic | See |
 //! | --- | --- |
-//! | Which key? | [`Key`] |
-//! | How long is the lock waited for? | [`Deadline`] |
-//! | How is it taken, proved, given back? | [`Guard`] |
-//! | What runs under it, and what comes out? | [`apply`], [`sync`], [`Report`] |
-//! | What may an error say? | [`GuardError`], [`Secrets`] |
+//! | The lock key | [`Key`] |
+//! | The lock timeout | [`Deadline`] |
+//! | Acquiring, verifying and releasing the lock | [`Guard`] |
+//! | Running operations under the lock, and their results | [`apply`], [`sync`], [`Report`] |
+//! | Errors and redaction | [`GuardError`], [`Secrets`] |
 //!
-//! The guard needs a connection of its own to the server: through a pooler that shares
-//! connections between transactions it refuses to work, or fails at a proof. It does not reach
-//! beyond one server: after a failover the new one knows nothing of locks on the old one. Other
-//! tools that write to the destination are not excluded.
+//! The guard needs a direct connection to the server. Through a transaction-mode pooler, it fails
+//! either on acquisition or at an ownership check. It covers only one server: after a failover, the
+//! new server does not know the old one's locks. It does not exclude other tools that write to the
+//! destination.
 
 mod deadline;
 mod error;

@@ -1,27 +1,28 @@
-//! Deliberate mistakes in the guard, for checkers.
+//! Known bugs that can be injected into the guard to test the model checker.
 
-/// A mistake that is known from real code. **Never for production.**
+/// A bug seen in real code, injected into the guard on request. **Never use in production.**
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Mutation {
-    /// Round the deadline down: below a millisecond it becomes 0, which is *for ever*.
+    /// Rounds the deadline down. Less than a millisecond becomes 0, which means no timeout.
     FloorDeadline,
-    /// Prove by taking the lock again without waiting: true whenever nobody else has it, so that a
-    /// lost lock is quietly taken anew.
+    /// Checks ownership by trying to lock again. This succeeds whenever no other session holds the
+    /// lock, so a lost lock is silently reacquired.
     ProveByLocking,
-    /// Prove without looking whose lock it is: another session's will do.
+    /// Checks ownership without comparing the backend PID, so another session's lock is accepted.
     ProveWithoutPid,
-    /// Prove without looking at the kind of key: a pair of integers with the same halves will do.
+    /// Checks ownership without comparing the kind of key, so a lock on a pair of integers with the
+    /// same halves is accepted.
     ProveWithoutKind,
-    /// Read the bytes of the key in the other order. Such writers exclude each other, and nobody
-    /// else.
+    /// Reads the key in the wrong byte order. Such writers exclude each other, but not correct
+    /// writers.
     SwappedKey,
-    /// Read the schema before the guard is had: it describes what another writer changes meanwhile.
+    /// Reads the schema before acquiring the guard, so another writer can change it in between.
     SchemaBeforeGuard,
 }
 
 impl Mutation {
-    /// Every mutation with the name that scenario files use.
+    /// All mutations, with their names in scenario files.
     pub const NAMED: [(&'static str, Mutation); 6] = [
         ("floor-deadline", Mutation::FloorDeadline),
         ("prove-by-locking", Mutation::ProveByLocking),

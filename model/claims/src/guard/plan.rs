@@ -1,17 +1,17 @@
-//! What is going to be written.
+//! Plans: ordered lists of writes to a destination.
 
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-/// What an operation does.
+/// The type of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum OperationKind {
-    /// Makes something new.
+    /// Creates an object.
     Create,
-    /// Changes something.
+    /// Modifies an object.
     Update,
-    /// Takes something away. Never carried out: skipped, and recorded as such.
+    /// Deletes an object. Deletes are never executed; they are recorded as skipped.
     Delete,
 }
 
@@ -28,27 +28,28 @@ impl OperationKind {
 /// One write to the destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Names it in records; unique in its plan.
+    /// The operation's name in reports. Must be unique within the plan.
     pub name: Arc<str>,
-    /// What it does.
+    /// The type of the operation.
     pub kind: OperationKind,
-    /// What is written, as the destination takes it.
+    /// The data to write, in the destination's format.
     pub content: Arc<str>,
 }
 
-/// What is going to be written, and against which state it was made.
+/// The operations to apply, and the destination state that they were computed for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The configuration that it belongs to.
+    /// The id of the configuration that the plan belongs to.
     pub configuration: Arc<str>,
-    /// The fingerprint of the destination's schema that it was made for.
+    /// The fingerprint of the destination schema that the plan was computed for.
     pub schema: Arc<str>,
-    /// In this order.
+    /// The operations, in execution order.
     pub operations: Vec<Operation>,
 }
 
 impl Plan {
-    /// The checksum of all of it, in hexadecimal: SHA-256 over every field with its length.
+    /// Returns the plan's checksum in hexadecimal: the SHA-256 of all fields, each prefixed with
+    /// its length.
     pub fn checksum(&self) -> String {
         let mut hash = Sha256::new();
         let mut add = |text: &str| {

@@ -1,17 +1,17 @@
-//! Masking secrets in texts that people will read.
+//! Redaction of secrets in human-readable messages.
 
 use std::sync::Arc;
 
-/// What stands in place of a secret.
+/// The replacement for a secret.
 const MASK: &str = "***";
 
-/// Shorter values are not masked: they would mangle ordinary text.
+/// The minimum length of a secret, in bytes. Masking shorter values would mangle ordinary text.
 const MIN_SECRET_LEN: usize = 4;
 
-/// Values that must not be shown.
+/// A set of values to mask in messages.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secrets {
-    /// Longest first, so that a secret inside another one leaves no rest.
+    /// Sorted longest first, so that a secret that contains another one is masked completely.
     values: Vec<Arc<str>>,
 }
 
@@ -22,12 +22,12 @@ impl std::fmt::Debug for Secrets {
 }
 
 impl Secrets {
-    /// No secrets; passwords in connection strings are masked all the same.
+    /// Creates an empty set. Passwords in connection strings are still masked.
     pub fn none() -> Secrets {
         Secrets::default()
     }
 
-    /// The same secrets and this one. A value of fewer than four bytes is not masked.
+    /// Adds a secret. Values shorter than four bytes are ignored.
     #[must_use]
     pub fn with(mut self, value: &str) -> Secrets {
         if value.len() >= MIN_SECRET_LEN {
@@ -38,8 +38,9 @@ impl Secrets {
         self
     }
 
-    /// The same secrets and the password of a connection string, as written and, in a URL, as it is
-    /// meant: `postgresql://user:secret@host/db`, `host=h password='a b'`.
+    /// Adds the password of a connection string, both as written and unquoted or percent-decoded.
+    /// Supports URLs (`postgresql://user:secret@host/db`) and keyword syntax
+    /// (`host=h password='a b'`).
     #[must_use]
     pub fn with_connection_string(self, connection: &str) -> Secrets {
         let mut secrets = self;
@@ -54,7 +55,8 @@ impl Secrets {
         secrets
     }
 
-    /// The text with every secret masked, and every password in a connection string in it.
+    /// Returns `text` with all secrets masked, including the password of any connection string in
+    /// it.
     pub fn mask(&self, text: &str) -> String {
         let mut masked = String::with_capacity(text.len());
         let mut rest = 0;
@@ -73,7 +75,7 @@ impl Secrets {
     }
 }
 
-/// Where the passwords of connection strings are in a text, in order.
+/// Returns the byte ranges of connection string passwords in `text`, in order.
 fn password_ranges(text: &str) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut from = 0;
@@ -101,7 +103,8 @@ fn password_ranges(text: &str) -> Vec<(usize, usize)> {
     found
 }
 
-/// The password in `user:password@`, if a URL's authority begins at `start`.
+/// Returns the range of the password in `user:password@`, for a URL whose authority begins at
+/// `start`.
 fn url_password_range(text: &str, start: usize) -> Option<(usize, usize)> {
     let authority = &text[start..];
     let end = authority
@@ -112,7 +115,7 @@ fn url_password_range(text: &str, start: usize) -> Option<(usize, usize)> {
     Some((start + colon + 1, start + at))
 }
 
-/// Where the value behind a `password =` begins.
+/// Returns the offset of the value after the first `password =`.
 fn find_keyword(text: &str) -> Option<usize> {
     let lower = text.to_ascii_lowercase();
     let mut from = 0;
@@ -127,7 +130,8 @@ fn find_keyword(text: &str) -> Option<usize> {
     None
 }
 
-/// The value that begins at `start`: quoted, or up to the next blank.
+/// Returns the range of the value at `start`, which is either quoted or ends at whitespace or a
+/// delimiter.
 fn keyword_value_range(text: &str, start: usize) -> (usize, usize) {
     let value = &text[start..];
     let quoted = value.strip_prefix('\'');
@@ -148,7 +152,8 @@ fn keyword_value_range(text: &str, start: usize) -> (usize, usize) {
     (start, start + end)
 }
 
-/// A text with `%41` replaced by what it stands for; as it is if that is no text.
+/// Decodes percent escapes such as `%41`. Returns the input unchanged if the result is not valid
+/// UTF-8.
 fn percent_decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());

@@ -1,4 +1,4 @@
-//! `apply` and `sync`: writing under the guard, and what is known afterwards.
+//! `apply` and `sync`, which write a plan while holding the guard and report the outcome.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -9,160 +9,161 @@ use super::mutation::Mutation;
 use super::plan::{Operation, OperationKind, Plan};
 use rowlock_model::{Host, Session, Value};
 
-/// Where the writes go. It has a client of its own; the guard's connection is never lent to it.
+/// The system that receives the writes. It uses its own client, never the guard's connection.
 pub trait Destination: Send {
-    /// How it refuses. Shown to people, so without secrets.
+    /// The error type. It is shown to users, so it must not contain secrets.
     type Error: std::error::Error + Send + 'static;
 
-    /// The fingerprint of the live schema.
+    /// Returns the fingerprint of the current schema.
     fn schema(&mut self) -> impl Future<Output = Result<Arc<str>, Self::Error>> + Send;
 
-    /// Carries one operation out.
+    /// Executes one operation.
     fn write(
         &mut self,
         operation: &Operation,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
-/// Where plans are made and kept, for [`sync`].
+/// Creates and stores plans for [`sync`].
 pub trait Workspace: Send {
-    /// How it refuses.
+    /// The error type.
     type Error: std::error::Error + Send + 'static;
 
-    /// Makes a plan against this schema.
+    /// Creates a plan for the given schema.
     fn plan(&mut self, schema: &str) -> impl Future<Output = Result<Plan, Self::Error>> + Send;
 
-    /// Publishes the plan, before anything is written.
+    /// Publishes the plan. Called before anything is written.
     fn publish(&mut self, plan: &Plan) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// The checksum of the plan as it was published.
+    /// Returns the checksum of the plan as published.
     fn verify(&mut self, plan: &Plan) -> impl Future<Output = Result<String, Self::Error>> + Send;
 }
 
-/// Where it is written down how far a run came.
+/// Durable storage for the progress of a run.
 pub trait Journal: Send {
-    /// How it refuses.
+    /// The error type.
     type Error: std::error::Error + Send + 'static;
 
-    /// Reserves the one write that a run may do; false if it has been done or is being done. To be
-    /// decided in one transaction of the store, behind a lock on the run's row.
+    /// Reserves the run's single write. Returns false if it is already done or in progress.
+    /// Implementations must decide this in one transaction, holding a lock on the run's row.
     fn reserve(&mut self) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
-    /// Stores what is known so far: before the success, and after every failure.
+    /// Stores the report so far. Called before recording success and after any failure.
     fn checkpoint(
         &mut self,
         report: &Report,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Stores that the run succeeded. Only after the guard is given back.
+    /// Records that the run succeeded. Called only after the guard is released.
     fn succeed(&mut self) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
-/// What the caller has seen and agreed to.
+/// The caller's approval of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Confirmation {
-    /// The configuration that the run is registered for; `None`: it is bound to none.
+    /// The configuration that the run is registered for, if any.
     pub binding: Option<Arc<str>>,
-    /// The checksum of the plan that was looked at ([`apply`]).
+    /// The checksum of the reviewed plan ([`apply`]).
     pub checksum: Option<Arc<str>>,
-    /// Somebody said that a plan which nobody has looked at may be written ([`sync`]).
+    /// Whether an unreviewed plan may be written ([`sync`]).
     pub write: bool,
 }
 
-/// Whether the writes were carried out.
+/// Whether a run's writes were applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// All of them, under the guard until the end.
+    /// All writes were applied, and the guard was held throughout.
     Succeeded,
-    /// None of them.
+    /// No write was applied.
     Failed,
-    /// Perhaps some, or one more than recorded: a person looks at the destination.
+    /// Some writes may have been applied, possibly one more than recorded. An operator must inspect
+    /// the destination.
     Ambiguous,
 }
 
-/// How the run itself ended.
+/// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Execution {
-    /// It came to its end.
+    /// The run completed.
     Completed,
-    /// It stopped before the first write.
+    /// The run stopped before the first write.
     Failed,
-    /// It stopped after the first write was sent.
+    /// The run stopped after the first write was sent.
     Interrupted,
 }
 
-/// The step of a run at which it stopped.
+/// The phase in which a run stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RunPhase {
-    /// Checks before the guard.
+    /// Validating the confirmation, before acquiring the guard.
     Checks,
     /// Reserving the write.
     Reserve,
-    /// Taking the guard.
+    /// Acquiring the guard.
     Acquire,
-    /// Reading the live schema.
+    /// Reading the current schema.
     Schema,
-    /// Making the plan.
+    /// Creating the plan.
     Plan,
-    /// Publishing it.
+    /// Publishing the plan.
     Publish,
-    /// Verifying what was published.
+    /// Verifying the published plan.
     Verify,
-    /// A proof or a write.
+    /// Checking ownership or writing an operation.
     Apply,
-    /// Giving the guard back.
+    /// Releasing the guard.
     Release,
-    /// Storing the last checkpoint or the success.
+    /// Storing the final checkpoint or recording success.
     Record,
 }
 
-/// Why a run is not begun, or not gone on with.
+/// The reason that a run did not start or did not continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
-    /// The run is registered for no configuration, or for another one.
+    /// The run is not registered for this configuration.
     #[error("the run is not bound to this configuration")]
     Binding,
-    /// The plan is not the one that was looked at.
-    #[error("the plan has another checksum than the one that was confirmed")]
+    /// The plan differs from the one that was reviewed.
+    #[error("the plan's checksum differs from the confirmed one")]
     Checksum,
-    /// Nobody confirmed the write.
+    /// The write was not confirmed.
     #[error("the write was not confirmed")]
     Unconfirmed,
-    /// The run has its one write already.
-    #[error("the run has written already, or is about to")]
+    /// The run's single write is already reserved.
+    #[error("the run has already written or is about to write")]
     Reserved,
-    /// The destination is not what the plan was made for.
-    #[error("the schema of the destination is not the one of the plan")]
+    /// The destination's schema differs from the one that the plan was computed for.
+    #[error("the destination's schema does not match the plan")]
     Schema,
-    /// The guard.
+    /// The guard failed.
     #[error(transparent)]
     Guard(#[from] GuardError),
-    /// The destination, the workspace or the journal refused.
-    #[error("the run could not go on")]
+    /// The destination, the workspace or the journal returned an error.
+    #[error("the run could not continue")]
     Other(#[source] Cause),
 }
 
-/// What is known about a run.
+/// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Whether the writes were carried out.
+    /// Whether the writes were applied.
     pub outcome: Outcome,
     /// How the run ended.
     pub execution: Execution,
-    /// Whether a person has to compare the destination with the plan.
+    /// Whether an operator must compare the destination with the plan.
     pub reconciliation_required: bool,
     /// Operations that the destination confirmed.
     pub completed: Vec<Arc<str>>,
-    /// Operations that were not sent: deletes, and those behind the failure.
+    /// Operations that were not sent: deletes, and everything after a failure.
     pub skipped: Vec<Arc<str>>,
-    /// The operation that was sent and not confirmed.
+    /// The operation that was sent but not confirmed, if any.
     pub uncertain: Option<Arc<str>>,
-    /// Where and why it stopped.
+    /// The phase in which the run stopped and the reason, if it did not succeed.
     pub stopped: Option<(RunPhase, RunError)>,
 }
 
-/// The right to write, proved again before every write.
+/// Checks ownership of a guard around each write, and tracks whether any write was sent.
 #[derive(Debug)]
 pub struct Ownership<'a, S: Session> {
     guard: &'a mut Guard<S>,
@@ -170,7 +171,7 @@ pub struct Ownership<'a, S: Session> {
 }
 
 impl<'a, S: Session> Ownership<'a, S> {
-    /// Nothing was sent yet.
+    /// Starts tracking, with no write sent yet.
     pub fn new(guard: &'a mut Guard<S>) -> Ownership<'a, S> {
         Ownership {
             guard,
@@ -178,31 +179,32 @@ impl<'a, S: Session> Ownership<'a, S> {
         }
     }
 
-    /// Proves the guard; only then counts the first write as sent.
+    /// Verifies that the guard is held and, only if so, records that a write is being sent.
     ///
     /// # Errors
-    /// [`GuardError::Ownership`]: do not write.
+    /// Returns [`GuardError::Ownership`] if the check fails. The caller must not write.
     pub async fn before_operation<H: Host>(&mut self, host: &H) -> Result<(), GuardError> {
         self.guard.require_ownership(host).await?;
         self.dispatched = true;
         Ok(())
     }
 
-    /// Proves the guard after the last write.
+    /// Verifies that the guard is still held after the last write.
     ///
     /// # Errors
-    /// [`GuardError::Ownership`]: the last writes were perhaps not under the guard.
+    /// Returns [`GuardError::Ownership`] if the last writes may not have been protected by the
+    /// guard.
     pub async fn after_final_operation<H: Host>(&mut self, host: &H) -> Result<(), GuardError> {
         self.guard.require_ownership(host).await
     }
 
-    /// Whether a write was sent.
+    /// Returns whether any write was sent.
     pub fn dispatched(&self) -> bool {
         self.dispatched
     }
 }
 
-/// A run on its way.
+/// The state of a run in progress.
 struct GuardedRun<'a, H: Host> {
     host: &'a H,
     options: GuardOptions,
@@ -256,7 +258,7 @@ impl<'a, H: Host> GuardedRun<'a, H> {
         schema.map_err(|error| (RunPhase::Schema, self.wrap_error(&error)))
     }
 
-    /// Proves, writes, proves.
+    /// Writes all operations, checking ownership before each one and after the last.
     async fn write_all(
         &mut self,
         guard: &mut Guard<H::Session>,
@@ -302,7 +304,7 @@ impl<'a, H: Host> GuardedRun<'a, H> {
         }
     }
 
-    /// Gives the guard back after success, closes it after a failure.
+    /// Releases the guard after success, or closes its connection after a failure.
     async fn release_guard(
         &self,
         mut guard: Guard<H::Session>,
@@ -320,7 +322,7 @@ impl<'a, H: Host> GuardedRun<'a, H> {
         }
     }
 
-    /// What came out, stored in the journal.
+    /// Builds the final report and stores it in the journal.
     async fn finish(
         mut self,
         result: Result<(), RunFailure>,
@@ -330,7 +332,7 @@ impl<'a, H: Host> GuardedRun<'a, H> {
         let checks = matches!(stopped, Some((RunPhase::Checks | RunPhase::Reserve, _)));
         self.set_outcome(stopped.is_none());
         self.report.stopped = stopped.clone();
-        // A run that was refused before it began has nothing to store.
+        // A run that was rejected before it started has nothing to store.
         if !checks && let Err(error) = journal.checkpoint(&self.report).await {
             stopped.get_or_insert((RunPhase::Record, self.wrap_error(&error)));
         }
@@ -355,7 +357,7 @@ impl<'a, H: Host> GuardedRun<'a, H> {
     }
 }
 
-/// Whether the run may write for this configuration.
+/// Checks that the run is registered for this configuration.
 fn check_binding(confirmation: &Confirmation, configuration: &str) -> Result<(), RunFailure> {
     match confirmation.binding.as_deref() == Some(configuration) {
         true => Ok(()),
@@ -363,10 +365,11 @@ fn check_binding(confirmation: &Confirmation, configuration: &str) -> Result<(),
     }
 }
 
-/// Writes a plan that somebody has looked at: checks, guard, live schema, writes, last proof,
-/// release, record.
+/// Applies a reviewed plan. Validates the confirmation, acquires the guard, checks the current
+/// schema, writes the operations, verifies ownership once more, releases the guard and records the
+/// result.
 ///
-/// A plan that is not the one that was confirmed opens no connection.
+/// No connection is opened if the plan is not the confirmed one.
 pub async fn apply<H: Host>(
     host: &H,
     plan: &Plan,
@@ -404,8 +407,9 @@ pub async fn apply<H: Host>(
     run.finish(result, journal).await
 }
 
-/// Plans and writes in one go, all of it under the guard: schema, plan, publish, verify, writes,
-/// last proof, release, record. Somebody must have confirmed that what nobody looks at is written.
+/// Creates and applies a plan while holding the guard. Reads the schema, then creates, publishes
+/// and verifies the plan, writes it, verifies ownership once more, releases the guard and records
+/// the result. The confirmation must allow writing an unreviewed plan.
 pub async fn sync<H: Host>(
     host: &H,
     configuration: &str,

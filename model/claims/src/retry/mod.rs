@@ -1,14 +1,16 @@
-//! The retry loop around a transaction.
+//! A retry loop for transactions.
 //!
-//! A transaction that lost against another one is run again, all of it, from its first statement.
-//! Three things go wrong in loops that are written by hand, and are taken care of here:
+//! A transaction that fails because of a conflict is run again from its first statement. The loop
+//! handles three things that hand-written loops often get wrong:
 //!
-//! * state that the first attempt left in memory: [`Work::reset`] runs before every attempt;
-//! * an error that the work swallows. What PostgreSQL answers to everything after it (25P02) is not the
-//!   reason, and a `COMMIT` answered by `ROLLBACK` is a failure. The others let the work go on: MySQL and
-//!   MariaDB after a deadlock, in no transaction at all, and after a lock wait timeout (1205) with one
-//!   statement less, half of which would be committed. Such an attempt has failed, whatever the work says;
-//! * a connection lost at `COMMIT`: whether it took effect is not known, and so it is not repeated.
+//! * State left in memory by an earlier attempt: [`TransactionBody::reset`] runs before every
+//!   attempt.
+//! * Errors that the body ignores. PostgreSQL rejects all later statements with 25P02, which hides
+//!   the cause, and turns `COMMIT` into `ROLLBACK`. MySQL and MariaDB let the body continue:
+//!   outside any transaction after a deadlock, and with one statement missing after a lock wait
+//!   timeout (1205), which would commit partial work. The loop treats such an attempt as failed,
+//!   whatever the body returns.
+//! * A connection lost during `COMMIT`: the outcome is unknown, so the transaction is not retried.
 
 use std::future::Future;
 use std::time::Duration;
@@ -17,30 +19,30 @@ use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value,
 };
 
-/// What a transaction does between its begin and its commit.
+/// The code that runs between a transaction's begin and its commit.
 pub trait TransactionBody<S: Session>: Send {
-    /// What it gives to the caller, once committed.
+    /// The value returned to the caller after the commit.
     type Output: Send;
-    /// Why it may refuse by itself.
+    /// The application error with which the body can abort the transaction.
     type Error: Send;
 
-    /// Forgets what an earlier attempt left in memory. Runs before every attempt, the first
-    /// included.
+    /// Clears any state left in memory by an earlier attempt. Called before every attempt,
+    /// including the first.
     fn reset(&mut self);
 
-    /// Runs the statements. Must neither begin nor end the transaction.
+    /// Runs the transaction's statements. Must not begin or end the transaction.
     fn run(
         &mut self,
         session: &mut TrackedSession<'_, S>,
     ) -> impl Future<Output = Result<Self::Output, BodyError<Self::Error>>> + Send;
 }
 
-/// Why the work of a transaction stopped.
+/// The reason that a transaction body stopped early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BodyError<R> {
-    /// A statement was refused.
+    /// A statement failed.
     Database(DbError),
-    /// The work itself refuses; the transaction is rolled back and not repeated.
+    /// The body aborted with an application error. The transaction is rolled back and not retried.
     Application(R),
 }
 
@@ -50,33 +52,34 @@ impl<R> From<DbError> for BodyError<R> {
     }
 }
 
-/// Why a transaction was not committed.
+/// The reason that a transaction was not committed, or is not known to have been.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransactionError<R> {
-    /// Refused by the work itself; rolled back.
-    #[error("refused by the transaction itself")]
+    /// The body aborted with an application error, and the transaction was rolled back.
+    #[error("the transaction was aborted by the application")]
     Application(R),
-    /// Refused by the database, and not because of another transaction; rolled back.
+    /// The database returned an error that is not a retryable conflict, and the transaction was
+    /// rolled back.
     #[error(transparent)]
     Database(DbError),
-    /// Lost against other transactions in every attempt; rolled back. Try later.
+    /// Every attempt failed with a conflict and was rolled back. Try again later.
     #[error("gave up after {attempts} attempts: {last}{}", conflict_detail(last))]
     Exhausted {
-        /// How often it was tried.
+        /// The number of attempts made.
         attempts: u32,
-        /// The last error.
+        /// The error of the last attempt.
         last: DbError,
     },
-    /// The connection was lost at the commit: it is not known whether it took effect.
-    #[error("the connection was lost at the commit, the outcome is not known: {0}")]
+    /// The connection was lost during the commit, which may or may not have taken effect.
+    #[error("the connection was lost during commit and the outcome is unknown: {0}")]
     Ambiguous(DbError),
-    /// A statement had failed, its error was not passed on, and the commit rolled back.
+    /// A statement failed, the body ignored its error, and the commit rolled back.
     #[error("the transaction had failed and was rolled back: {0}")]
     RolledBack(DbError),
 }
 
-/// The DETAIL of a conflict, in which the server says with what. That of a constraint is left out:
-/// it has values in it.
+/// Formats the DETAIL of a conflict error, which identifies the conflict. The DETAIL of other
+/// errors is omitted because it can contain row values.
 fn conflict_detail(error: &DbError) -> String {
     let conflict = matches!(
         error.class,
@@ -88,33 +91,33 @@ fn conflict_detail(error: &DbError) -> String {
     }
 }
 
-/// How often, and after which pauses.
+/// How many times to retry a transaction, and how long to back off between attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// Attempts in all, at least one.
+    /// The total number of attempts, at least one.
     pub attempts: u32,
-    /// The longest pause before the second attempt; it doubles with each further one.
+    /// The maximum backoff before the second attempt. It doubles with each further attempt.
     pub initial_backoff: Duration,
-    /// The longest pause at all.
+    /// The upper limit on any backoff.
     pub max_backoff: Duration,
-    /// Whether a lock that was not to be had in time (`NOWAIT`, lock timeouts) is tried again.
+    /// Whether to retry when a lock is not available in time (`NOWAIT`, lock timeouts).
     pub retry_on_contention: bool,
-    /// A deliberate mistake, for checkers only.
+    /// A bug to inject. For testing only.
     pub mutation: Option<Mutation>,
 }
 
-/// A mistake of retry loops that are written by hand. **Never for production.**
+/// A common bug of hand-written retry loops, injected on request. **Never use in production.**
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Mutation {
-    /// Let the work go on, and commit, after an error with which the attempt was lost.
+    /// Lets the body continue and commit after an error that doomed the attempt.
     ContinueAfterError,
-    /// Believe that `COMMIT` commits, whatever its answer.
+    /// Assumes that `COMMIT` succeeded without checking its command tag.
     IgnoreCommitTag,
 }
 
 impl Mutation {
-    /// Every mutation with the name that scenario files use.
+    /// All mutations, with their names in scenario files.
     pub const NAMED: [(&'static str, Mutation); 2] = [
         ("go-on-after-error", Mutation::ContinueAfterError),
         ("ignore-commit-tag", Mutation::IgnoreCommitTag),
@@ -134,14 +137,16 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// What is repeated on this database: lost races everywhere (40001, 40P01; 1213, 3058, 1020;
-    /// SQLite 517), and where the database has no other word for a writer in the way, that as well.
+    /// Returns the default policy for a database. It always retries conflicts (40001, 40P01; 1213,
+    /// 3058, 1020; SQLite 517). It also retries lock timeouts on databases that report ordinary
+    /// write contention that way.
     ///
     /// | | PostgreSQL | MySQL, MariaDB | SQLite |
     /// | --- | --- | --- | --- |
-    /// | a lock was not to be had in time | 55P03: no, somebody set a limit | 1205: yes | 5, 6: yes |
+    /// | Retries if a lock is not available | no (55P03): the limit was set explicitly | yes (1205) | yes (5, 6) |
     ///
-    /// 1205 undoes the statement only: the loop rolls back before it runs the work again.
+    /// Error 1205 rolls back only the statement, so the loop rolls back the transaction before
+    /// retrying.
     pub fn for_dialect(dialect: Dialect) -> RetryPolicy {
         RetryPolicy {
             retry_on_contention: dialect != Dialect::Postgres,
@@ -149,7 +154,7 @@ impl RetryPolicy {
         }
     }
 
-    /// Whether an attempt that failed with this error may succeed when it is repeated.
+    /// Returns whether an attempt that failed with an error of this class should be retried.
     pub fn should_retry(&self, class: ErrorClass) -> bool {
         match class {
             ErrorClass::Serialization | ErrorClass::Deadlock | ErrorClass::ConnectionLost => true,
@@ -158,8 +163,9 @@ impl RetryPolicy {
         }
     }
 
-    /// The pause after attempt `attempt` (from 1) has failed: exponential, with the upper half of
-    /// it drawn from `random`, so that those who collided do not collide again.
+    /// Returns the backoff after attempt number `attempt` (starting at 1) has failed. It grows
+    /// exponentially, and `random` selects a point in the upper half of the range, so that
+    /// conflicting transactions do not collide again.
     pub fn backoff(&self, attempt: u32, random: u64) -> Duration {
         let doublings = attempt.saturating_sub(1).min(20);
         let longest = self.initial_backoff.saturating_mul(1 << doublings);
@@ -170,14 +176,14 @@ impl RetryPolicy {
     }
 }
 
-/// A session that remembers what went wrong since it was made.
+/// A session wrapper that records the errors of one transaction attempt.
 #[derive(Debug)]
 pub struct TrackedSession<'a, S> {
     session: &'a mut S,
-    /// The last error but for 25P02, which only says that there was one before.
+    /// The last error other than 25P02, which only indicates an earlier error.
     cause: Option<DbError>,
-    /// Not on PostgreSQL, which sees to it: the first error after which the transaction must not be
-    /// committed.
+    /// The first error after which the transaction must not commit. Not used on PostgreSQL, which
+    /// enforces this itself.
     fatal: Option<DbError>,
     mutation: Option<Mutation>,
 }
@@ -206,8 +212,8 @@ impl<'a, S: Session> TrackedSession<'a, S> {
         }
     }
 
-    /// The error with which MySQL or MariaDB has rolled back. There is no transaction any more, and what is
-    /// sent now would be stored by itself.
+    /// Returns the error, if any, with which MySQL or MariaDB rolled back the transaction. Any
+    /// further statement would be autocommitted.
     fn rollback_error(&self) -> Option<DbError> {
         let auto_rollback = matches!(self.dialect(), Dialect::MySql | Dialect::MariaDb);
         let lost = self.fatal.as_ref()?;
@@ -246,22 +252,22 @@ impl<S: Session> Session for TrackedSession<'_, S> {
         result
     }
 
-    /// The session belongs to the loop: nothing is closed.
+    /// Does nothing, because the retry loop owns the session.
     async fn close(self) -> Result<(), DbError> {
         Ok(())
     }
 }
 
-/// How a transaction begins: one message to the server.
+/// The SQL that begins a transaction, sent in one round trip.
 #[derive(Clone, Debug)]
 pub(crate) struct Begin {
     sql: String,
-    /// More than one statement.
+    /// Whether `sql` contains more than one statement.
     is_script: bool,
 }
 
 impl Begin {
-    /// At the session's default level if none is given.
+    /// Builds the SQL for `isolation`, or for the session's default level if that is `None`.
     pub(crate) fn new(dialect: Dialect, isolation: Option<Isolation>) -> Begin {
         let level = isolation.map(|level| level.name().to_uppercase());
         let mut is_script = false;
@@ -273,13 +279,14 @@ impl Begin {
                 is_script = true;
                 format!("SET TRANSACTION ISOLATION LEVEL {level}; START TRANSACTION")
             }
-            // Deferred transactions that write later fail without waiting (SQLITE_BUSY_SNAPSHOT).
+            // A deferred transaction that writes later can fail without waiting
+            // (SQLITE_BUSY_SNAPSHOT).
             (Dialect::Sqlite, _) => "BEGIN IMMEDIATE".to_owned(),
         };
         Begin { sql, is_script }
     }
 
-    /// Begins it.
+    /// Begins the transaction on `session`.
     pub(crate) async fn send<S: Session>(&self, session: &mut S) -> Result<(), DbError> {
         if !self.is_script {
             return session.execute(&self.sql, &[]).await.map(drop);
@@ -291,21 +298,22 @@ impl Begin {
     }
 }
 
-/// How one attempt ended without a commit.
+/// How an attempt ended without a successful commit.
 enum AttemptError<R> {
     Application(R),
-    /// The first error; the transaction is not committed.
+    /// The error that failed the attempt. The transaction is not committed.
     Error(DbError),
-    /// The work said it was done, but the commit rolled back.
+    /// The body succeeded, but the commit rolled back.
     RolledBack(DbError),
     Ambiguous(DbError),
 }
 
-/// Runs `work` in a transaction on `session` until it commits, at `isolation` or the session's
-/// default. A connection lost before the commit is replaced by a new one.
+/// Runs `work` in a transaction on `session`, retrying according to `policy` until it commits. Uses
+/// `isolation`, or the session's default level if that is `None`. A connection that is lost before
+/// the commit is replaced with a new one.
 ///
 /// # Errors
-/// See [`TransactionError`]. No transaction is open on the session afterwards.
+/// See [`TransactionError`]. No transaction is left open on the session.
 pub async fn transaction<H: Host, W: TransactionBody<H::Session>>(
     host: &H,
     session: &mut H::Session,
@@ -349,7 +357,7 @@ pub async fn transaction<H: Host, W: TransactionBody<H::Session>>(
     }
 }
 
-/// One attempt, ended one way or the other.
+/// Runs one attempt, ending with a commit or a rollback.
 async fn run_once<S: Session, W: TransactionBody<S>>(
     session: &mut S,
     policy: &RetryPolicy,
@@ -385,7 +393,7 @@ async fn commit<S: Session, R>(
     match session.execute("COMMIT", &[]).await {
         Ok(reply) if &*reply.tag == "ROLLBACK" && !ignore_tag => {
             Err(AttemptError::RolledBack(cause.unwrap_or_else(|| {
-                DbError::postgres("25P02", "COMMIT was answered by ROLLBACK")
+                DbError::postgres("25P02", "COMMIT returned the command tag ROLLBACK")
             })))
         }
         Ok(_) => Ok(()),
@@ -396,16 +404,16 @@ async fn commit<S: Session, R>(
     }
 }
 
-/// Rolls back, whatever the error was: some errors undo only the statement, and a transaction that
-/// goes on after one of those would commit half of its work. A connection that is lost here was
-/// lost before the commit, which is the same.
+/// Rolls back after any error: some errors undo only the statement, and continuing after them would
+/// commit partial work. Losing the connection here is equivalent to a rollback, because nothing was
+/// committed.
 async fn roll_back<S: Session, R>(session: &mut S, failed: AttemptError<R>) -> AttemptError<R> {
     let lost = |error: &DbError| error.class == ErrorClass::ConnectionLost;
     if matches!(&failed, AttemptError::Error(error) if lost(error)) {
         return failed;
     }
     match (session.execute("ROLLBACK", &[]).await, failed) {
-        // The session must not be used again: let the loop replace it.
+        // The session is unusable. Report the connection error so that the loop replaces it.
         (Err(error), AttemptError::Error(_)) if lost(&error) => AttemptError::Error(error),
         (_, failed) => failed,
     }

@@ -8,7 +8,8 @@ fn serialization() -> DbError {
     )
 }
 
-/// Adds to a balance, and keeps in memory what it did: wrong unless it is reset.
+/// A transaction that adds to a balance and records that in memory, which is only correct if it is
+/// reset between attempts.
 #[derive(Default)]
 struct Deposit {
     resets: u32,
@@ -45,7 +46,7 @@ impl TransactionBody<FakeSession> for Deposit {
 
 type Outcome = Result<Vec<i64>, TransactionError<&'static str>>;
 
-/// Runs a deposit; `fail` may replace the reply to a call.
+/// Runs a deposit on PostgreSQL. `fail` can override any response.
 fn deposit(
     work: &mut Deposit,
     fail: impl FnMut(&Call) -> Option<Result<QueryResult, DbError>> + Send + 'static,
@@ -85,7 +86,8 @@ fn conflict_is_retried_from_the_start() {
     let (outcome, log) = deposit(&mut work, |call| {
         (call.number == 3).then(|| Err(serialization()))
     });
-    // The first attempt got as far as the memory: without a reset it would be there twice.
+    // The first attempt already updated the in-memory state. Without a reset there would be two
+    // entries.
     assert_eq!(outcome, Ok(vec![1]));
     assert_eq!(work.resets, 2);
     assert_eq!(
@@ -126,7 +128,7 @@ fn the_first_error_decides() {
         ..Deposit::default()
     };
     let unique = || DbError::postgres("23505", "duplicate key value");
-    // A swallowed 23505, then 25P02 for everything, then COMMIT answered by ROLLBACK.
+    // An ignored 23505, then 25P02 for every statement, then a COMMIT that returns ROLLBACK.
     let (outcome, log) = deposit(&mut work, move |call| match call.sql.as_str() {
         "UPDATE account" => Some(Err(unique())),
         "INSERT entry" => Some(Err(DbError::postgres("25P02", "aborted"))),
@@ -137,7 +139,7 @@ fn the_first_error_decides() {
     assert_eq!(
         log.len(),
         5,
-        "not repeated, no transaction left to roll back"
+        "not retried, and no transaction is left to roll back"
     );
 }
 
@@ -157,18 +159,19 @@ fn ignored_conflict_is_retried() {
     assert_eq!(work.resets, 2);
 }
 
-/// What the database undid is neither committed nor gone on with, whatever the work makes of the error.
+/// An attempt that the database rolled back is neither continued nor committed, even if the body
+/// ignores the error.
 #[test]
 fn ignored_conflict_is_retried_when_server_continues() {
     let deadlock = DbError::new(ErrorClass::Deadlock, "1213", "Deadlock found");
     let timeout = DbError::new(ErrorClass::Contention, "1205", "Lock wait timeout exceeded");
     for (error, sent) in [
-        // The transaction is gone: the INSERT would be stored by itself.
+        // The transaction was rolled back, so the INSERT would be autocommitted.
         (
             deadlock,
             &["START TRANSACTION", "UPDATE account", "ROLLBACK"][..],
         ),
-        // The UPDATE is undone, the transaction is not: half of it would be committed.
+        // Only the UPDATE was rolled back, so committing would store partial work.
         (
             timeout,
             &[
@@ -193,7 +196,7 @@ fn ignored_conflict_is_retried_when_server_continues() {
     }
 }
 
-/// An error that the work could live with is not the reason for a later one.
+/// An earlier error that the body recovered from is not reported as the cause of a later failure.
 #[test]
 fn the_error_that_ended_the_attempt_decides() {
     let mut work = Deposit {
@@ -202,7 +205,7 @@ fn the_error_that_ended_the_attempt_decides() {
     };
     let mut first = true;
     let (outcome, _) = deposit(&mut work, move |call| match call.sql.as_str() {
-        // Undone by a savepoint of the work.
+        // The body recovers from this error with a savepoint.
         "UPDATE account" if first => Some(Err(DbError::postgres("23505", "duplicate key"))),
         "INSERT entry" if first => Some(Err(serialization())),
         "COMMIT" if std::mem::take(&mut first) => Some(Ok(QueryResult::tag("ROLLBACK"))),
@@ -245,7 +248,7 @@ fn other_errors_are_not_repeated_at_any_call() {
         });
         assert!(matches!(outcome, Err(TransactionError::Database(_))));
         let ended = log.last().map(String::as_str);
-        // A BEGIN that was refused has opened nothing.
+        // A failed BEGIN opens no transaction.
         assert_eq!(
             ended,
             Some(if number == 1 { "1 BEGIN" } else { "1 ROLLBACK" })

@@ -1,7 +1,7 @@
-//! The stage on MySQL and MariaDB.
+//! The live harness for MySQL and MariaDB.
 //!
-//! Both find deadlocks by themselves, at once, and choose the victim by a fixed rule: a schedule
-//! does not plan victims here. What the two say of who waits differs; see [`waits`].
+//! Both servers detect deadlocks immediately and choose the victim by a fixed rule, so schedules do
+//! not plan victims here. The two report lock waits differently; see [`waits`].
 
 mod waits;
 
@@ -19,25 +19,25 @@ use crate::session::{DriverConnection, LiveSession};
 use crate::target::Target;
 use waits::WaitTracker;
 
-/// The database of a run on a throwaway server, called as in the tests of MySQL and MariaDB.
+/// The database used on a throwaway server. The MySQL and MariaDB test suites use the same name.
 const DATABASE: &str = "test";
 
-/// The stage's own queries give up soon: it never joins a queue for longer, since those behind it
-/// would wait for it.
+/// Short lock timeouts for the harness's own queries. If they stayed in a lock queue, they would
+/// block later requests.
 const OBSERVER_SETTINGS: &[&str] = &[
     "SET SESSION lock_wait_timeout = 2",
     "SET SESSION innodb_lock_wait_timeout = 2",
     "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ",
 ];
 
-/// How long the server may take to end a session.
+/// The maximum time that the server may take to terminate a session.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct MySqlHarness {
-    // Sessions before the server that they are on.
+    // Field order matters: sessions must be dropped before their server.
     observer: MySqlConn,
-    /// Kept for its life; `None` for a server that is not ours.
+    /// Keeps the throwaway server alive. `None` for an external server.
     _server: Option<Arc<MySqlServer>>,
     /// The database of the run.
     target: MySqlTarget,
@@ -63,14 +63,15 @@ impl MySqlHarness {
         })
     }
 
-    /// On a database that is there already. Nothing but reading is done before its mark was seen.
+    /// Connects to an existing database. Nothing is written until the database is confirmed to be
+    /// disposable.
     pub(crate) async fn on_url(
         target: &MySqlTarget,
         dialect: Dialect,
     ) -> Result<MySqlHarness, HarnessError> {
         let database = target
             .database()
-            .ok_or_else(|| harness_error("the URL names no database"))?
+            .ok_or_else(|| harness_error("the URL does not name a database"))?
             .to_owned();
         let mut observer = target
             .connect()
@@ -84,9 +85,9 @@ impl MySqlHarness {
         }
         if !is_disposable(&mut observer, &database).await? {
             return Err(harness_error(format!(
-                "database `{database}` is not marked as disposable: a run drops it, makes it anew, \
-                 and ends the sessions of others in it; to allow that, give it a name that ends \
-                 with `_rowlock`{}",
+                "database `{database}` is not marked as disposable: a run drops and \
+                 recreates it and terminates other sessions connected to it; to allow that, \
+                 give it a name that ends with `_rowlock`{}",
                 match dialect {
                     Dialect::MariaDb => format!(
                         ", or: ALTER DATABASE {} COMMENT '{}'",
@@ -119,7 +120,7 @@ impl MySqlHarness {
     pub(crate) async fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
         self.terminate_others().await?;
         let name = quote_identifier(&self.database);
-        // The character set of a database that somebody made for us stays.
+        // Preserve the character set of a database that the user created.
         let create = match self
             .observer_query(&format!("SHOW CREATE DATABASE {name}"))
             .await
@@ -131,14 +132,14 @@ impl MySqlHarness {
             self.observer
                 .execute(sql, &[])
                 .await
-                .map_err(with_context("cannot make an empty database"))?;
+                .map_err(with_context("cannot create an empty database"))?;
         }
         self.wait_tracker.clear();
         let sql = format!("USE {name}");
         self.observer
             .batch_execute(&sql)
             .await
-            .map_err(with_context("cannot enter the empty database"))?;
+            .map_err(with_context("cannot switch to the empty database"))?;
         self.run_setup(setup).await
     }
 
@@ -150,17 +151,17 @@ impl MySqlHarness {
             .target
             .connect()
             .await
-            .map_err(with_context("cannot connect for the set-up"))?;
+            .map_err(with_context("cannot connect for the setup"))?;
         for script in setup {
             super::run_setup_script(&mut session, script).await?;
         }
         session
             .close()
             .await
-            .map_err(with_context("the set-up session was lost"))
+            .map_err(with_context("the setup session was lost"))
     }
 
-    /// Ends every session in the database of the run but our own.
+    /// Terminates all other sessions connected to the database of the run.
     async fn terminate_others(&mut self) -> Result<(), HarnessError> {
         let sql = format!(
             "SELECT id FROM {} WHERE db = {} AND id <> CONNECTION_ID()",
@@ -174,7 +175,8 @@ impl MySqlHarness {
         Ok(())
     }
 
-    /// Sessions from now on count the rows that an `UPDATE` matches, or those that it changes.
+    /// Sets whether an `UPDATE` reports matched rows instead of changed rows in sessions opened
+    /// later.
     pub(super) fn set_found_rows(&mut self, found_rows: bool) {
         self.target = self.target.with_found_rows(found_rows);
     }
@@ -196,7 +198,7 @@ impl MySqlHarness {
         Ok(LiveSession::from_mysql(link))
     }
 
-    /// The server looks for deadlocks itself and chooses the victim: there is nothing to plan.
+    /// Does nothing, because the server detects deadlocks and chooses the victim itself.
     pub(super) async fn plan_victims(
         &mut self,
         _victims: &[SessionId],
@@ -205,12 +207,12 @@ impl MySqlHarness {
         Ok(())
     }
 
-    /// How long to wait for a deadlock to be found.
+    /// Returns how long to wait for a deadlock to be detected.
     pub(super) fn victim_timeout(&self) -> Result<Duration, HarnessError> {
         Ok(Duration::from_secs(2))
     }
 
-    /// Those of `busy` that the server does not call blocked.
+    /// Returns the sessions in `busy` that the server does not report as blocked.
     pub(super) async fn running(
         &mut self,
         busy: &[(SessionId, i64)],
@@ -226,8 +228,8 @@ impl MySqlHarness {
         if !running(&blocked).is_empty() {
             return Ok(running(&blocked));
         }
-        // A thread of its own looks for cycles (MySQL), right after the wait began: until then
-        // the victim of a deadlock looks like everybody else who waits.
+        // MySQL detects cycles in a background thread shortly after a wait begins. Until then, a
+        // deadlock victim looks like any other blocked session.
         tokio::time::sleep(Duration::from_millis(5)).await;
         Ok(running(
             &self.wait_tracker.blocked(&mut self.observer).await?,
@@ -269,13 +271,13 @@ impl MySqlHarness {
         observer_query(&mut self.observer, sql).await
     }
 
-    /// Ends a session and waits until its transaction and its locks are gone.
+    /// Terminates a session and waits until its transaction and locks are gone.
     pub(super) async fn terminate(&mut self, id: i64) -> Result<(), HarnessError> {
         match self.observer.execute(&format!("KILL {id}"), &[]).await {
             Ok(_) => {}
-            // Gone already.
+            // The session has already exited.
             Err(error) if &*error.code == "1094" => return Ok(()),
-            Err(error) => return Err(with_context("cannot end a session")(error)),
+            Err(error) => return Err(with_context("cannot terminate a session")(error)),
         }
         let sql = format!(
             "SELECT 1 FROM {} WHERE id = {id}",
@@ -284,7 +286,7 @@ impl MySqlHarness {
         let deadline = Instant::now() + END_TIMEOUT;
         while !self.observer_query(&sql).await?.rows.is_empty() {
             if Instant::now() > deadline {
-                return Err(harness_error("a session that was killed does not end"));
+                return Err(harness_error("a killed session did not exit"));
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -297,7 +299,7 @@ impl MySqlHarness {
     ) -> Result<Result<QueryResult, DbError>, HarnessError> {
         match self.observer.execute(sql, &[]).await {
             Err(error) if error.class == ErrorClass::ConnectionLost => {
-                Err(with_context("the observing session was lost")(error))
+                Err(with_context("the observer session was lost")(error))
             }
             result => Ok(result),
         }
@@ -309,12 +311,13 @@ async fn configure_observer(observer: &mut MySqlConn) -> Result<(), HarnessError
         observer
             .execute(sql, &[])
             .await
-            .map_err(with_context("cannot prepare the observing session"))?;
+            .map_err(with_context("cannot configure the observer session"))?;
     }
     Ok(())
 }
 
-/// MariaDB keeps a comment with a database; MySQL does not, so there the name must tell.
+/// Returns whether the database is marked as disposable. MariaDB supports database comments; on
+/// MySQL only the name can mark it.
 async fn is_disposable(observer: &mut MySqlConn, database: &str) -> Result<bool, HarnessError> {
     if database.ends_with("_rowlock") {
         return Ok(true);
@@ -331,12 +334,12 @@ async fn is_disposable(observer: &mut MySqlConn, database: &str) -> Result<bool,
     Ok(comment.contains(Target::DISPOSABLE))
 }
 
-/// A query of the stage itself.
+/// Runs one of the harness's own queries.
 async fn observer_query(observer: &mut MySqlConn, sql: &str) -> Result<QueryResult, HarnessError> {
     observer
         .execute(sql, &[])
         .await
-        .map_err(with_context("cannot ask the server"))
+        .map_err(with_context("cannot query the server"))
 }
 
 fn quote_identifier(name: &str) -> String {

@@ -1,16 +1,18 @@
-//! Who waits, for whom, and on what: MySQL and MariaDB asked in their own ways.
+//! Queries MySQL and MariaDB for blocked sessions, their blockers and the locks involved.
 //!
-//! * Row locks on MySQL: `performance_schema.data_lock_waits`. Its columns of threads are of no use:
-//!   where the lock is implicit (a row just inserted), the requester itself is named as the blocker,
-//!   and where the holder has moved the row by an update, the holder as the requester. The
-//!   transactions are right, and the table lock of each names its thread.
-//! * Row locks on MariaDB: `information_schema.innodb_trx` and `innodb_lock_waits`. They are
-//!   snapshots that are made anew only after 100 ms without a reader, and they also call a session
-//!   blocked by those that queue behind it. So whether a session is blocked is read from
-//!   `SHOW ENGINE INNODB STATUS`, which is never old, and the tables are read at rest only, not too
-//!   often, and without those who came later.
-//! * Metadata locks and `GET_LOCK`, on both: `performance_schema.metadata_locks`. MariaDB has it
-//!   only if started so; without it the state of the session still tells that it waits.
+//! * Row locks on MySQL come from `performance_schema.data_lock_waits`. Its thread columns are
+//!   unreliable: for an implicit lock (on a newly inserted row) it names the requester as the
+//!   blocker, and if the holder has moved the row with an update, it names the holder as the
+//!   requester. The transaction IDs are correct, and each transaction's table lock identifies its
+//!   thread.
+//! * Row locks on MariaDB come from `information_schema.innodb_trx` and `innodb_lock_waits`. These
+//!   are snapshots that are refreshed only after 100 ms without a reader, and they also list later
+//!   requests in the queue as blockers. Whether a session is blocked is therefore read from
+//!   `SHOW ENGINE INNODB STATUS`, which is always current. The tables are read only when no session
+//!   is running, at a limited rate, and later requests are filtered out.
+//! * Metadata locks and `GET_LOCK` on both servers come from `performance_schema.metadata_locks`.
+//!   MariaDB provides it only if enabled at startup. Without it, the session state still shows that
+//!   the session is blocked.
 
 use std::time::Duration;
 
@@ -22,37 +24,39 @@ use super::observer_query;
 use crate::mysql::MySqlConn;
 use crate::session::DriverConnection;
 
-/// How old MariaDB's snapshot of its transactions must be before it is made anew: 100 ms, and some.
+/// How long MariaDB's transaction snapshot must go unread before it is refreshed: 100 ms plus a
+/// margin.
 const SNAPSHOT_AGE: Duration = Duration::from_millis(120);
 
-/// States of sessions that wait for a metadata lock, a table lock or a user lock.
+/// A predicate that matches sessions waiting for a metadata lock, a table lock or a user-level
+/// lock.
 const WAITING_STATE: &str = "(state = 'User lock' OR state LIKE 'Waiting for % lock')";
 
-/// A session that waits.
+/// A blocked session.
 #[derive(Debug)]
 pub(super) struct Wait {
-    /// The connection that waits.
+    /// The ID of the blocked connection.
     pub(super) waiter: i64,
-    /// The connections that it waits for.
+    /// The IDs of the connections that block it.
     pub(super) blockers: Vec<i64>,
-    /// On what, in words.
+    /// A description of the requested lock.
     pub(super) object: String,
 }
 
-/// Those who wait, in the order in which they began, as far as it was seen.
+/// Tracks blocked connections in the order in which they were observed to start waiting.
 #[derive(Debug)]
 pub(super) struct WaitTracker {
-    /// The table of sessions; MySQL has moved it.
+    /// The name of the process list table, which MySQL has moved to `performance_schema`.
     processlist_table: &'static str,
-    /// Whether metadata locks can be seen.
+    /// Whether metadata locks are visible.
     has_metadata_locks: bool,
-    /// Connections and what they wait on, once that is known.
+    /// The blocked connections, each with its requested lock once that is known.
     order: Vec<(i64, Option<String>)>,
-    /// When MariaDB's snapshot was read last.
+    /// When MariaDB's snapshot was last read.
     last_read: Option<Instant>,
 }
 
-/// One lock that one connection holds or wants.
+/// A metadata lock that a connection holds or has requested.
 #[derive(Debug)]
 struct MetadataLock {
     object: String,
@@ -76,17 +80,17 @@ impl WaitTracker {
         })
     }
 
-    /// The server's table of its sessions.
+    /// Returns the name of the server's process list table.
     pub(super) fn processlist_table(&self) -> &'static str {
         self.processlist_table
     }
 
-    /// Forgets everybody.
+    /// Forgets all tracked waits.
     pub(super) fn clear(&mut self) {
         self.order.clear();
     }
 
-    /// The connections that wait for any lock, now.
+    /// Returns the connections that are currently waiting for any lock.
     pub(super) async fn blocked(
         &mut self,
         observer: &mut MySqlConn,
@@ -116,7 +120,8 @@ impl WaitTracker {
         Ok(blocked)
     }
 
-    /// Everybody who waits, with blockers. To be called when all are at rest.
+    /// Returns all blocked connections with their blockers. Call this only when every session is
+    /// idle or blocked.
     pub(super) async fn waits(
         &mut self,
         observer: &mut MySqlConn,
@@ -129,7 +134,8 @@ impl WaitTracker {
         Ok(waits)
     }
 
-    /// Notes what `waiter` waits on. Who went on and waits for something else is last again.
+    /// Records the lock that `waiter` requests. A connection that resumed and now waits for a
+    /// different lock moves to the end of the order.
     fn record_wait(&mut self, waiter: i64, object: &str) {
         let known = self.order.iter().position(|(id, _)| *id == waiter);
         match known.map(|at| (at, &self.order[at].1)) {
@@ -144,7 +150,7 @@ impl WaitTracker {
         self.order.push((waiter, Some(object.to_owned())));
     }
 
-    /// Whether `other` waits for something since before `waiter` does.
+    /// Returns whether `other` started waiting before `waiter`.
     fn is_ahead(&self, other: i64, waiter: i64) -> bool {
         let position_of = |id: i64| self.order.iter().position(|(i, _)| *i == id);
         position_of(other) < position_of(waiter)
@@ -157,7 +163,7 @@ impl WaitTracker {
         if let Some(read) = self.last_read {
             tokio::time::sleep_until(read + SNAPSHOT_AGE).await;
         }
-        // One query: all three tables from one snapshot.
+        // Use one query, so that all three tables come from the same snapshot.
         let sql = "SELECT r.trx_mysql_thread_id, b.trx_mysql_thread_id, w.requested_lock_id, \
              w.blocking_lock_id = COALESCE(b.trx_requested_lock_id, ''), \
              l.lock_table, l.lock_index, l.lock_mode, l.lock_data \
@@ -275,7 +281,7 @@ async fn mysql_row_waits(observer: &mut MySqlConn) -> Result<Vec<Wait>, HarnessE
     Ok(waits)
 }
 
-/// Adds blockers to the wait of `waiter`.
+/// Adds blockers to the entry for `waiter`, creating it if necessary.
 fn add_blockers(
     waits: &mut Vec<Wait>,
     waiter: i64,
@@ -292,7 +298,7 @@ fn add_blockers(
     }
 }
 
-/// A row lock in words, of table, index, mode and key.
+/// Describes a row lock, given its table, index, mode and key.
 fn describe_row(row: &[Value]) -> String {
     let text = |value: &Value| match value {
         Value::Null => "?".to_owned(),
@@ -320,10 +326,10 @@ fn parse_metadata_lock(row: &Row) -> Option<MetadataLock> {
     })
 }
 
-/// Whether two metadata locks on one object exclude each other (MySQL's source documentation,
-/// "The class MDL_lock", compatibility matrices).
+/// Returns whether two metadata locks on the same object conflict. See the compatibility matrices
+/// of `MDL_lock` in MySQL's source documentation.
 fn are_in_conflict(a: &str, b: &str) -> bool {
-    // In this order each is at odds with a tail of the list.
+    // In this order, each mode conflicts mainly with the modes at the end of the list.
     const MODES: [&str; 10] = [
         "SHARED",
         "SHARED_HIGH_PRIO",
@@ -351,13 +357,14 @@ fn are_in_conflict(a: &str, b: &str) -> bool {
     let position_of = |mode: &str| MODES.iter().position(|m| *m == mode);
     match (position_of(a), position_of(b)) {
         (Some(a), Some(b)) => CONFLICTS[a].contains(&b),
-        // The locks of scopes (a whole schema, the server): those that intend to change something
-        // below do not exclude each other.
+        // Scoped locks (on a schema or the whole server): intention locks are compatible with each
+        // other.
         _ => a != b,
     }
 }
 
-/// Whether a request for a table is granted before one that it excludes, whichever came first (the same place).
+/// Returns whether a pending table lock request is granted before a conflicting one regardless of
+/// arrival order. See the same matrices of `MDL_lock`.
 fn has_priority(mode: &str, other: &str) -> bool {
     match mode {
         "EXCLUSIVE" => other != mode,
@@ -370,9 +377,9 @@ fn has_priority(mode: &str, other: &str) -> bool {
     }
 }
 
-/// The connections that `SHOW ENGINE INNODB STATUS` of MariaDB shows in a lock wait.
+/// Returns the connections that MariaDB's `SHOW ENGINE INNODB STATUS` output shows in a lock wait.
 fn parse_status_lock_waits(status: &str) -> Vec<i64> {
-    // The report of the latest deadlock comes before, and looks the same.
+    // Skip the report of the latest deadlock, which comes first and has the same format.
     let list = status.split_once("LIST OF TRANSACTIONS FOR EACH SESSION:");
     let mut waits = Vec::new();
     let mut is_waiting = false;

@@ -1,4 +1,5 @@
-//! 128-bit digests of objects.
+//! Computes the 128-bit digests of objects, optionally with renamed sessions and relative
+//! timestamps.
 
 use std::cell::{Cell, RefCell};
 use std::hash::Hasher;
@@ -6,27 +7,29 @@ use std::hash::Hasher;
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
-/// Other names for sessions, and for texts that name their clients. States that become equal when
-/// their sessions are renamed differ in nothing but who is who.
+/// A renaming of sessions and of the strings that name their clients, used for symmetry reduction.
+/// States that are equal after a renaming differ only in the identities of their sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Renaming {
-    /// Tells renamings apart, so that what is renamed can be remembered; 0 is not remembered.
+    /// Identifies the renaming, so that renamed digests can be cached. The value 0 disables
+    /// caching.
     pub number: u32,
-    /// The new number of each session; those beyond the end keep theirs.
+    /// The new ID of each session. Sessions past the end keep their IDs.
     pub sessions: Vec<u8>,
-    /// Texts that stand for others.
+    /// Pairs of a string and its replacement.
     pub texts: Vec<(std::sync::Arc<str>, std::sync::Arc<str>)>,
 }
 
 thread_local! {
-    /// Whether digests rename; they are made in one place, deep below who decides it.
+    /// Whether a renaming is active. Thread-local because digests are computed far below the caller
+    /// that decides this.
     static IS_RENAMING: Cell<bool> = const { Cell::new(false) };
     static RENAMING: RefCell<Renaming> = RefCell::default();
-    /// The instant from which digests count.
+    /// The timestamp to which digests are relative.
     static ORIGIN: Cell<i64> = const { Cell::new(0) };
 }
 
-/// As long as it lives, digests take instants relative to another one.
+/// A guard that makes digests hash timestamps relative to an origin until it is dropped.
 pub(super) struct RelativeTimeGuard;
 
 impl RelativeTimeGuard {
@@ -45,12 +48,12 @@ impl Drop for RelativeTimeGuard {
 }
 
 impl Renaming {
-    /// Whether a renaming is at work.
+    /// Returns whether a renaming is active.
     pub fn is_active() -> bool {
         IS_RENAMING.get()
     }
 
-    /// Runs `digest`; whatever is digested in it is renamed.
+    /// Runs `digest` with this renaming applied to everything that it hashes.
     pub fn apply<R>(&self, digest: impl FnOnce() -> R) -> R {
         RENAMING.with_borrow_mut(|renaming| {
             renaming.sessions.clone_from(&self.sessions);
@@ -68,10 +71,11 @@ impl Renaming {
     }
 }
 
-/// A hasher with 128 bits of output, stable over runs, builds and machines of either endianness.
+/// A hasher with 128 bits of output that is stable across runs, builds and endianness.
 ///
-/// Two 64-bit lanes, each a chain of multiplications whose 128-bit products are folded; the lanes
-/// use different constants, so a collision needs both to collide. Not meant against an adversary.
+/// It has two 64-bit halves, each a chain of multiplications whose 128-bit products are folded. The
+/// halves use different constants, so a collision requires both to collide. It is not
+/// cryptographically secure.
 #[derive(Clone, Copy, Debug)]
 pub struct Digest {
     a: u64,
@@ -90,7 +94,7 @@ fn fold(x: u64, y: u64) -> u64 {
 }
 
 impl Digest {
-    /// Starts a digest; `domain` keeps digests of different things apart.
+    /// Starts a digest. `domain` separates the digests of different kinds of object.
     #[inline]
     pub fn new(domain: u64) -> Digest {
         Digest {
@@ -99,15 +103,15 @@ impl Digest {
         }
     }
 
-    /// Adds one word.
+    /// Adds one 64-bit word.
     #[inline]
     pub fn word(&mut self, x: u64) {
         self.a = fold(self.a ^ x ^ A, C);
         self.b = fold(self.b.wrapping_add(x) ^ B, D);
     }
 
-    /// Adds an instant in microseconds, relative to now where it does not matter what time it is.
-    /// Infinity is the same at any time.
+    /// Adds a timestamp in microseconds, relative to the current time if absolute time is
+    /// abstracted away. Infinite timestamps are never shifted.
     #[inline]
     pub fn timestamp(&mut self, micros: i64) {
         let is_far = micros == i64::MAX || micros == i64::MIN;
@@ -115,21 +119,21 @@ impl Digest {
         self.word(micros.wrapping_sub(origin) as u64);
     }
 
-    /// The instant to which digests are relative at present: 0 if they are not. Who cannot take the
-    /// times in something relative to it adds it as a word.
+    /// Returns the timestamp to which digests are currently relative, or 0 if they are absolute. An
+    /// object that cannot make its timestamps relative must add this value to its digest.
     #[inline]
     pub fn origin() -> i64 {
         ORIGIN.get()
     }
 
-    /// Adds another digest's outcome.
+    /// Adds a 128-bit value, such as another digest.
     #[inline]
     pub fn wide(&mut self, x: u128) {
         self.word(x as u64);
         self.word((x >> 64) as u64);
     }
 
-    /// The outcome.
+    /// Returns the 128-bit result.
     #[inline]
     pub fn finish128(mut self) -> u128 {
         self.word(0x5851_f42d_4c95_7f2d);
@@ -220,7 +224,7 @@ impl Digest {
         for word in words {
             self.word(u64::from_le_bytes(*word));
         }
-        // The length goes in with the rest, so that "a" + "b" and "ab" differ.
+        // Hash the length too, so that "a" + "b" and "ab" differ.
         let mut last = [0u8; 8];
         last[..rest.len()].copy_from_slice(rest);
         self.word(u64::from_le_bytes(last));
@@ -283,8 +287,8 @@ mod tests {
 
     #[test]
     fn digest_is_stable() {
-        // Fingerprints are compared within a run only, but they decide hash-table order nowhere
-        // and must be equal in debug and release builds.
+        // Fingerprints are compared only within a run and never determine hash table order, but
+        // they must be equal in debug and release builds.
         assert_eq!(of((1u8, -1i64, "row")), of((1u8, -1i64, "row")));
     }
 }

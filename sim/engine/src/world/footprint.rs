@@ -1,8 +1,9 @@
-//! Recording which objects a step reads and writes.
+//! Records the objects that a step reads and writes.
 
 use crate::database::Footprint;
 
-/// Collects the 64-bit names that a step touches. Off, it costs one branch a touch.
+/// Collects the 64-bit identifiers of the objects that a step accesses. When recording is off, it
+/// costs one branch per access.
 #[derive(Clone, Debug, Default)]
 pub struct FootprintRecorder {
     on: bool,
@@ -11,27 +12,27 @@ pub struct FootprintRecorder {
 }
 
 impl FootprintRecorder {
-    /// Starts with nothing recorded.
+    /// Clears the footprint and starts recording.
     pub fn begin(&mut self) {
         self.on = true;
         self.reads.clear();
         self.writes.clear();
     }
 
-    /// Stops recording.
+    /// Clears the footprint and stops recording.
     pub fn stop(&mut self) {
         self.on = false;
         self.reads.clear();
         self.writes.clear();
     }
 
-    /// Whether names are being collected; lets a caller skip computing one.
+    /// Returns whether recording is on, so that callers can skip computing an identifier.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.on
     }
 
-    /// The step read the object called `name`.
+    /// Records a read of the object `name`.
     #[inline]
     pub fn read(&mut self, name: u64) {
         if self.on {
@@ -39,7 +40,7 @@ impl FootprintRecorder {
         }
     }
 
-    /// The step wrote the object called `name`.
+    /// Records a write to the object `name`.
     #[inline]
     pub fn write(&mut self, name: u64) {
         if self.on {
@@ -47,14 +48,14 @@ impl FootprintRecorder {
         }
     }
 
-    /// What was recorded so far, in canonical order.
+    /// Returns the footprint recorded so far, in canonical order.
     pub fn footprint(&self) -> Footprint {
         let mut footprint = Footprint::default();
         self.footprint_into(&mut footprint);
         footprint
     }
 
-    /// The same, in memory that is there.
+    /// Like `footprint`, but reuses the allocations of the argument.
     pub fn footprint_into(&self, Footprint { reads, writes }: &mut Footprint) {
         writes.clone_from(&self.writes);
         writes.sort_unstable();

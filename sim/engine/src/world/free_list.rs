@@ -1,11 +1,12 @@
-//! The memory of objects that were undone, for the next ones: a search makes and undoes a few at each step.
+//! Recycles the allocations of undone objects, since a search creates and undoes a few objects at
+//! every step.
 
 use std::rc::Rc;
 
-/// More than so many are given back to the allocator.
+/// The maximum length of the free list. Further objects are deallocated.
 const MAX_LEN: usize = 64;
 
-/// Objects that nobody has any more, to be written over.
+/// Unreferenced objects whose allocations can be reused.
 #[derive(Debug)]
 pub(super) struct FreeList<O>(Vec<Rc<O>>);
 
@@ -15,7 +16,7 @@ impl<O> Default for FreeList<O> {
     }
 }
 
-/// A copy has none: what is shared cannot be written over.
+/// A clone is empty, because shared allocations cannot be overwritten.
 impl<O> Clone for FreeList<O> {
     fn clone(&self) -> Self {
         FreeList::default()
@@ -23,7 +24,7 @@ impl<O> Clone for FreeList<O> {
 }
 
 impl<O: Clone> FreeList<O> {
-    /// Takes an object that is not needed any more.
+    /// Keeps the allocation of a discarded object if it is not shared and the list has room.
     #[inline]
     pub(super) fn recycle(&mut self, object: Option<Rc<O>>) {
         if let Some(object) = object
@@ -34,17 +35,17 @@ impl<O: Clone> FreeList<O> {
         }
     }
 
-    /// As `Rc::new(make())`.
+    /// Equivalent to `Rc::new(make())`, but reuses an allocation if possible.
     #[inline]
     pub(super) fn allocate(&mut self, make: impl FnOnce() -> O) -> Rc<O> {
         let Some(mut spare) = self.0.pop() else {
             return Rc::new(make());
         };
-        *Rc::get_mut(&mut spare).expect("nobody has what is spare") = make();
+        *Rc::get_mut(&mut spare).expect("objects on the free list are not shared") = make();
         spare
     }
 
-    /// Replaces an object by a copy that nobody else has.
+    /// Replaces an object with an unshared copy.
     #[cold]
     pub(super) fn unshare(&mut self, object: &mut Rc<O>) {
         *object = self.allocate(|| O::clone(object));

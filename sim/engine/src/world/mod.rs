@@ -1,26 +1,29 @@
-//! All state of one simulated server: small typed objects that are reached through an access layer.
+//! The complete state of one simulated server, stored as small typed objects and reached through an
+//! access layer.
 //!
-//! The access layer gives four properties at once:
+//! The access layer provides four features:
 //!
-//! * *copy*: an object is an `Rc` that is copied when first written after a mark;
-//! * *undo*: that first write puts the old `Rc` on the undo log, and [`World::undo_to`] puts it back;
-//! * *hash*: the fingerprint is the sum of one 128-bit digest an object, and only objects written
-//!   since the last fingerprint are digested again;
-//! * *footprint*: what was touched is recorded by name ([`Recorder`]).
+//! * *copy-on-write*: each object is an `Rc` that is copied on its first write after a mark;
+//! * *undo*: that first write pushes the old `Rc` onto the undo log, and [`World::undo_to`]
+//!   restores it;
+//! * *incremental hashing*: the fingerprint is the sum of one 128-bit digest per object, and only
+//!   objects written since the last fingerprint are hashed again;
+//! * *footprints*: accessed objects are recorded by identifier ([`FootprintRecorder`]).
 //!
-//! # UNDO
+//! # Undo
 //!
-//! The log holds, for each slot written in a mark's epoch, what the slot was before. A slot that is
-//! written again in the same epoch is not logged again. Creating an object logs "nothing", removing
-//! one logs the object; free slots are a stack, so that undoing in reverse order hands out the same
-//! slots again. Slots are therefore deterministic, but they are not canonical: no digest contains
+//! For each slot written in the epoch of a mark, the log holds the slot's previous contents.
+//! Further writes in the same epoch are not logged. Creating an object logs an empty slot, and
+//! removing one logs the object. Free slots form a stack, so undoing in reverse order allocates the
+//! same slots again. Slots are therefore deterministic but not canonical, and no digest may contain
 //! a slot number.
 //!
-//! # FINGERPRINT
+//! # Fingerprint
 //!
-//! `sum` is always the sum of the digests that the slots carry; a slot on the dirty list carries a
-//! stale one. Where the digest of one object depends on another (a version on the snapshots that see
-//! it), whoever changes the other calls [`World::touch`] on the one.
+//! `sum` is always the sum of the digests stored in the slots; the digest of a slot on the dirty
+//! list is stale. If the digest of one object depends on another object (as a row version depends
+//! on the snapshots that see it), code that changes the latter must call [`World::touch`] on the
+//! former.
 
 mod digest;
 mod footprint;
@@ -40,44 +43,47 @@ use self::free_list::FreeList;
 use crate::database::{Abstraction, Mark};
 use crate::trace::Tracer;
 
-/// A typed object of a world.
+/// An object stored in a world.
 pub trait Object: Clone + Debug {
-    /// What names an object that can be looked up.
+    /// The key by which an object can be looked up.
     type Key: Copy + Eq + Hash + Debug;
-    /// Counters that belong to the state, are undone with it, and never enter the fingerprint
-    /// (the next transaction id, the next item number).
+    /// Counters that are part of the state and are undone with it, but do not enter the fingerprint
+    /// (the next transaction ID, the next item number).
     type Counters: Copy + Debug + Default + PartialEq;
 
-    /// A small number that only this key has, if it has one: then its object is found without hashing.
+    /// Returns a small index unique to this key, if it has one. Such objects are found without
+    /// hashing.
     #[inline]
     fn dense_index(_key: &Self::Key) -> Option<usize> {
         None
     }
 
-    /// The canonical digest of this object in `world`; `None` if it is covered by another object's.
+    /// Returns the canonical digest of this object in `world`, or `None` if another object's digest
+    /// covers it.
     fn digest(&self, world: &World<Self>) -> Option<u128>;
 
-    /// Whether the digest has the number or the name of a session in it. Only a mistake in saying no
-    /// does harm.
+    /// Returns whether the digest includes a session ID or name. A false positive is harmless; a
+    /// false negative is not.
     fn references_sessions(&self, world: &World<Self>) -> bool {
         let _ = world;
         true
     }
 
-    /// What time it is in `world`, for servers whose fingerprint may be relative to it.
+    /// Returns the current time in `world`, for servers whose fingerprint may be relative to it.
     fn now_micros(world: &World<Self>) -> i64 {
         let _ = world;
         0
     }
 
-    /// Whether the digest has a time in it. Only a mistake in saying no does harm.
+    /// Returns whether the digest includes a timestamp. A false positive is harmless; a false
+    /// negative is not.
     fn has_timestamps(&self, world: &World<Self>) -> bool {
         let _ = world;
         true
     }
 }
 
-/// The place of an object in its world.
+/// The index of an object in its world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Slot(pub u32);
 
@@ -87,12 +93,12 @@ struct SlotEntry<O: Object> {
     key: Option<O::Key>,
     digest: u128,
     dirty: bool,
-    /// The epoch in which this place was last logged.
+    /// The epoch in which this entry was last written to the undo log.
     logged: u64,
 }
 
 impl<O: Object> SlotEntry<O> {
-    /// The first touch since a mark or a fingerprint; most are not.
+    /// The slow path, for the first access since a mark or a fingerprint.
     #[cold]
     fn touch(&mut self, slot: Slot, epoch: u64, log: &mut Vec<Undo<O>>, dirty: &mut Vec<Slot>) {
         if self.logged != epoch {
@@ -122,50 +128,51 @@ enum Undo<O: Object> {
     Counters(O::Counters),
 }
 
-/// Apart, so that looking at an object is short enough to be inlined.
+/// Out of line, so that the accessors are small enough to be inlined.
 #[cold]
 #[inline(never)]
 fn used_after_removal(slot: Slot) -> ! {
     panic!("{slot:?} is used after its removal")
 }
 
-/// More renamed digests than this are not kept.
+/// The maximum number of cached renamed digests.
 const MAX_RENAMED_DIGESTS: usize = 1 << 20;
 
-/// The objects of one server.
+/// The objects that make up the state of one server.
 #[derive(Clone, Debug)]
 pub struct World<O: Object> {
     entries: Vec<SlotEntry<O>>,
     free: Vec<Slot>,
     recycled: FreeList<O>,
-    /// Where objects are whose keys have numbers, by number.
+    /// The slots of objects whose keys have a dense index, by that index.
     dense_slots: Vec<Option<Slot>>,
-    /// Where the others are.
+    /// The slots of all other keyed objects.
     index: FxHashMap<O::Key, Slot>,
     counters: O::Counters,
     counters_logged: u64,
     log: Vec<Undo<O>>,
-    /// Grows at every mark; in a cell because taking a mark changes nothing.
+    /// Incremented at every mark. It is a `Cell` because taking a mark does not change the state.
     epoch: Cell<u64>,
     sum: u128,
     dirty: Vec<Slot>,
-    /// Whether numbers count that a program normally cannot see, and which object counts the
-    /// counters.
+    /// Set if the fingerprint includes exact IDs that programs normally cannot observe. Holds the
+    /// slot of the object whose digest includes the counters.
     exact: Option<Slot>,
-    /// Whether the order of rows is left out of digests, and the tables (by number) of which it was
-    /// seen all the same.
+    /// Whether digests omit row order, and the IDs of the tables whose order has been observed
+    /// nevertheless.
     hides_order: bool,
     ordered: Vec<u32>,
-    /// How often digests have begun to follow other rules.
+    /// The number of times that the digest rules have changed.
     rules_version: u32,
-    /// What the time counts for, and whether somebody has seen it.
+    /// How the fingerprint treats absolute time, and whether a program has observed it.
     clock_abstraction: Abstraction,
     clock_observed: bool,
-    /// What digests become under renamings: follows from both, so it is remembered.
+    /// A cache of renamed digests, keyed by the original digest and the renaming, which together
+    /// determine the result.
     renamed: FxHashMap<(u128, u32), u128>,
     /// The footprint of the current step.
     pub footprint: FootprintRecorder,
-    /// What the current step does, row by row, if somebody wants to know.
+    /// The row-level trace of the current step, if tracing is on.
     pub trace: Tracer,
 }
 
@@ -202,10 +209,10 @@ impl<O: Object> World<O> {
         Self::default()
     }
 
-    /// The object in `slot`.
+    /// Returns the object in `slot`.
     ///
     /// # Panics
-    /// If the slot is empty: a reference outlived its object.
+    /// Panics if the slot is empty, which means that a reference outlived its object.
     #[inline(always)]
     pub fn read(&self, slot: Slot) -> &O {
         match &self.entries[slot.0 as usize].object {
@@ -214,10 +221,10 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// The object in `slot`, shared: it stays as it is while the world goes on.
+    /// Returns a shared snapshot of the object in `slot`, which later writes do not affect.
     ///
     /// # Panics
-    /// If the slot is empty.
+    /// Panics if the slot is empty.
     #[inline]
     pub fn share(&self, slot: Slot) -> Rc<O> {
         match &self.entries[slot.0 as usize].object {
@@ -226,7 +233,7 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// The slot of the object called `key`.
+    /// Returns the slot of the object with this key.
     #[inline(always)]
     pub fn find(&self, key: O::Key) -> Option<Slot> {
         match O::dense_index(&key) {
@@ -236,13 +243,13 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// Kept apart, so that finding by number is short enough to be inlined.
+    /// Out of line, so that the lookup by dense index is small enough to be inlined.
     #[inline(never)]
     fn find_hashed(&self, key: O::Key) -> Option<Slot> {
         self.index.get(&key).copied()
     }
 
-    /// Enters the slot of the object called `key`, or strikes it out; gives the one that was there.
+    /// Sets or clears the index entry for `key` and returns the previous slot.
     fn set_index_entry(&mut self, key: O::Key, slot: Option<Slot>) -> Option<Slot> {
         if let Some(number) = O::dense_index(&key) {
             if self.dense_slots.len() <= number {
@@ -256,16 +263,16 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// Whether the slot has an object (not necessarily the one that it had before).
+    /// Returns whether the slot holds an object, though not necessarily the same one as before.
     #[inline]
     pub fn is_present(&self, slot: Slot) -> bool {
         self.entries[slot.0 as usize].object.is_some()
     }
 
-    /// The object in `slot`, to be changed.
+    /// Returns the object in `slot` for modification.
     ///
     /// # Panics
-    /// If the slot is empty.
+    /// Panics if the slot is empty.
     #[inline(always)]
     pub fn write(&mut self, slot: Slot) -> &mut O {
         let place = &mut self.entries[slot.0 as usize];
@@ -278,13 +285,13 @@ impl<O: Object> World<O> {
         if Rc::strong_count(object) != 1 {
             self.recycled.unshare(object);
         }
-        Rc::get_mut(object).expect("nobody else has the copy")
+        Rc::get_mut(object).expect("the copy is not shared")
     }
 
-    /// Says that the digest of the object in `slot` has changed, or will.
+    /// Marks the digest of the object in `slot` as stale, because it has changed or is about to.
     ///
     /// # Panics
-    /// If the slot is empty.
+    /// Panics if the slot is empty.
     #[inline(always)]
     pub fn touch(&mut self, slot: Slot) {
         let place = &mut self.entries[slot.0 as usize];
@@ -293,7 +300,7 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// Says so of each object for which `which` says yes.
+    /// Marks the digest of every object that satisfies `predicate` as stale.
     pub fn touch_where(&mut self, predicate: impl Fn(&O, &Self) -> bool) {
         for at in 0..self.entries.len() {
             let object = self.entries[at].object.as_deref();
@@ -303,10 +310,10 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// Adds an object, under a key if it shall be found by one.
+    /// Adds an object. If `key` is given, the object can be looked up by it.
     ///
     /// # Panics
-    /// If the key is taken.
+    /// Panics if the key is already in use.
     #[inline]
     pub fn create(&mut self, key: Option<O::Key>, object: O) -> Slot {
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -336,10 +343,10 @@ impl<O: Object> World<O> {
         slot
     }
 
-    /// Takes an object away.
+    /// Removes an object.
     ///
     /// # Panics
-    /// If the slot is empty.
+    /// Panics if the slot is empty.
     pub fn remove(&mut self, slot: Slot) {
         let place = &mut self.entries[slot.0 as usize];
         let Some(object) = place.object.take() else {
@@ -358,13 +365,13 @@ impl<O: Object> World<O> {
         self.free.push(slot);
     }
 
-    /// The counters.
+    /// Returns the counters.
     #[inline]
     pub fn counters(&self) -> &O::Counters {
         &self.counters
     }
 
-    /// The counters, to be changed.
+    /// Returns the counters for modification.
     #[inline]
     pub fn counters_mut(&mut self) -> &mut O::Counters {
         if self.counters_logged != self.epoch.get() {
@@ -379,18 +386,21 @@ impl<O: Object> World<O> {
         self.log.push(Undo::Counters(self.counters));
     }
 
-    /// The present position in the undo log. What is written from here on can be undone.
+    /// Returns the current position in the undo log. All later writes can be undone.
     pub fn mark(&self) -> Mark {
         self.epoch.set(self.epoch.get() + 1);
         Mark(self.log.len())
     }
 
-    /// Puts every object back to what it was at `mark`.
+    /// Restores every object to its state at `mark`.
     ///
     /// # Panics
-    /// If `mark` lies ahead, being of a state that was undone.
+    /// Panics if `mark` is past the end of the log because its state has been undone.
     pub fn undo_to(&mut self, mark: Mark) {
-        assert!(mark.0 <= self.log.len(), "a mark that was undone is used");
+        assert!(
+            mark.0 <= self.log.len(),
+            "the mark belongs to a state that was undone"
+        );
         while self.log.len() > mark.0 {
             match self.log.pop() {
                 Some(Undo::Write(slot, object, digest, dirty)) => {
@@ -413,16 +423,16 @@ impl<O: Object> World<O> {
                 None => unreachable!("the length was checked"),
             }
         }
-        // Only fingerprints empty this list, and random runs may never ask for one.
+        // Only computing a fingerprint drains this list, and random runs may never compute one.
         if self.dirty.len() > 8 * self.entries.len() {
             let dirty = (0..).zip(&self.entries).filter(|(_, place)| place.dirty);
             self.dirty = dirty.map(|(at, _)| Slot(at)).collect();
         }
-        // What was logged in the undone epoch must be logged again.
+        // Start a new epoch, so that slots logged in the undone one are logged again.
         self.epoch.set(self.epoch.get() + 1);
     }
 
-    /// The object that counts the counters is to be digested again.
+    /// Marks the digest of the object that includes the counters as stale.
     fn invalidate_counters_digest(&mut self) {
         if let Some(slot) = self.exact
             && !std::mem::replace(&mut self.entries[slot.0 as usize].dirty, true)
@@ -457,23 +467,24 @@ impl<O: Object> World<O> {
         self.free.push(slot);
     }
 
-    /// Whether the fingerprint counts numbers (of transactions, of versions) instead of roles.
+    /// Returns whether the fingerprint includes exact transaction and version numbers instead of
+    /// their roles.
     #[inline]
     pub fn is_exact(&self) -> bool {
         self.exact.is_some()
     }
 
-    /// From now on the fingerprint counts numbers, because some program can see them, and the object
-    /// in `counting` has the counters in its digest. Is not undone: fingerprints taken before and
-    /// after are not to be compared.
+    /// Makes the fingerprint include exact numbers, because a program can observe them. The object
+    /// in `counting` includes the counters in its digest. Not affected by undo. Fingerprints from
+    /// before and after the call are not comparable.
     pub fn set_exact(&mut self, counting: Slot) {
         if self.exact.replace(counting).is_none() {
             self.invalidate_all_digests();
         }
     }
 
-    /// Leaves the order of rows out of digests, or takes it in again. Not undone: fingerprints taken
-    /// before and after are not to be compared.
+    /// Sets whether digests omit row order. Not affected by undo. Fingerprints from before and
+    /// after a change are not comparable.
     pub fn set_hide_row_order(&mut self, hides: bool) {
         if self.hides_order != hides {
             self.hides_order = hides;
@@ -481,13 +492,14 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// Whether the order of the rows of a table is left out: it was not seen so far.
+    /// Returns whether digests omit the row order of a table, which requires that it has not been
+    /// observed.
     #[inline]
     pub fn hides_order_of(&self, table: u32) -> bool {
         self.hides_order && self.exact.is_none() && !self.ordered.contains(&table)
     }
 
-    /// Some program has seen the order of the rows of a table. Not undone.
+    /// Records that a program has observed the row order of a table. Not affected by undo.
     pub fn mark_order_observed(&mut self, table: u32) {
         if !self.ordered.contains(&table) {
             self.ordered.push(table);
@@ -497,19 +509,20 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// How many tables there are of which the order of rows was seen.
+    /// Returns the number of tables whose row order has been observed.
     pub fn observed_order_count(&self) -> usize {
         self.ordered.len()
     }
 
-    /// How often fingerprints have begun to follow other rules: those taken before and after are not to be
-    /// compared.
+    /// Returns the number of times that the digest rules have changed. Fingerprints are not
+    /// comparable across a change.
     pub fn rules_version(&self) -> u32 {
         self.rules_version
     }
 
-    /// Sets what the time counts for: where it does not, digests take times relative to now. Not undone:
-    /// fingerprints taken before and after are not to be compared.
+    /// Sets how the fingerprint treats absolute time. If it is abstracted away, digests use
+    /// timestamps relative to the current time. Not affected by undo. Fingerprints from before and
+    /// after a change are not comparable.
     pub fn set_clock_abstraction(&mut self, clock: Abstraction) {
         let before = self.uses_relative_time();
         self.clock_abstraction = clock;
@@ -518,13 +531,13 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// See [`set_clock`](Self::set_clock).
+    /// Returns the value set by [`set_clock_abstraction`](Self::set_clock_abstraction).
     #[inline]
     pub fn clock_abstraction(&self) -> Abstraction {
         self.clock_abstraction
     }
 
-    /// Whether digests take times relative to now at present.
+    /// Returns whether digests currently use timestamps relative to the current time.
     #[inline]
     pub fn uses_relative_time(&self) -> bool {
         match self.clock_abstraction {
@@ -534,7 +547,7 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// Some program has seen what time it is. Not undone.
+    /// Records that a program has observed the absolute time. Not affected by undo.
     pub fn mark_clock_observed(&mut self) {
         let before = self.uses_relative_time();
         self.clock_observed = true;
@@ -543,26 +556,28 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// Whether some program has seen what time it is.
+    /// Returns whether a program has observed the absolute time.
     pub fn is_clock_observed(&self) -> bool {
         self.clock_observed
     }
 
-    /// The clock goes on: what has times in it is to be digested again where they are relative.
+    /// Handles a clock advance. If digests use relative time, marks all objects that contain
+    /// timestamps as stale.
     pub fn on_clock_advance(&mut self) {
         if self.uses_relative_time() {
             self.touch_where(O::has_timestamps);
         }
     }
 
-    /// As long as this lives, digests are relative to now if they are to be.
+    /// Returns a guard that makes digests relative to the current time, if that abstraction is
+    /// active.
     #[inline]
     fn relative_time_guard(&self) -> Option<RelativeTimeGuard> {
         self.uses_relative_time()
             .then(|| RelativeTimeGuard::new(O::now_micros(self)))
     }
 
-    /// Every object is to be digested again.
+    /// Marks every digest as stale after a change of the digest rules.
     fn invalidate_all_digests(&mut self) {
         self.rules_version += 1;
         self.renamed.clear();
@@ -578,13 +593,13 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// Forgets how to undo; frees the memory that this takes. Marks taken before become invalid.
+    /// Discards the undo log and the old objects that it holds. Earlier marks become invalid.
     pub fn clear_undo_log(&mut self) {
         self.log.clear();
         self.epoch.set(self.epoch.get() + 1);
     }
 
-    /// The canonical fingerprint of all objects.
+    /// Returns the canonical fingerprint of all objects.
     pub fn fingerprint(&mut self) -> u128 {
         let _relative = self.relative_time_guard();
         while let Some(slot) = self.dirty.pop() {
@@ -609,7 +624,7 @@ impl<O: Object> World<O> {
         self.sum
     }
 
-    /// What the fingerprint would be if sessions had other numbers.
+    /// Returns the fingerprint that the world would have if its sessions were renumbered.
     pub fn fingerprint_renamed(&mut self, renaming: &Renaming) -> u128 {
         let mut sum = self.fingerprint();
         for at in 0..self.entries.len() {
@@ -628,11 +643,12 @@ impl<O: Object> World<O> {
         sum
     }
 
-    /// The digest of one object if sessions had other numbers; 0 if another object's covers it. Right
-    /// only as long as no object was written since the last fingerprint.
+    /// Returns the digest that one object would have if the sessions were renumbered, or 0 if
+    /// another object's digest covers it. The result is valid only if no object has been written
+    /// since the last fingerprint.
     ///
     /// # Panics
-    /// If the slot is empty.
+    /// Panics if the slot is empty.
     pub fn digest_renamed(&mut self, slot: Slot, renaming: &Renaming) -> u128 {
         let _relative = self.relative_time_guard();
         let key = (self.entries[slot.0 as usize].digest, renaming.number);
@@ -642,7 +658,7 @@ impl<O: Object> World<O> {
             debug_assert_eq!(
                 *known,
                 renaming.apply(|| self.read(slot).digest(self).unwrap_or(0)),
-                "a digest that is remembered is another one now"
+                "the cached renamed digest is stale"
             );
             return *known;
         }
@@ -656,7 +672,7 @@ impl<O: Object> World<O> {
         renamed
     }
 
-    /// An object that carries another digest than it should: somebody forgot to touch it.
+    /// Returns an object whose stored digest is wrong, which indicates a missing call to `touch`.
     fn find_stale(&self) -> Option<&O> {
         let places = self.entries.iter().filter(|place| !place.dirty);
         let mut objects = places.filter_map(|place| Some((place.object.as_deref()?, place.digest)));
@@ -664,7 +680,7 @@ impl<O: Object> World<O> {
         stale.map(|(object, _)| object)
     }
 
-    /// The same fingerprint, computed without any digest that is kept. For tests.
+    /// Computes the fingerprint without using stored digests. For tests.
     pub fn fingerprint_from_scratch(&self) -> u128 {
         let _relative = self.relative_time_guard();
         self.objects()
@@ -672,7 +688,7 @@ impl<O: Object> World<O> {
             .fold(0, u128::wrapping_add)
     }
 
-    /// The digest of each object, and the object for a person.
+    /// Returns the digest and a human-readable description of each object.
     pub fn fingerprint_parts(&self) -> Vec<(u128, String)> {
         let _relative = self.relative_time_guard();
         let digested = self.objects().filter_map(|(_, object)| {
@@ -682,7 +698,7 @@ impl<O: Object> World<O> {
         digested.collect()
     }
 
-    /// Every object, in slot order (which is deterministic, not canonical).
+    /// Iterates over all objects in slot order, which is deterministic but not canonical.
     pub fn objects(&self) -> impl Iterator<Item = (Slot, &O)> {
         self.entries.iter().enumerate().filter_map(|(i, place)| {
             let object = place.object.as_deref()?;

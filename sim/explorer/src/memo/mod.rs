@@ -1,15 +1,16 @@
-//! A server that knows what it has done before.
+//! A wrapper that memoizes the steps of a simulated server.
 //!
-//! An exhaustive search comes to the same state of the server many times, with processes around it that
-//! have seen other things. What a statement does there follows from the state, so it is run once: later it
-//! is looked up what was answered, what was touched, and which state it left. So the server becomes a graph
-//! that is filled in as far as somebody walks it, as the histories of processes are.
+//! An exhaustive search reaches the same server state many times, combined with different process
+//! histories. A statement's effect depends only on the server state, so it runs once. Afterwards
+//! its response, footprint and successor state come from a table. The server thus becomes a lazily
+//! built graph, like the trie of process histories.
 //!
-//! States are told apart by the fingerprint and the clock, by which the search tells its own states apart,
-//! and by [`Database::numbering`].
+//! States are identified by the fingerprint and the clock, as in the search itself, and by
+//! [`Database::numbering`].
 //!
-//! The server itself lags behind: it carries out what was looked up only when something is asked that is not
-//! known yet, and what is undone before that never. Debug builds carry out everything and compare.
+//! The underlying server is updated lazily. It executes memoized steps only when a lookup misses,
+//! and never executes those that are undone before then. Debug builds execute every step and
+//! compare the results.
 
 mod server;
 
@@ -31,12 +32,12 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 
-/// A server that remembers what it did in which state, while [`Database::remember`] says so.
+/// A database that memoizes its steps by state, while enabled with [`Database::remember`].
 #[derive(Clone, Debug)]
 pub struct Memoized(RefCell<LazyServer>);
 
 impl Memoized {
-    /// This server, which remembers nothing yet.
+    /// Wraps `db`, with memoization initially off.
     pub fn new(db: BoxedEngine) -> Memoized {
         Memoized(RefCell::new(LazyServer::new(db)))
     }
@@ -94,7 +95,7 @@ impl Database for Memoized {
         match server.apply(Operation::ServerEvent(event)) {
             Outcome::Interned(number) => Progress::Done(self.interned_response(number)),
             Outcome::Other(progress) => progress,
-            Outcome::Nothing => unreachable!("an event comes to something"),
+            Outcome::Nothing => unreachable!("a server event always has an outcome"),
         }
     }
 
@@ -380,7 +381,7 @@ impl Reduce for Memoized {
             return *known;
         }
         let db = server.catch_up();
-        // Colours are made of digests.
+        // Colors are computed from digests, so bring those up to date first.
         db.fingerprint();
         let color = db.session_color(session, single);
         server.table.colors.insert(key, color);
@@ -411,7 +412,7 @@ impl Reduce for Memoized {
         match server.apply(Operation::Submit(session, request.clone())) {
             Outcome::Interned(number) => SubmitResult::Interned(number),
             Outcome::Other(progress) => SubmitResult::Other(progress),
-            Outcome::Nothing => unreachable!("a request comes to something"),
+            Outcome::Nothing => unreachable!("a request always has an outcome"),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The server behind its memory: what is known, and how far it lags behind.
+//! The memo table of a memoized server, and the bookkeeping for executing its steps lazily.
 
 use std::collections::hash_map::Entry;
 use std::rc::Rc;
@@ -13,16 +13,17 @@ use rowlock_engine::database::{
     Footprint, Mark, MemoMode, Progress, Request, Response, ServerEvent, StatementId,
 };
 
-/// More steps and answers than this are not kept: then everything is forgotten.
+/// The maximum number of entries in the memo table. The table is cleared when it grows larger.
 const ENTRIES_MAX: usize = 1 << 17;
 
-/// So many answers have numbers: whoever knows an answer by its number remembers it as long as he likes.
+/// The maximum number of interned responses. Their ids are never reused, because callers may keep
+/// them indefinitely.
 const RESPONSES_MAX: usize = 1 << 16;
 
-/// After each so many steps it is asked whether they were worth remembering.
+/// The number of steps between checks of whether memoization pays off.
 const HIT_RATE_INTERVAL: u64 = 1 << 12;
 
-/// Something that changes the state of the server.
+/// An operation that changes the server state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Operation {
     Submit(SessionId, Request),
@@ -31,50 +32,51 @@ pub(super) enum Operation {
     SetNow(i64),
 }
 
-/// What came of it.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The server did it, and nobody asked.
+    /// The operation has no result.
     Nothing,
-    /// An answer without an error, by its number.
+    /// A successful response, by its interned id.
     Interned(u32),
     Other(Progress),
 }
 
-/// A step from one state of the server to another.
+/// A memoized transition between two server states.
 #[derive(Clone, Debug)]
 struct Edge {
     operation: Operation,
     outcome: Outcome,
-    /// Known only if somebody wanted to know when it was carried out.
+    /// The footprint, if one was being recorded when the step was executed.
     footprint: Option<Rc<Footprint>>,
     to: u32,
-    /// By how much the version of the committed state grew.
+    /// The increase of the committed version.
     commits: u64,
 }
 
-/// A state of the server: what is asked of it at each step.
+/// A server state, with the properties that the search reads at every step.
 #[derive(Clone, Debug)]
 pub(super) struct ServerState {
     pub(super) fingerprint: u128,
     pub(super) now_micros: i64,
-    /// Of each session, whether it is busy, gone, and may be hit by a timer.
+    /// For each session, whether it is busy, whether it is gone, and whether it has timeouts.
     pub(super) sessions: Box<[[bool; 3]]>,
     pub(super) pending: Box<[ServerEvent]>,
     pub(super) deadlines: Option<Box<[i64]>>,
 }
 
-/// A question about the committed state, and whether only the first row counts.
+/// Identifies a query on the committed state: the state, the statement, its arguments, and whether
+/// only the first row matters.
 type QueryKey = (u32, StatementId, Box<[Value]>, bool);
 
-/// What an answer to a question was, and what was read for it.
+/// The result of a query and its footprint.
 type CachedQuery = (Result<Vec<Row>, DbError>, Option<Rc<Footprint>>);
 
-/// What is known.
+/// The memoized states, transitions and query results.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoTable {
     states: Vec<ServerState>,
-    /// By fingerprint, clock and [`Database::numbering`].
+    /// State ids by fingerprint, clock and [`Database::numbering`].
     state_ids: FxHashMap<(u128, i64, u64), u32>,
     edges: Vec<Edge>,
     edge_ids: FxHashMap<(u32, Operation), u32>,
@@ -95,16 +97,16 @@ impl MemoTable {
     }
 }
 
-/// A step on the present path.
+/// A step on the current path.
 #[derive(Clone, Copy, Debug)]
 struct PathStep {
-    /// By its place; none if it was carried out at once and is not remembered.
+    /// The index of its edge, or `u32::MAX` if it was executed immediately without one.
     edge: u32,
-    /// Before it.
+    /// The state before the step.
     state: Option<u32>,
     committed: u64,
     sessions: u8,
-    /// Of the server, if it was carried out.
+    /// The server's undo mark, valid once the step has been executed.
     mark: Mark,
 }
 
@@ -112,26 +114,26 @@ struct PathStep {
 pub(super) struct LazyServer {
     pub(super) db: BoxedEngine,
     mode: MemoMode,
-    /// The rules that what is known follows.
+    /// The fingerprint rules under which the memo table is valid.
     rules: u64,
     pub(super) table: MemoTable,
     path: Vec<PathStep>,
-    /// How many steps of the path the server has carried out.
+    /// The number of steps of the path that the server has executed.
     executed: usize,
-    /// The number of the present state, if it is known.
+    /// The id of the current state, if it is known.
     state_id: Option<u32>,
     pub(super) committed: u64,
-    /// How many sessions there are.
+    /// The number of sessions.
     pub(super) sessions: u8,
     pub(super) recording: bool,
     pub(super) footprints: Vec<Rc<Footprint>>,
-    /// What every step touches, if there is such a thing.
+    /// The footprint common to all steps, if there is one.
     pub(super) base_footprint: Option<Rc<Footprint>>,
-    /// How many steps were asked for, and how many were carried out.
+    /// The number of steps requested and the number executed.
     pub(super) steps: (u64, u64),
-    /// The same when it was judged last whether that is worth it.
+    /// The value of `steps` at the last check of the hit rate.
     steps_at_last_check: (u64, u64),
-    /// It was not: nothing is looked up any more in this search.
+    /// Whether memoization was abandoned for this search because of a low hit rate.
     abandoned: bool,
 }
 
@@ -156,7 +158,7 @@ impl LazyServer {
         }
     }
 
-    /// Remembers from now on, or does not; what was known is forgotten.
+    /// Sets the memoization mode and clears the memo table.
     pub(super) fn set_mode(&mut self, mode: MemoMode, sessions: u8) {
         self.catch_up();
         self.mode = mode;
@@ -174,14 +176,14 @@ impl LazyServer {
         self.mode != MemoMode::Off
     }
 
-    /// Whether the present state is known by its number.
+    /// Returns whether memoization is enabled and has not been abandoned.
     #[inline]
     pub(super) fn is_memoizing(&self) -> bool {
         self.is_on() && !self.abandoned
     }
 
-    /// Where states of the server hardly ever repeat, to remember them costs more than it saves: then it
-    /// carries out everything at once. Only between two steps.
+    /// Abandons memoization if server states rarely repeat, since it then costs more than it saves.
+    /// Must be called between steps.
     fn check_hit_rate(&mut self) {
         let requested = self.steps.0 - self.steps_at_last_check.0;
         if requested < HIT_RATE_INTERVAL || self.abandoned {
@@ -196,7 +198,7 @@ impl LazyServer {
         }
     }
 
-    /// The server, for a step that it carries out at once.
+    /// Returns the server for a step that is executed immediately.
     fn begin_direct_step(&mut self) -> &mut BoxedEngine {
         if self.is_on() {
             self.push_step(u32::MAX);
@@ -207,7 +209,7 @@ impl LazyServer {
         &mut self.db
     }
 
-    /// Carries out what was only looked up. The server is then in the present state.
+    /// Executes the steps that were only looked up, bringing the server to the current state.
     pub(super) fn catch_up(&mut self) -> &mut BoxedEngine {
         while self.executed < self.path.len() {
             let taken = &mut self.path[self.executed];
@@ -217,7 +219,7 @@ impl LazyServer {
             debug_assert!(
                 self.mode == MemoMode::IgnoreState
                     || outcomes_match(&outcome, &edge.outcome, &self.table.responses),
-                "{:?} came to {outcome:?}, not to {:?}",
+                "{:?} resulted in {outcome:?} instead of the memoized {:?}",
                 edge.operation,
                 edge.outcome
             );
@@ -227,7 +229,7 @@ impl LazyServer {
         &mut self.db
     }
 
-    /// The number of the present state.
+    /// Returns the id of the current state.
     pub(super) fn state_id(&mut self) -> u32 {
         if let Some(state) = self.state_id {
             return state;
@@ -272,7 +274,7 @@ impl LazyServer {
         &mut self.table.states[state as usize]
     }
 
-    /// Forgets everything if it follows other rules now, or has become too much.
+    /// Clears the memo table if the fingerprint rules have changed or the table is too large.
     pub(super) fn check_rules(&mut self) {
         let rules = self.db.fingerprint_rules();
         if self.rules != rules || self.table.len() > ENTRIES_MAX {
@@ -284,7 +286,7 @@ impl LazyServer {
         }
     }
 
-    /// Forgets everything but the numbers of answers, which others remember.
+    /// Clears the memo table, except for the response ids, which callers still hold.
     fn clear(&mut self) {
         self.table = MemoTable {
             responses: std::mem::take(&mut self.table.responses),
@@ -299,7 +301,7 @@ impl LazyServer {
         self.base_footprint = (always != Footprint::default()).then(|| Rc::new(always));
     }
 
-    /// Carries something out, or knows what comes of it.
+    /// Applies an operation, using the memoized result if there is one.
     pub(super) fn apply(&mut self, act: Operation) -> Outcome {
         self.steps.0 += 1;
         if self.abandoned {
@@ -327,7 +329,7 @@ impl LazyServer {
         outcome
     }
 
-    /// Adds a step to the path that is not carried out yet.
+    /// Appends a step to the path without executing it.
     fn push_step(&mut self, edge: u32) {
         self.path.push(PathStep {
             edge,
@@ -338,7 +340,7 @@ impl LazyServer {
         });
     }
 
-    /// Sees that the server does what is remembered: the last step of the path.
+    /// Executes the last step of the path and asserts that it matches the memoized edge.
     fn verify(&mut self, at: u32) {
         let last = self.path.pop().expect("a step was taken");
         self.catch_up();
@@ -351,26 +353,26 @@ impl LazyServer {
         let state = &self.table.states[edge.to as usize];
         let act = &edge.operation;
         if let Some(accessed) = &edge.footprint {
-            assert_eq!(**accessed, footprint, "{act:?} touches something else");
+            assert_eq!(**accessed, footprint, "{act:?} has a different footprint");
         }
         assert_eq!(
             state.fingerprint,
             self.db.fingerprint(),
-            "{act:?} leaves another state"
+            "{act:?} leads to a different state"
         );
         assert_eq!(self.committed, self.db.committed_version(), "{act:?}");
         let mut pending = Vec::new();
         self.db.pending(&mut pending);
         assert_eq!(
             *state.pending, *pending,
-            "behind {act:?} other things happen"
+            "the pending events after {act:?} differ"
         );
     }
 
-    /// Lets the server do something for the first time.
+    /// Executes an operation for the first time and memoizes it.
     fn execute_and_memoize(&mut self, from: u32, act: Operation) -> Outcome {
         self.catch_up();
-        // What is digested before the mark stays so when the step is undone.
+        // Digests computed before the mark stay valid when the step is undone.
         self.db.fingerprint();
         let before = self.committed;
         self.begin_direct_step();
@@ -397,7 +399,7 @@ impl LazyServer {
         self.state_id = None;
         self.check_rules();
         let to = self.state_id();
-        // Otherwise everything was forgotten.
+        // Otherwise the memo table was cleared during the step.
         if self.path[index].state == Some(from) {
             let edge = self.table.edges.len() as u32;
             self.table.edges.push(Edge {
@@ -422,7 +424,7 @@ impl LazyServer {
         number
     }
 
-    /// Lets the server do something that is not remembered.
+    /// Applies a change to the server that is not memoized.
     pub(super) fn change<R>(&mut self, change: impl FnOnce(&mut BoxedEngine) -> R) -> R {
         self.catch_up();
         if self.is_memoizing() && self.recording {
@@ -441,7 +443,7 @@ impl LazyServer {
         changed
     }
 
-    /// Something that counts from now on, and is not undone.
+    /// Applies a configuration change, which is permanent and not undone.
     pub(super) fn configure<R>(&mut self, change: impl FnOnce(&mut BoxedEngine) -> R) -> R {
         let changed = change(self.catch_up());
         if self.is_memoizing() {
@@ -531,7 +533,7 @@ fn execute(db: &mut BoxedEngine, act: &Operation) -> Outcome {
     }
 }
 
-/// Whether what was done came to the same as what is remembered.
+/// Returns whether an executed outcome matches the memoized one.
 fn outcomes_match(done: &Outcome, known: &Outcome, responses: &[Response]) -> bool {
     match (done, known) {
         (Outcome::Other(Progress::Done(response)), Outcome::Interned(number)) => {
@@ -541,7 +543,7 @@ fn outcomes_match(done: &Outcome, known: &Outcome, responses: &[Response]) -> bo
     }
 }
 
-/// What several steps have touched together.
+/// Returns the union of several footprints.
 pub(super) fn union_footprints(parts: &[Rc<Footprint>]) -> Footprint {
     let gather = |of: fn(&Footprint) -> &Vec<u64>| {
         let mut names: Vec<u64> = parts.iter().flat_map(|part| of(part)).copied().collect();

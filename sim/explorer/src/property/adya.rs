@@ -1,4 +1,5 @@
-//! Dependencies between committed transactions, and Adya's cycles among them.
+//! Builds the dependency graph of committed transactions and searches it for Adya's anomalies (G0,
+//! G1a, G1b, G1c, G-single, G2-item and G2).
 
 use std::collections::VecDeque;
 
@@ -6,14 +7,14 @@ use rowlock_model::Guarantee;
 
 use super::dependency_graph::{HistoryState, Scan, TransactionStatus, Version};
 
-/// A dependency.
+/// The kind of a dependency between two transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DependencyKind {
     Ww,
     Wr,
-    /// A row was replaced that was read.
+    /// An item anti-dependency: a row version that was read is replaced.
     RwItem,
-    /// A search would find something else.
+    /// A predicate anti-dependency: a write changes the result of a scan.
     RwPredicate,
 }
 
@@ -26,8 +27,8 @@ impl DependencyKind {
         match self {
             DependencyKind::Ww => "is overwritten by",
             DependencyKind::Wr => "is read by",
-            DependencyKind::RwItem => "read what is replaced by",
-            DependencyKind::RwPredicate => "searched for what is changed by",
+            DependencyKind::RwItem => "read a row that is replaced by",
+            DependencyKind::RwPredicate => "ran a scan whose result is changed by",
         }
     }
 }
@@ -37,18 +38,19 @@ pub(crate) struct Edge {
     pub(crate) from: usize,
     pub(crate) to: usize,
     pub(crate) kind: DependencyKind,
-    /// The events at both ends.
+    /// The events at the source and the target of the edge.
     pub(crate) events: (u32, u32),
 }
 
-/// Something that is found.
+/// An anomaly: the violated guarantee and the edges that demonstrate it.
 pub(crate) struct Anomaly {
     pub(crate) guarantee: Guarantee,
     pub(crate) edges: Vec<Edge>,
 }
 
 impl HistoryState {
-    /// The dependencies between committed transactions, and reads of what should not be read.
+    /// Returns the dependencies between committed transactions, and any aborted or intermediate
+    /// reads (G1a, G1b).
     fn dependencies(&self) -> (Vec<Edge>, Vec<Anomaly>) {
         let mut edges = Vec::new();
         let mut dirty = Vec::new();
@@ -140,7 +142,8 @@ impl HistoryState {
         }
     }
 
-    /// What a search saw of other transactions, and what it did not.
+    /// Adds the predicate dependencies of a scan: wr edges for the writes that it saw, rw edges for
+    /// those that it missed.
     fn add_scan_edges(&self, at: usize, scan: &Scan, edges: &mut Vec<Edge>) {
         for (number, chain) in self.chains.iter().enumerate() {
             let commits = scan
@@ -157,7 +160,7 @@ impl HistoryState {
                 .filter(|v| self.is_installed(v))
                 .peekable();
             while let Some(version) = versions.next() {
-                // Others see only the last version that a transaction makes of a row.
+                // Other transactions see only the last version that a transaction writes of a row.
                 if !scan.sees_uncommitted
                     && versions
                         .peek()
@@ -199,7 +202,7 @@ impl HistoryState {
         }
     }
 
-    /// What is wrong, most special first, as far as it is asked for.
+    /// Returns the most specific anomaly among the requested guarantees, if there is one.
     pub(crate) fn find_anomaly(&self, guarantees: &[Guarantee]) -> Option<Anomaly> {
         let (edges, mut dirty) = self.dependencies();
         let plain = |edge: &Edge| !edge.kind.is_rw();
@@ -243,7 +246,7 @@ impl HistoryState {
     }
 }
 
-/// Adds a dependency between two different transactions.
+/// Adds an edge if both transactions are given and differ.
 fn add_edge(
     edges: &mut Vec<Edge>,
     from: Option<usize>,
@@ -263,7 +266,8 @@ fn add_edge(
     }
 }
 
-/// The shortest cycle with one edge of the first kind and the others of the second.
+/// Returns the shortest cycle that has one edge matching `first` and whose other edges match
+/// `rest`.
 fn shortest_cycle(
     edges: &[Edge],
     count: usize,

@@ -1,4 +1,5 @@
-//! Checking properties in a state.
+//! Checks state properties (invariants, end conditions and reachability queries) and classifies
+//! terminal states.
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::uncommitted;
@@ -10,24 +11,24 @@ use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::trie::Action;
 use rowlock_engine::database::ServerEvent;
 
-/// How a state without work is to be understood.
+/// The classification of a state in which no work is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TerminalKind {
-    /// Every process is done or has crashed.
+    /// Every process has finished or crashed.
     Finished,
-    /// Some process would go on if the clock moved further than the bounds allow.
+    /// A process could continue if the clock advanced further than the bounds allow.
     Truncated,
-    /// Some process waits for ever.
+    /// A process is blocked forever.
     Stuck,
 }
 
-/// The properties that are queries.
+/// The properties that are expressed as SQL queries.
 #[derive(Debug, Default)]
 pub(crate) struct PropertyChecker {
     pub(crate) properties: Vec<StateProperty>,
-    /// Of each property, whether a row has ever been seen.
+    /// For each property, whether its query has ever returned a row.
     pub(crate) occurred: Vec<bool>,
-    /// Processes that wait for ever are not a violation.
+    /// Whether a process may stay blocked forever without that being a violation.
     pub(crate) allow_blocked_forever: bool,
 }
 
@@ -40,14 +41,14 @@ impl PropertyChecker {
         self.occurred = vec![false; self.properties.len()];
     }
 
-    /// Checks what must hold in every state, and notes what has happened.
+    /// Checks the invariants and records which reachability properties are satisfied.
     #[inline]
     pub(crate) fn check_state(&mut self, global: &mut GlobalState) -> Result<(), PathAbort> {
         self.check(global, |property| property.kind != PropertyKind::AtEnd)
     }
 
-    /// The same behind a step, before which the committed state had the version `before`: what cannot have
-    /// changed is not asked again.
+    /// Checks the state after a step. `before` is the committed version before the step. Queries
+    /// whose results cannot have changed are skipped.
     #[inline]
     pub(crate) fn check_after_step(
         &mut self,
@@ -60,7 +61,7 @@ impl PropertyChecker {
         }
     }
 
-    /// Checks again what may have changed although nothing was committed.
+    /// Rechecks the properties whose results can change without a commit.
     #[inline]
     fn check_uncommitted(&mut self, global: &mut GlobalState) -> Result<(), PathAbort> {
         self.check(global, |property| {
@@ -68,14 +69,14 @@ impl PropertyChecker {
         })
     }
 
-    /// Whether what is asked of every state was seen to depend on more than what is committed.
+    /// Returns whether a per-state query was observed to depend on more than committed data.
     pub(crate) fn reads_uncommitted(&self) -> bool {
         self.properties
             .iter()
             .any(|p| p.reads_uncommitted && p.kind != PropertyKind::AtEnd)
     }
 
-    /// Checks a state in which nothing is left to do.
+    /// Checks a terminal state.
     pub(crate) fn check_terminal(
         &mut self,
         global: &mut GlobalState,
@@ -94,7 +95,7 @@ impl PropertyChecker {
                     detail: global.describe_stuck(),
                 });
             }
-            // What is committed stays, however the run would go on.
+            // Committed transactions are final, however the execution would continue.
             TerminalKind::Stuck | TerminalKind::Truncated => global.check_serializable()?,
         }
         Ok(end)
@@ -114,7 +115,8 @@ impl PropertyChecker {
             let query = property.query;
             let (rows, is_live) = uncommitted::track(|| global.db.query_unordered(query, &[]));
             if is_live {
-                // A server that remembers runs one text once, whoever asks.
+                // A memoizing server runs each query text once, so mark every property that shares
+                // it.
                 for same in self.properties.iter_mut().filter(|p| p.query == query) {
                     same.reads_uncommitted = true;
                 }
@@ -154,20 +156,20 @@ fn describe_rows(rows: &[Row]) -> String {
 }
 
 impl GlobalState {
-    /// What kind of end a state without work is.
+    /// Classifies a state in which no work is enabled.
     pub(crate) fn terminal_kind(&mut self) -> TerminalKind {
         let waits = |phase: Phase| phase == Phase::Running;
         if !self.processes.iter().any(|process| waits(process.phase)) {
             return TerminalKind::Finished;
         }
-        // A sleeper, or whoever waits for one, goes on when time passes.
+        // A sleeping process, or one that waits for it, continues once the clock advances.
         if !self.timers.is_empty() || self.has_unblocking_timer() {
             return TerminalKind::Truncated;
         }
         TerminalKind::Stuck
     }
 
-    /// Whether a timer of the server (a lock timeout, say) would end a wait.
+    /// Returns whether a server timer, such as a lock timeout, would end a wait.
     fn has_unblocking_timer(&mut self) -> bool {
         let mut deadlines = Vec::new();
         self.db.deadlines(&mut deadlines);
@@ -183,7 +185,7 @@ impl GlobalState {
         !internals.is_empty()
     }
 
-    /// Who waits for what.
+    /// Describes each blocked process and the lock that it waits for.
     fn describe_stuck(&self) -> String {
         let waits = self.db.waits();
         let mut parts = Vec::new();
@@ -207,7 +209,7 @@ impl GlobalState {
                             .to_string()
                     })
                     .collect();
-                // A prepared transaction is nobody.
+                // A prepared transaction holds locks without having a session.
                 Some(match &blockers[..] {
                     [] => wait.object.clone(),
                     all => format!("{} held by {}", wait.object, all.join(", ")),
@@ -222,7 +224,7 @@ impl GlobalState {
         parts.join("; ")
     }
 
-    /// Whether the clock may move.
+    /// Returns whether `choices` contains a clock advance.
     pub(crate) fn may_advance(choices: &[Choice]) -> bool {
         choices
             .iter()

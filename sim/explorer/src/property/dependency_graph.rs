@@ -1,18 +1,18 @@
-//! Who depends on whom: the transactions of a path, the versions of rows that they read and wrote, and
-//! Adya's cycles among those that are committed.
+//! Records the transaction history of the current path: the row versions that each transaction read
+//! and wrote. The history is checked for Adya's dependency cycles among committed transactions.
 //!
-//! A version is known by its image (see [`rowlock_engine::trace`]); the versions of a row form a chain in the
-//! order in which they were written. From that follow the dependencies:
+//! A version is identified by its row image (see [`crate::trace`]), and the versions of a row form
+//! a chain in write order. This yields three kinds of dependencies:
 //!
-//! * *ww*: a transaction replaced the version of another one;
-//! * *wr*: it read the version of another one, or its search saw that a row of another one passes its
-//!   condition, or does not any more;
-//! * *rw*: it read a version that another one replaced, or its search did not see that a row of another
-//!   one passes its condition, or does not any more.
+//! * *ww*: a transaction replaced another transaction's version.
+//! * *wr*: it read another transaction's version, or its scan saw a write that made a row start or
+//!   stop matching the predicate.
+//! * *rw*: it read a version that another transaction replaced, or its scan missed a write that
+//!   made a row start or stop matching the predicate.
 //!
-//! What a path has read is not a function of the state that it leads to, so it is part of the explored
-//! state, written down so that steps that commute lead to the same: versions by writer, transactions by
-//! session.
+//! The reads of a path cannot be derived from the state that it reaches, so the history is part of
+//! the explored state. It is hashed canonically, with versions identified by writer and
+//! transactions by session, so that commuting steps reach the same fingerprint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -30,11 +30,11 @@ use rowlock_engine::trace::{
 };
 use rowlock_engine::world::Digest;
 
-/// How a transaction stands.
+/// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum TransactionStatus {
     Open,
-    /// Committed; if it wrote, after so many others that wrote.
+    /// Committed. If it wrote, this holds its position in the commit order of writing transactions.
     Committed(Option<u32>),
     RolledBack,
 }
@@ -43,22 +43,22 @@ pub(crate) enum TransactionStatus {
 #[derive(Clone, Debug)]
 pub(crate) struct Transaction {
     pub(crate) conn: usize,
-    /// Of those of its session.
+    /// The sequence number among the transactions of its session.
     pub(crate) number: u32,
     pub(crate) status: TransactionStatus,
-    /// Chain and version, with the event.
+    /// Maps each (chain, version) that it read to the event of the read.
     pub(crate) reads: BTreeMap<(usize, usize), u32>,
     pub(crate) scans: Vec<Scan>,
 }
 
-/// A search for rows.
+/// A predicate read of a table.
 #[derive(Clone, Debug)]
 pub(crate) struct Scan {
     pub(crate) table: u32,
     pub(crate) condition: ScanPredicate,
-    /// How many of the commits that wrote something it sees.
+    /// The number of writing commits that are visible to the scan.
     pub(crate) visible_commits: u32,
-    /// Chains of which it sees so many commits instead, or nothing: it has passed over them.
+    /// Per-chain overrides of `visible_commits`. `None` means that the scan skipped the row.
     pub(crate) overrides: BTreeMap<usize, Option<u32>>,
     pub(crate) sees_uncommitted: bool,
     pub(crate) event: u32,
@@ -68,7 +68,7 @@ pub(crate) struct Scan {
 #[derive(Clone, Debug)]
 pub(crate) struct VersionChain {
     pub(crate) table: u32,
-    /// What it is known by, however the path got here.
+    /// An identifier that does not depend on the path taken.
     id: u128,
     pub(crate) versions: Vec<Version>,
 }
@@ -76,33 +76,34 @@ pub(crate) struct VersionChain {
 /// A version of a row.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
-    /// `None`: the row is deleted.
+    /// The row image, or `None` if the row is deleted.
     pub(crate) row: Option<Row>,
-    /// The transaction; `None` if it was there before.
+    /// The writing transaction, or `None` for an initial version.
     pub(crate) writer: Option<usize>,
-    /// It was taken back after somebody had read it.
+    /// Whether the version was rolled back after it had been read.
     pub(crate) undone: bool,
     pub(crate) event: u32,
 }
 
-/// What was read and written on a path.
+/// The reads and writes of one path.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HistoryState {
     pub(crate) transactions: Vec<Transaction>,
-    /// Of each session, its open transaction, and how many there were.
+    /// For each session, its open transaction and its number of transactions so far.
     sessions: Vec<(Option<usize>, u32)>,
     pub(crate) chains: Vec<VersionChain>,
-    /// The numbers of commits that wrote something.
+    /// The commit numbers of the writing transactions.
     commit_numbers: Vec<u64>,
     events: u32,
 }
 
-/// The versions that were there before anybody began, as far as any path has met them.
+/// The initial row versions that any path has encountered so far.
 #[derive(Debug, Default)]
 struct InitialVersions(FxHashMap<(u32, Row), Vec<Row>>);
 
 impl InitialVersions {
-    /// What the chain of such a version is known by. Equal rows are numbered as they are met.
+    /// Returns the chain id for an initial version. Equal rows are numbered in order of first
+    /// encounter.
     fn chain_id(&mut self, table: u32, row: &Row) -> u128 {
         let equal = self.0.entry((table, Row::clone(row))).or_default();
         let nth = equal.iter().position(|other| is_same_version(other, row));
@@ -116,16 +117,16 @@ impl InitialVersions {
     }
 }
 
-/// What is needed while the traces of one step are taken over.
+/// The context for applying the traces of one step.
 struct TraceContext<'a> {
     initial: &'a mut InitialVersions,
-    /// The number of the session of the first line.
+    /// The server session id of the first connection.
     base: u8,
-    /// The chains that were passed over.
+    /// The chains that `SKIP LOCKED` skipped.
     skipped: Vec<usize>,
 }
 
-/// What is known of the present path.
+/// The history of the current path, with undo support.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     guarantees: Vec<Guarantee>,
@@ -134,7 +135,7 @@ pub(crate) struct History {
     hash: u128,
     hashes: Vec<u128>,
     initial: InitialVersions,
-    /// The events of the cycle that was found last.
+    /// The events of the most recently found cycle.
     pub(crate) cycle_events: Vec<usize>,
 }
 
@@ -165,12 +166,12 @@ impl History {
         self.hash
     }
 
-    /// How many numbers were given out that the hash depends on.
+    /// Returns the number of assigned ids that the hash depends on.
     pub(crate) fn assigned_id_count(&self) -> usize {
         self.initial.0.values().map(Vec::len).sum()
     }
 
-    /// Takes over what a step did; whether a transaction is over.
+    /// Applies the traces of a step. Returns whether a transaction ended.
     fn add(&mut self, traces: &[(SessionId, TraceEvent)], base: u8) -> bool {
         self.undo_stack.push(Rc::clone(&self.state));
         self.hashes.push(self.hash);
@@ -257,7 +258,8 @@ impl HistoryState {
         self.transactions[at].scans.push(scan);
     }
 
-    /// A version that is not committed is read by a search from which it hides its row.
+    /// Records a dirty read for each uncommitted version that changes the scan's result, including
+    /// one that hides a row from it.
     fn read_uncommitted(&mut self, at: usize, scan: &Scan) {
         let learn = |version: &Version| scan.condition.evaluate(version.row.as_ref()?);
         for (number, chain) in self.chains.iter().enumerate() {
@@ -276,7 +278,7 @@ impl HistoryState {
         }
     }
 
-    /// Whether a transaction is over now.
+    /// Applies one trace. Returns whether a transaction ended.
     fn add(&mut self, conn: usize, trace: TraceEvent, context: &mut TraceContext<'_>) -> bool {
         let event = self.events - 1;
         match trace {
@@ -311,7 +313,7 @@ impl HistoryState {
                             (table, conn, number, nth).hash(&mut digest);
                             digest.finish128()
                         };
-                        // The first that is free: what was taken back leaves no trace.
+                        // Use the first free id, so that a rolled-back insert leaves no trace.
                         let is_free = |name: &u128| {
                             let mut chains = self.chains.iter();
                             !chains.any(|c| c.id == *name && !c.versions.is_empty())
@@ -371,7 +373,7 @@ impl HistoryState {
         false
     }
 
-    /// The chain and the version that an image belongs to; a chain of its own if it is new.
+    /// Returns the chain and version of a row image, creating a new chain if the image is unknown.
     fn find(&mut self, table: u32, row: &Row, context: &mut TraceContext<'_>) -> (usize, usize) {
         let is_match = |v: &Version| {
             v.row
@@ -398,7 +400,7 @@ impl HistoryState {
         (self.chains.len() - 1, 0)
     }
 
-    /// What a transaction is known by, however the path got here.
+    /// Returns an identifier for a transaction that does not depend on the path taken.
     fn transaction_key(&self, at: Option<usize>) -> (usize, u32) {
         at.map_or((usize::MAX, 0), |at| {
             let transaction = &self.transactions[at];
@@ -421,7 +423,7 @@ impl HistoryState {
             .map(|(chain, seen)| (self.chains[*chain].id, *seen));
         overrides.collect::<BTreeSet<_>>().hash(&mut digest);
         if scan.sees_uncommitted {
-            // No commit says what it has seen.
+            // The commit count does not capture which uncommitted versions the scan saw.
             let seen = |chain: &VersionChain| {
                 let before = |v: &&Version| v.writer.is_some() && v.event < scan.event;
                 let count = chain.versions.iter().filter(before).count();
@@ -478,15 +480,15 @@ impl HistoryState {
         })
     }
 
-    /// Whether a version is one that counts in the end.
+    /// Returns whether a version is committed and was not rolled back.
     pub(crate) fn is_installed(&self, version: &Version) -> bool {
         !version.undone && self.is_committed(version.writer)
     }
 }
 
 impl GlobalState {
-    /// After a step: takes over what it read and wrote, and looks for what is wrong if a transaction
-    /// is over.
+    /// Adds the reads and writes of the last step to the history, and checks for anomalies if a
+    /// transaction ended.
     pub(crate) fn extend_history(&mut self) -> Result<(), PathAbort> {
         let Some(history) = &mut self.history else {
             return Ok(());
@@ -496,7 +498,9 @@ impl GlobalState {
             _ => None,
         });
         if let Some(what) = lost.or(self.db.tracer().is_none().then_some("this database")) {
-            return Err(PathAbort::unsupported(format!("anomalies of {what}")));
+            return Err(PathAbort::unsupported(format!(
+                "anomaly detection for {what}"
+            )));
         }
         if !history.add(&self.traces, self.first_session) {
             return Ok(());
@@ -519,7 +523,7 @@ impl GlobalState {
         })
     }
 
-    /// A cycle for a person: who, by which statements, depends on whom.
+    /// Describes a dependency cycle in terms of transactions and event numbers.
     fn describe_cycle(&self, state: &HistoryState, anomaly: &Anomaly) -> String {
         let mut counts: BTreeMap<usize, u32> = BTreeMap::new();
         for transaction in &state.transactions {

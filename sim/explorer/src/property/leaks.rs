@@ -1,11 +1,13 @@
-//! What is still held when those who took it are done.
+//! Implements the no-leak guarantee, which detects resources that are still held after their
+//! process has finished.
 
 use rowlock_model::Guarantee;
 
 use crate::state::global::{ClientState, GlobalState, PathAbort, Phase};
 
 impl GlobalState {
-    /// What stays on the server connections of a pooler when everybody is done. Before that, it may be anybody's.
+    /// Checks for resources left on a pooler's server connections once all processes have finished.
+    /// Before that, they could belong to any process.
     pub(crate) fn check_pool(&self) -> Result<(), PathAbort> {
         let held = self.no_leak.then(|| self.db.pool_held_resources());
         match held.filter(|held| !held.is_empty()) {
@@ -13,15 +15,16 @@ impl GlobalState {
             Some(held) => Err(PathAbort::Violation {
                 property: Guarantee::NoLeak.name().to_owned(),
                 detail: format!(
-                    "all are done, and a server connection of the pooler still has {}",
+                    "all processes have finished, but a server connection of the pooler \
+                     still holds {}",
                     held.join(", ")
                 ),
             }),
         }
     }
 
-    /// What a process that is done keeps from others, for good: of a session that it closed or lost
-    /// nothing is left as soon as the server notices.
+    /// Checks for resources that a finished process holds permanently. Closed or lost sessions are
+    /// exempt, because the server releases their resources when it detects the disconnect.
     pub(crate) fn check_leaks(&self, process: usize) -> Result<(), PathAbort> {
         if !self.no_leak || self.processes[process].phase != Phase::Done {
             return Ok(());
@@ -37,7 +40,7 @@ impl GlobalState {
                 return Err(PathAbort::Violation {
                     property: Guarantee::NoLeak.name().to_owned(),
                     detail: format!(
-                        "{} is done and still has {}",
+                        "{} has finished but still holds {}",
                         self.session_name(at),
                         held.join(", ")
                     ),

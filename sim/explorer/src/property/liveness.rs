@@ -1,11 +1,12 @@
-//! What can go on for ever: questions about the whole graph of states, with nothing left out.
+//! Liveness checks over the complete, unreduced state graph.
 //!
-//! * *can finish*: from every state there is a way to one in which every process is done or has
-//!   crashed, without another fault. Asked backwards from those states.
-//! * *no starvation*: there is no fair loop in which others commit again and again while some process,
-//!   which is not done, does not ([`starvation`]).
+//! * *can finish*: from every state, a state in which every process has finished or crashed is
+//!   reachable without another fault. This is computed by backward reachability from those states.
+//! * *no starvation*: there is no fair cycle in which other processes commit repeatedly while an
+//!   unfinished process never does ([`starvation`]).
 //!
-//! Reductions are off: those of this explorer keep ends and violations, not loops.
+//! Reductions are disabled, because they preserve terminal states and safety violations but not
+//! cycles.
 
 use rowlock_model::schedule::{Choice, SessionId};
 use rowlock_model::verdict::Unsupported;
@@ -23,7 +24,7 @@ use crate::state::hash::StateKey;
 use rowlock_engine::database::Response;
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
 
-/// Transitions between two reports.
+/// The number of transitions between progress reports.
 const REPORT_EVERY: u64 = 1_024;
 
 /// An edge of the graph.
@@ -31,15 +32,15 @@ const REPORT_EVERY: u64 = 1_024;
 pub(crate) struct Edge {
     pub(crate) to: u32,
     pub(crate) choice: Choice,
-    /// Who acts, if a process does.
+    /// The acting process, if any.
     pub(crate) process: Option<usize>,
-    /// Something was committed: a change, or a transaction block without one.
+    /// Whether the step committed a change, or a transaction block without changes.
     pub(crate) commits: bool,
-    /// A statement was refused so that it should be tried again.
+    /// Whether a statement failed with a retryable error.
     pub(crate) rejected: bool,
-    /// `SKIP LOCKED` has passed over rows and found no other.
+    /// Whether `SKIP LOCKED` skipped rows and found no other.
     pub(crate) skipped: bool,
-    /// A change was committed, or `SKIP LOCKED` has found a row.
+    /// Whether a change was committed or `SKIP LOCKED` found a row.
     pub(crate) progresses: bool,
 }
 
@@ -47,29 +48,30 @@ pub(crate) struct Edge {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Node {
     pub(crate) edges: Vec<Edge>,
-    /// The run is over here, or would go on if the bounds let more time pass.
+    /// Set if the execution ends here, or could continue only with more clock advances than the
+    /// bounds allow.
     end: Option<TerminalKind>,
-    /// Processes that are not done, a bit each.
+    /// A bit set of the unfinished processes.
     pub(crate) running: u128,
 }
 
-/// What the question about loops comes to.
+/// The result of the liveness checks.
 #[derive(Clone, Debug)]
 pub(crate) enum LivenessResult {
-    /// Nothing is wrong.
+    /// All requested liveness properties hold.
     Holds,
-    /// No run without a fault comes to its end, but with more time one might.
+    /// No fault-free execution finishes, but one might with more clock advances.
     Truncated,
-    /// Some run needs what is not modelled.
+    /// Some execution uses an unsupported feature.
     Unsupported(Unsupported),
-    /// A limit was hit; which one.
+    /// The described resource limit was reached.
     Stopped(String),
-    /// Something is: the property, what was seen, a way to the place, and which of its events make
-    /// it up, from 0.
+    /// A violation: the guarantee, a description, the counterexample, and the zero-based indexes of
+    /// its relevant events.
     Violated(Guarantee, String, Vec<Choice>, Vec<usize>),
 }
 
-/// The graph as far as it is known.
+/// Builds the state graph and checks liveness on it.
 pub(crate) struct LivenessChecker<'a> {
     global: &'a mut GlobalState,
     checks: &'a mut PropertyChecker,
@@ -99,7 +101,7 @@ impl<'a> LivenessChecker<'a> {
         }
     }
 
-    /// Builds the graph and answers what is `wanted`.
+    /// Builds the graph and checks the requested guarantees.
     pub(crate) fn run(
         mut self,
         guarantees: &[Guarantee],
@@ -119,7 +121,7 @@ impl<'a> LivenessChecker<'a> {
             Err(PathAbort::Error(error)) => return Err(error),
             Err(PathAbort::Unsupported(what)) => return Ok(LivenessResult::Unsupported(what)),
             Err(PathAbort::Violation { property, .. }) => {
-                unreachable!("the search before this one has missed a violation of `{property}`")
+                unreachable!("the preceding search missed a violation of `{property}`")
             }
         }
         if guarantees.contains(&Guarantee::CanFinish)
@@ -140,7 +142,7 @@ impl<'a> LivenessChecker<'a> {
         Ok(LivenessResult::Holds)
     }
 
-    /// Depth first over all states; the limit that was hit.
+    /// Visits all states depth first. Returns the resource limit that was reached, if any.
     fn build(&mut self, progress: &mut OnProgress<'_>) -> Result<Option<String>, PathAbort> {
         let key = StateKey::from(self.global.fingerprint());
         self.enter(key)?;
@@ -235,7 +237,7 @@ impl<'a> LivenessChecker<'a> {
         let ends = !work && !GlobalState::may_advance(&choices);
         let end = match ends {
             true => Some(self.checks.check_terminal(self.global)?),
-            // Somebody may poll for one who sleeps.
+            // A process may be polling for another one that sleeps.
             false if self.global.budget.clock == 0 => Some(self.global.terminal_kind()),
             false => None,
         };
@@ -251,7 +253,7 @@ impl<'a> LivenessChecker<'a> {
         Ok(number)
     }
 
-    /// The smallest schedule that leads to one of these states.
+    /// Returns the smallest schedule that reaches one of `targets`.
     fn smallest_path(&self, targets: &[u32]) -> Vec<Choice> {
         let mut graph = graph::StateGraph::default();
         for (at, state) in self.states.iter().enumerate() {
@@ -267,7 +269,7 @@ impl<'a> LivenessChecker<'a> {
         )
     }
 
-    /// Of each state, whether there is a way from it to such an end. Nobody can count on a fault.
+    /// Returns, for each state, whether one of `ends` is reachable from it without a fault.
     fn can_reach(&self, ends: &[TerminalKind]) -> Vec<bool> {
         let mut backward: Vec<Vec<u32>> = vec![Vec::new(); self.states.len()];
         for (from, state) in self.states.iter().enumerate() {
@@ -290,7 +292,7 @@ impl<'a> LivenessChecker<'a> {
         good
     }
 
-    /// A state from which no end can be reached.
+    /// Finds a state from which no terminal state is reachable.
     fn find_trap(&self) -> Option<LivenessResult> {
         let good = self.can_reach(&[TerminalKind::Finished, TerminalKind::Truncated]);
         let bad: Vec<u32> = (0..self.states.len() as u32)
@@ -301,8 +303,8 @@ impl<'a> LivenessChecker<'a> {
         }
         let path = self.smallest_path(&bad);
         let detail = match path.is_empty() {
-            true => "no order of events leads to the end of all processes",
-            false => "from here no order of events leads to the end of all processes",
+            true => "no schedule lets all processes finish",
+            false => "from this state, no schedule lets all processes finish",
         };
         Some(LivenessResult::Violated(
             Guarantee::CanFinish,
@@ -312,7 +314,7 @@ impl<'a> LivenessChecker<'a> {
         ))
     }
 
-    /// A fair loop in which somebody never gets on while others do.
+    /// Finds a fair cycle in which one process never makes progress while others do.
     fn find_starvation(&self) -> Option<LivenessResult> {
         let found = starvation::find(&self.states, self.global.actors.len());
         let targets: Vec<u32> = found
@@ -326,7 +328,7 @@ impl<'a> LivenessChecker<'a> {
         let entry = path.iter().fold(0u32, |at, choice| {
             let edges = &self.states[at as usize].edges;
             let taken = edges.iter().find(|edge| edge.choice == *choice);
-            taken.expect("the path is one of this graph").to
+            taken.expect("the path should be in this graph").to
         });
         let found = found
             .iter()
@@ -336,10 +338,10 @@ impl<'a> LivenessChecker<'a> {
         let others: Vec<&str> = found.others.iter().map(|other| name(*other)).collect();
         let (first, last) = (path.len() + 1, path.len() + cycle.len());
         let detail = format!(
-            "events {first} to {last} can happen again and again: {} {} while {} commits",
+            "events {first} to {last} can repeat forever: {} {} while {} commits",
             name(found.victim),
             match found.kind {
-                StarvationKind::Rejected => "is refused",
+                StarvationKind::Rejected => "is aborted",
                 StarvationKind::Waits => "waits",
                 StarvationKind::Skipped => "finds every row locked",
             },
@@ -356,7 +358,8 @@ impl<'a> LivenessChecker<'a> {
     }
 }
 
-/// Whether `SKIP LOCKED` has found a row in a step, and whether it has not but has passed over one that it asks for.
+/// Returns whether `SKIP LOCKED` found a row in a step, and whether it found none but skipped a
+/// matching row.
 fn skip_locked_outcome(traces: &[(SessionId, TraceEvent)]) -> (bool, bool) {
     let searches = traces.iter().filter_map(|(_, trace)| match trace {
         TraceEvent::Scan(search) if search.skips_locked => Some(search),

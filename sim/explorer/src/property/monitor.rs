@@ -1,4 +1,5 @@
-//! Properties: what is watched while interleavings are explored.
+//! Properties that are checked during exploration: monitors over events, and queries over the
+//! committed state.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -9,62 +10,62 @@ use rowlock_model::{DbError, ErrorClass, Row, Value};
 
 use rowlock_engine::database::{Response, StatementId};
 
-/// One thing that a monitor sees.
+/// An event that is passed to a monitor.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation<'a> {
-    /// The choice that it comes from.
+    /// The choice that caused the event.
     pub choice: Choice,
-    /// The process that acts or is acted upon; `None` for the clock and for the server.
+    /// The process that acts or is affected, or `None` for the clock and the server.
     pub process: Option<ProcessId>,
-    /// Its name; empty if there is none.
+    /// The process name, or an empty string if there is no process.
     pub name: &'a str,
-    /// What happened.
+    /// The kind of event and its data.
     pub kind: ObservationKind<'a>,
 }
 
-/// What happened.
+/// The kind of an observed event.
 #[derive(Clone, Copy, Debug)]
 pub enum ObservationKind<'a> {
-    /// A statement or script was sent and is answered, or began to wait; or a waiting one is
-    /// answered now.
+    /// A statement or script was sent and either completed or blocked, or a blocked one has now
+    /// completed.
     Statement {
         /// The session that it runs in.
         session: SessionId,
-        /// The name of the step, if the process named it.
+        /// The step name, if the process gave one.
         step: Option<&'a str>,
-        /// The answer; `None` if it waits.
+        /// The response, or `None` if the statement is blocked.
         response: Option<&'a Response>,
     },
-    /// The process told it with [`rowlock_model::Host::note`].
+    /// The process emitted an event with [`rowlock_model::Host::emit`].
     Emitted {
-        /// The name.
+        /// The event name.
         name: &'a str,
-        /// The values.
+        /// The event's values.
         values: &'a [Value],
     },
-    /// The process is done.
+    /// The process has finished.
     Finished,
-    /// Something else; the choice says what.
+    /// Any other event. The choice identifies it.
     Other,
 }
 
-/// What a monitor says about what it saw.
+/// A monitor's judgment of an observation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MonitorResult {
-    /// Nothing special.
+    /// There is nothing to report.
     Ok,
-    /// The thing that should happen at least once in an exploration has happened.
+    /// The event that must occur at least once in the exploration has occurred.
     Happened,
-    /// The property does not hold; what was seen.
+    /// The property is violated, with a description of the violation.
     Violated(String),
-    /// A query that the monitor asked failed.
+    /// A query issued by the monitor failed.
     Failed(DbError),
 }
 
-/// Runs a query on the committed state.
+/// A callback that runs a query on the committed state.
 type QueryFn<'a> = dyn FnMut(&str, &[Value]) -> Result<Vec<Row>, DbError> + 'a;
 
-/// The committed state, for a monitor that asks.
+/// Gives a monitor read access to the committed state of the database.
 pub struct CommittedState<'a> {
     pub(crate) run: &'a mut QueryFn<'a>,
 }
@@ -81,28 +82,28 @@ impl<'a> CommittedState<'a> {
         CommittedState { run }
     }
 
-    /// Runs a query on the committed state of this moment, outside every session.
+    /// Runs a query on the current committed state, outside any session.
     ///
     /// # Errors
-    /// What the server would answer; to be handed on as [`Remark::Failed`].
+    /// Returns the server's error, which the monitor should pass on as [`Remark::Failed`].
     pub fn query(&mut self, sql: &str, args: &[Value]) -> Result<Vec<Row>, DbError> {
         (self.run)(sql, args)
     }
 }
 
-/// Watches events. Its state is part of the explored state, so it should remember no more than it
-/// needs.
+/// Checks a property over the events of an execution. The monitor's state is part of the explored
+/// state, so it should be as small as possible.
 pub trait Monitor {
-    /// What it remembers.
+    /// The monitor's state.
     type State: Clone + Eq + Hash + Debug;
 
-    /// The name of the property.
+    /// Returns the name of the property.
     fn name(&self) -> &str;
 
-    /// What it remembers before the first event.
+    /// Returns the state before the first event.
     fn initial_state(&self) -> Self::State;
 
-    /// Takes note of an event.
+    /// Processes an event and updates `state`.
     fn observe(
         &self,
         state: &mut Self::State,
@@ -110,38 +111,40 @@ pub trait Monitor {
         db: &mut CommittedState<'_>,
     ) -> MonitorResult;
 
-    /// Whether this event is none of its business: in no state would it remember anything of it or
-    /// say anything about it. Such events need not be tried in every order; a monitor that cannot
-    /// tell says no.
+    /// Returns whether the event is irrelevant, meaning that in every state `observe` would neither
+    /// change the state nor report anything. The explorer need not try such events in every order.
+    /// Return `false` if unsure.
     fn ignores(&self, observation: &Observation<'_>) -> bool {
         let _ = observation;
         false
     }
 
-    /// Whether it does not tell identical processes apart: exchange them in all that it has seen, and
-    /// it remembers the same and says the same.
+    /// Returns whether the monitor treats identical processes alike: permuting them in all observed
+    /// events gives the same state and the same results.
     fn is_symmetric(&self) -> bool {
         false
     }
 
-    /// Judges a complete run: nothing is left to do, and every process is done or has crashed.
+    /// Checks a complete execution, in which no work is left and every process has finished or
+    /// crashed.
     fn end(&self, state: &Self::State) -> MonitorResult {
         let _ = state;
         MonitorResult::Ok
     }
 
-    /// Whether [`end`](Self::end) says anything: then an exploration in which no run ends is vacuous.
+    /// Returns whether [`end`](Self::end) checks anything. If so, an exploration in which no
+    /// execution finishes is vacuous.
     fn checks_end(&self) -> bool {
         false
     }
 
-    /// Whether [`Remark::Happened`] must be heard at least once.
+    /// Returns whether the monitor must report [`Remark::Happened`] at least once.
     fn must_happen(&self) -> bool {
         false
     }
 }
 
-/// A [`Monitor`] whose states are numbered.
+/// A type-erased [`Monitor`] whose states are interned as integers.
 pub(crate) trait DynMonitor {
     fn name(&self) -> &str;
     fn must_happen(&self) -> bool;
@@ -157,7 +160,7 @@ pub(crate) trait DynMonitor {
     fn end(&self, state: u32) -> MonitorResult;
 }
 
-/// Numbers the states of a monitor in the order in which they come up; the first one is 0.
+/// Interns a monitor's states in order of discovery. The initial state has id 0.
 pub(crate) struct InternedMonitor<M: Monitor> {
     monitor: M,
     states: Vec<M::State>,
@@ -221,29 +224,29 @@ impl<M: Monitor> DynMonitor for InternedMonitor<M> {
     }
 }
 
-/// When the query of a property must return no row, or one.
+/// The condition that a property places on its query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PropertyKind {
-    /// No row, in any state.
+    /// The query returns no rows in any state.
     Never,
-    /// A row, in at least one state.
+    /// The query returns a row in at least one state.
     Sometimes,
-    /// No row, when nothing is left to do.
+    /// The query returns no rows once all processes have finished.
     AtEnd,
 }
 
-/// A property of the committed state, as a query.
+/// A property of the committed state, expressed as a query.
 #[derive(Clone, Debug)]
 pub(crate) struct StateProperty {
     pub(crate) name: String,
     pub(crate) kind: PropertyKind,
     pub(crate) sql: String,
     pub(crate) query: StatementId,
-    /// It was seen to depend on more than what is committed.
+    /// Whether the query was observed to depend on more than committed data.
     pub(crate) reads_uncommitted: bool,
 }
 
-/// The property that no statement ends as the victim of a deadlock.
+/// Checks that no statement fails as a deadlock victim.
 #[derive(Clone, Copy, Debug)]
 pub struct NoDeadlock;
 
@@ -264,7 +267,7 @@ impl Monitor for NoDeadlock {
     ) -> MonitorResult {
         match is_deadlock(observation) {
             true => MonitorResult::Violated(format!(
-                "a statement of {} is ended to break a deadlock",
+                "a statement of {} is aborted to break a deadlock",
                 observation.name
             )),
             false => MonitorResult::Ok,
@@ -292,7 +295,7 @@ fn is_deadlock(observation: &Observation<'_>) -> bool {
     error.is_some_and(|error| error.class == ErrorClass::Deadlock)
 }
 
-/// A monitor without memory, from a closure.
+/// A stateless monitor defined by a closure.
 pub struct FnMonitor<F> {
     name: String,
     must_happen: bool,
@@ -300,7 +303,7 @@ pub struct FnMonitor<F> {
 }
 
 impl<F: Fn(&Observation<'_>) -> MonitorResult> FnMonitor<F> {
-    /// Calls `see` for each event.
+    /// Creates a monitor that calls `observe` for each event.
     pub fn new(name: impl Into<String>, observe: F) -> FnMonitor<F> {
         FnMonitor {
             name: name.into(),
@@ -309,7 +312,7 @@ impl<F: Fn(&Observation<'_>) -> MonitorResult> FnMonitor<F> {
         }
     }
 
-    /// What `see` waits for must happen at least once.
+    /// Requires the closure to report `Happened` at least once.
     #[must_use]
     pub fn must_happen(mut self) -> FnMonitor<F> {
         self.must_happen = true;

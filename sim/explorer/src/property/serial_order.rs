@@ -1,4 +1,5 @@
-//! The search for a serial order of committed transactions.
+//! Searches for a serial order of the committed transactions that reproduces the results of a
+//! concurrent execution.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +11,10 @@ use super::serializability::{LoggedStatement, NAME, Transaction};
 use crate::state::global::PathAbort;
 use rowlock_engine::database::{Progress, Request, Response, ServerEvent};
 
-/// After so many beginnings of orders it gives up: there are exponentially many.
+/// The maximum number of order prefixes to try. There are exponentially many.
 const TRIED_MAX: usize = 50_000;
 
-/// The committed rows of all tables, sorted.
+/// Returns the committed rows of all tables, sorted.
 pub(crate) fn table_contents(
     db: &mut BoxedEngine,
 ) -> Result<Vec<(String, Vec<String>)>, PathAbort> {
@@ -38,7 +39,7 @@ fn sorted(rows: &[Row]) -> Vec<String> {
     rows
 }
 
-/// Whether a statement was answered the same: rows as a set.
+/// Returns whether two responses are equivalent, ignoring row order.
 fn is_equivalent(a: &Response, b: &Response) -> bool {
     let same_reply = |a: &QueryResult, b: &QueryResult| {
         a.tag == b.tag && a.affected == b.affected && sorted(&a.rows) == sorted(&b.rows)
@@ -68,21 +69,22 @@ pub(crate) struct SerialOrderSearch<'a> {
     pub(crate) logs: &'a [Vec<LoggedTransaction>],
     pub(crate) requests: &'a [Request],
     pub(crate) responses: &'a [Response],
-    /// Knows the texts of statements.
+    /// The original database, used to look up statement texts.
     pub(crate) original_db: &'a BoxedEngine,
     pub(crate) db: &'a mut BoxedEngine,
     pub(crate) rows: &'a [(String, Vec<String>)],
-    /// How far processes were, and in which state of the database, when an order was given up.
+    /// The prefixes already tried, as the progress of each process and the database fingerprint.
     pub(crate) visited: BTreeSet<(Vec<usize>, u128)>,
-    /// The first order that answers everybody the same, with rows that differ.
+    /// The first order that reproduces all responses but not the final rows, with the difference.
     pub(crate) row_mismatch: Option<(Vec<usize>, String)>,
     pub(crate) order: Vec<usize>,
-    /// The order that got furthest, and who is answered differently then.
+    /// The longest order that was tried, with the response that differed.
     pub(crate) response_mismatch: Option<(Vec<usize>, String)>,
 }
 
 impl SerialOrderSearch<'_> {
-    /// Whether this order of all transactions, by their processes, will do. Mostly that of their commits does.
+    /// Returns whether one complete order, given as process indexes, is an equivalent serial order.
+    /// The commit order usually is.
     pub(crate) fn try_order(
         &mut self,
         mut order: impl Iterator<Item = usize>,
@@ -99,7 +101,8 @@ impl SerialOrderSearch<'_> {
         Ok(fits)
     }
 
-    /// Whether what is left of the logs has a serial order from the present state on.
+    /// Returns whether the remaining transactions have an equivalent serial order from the current
+    /// state.
     pub(crate) fn search(&mut self, done: &mut Vec<usize>) -> Result<bool, PathAbort> {
         let is_complete = done.iter().zip(self.logs).all(|(n, log)| *n == log.len());
         if is_complete {
@@ -117,8 +120,10 @@ impl SerialOrderSearch<'_> {
             return Ok(false);
         }
         if self.visited.len() > TRIED_MAX {
-            let what =
-                format!("the guarantee `{NAME}` of a run with more than {TRIED_MAX} orders to try");
+            let what = format!(
+                "the guarantee `{NAME}` for an execution with more than {TRIED_MAX} \
+                 candidate orders"
+            );
             return Err(PathAbort::unsupported(what));
         }
         for process in 0..self.logs.len() {
@@ -152,7 +157,7 @@ impl SerialOrderSearch<'_> {
         Ok(false)
     }
 
-    /// Runs a transaction; says what is answered differently.
+    /// Runs a transaction and describes the first response that differs, if any.
     fn run(&mut self, (transaction, steps): &LoggedTransaction) -> Option<String> {
         let session = transaction.session;
         for step in steps {
@@ -171,7 +176,7 @@ impl SerialOrderSearch<'_> {
                 Progress::Done(response) if is_equivalent(&response, expected) => {}
                 Progress::Done(response) => {
                     return Some(format!(
-                        "`{text}` is answered {} and not {}",
+                        "`{text}` returns {} instead of {}",
                         crate::search::replay::response_outcome(&response),
                         crate::search::replay::response_outcome(expected)
                     ));
@@ -182,13 +187,13 @@ impl SerialOrderSearch<'_> {
         if transaction.closes {
             self.db.terminate(session);
         } else if self.db.has_transaction(session) {
-            // The next statement has committed it.
+            // In the original execution, the next statement committed it implicitly.
             self.db.submit(session, &Request::Batch("COMMIT".into()));
         }
         None
     }
 
-    /// Runs a request; one that sleeps has until `end_micros`.
+    /// Runs a request to completion. If it sleeps, the clock advances to `end_micros`.
     fn submit(&mut self, session: SessionId, request: &Request, end_micros: i64) -> Progress {
         let mut progress = self.db.submit(session, request);
         while !matches!(progress, Progress::Done(_)) {
@@ -214,7 +219,7 @@ impl SerialOrderSearch<'_> {
     }
 }
 
-/// The first table whose rows differ, as they are in the serial run.
+/// Describes the first table whose rows differ in the serial execution.
 fn describe_difference(run: &[(String, Vec<String>)], serial: &[(String, Vec<String>)]) -> String {
     let differs = serial
         .iter()

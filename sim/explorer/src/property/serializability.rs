@@ -1,23 +1,23 @@
-//! Is what was committed equal to a serial run? Asked of every run, without anybody saying what the
-//! program is about.
+//! Implements the serializability guarantee: the committed transactions of every execution must be
+//! equivalent to a serial execution. The check needs no knowledge of the program.
 //!
-//! Along a path, each process keeps the *log* of its committed transactions: the statements with
-//! their answers. When nothing is left to do, the logs are run again, on a copy of the initial
-//! database, transaction by transaction, in every order that keeps each process's own: one of them has
-//! to give every statement the answer that it had, and the same rows in the end. What was rolled back
-//! is left out.
+//! Along a path, each process keeps a *log* of its committed transactions, made of statements and
+//! their responses. Rolled-back transactions are omitted. In a terminal state, the logs are
+//! replayed on a copy of the initial database, one transaction at a time, in every order that
+//! respects each process's own order. One of these orders must reproduce every response and the
+//! final rows.
 //!
-//! What a run has committed is not a function of the state that it leads to. So logs are part of the
-//! explored state: two runs are told apart as long as they were answered differently, and no answer is
-//! lost. Within a log the order is the process's own, and logs of different processes are side by
-//! side; so steps that commute lead to the same logs, and the other reductions go on working.
-//! Exchanging identical workers is switched off.
+//! The committed transactions cannot be derived from the resulting state, so the logs are part of
+//! the explored state. Two executions stay distinct as long as their responses differ, and no
+//! response is lost. Each process has its own log, so commuting steps produce the same logs and the
+//! other reductions still apply. Symmetry reduction is disabled.
 //!
-//! Answers are compared as sets of rows: order without `ORDER BY` is left open by SQL. Each statement
-//! runs again at the time at which it ran, with the random values and the server connection that it had.
+//! Result rows are compared regardless of order, which SQL leaves unspecified without `ORDER BY`.
+//! Each statement is replayed with its original time, random values and server connection.
 //!
-//! The server tells where transactions end. A log cannot be cut inside of a request, so the transactions of a script
-//! or of a chain stay together. If that has a serial order, there is one; if not, nothing is known.
+//! The server reports where transactions end. A log cannot be split within a request, so the
+//! transactions of one script or chain stay together. If a serial order exists with that
+//! restriction, the execution is serializable. Otherwise the result is inconclusive.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -38,7 +38,7 @@ use rowlock_engine::world::Digest;
 /// The name of the property.
 pub(crate) const NAME: &str = rowlock_model::Guarantee::Serializable.name();
 
-/// A log; 0 is the empty one.
+/// The id of an interned log. Id 0 is the empty log.
 type LogId = u32;
 
 /// One statement of a transaction.
@@ -46,39 +46,39 @@ type LogId = u32;
 pub(crate) struct LoggedStatement {
     pub(crate) request: u32,
     pub(crate) response: u32,
-    /// When it began, and when it was answered.
+    /// The time at which the statement started. `end_micros` is the time of its response.
     pub(crate) start_micros: i64,
     pub(crate) end_micros: i64,
     pub(crate) volatile_inputs: VolatileInputs,
 }
 
-/// What a session has done that nobody comes between in a serial run.
+/// A unit of one session's work that runs without interleaving in a serial execution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Transaction {
     pub(crate) session: SessionId,
     steps: LogId,
-    /// It is more than one transaction, or a part of it is missing.
+    /// Whether the unit spans several transactions or is incomplete.
     is_inexact: bool,
-    /// The session ends behind it.
+    /// Whether the session closes afterwards.
     pub(crate) closes: bool,
 }
 
-/// What a session has done in its open transaction, and what it is at.
+/// A session's log of its open transaction, and its in-flight request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct SessionLog {
     log: LogId,
-    /// The request under way, and 1.
+    /// The id of the in-flight request plus 1, or 0 if there is none.
     pending_request: u32,
-    /// When that began; the server has it in its own state.
+    /// The start time of that request. It is not hashed, because the server's state includes it.
     start_micros: i64,
     volatile_inputs: VolatileInputs,
-    /// How transactions have ended since the log began.
+    /// How transactions have ended since the log was started.
     ends: TransactionEnds,
-    /// Its last transaction has left it with locks.
+    /// Whether the session still held locks after its last transaction.
     keeps_locks: bool,
 }
 
-/// Ends of transactions.
+/// A summary of how transactions have ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct TransactionEnds {
     committed: bool,
@@ -100,7 +100,7 @@ enum UndoEntry {
     Process(usize, LogId),
 }
 
-/// Things by number.
+/// Interns values as integer ids.
 #[derive(Debug)]
 struct Interner<T> {
     list: Vec<T>,
@@ -126,23 +126,23 @@ impl<T: Clone + Eq + Hash> Interner<T> {
     }
 }
 
-/// The logs of all processes.
+/// The transaction logs of all processes.
 pub(crate) struct SerializabilityChecker {
-    /// The database before anything happened, with the sessions open.
+    /// A copy of the initial database, with the sessions open.
     initial_db: BoxedEngine,
     requests: Interner<Request>,
     responses: Interner<Response>,
-    /// Statements after others: numbered from 1.
+    /// Statement logs as linked lists of (prefix, statement), with ids starting at 1.
     steps: Interner<(LogId, LoggedStatement)>,
-    /// Transactions after others: numbered from 1.
+    /// Transaction logs as linked lists of (prefix, transaction), with ids starting at 1.
     transactions: Interner<(LogId, Transaction)>,
     sessions: Vec<SessionLog>,
     processes: Vec<LogId>,
     journal: Vec<UndoEntry>,
     hash: u128,
-    /// What became of outcomes that were judged before.
+    /// Cached results, keyed by the logs and a digest of the final rows.
     cache: FxHashMap<(Vec<LogId>, u128), Option<String>>,
-    /// The line that the present step has answered, and how.
+    /// The connection that received a response in the current step, and that response.
     last_response: Option<(usize, Response)>,
 }
 
@@ -206,7 +206,7 @@ impl SerializabilityChecker {
         self.hash
     }
 
-    /// How many numbers were given out that the hash depends on.
+    /// Returns the number of assigned ids that the hash depends on.
     pub(crate) fn assigned_id_count(&self) -> usize {
         self.requests.list.len()
             + self.responses.list.len()
@@ -246,7 +246,7 @@ impl SerializabilityChecker {
         self.sessions.get(at).copied().unwrap_or_default()
     }
 
-    /// A session is given a request.
+    /// Records that a request was sent on a connection.
     pub(crate) fn record_request(&mut self, conn: usize, request: &Request, start_micros: i64) {
         let pending_request = self.requests.intern(request.clone()) + 1;
         let old = self.session(conn);
@@ -260,7 +260,7 @@ impl SerializabilityChecker {
         );
     }
 
-    /// The things of a list in the order in which they came, given the number of the last one.
+    /// Returns the items of the linked list that ends at `last`, oldest first.
     fn collect_list<T: Copy>(list: &[(LogId, T)], mut last: LogId) -> Vec<T> {
         let mut found = Vec::new();
         while last > 0 {
@@ -273,7 +273,8 @@ impl SerializabilityChecker {
     }
 }
 
-/// Whether a request was refused for the sake of somebody else: alone, it would not be.
+/// Returns whether a request failed because of concurrency, so that it would not fail when run
+/// alone.
 fn is_concurrency_error(answer: &Response) -> bool {
     answer.error().is_some_and(|error| {
         matches!(
@@ -292,11 +293,11 @@ fn unsupported(what: &str) -> PathAbort {
     PathAbort::unsupported(format!("the guarantee `{NAME}` with {what}"))
 }
 
-const INEXACT: &str =
-    "a script or a chain of transactions, in a run that has no serial order if they stay together";
+const INEXACT: &str = "a script or a chain of transactions, in an execution that has no serial order if they \
+     stay together";
 
 impl GlobalState {
-    /// Keeps the logs of committed transactions from now on. The processes have not begun yet.
+    /// Starts logging committed transactions. Must be called before the processes start.
     pub(crate) fn enable_transaction_logs(&mut self) {
         let start = self.db.clone();
         self.serial = Some(Box::new(SerializabilityChecker::new(
@@ -306,14 +307,15 @@ impl GlobalState {
         self.trace_detail = self.trace_detail.max(TraceLevel::Transactions);
     }
 
-    /// The server has gone on with the request of a session.
+    /// Records the response if the server has completed a session's request.
     pub(crate) fn record_progress(&mut self, conn: usize, progress: &Progress) {
         if let (Some(serial), Progress::Done(answer)) = (&mut self.serial, progress) {
             serial.last_response = Some((conn, answer.clone()));
         }
     }
 
-    /// After a step: takes over what it has answered, and which transactions and sessions it has ended.
+    /// Updates the logs with the last step's response and with the transactions and sessions that
+    /// it ended.
     pub(crate) fn extend_logs(&mut self) -> Result<(), PathAbort> {
         let Some(mut serial) = self.serial.take() else {
             return Ok(());
@@ -410,7 +412,7 @@ impl GlobalState {
         };
     }
 
-    /// The log of a session goes into that of its process.
+    /// Appends a session's open log to the log of its process.
     fn log_commit(
         &self,
         serial: &mut SerializabilityChecker,
@@ -430,7 +432,7 @@ impl GlobalState {
         serial.set_process(process, after);
     }
 
-    /// A session is gone: with it goes what it has not committed, and its locks.
+    /// Handles the end of a session, which discards its uncommitted work and releases its locks.
     fn log_end(
         &self,
         serial: &mut SerializabilityChecker,
@@ -448,7 +450,7 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Whether the run that led here is equal to a serial one; nothing is left to do.
+    /// Checks that the execution that led to this terminal state is serializable.
     pub(crate) fn check_serializable(&mut self) -> Result<(), PathAbort> {
         let Some(mut serial) = self.serial.take() else {
             return Ok(());
@@ -496,7 +498,8 @@ impl GlobalState {
         let logs: Vec<Vec<LoggedTransaction>> = logs.collect();
         let count = logs.iter().flatten().filter(|(t, _)| t.steps != 0).count();
         let mark = serial.initial_db.mark();
-        // Sessions that were opened on the way get the same numbers in the copy.
+        // Open the sessions that were opened during the execution, so that they have the same ids
+        // in the copy.
         let first: usize = self.actors.iter().map(|actor| actor.sessions).sum();
         for conn in &self.connections[first..] {
             let actor = &self.actors[usize::from(conn.process)];
@@ -543,15 +546,15 @@ impl GlobalState {
         let _ = match (answered, last) {
             (Some((order, rows)), _) => write!(
                 text,
-                "leaves the same rows; in the order {} everybody is answered the same, and there are {rows}",
+                "leaves the same rows; the order {} gives the same results, but leaves {rows}",
                 names(&order)
             ),
             (None, Some((order, answer))) => write!(
                 text,
-                "gives the same answers; in the order {} {answer}",
+                "gives the same results; in the order {} {answer}",
                 names(&order)
             ),
-            (None, None) => write!(text, "gives the same answers"),
+            (None, None) => write!(text, "gives the same results"),
         };
         text
     }

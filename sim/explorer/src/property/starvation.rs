@@ -1,12 +1,14 @@
-//! Loops in which a process does not get on while others do.
+//! Finds starvation: fair cycles in which one process makes no progress while others do.
 //!
-//! A process starves in a loop if it is not done in any of its states, others commit in it, it commits
-//! nothing itself, and it is refused, finds every row locked or never acts. The loop must be fair: who could
-//! act in all of its states acts in one of them. Faults and moves of the clock are no part of a loop.
+//! A process starves in a cycle if it is unfinished in all of the cycle's states, others commit, it
+//! commits nothing itself, and it is either aborted, finds every row locked or never runs. The
+//! cycle must be weakly fair: a process that is enabled in all of its states runs in one of them.
+//! Cycles contain no faults or clock advances.
 //!
-//! A process that works for ever gets on in some loops and starves in others. So each process is asked
-//! about by itself, in the graph without the edges in which it gets on: every strongly connected part
-//! of that graph is one loop through all its edges, and the fairest one there.
+//! A process that runs forever progresses in some cycles and starves in others. Each process is
+//! therefore checked separately, in the graph without the edges on which it progresses. Every
+//! strongly connected component of that graph yields one cycle through all its edges, which is the
+//! fairest cycle in it.
 
 use std::collections::VecDeque;
 
@@ -16,19 +18,19 @@ use rustc_hash::FxHashMap;
 use super::liveness::{Edge, Node};
 use crate::state::choices::is_work;
 
-/// How a process is kept from getting on.
+/// The way in which a process is kept from making progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StarvationKind {
-    /// It is refused again and again.
+    /// It repeatedly fails with a retryable error.
     Rejected,
-    /// It never acts.
+    /// It never runs.
     Waits,
-    /// `SKIP LOCKED` gives it nothing; it may commit that.
+    /// `SKIP LOCKED` returns no rows to it. It may commit that empty transaction.
     Skipped,
 }
 
 impl StarvationKind {
-    /// Whether this befalls the process that acts.
+    /// Returns whether this happens to the acting process on `edge`.
     fn occurs_on(self, edge: &Edge) -> bool {
         match self {
             StarvationKind::Rejected => edge.rejected,
@@ -38,24 +40,24 @@ impl StarvationKind {
     }
 }
 
-/// States between which a process can be kept from committing for ever.
+/// A strongly connected component in which a process can be kept from committing forever.
 #[derive(Clone, Debug)]
 pub(crate) struct Starvation {
-    /// Who starves.
+    /// The starving process.
     pub(crate) victim: usize,
     pub(crate) kind: StarvationKind,
-    /// Who commits meanwhile.
+    /// The processes that commit in the meantime.
     pub(crate) others: Vec<usize>,
-    /// In ascending order.
+    /// The states of the component, in ascending order.
     pub(crate) states: Vec<u32>,
-    /// How many there are in all.
+    /// The total number of processes.
     processes: usize,
 }
 
-/// A state on the way round a loop, and what the loop has shown so far.
+/// A state on a cycle, with a bit set of the conditions that the cycle has met so far.
 type CycleNode = (u32, u128);
 
-/// Everybody who may starve, and where.
+/// Returns every process that can starve, with the components in which it does.
 pub(crate) fn find(states: &[Node], processes: usize) -> Vec<Starvation> {
     let mut found = Vec::new();
     for victim in 0..processes {
@@ -88,7 +90,7 @@ pub(crate) fn find(states: &[Node], processes: usize) -> Vec<Starvation> {
     found
 }
 
-/// Whether an edge may be part of a loop in which `who` starves in this way.
+/// Returns whether an edge may be part of a cycle in which the process starves in the given way.
 fn is_allowed(edge: &Edge, victim: usize, kind: StarvationKind) -> bool {
     let progresses = match kind {
         StarvationKind::Rejected => edge.commits,
@@ -98,14 +100,14 @@ fn is_allowed(edge: &Edge, victim: usize, kind: StarvationKind) -> bool {
     is_work(edge.choice) && !(edge.process == Some(victim) && progresses)
 }
 
-/// What happens in a part of the graph.
+/// A summary of each process's behavior in a strongly connected component.
 struct ComponentSummary {
     acts: Vec<bool>,
     commits: Vec<bool>,
     rejected: Vec<bool>,
-    /// Could not act in one of the states.
+    /// For each process, whether it is disabled in some state.
     idle: Vec<bool>,
-    /// Who is not done in any state, a bit each.
+    /// A bit set of the processes that are unfinished in every state.
     running: u128,
 }
 
@@ -157,10 +159,10 @@ fn is_idle(state: &Node, process: usize) -> bool {
 }
 
 impl Starvation {
-    /// The shortest fair loop from one of the states back to it in which the process starves.
+    /// Returns the shortest fair cycle from `entry` back to it in which the process starves.
     pub(crate) fn shortest_cycle(&self, states: &[Node], entry: u32) -> Vec<Choice> {
-        // What the loop has shown so far, a bit each: that a process acts or cannot, that another one
-        // commits, that the one that starves is refused.
+        // One bit per condition: each process runs or is disabled, another process commits, and the
+        // starving process is rejected.
         let (commits, rejected) = (1u128 << 126, 1u128 << 127);
         let bit = |process: usize| 1u128 << (process % 126);
         let required = if self.kind == StarvationKind::Waits {
@@ -211,7 +213,7 @@ impl Starvation {
     }
 }
 
-/// The choices that led from `start` to `end`.
+/// Returns the choices that led from `start` to `end`.
 fn trace_path(
     before: &FxHashMap<CycleNode, (CycleNode, Choice)>,
     start: CycleNode,
@@ -228,8 +230,8 @@ fn trace_path(
     path
 }
 
-/// Strongly connected parts with an edge inside, over the edges that stay (Tarjan's algorithm,
-/// without recursion).
+/// Returns the strongly connected components that contain an edge, considering only allowed edges
+/// (Tarjan's algorithm, without recursion).
 fn strongly_connected_components(states: &[Node], allows: &dyn Fn(&Edge) -> bool) -> Vec<Vec<u32>> {
     const NEW: u32 = u32::MAX;
     let count = states.len();

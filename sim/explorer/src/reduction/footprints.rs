@@ -1,8 +1,8 @@
-//! What steps touch, and which steps commute: footprints by number, and sets of choices by number.
+//! Interned footprints and sleep sets, and the conflict relation between footprints.
 //!
-//! A step touches objects of the server, which the engine names ([`Footprint`]), and objects of the
-//! explorer: processes, budgets, the numbering of sessions, monitors. Two steps that do not conflict
-//! in either commute.
+//! A step accesses server objects, which the engine identifies ([`Footprint`]), and explorer
+//! objects: processes, fault budgets, the session numbering and monitors. Two steps commute if they
+//! conflict on neither kind.
 
 use std::rc::Rc;
 
@@ -11,37 +11,37 @@ use rustc_hash::FxHashMap;
 use crate::state::graph::PackedChoice;
 use rowlock_engine::database::Footprint;
 
-/// A footprint by number.
+/// The id of an interned footprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct FootprintId(u32);
 
 impl FootprintId {
-    /// Conflicts with every footprint.
+    /// A footprint that conflicts with every footprint.
     pub(crate) const EVERYTHING: FootprintId = FootprintId(0);
 
-    /// The number.
+    /// Returns the id as an index.
     pub(crate) fn index(self) -> usize {
         self.0 as usize
     }
 }
 
-/// An object of the explorer that steps read and write, as part of a footprint. The names lie where
-/// an engine's names hardly ever do; if they meet, steps look dependent that are not.
+/// An explorer object that can appear in a footprint. The ids lie in a range that engines rarely
+/// use. A collision only makes independent steps appear dependent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExplorerObject {
-    /// A process with its requests, its sessions and its timers.
+    /// A process, including its requests, sessions and timers.
     Process(usize),
-    /// How many faults of a kind may still happen.
+    /// The remaining budget for one kind of fault.
     Budget(Fault),
     /// The numbering of sessions.
     Sessions,
     /// The state of a monitor.
     Monitor(usize),
-    /// What time it is, for sleeps that begin and for code that looks at its clock.
+    /// The current time, used by new sleeps and by code that reads its clock.
     Time,
 }
 
-/// Kinds of faults that have a budget.
+/// The kinds of faults that have a budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     Crash,
@@ -53,7 +53,7 @@ pub(crate) enum Fault {
 const EXPLORER_PREFIX: u64 = 0xf0f0_f0f0;
 
 impl ExplorerObject {
-    /// The name in a footprint.
+    /// Returns the object's id in a footprint.
     pub(crate) fn id(self) -> u64 {
         let (kind, at) = match self {
             ExplorerObject::Process(at) => (1, at),
@@ -65,37 +65,37 @@ impl ExplorerObject {
         EXPLORER_PREFIX << 32 | kind << 24 | at as u64
     }
 
-    /// Whether this is the name of a monitor's state.
+    /// Returns whether an object id refers to a monitor's state.
     pub(crate) fn is_monitor(id: u64) -> bool {
         id >> 24 == (ExplorerObject::Monitor(0).id() >> 24)
     }
 
-    /// Whether this is the name of a budget.
+    /// Returns whether an object id refers to a fault budget.
     pub(crate) fn is_budget(id: u64) -> bool {
         id >> 24 == (ExplorerObject::Budget(Fault::Crash).id() >> 24)
     }
 }
 
-/// Footprints that were met, numbered, and what is known of their conflicts.
+/// Interns footprints and caches their conflict relation.
 #[derive(Debug)]
 pub(crate) struct FootprintInterner {
     list: Vec<Rc<Footprint>>,
     ids: FxHashMap<Rc<Footprint>, FootprintId>,
-    /// Pairs asked for so far; the smaller number first.
+    /// Cached conflict results, keyed with the smaller id first.
     conflicts: FxHashMap<(FootprintId, FootprintId), bool>,
 }
 
 impl FootprintInterner {
     pub(crate) fn new() -> FootprintInterner {
         FootprintInterner {
-            // The first number stands for "everything"; what it holds is never looked at.
+            // Id 0 is `EVERYTHING`. Its entry is never read.
             list: vec![Rc::default()],
             ids: FxHashMap::default(),
             conflicts: FxHashMap::default(),
         }
     }
 
-    /// The number of a footprint.
+    /// Interns a footprint and returns its id.
     pub(crate) fn intern(&mut self, footprint: &Footprint) -> FootprintId {
         if let Some(known) = self.ids.get(footprint) {
             return *known;
@@ -107,12 +107,12 @@ impl FootprintInterner {
         id
     }
 
-    /// The footprint with a number; not to be asked of [`FootprintId::EVERYTHING`].
+    /// Returns the footprint for `id`, which must not be [`FootprintId::EVERYTHING`].
     pub(crate) fn get(&self, id: FootprintId) -> &Footprint {
         &self.list[id.0 as usize]
     }
 
-    /// Whether steps with these footprints depend on each other.
+    /// Returns whether steps with these footprints are dependent.
     pub(crate) fn conflict(&mut self, a: FootprintId, b: FootprintId) -> bool {
         if a == FootprintId::EVERYTHING || b == FootprintId::EVERYTHING {
             return true;
@@ -126,22 +126,22 @@ impl FootprintInterner {
         conflict
     }
 
-    /// Bytes in use, estimated.
+    /// Returns the estimated memory usage in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         (self.list.len() * 200 + self.conflicts.capacity() * 16) as u64
     }
 }
 
-/// A set of choices by number; 0 is the empty one.
+/// The id of an interned sleep set. Id 0 is the empty set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct SleepSetId(u32);
 
 impl SleepSetId {
-    /// Nothing sleeps.
+    /// The empty sleep set.
     pub(crate) const EMPTY: SleepSetId = SleepSetId(0);
 }
 
-/// Sets of choices that were met, numbered.
+/// Interns sleep sets.
 #[derive(Debug)]
 pub(crate) struct SleepSets {
     list: Vec<Rc<[PackedChoice]>>,
@@ -157,7 +157,7 @@ impl SleepSets {
         }
     }
 
-    /// The number of a set, given ascending.
+    /// Interns a set, which must be sorted in ascending order, and returns its id.
     pub(crate) fn intern(&mut self, set: &[PackedChoice]) -> SleepSetId {
         if let Some(known) = self.ids.get(set) {
             return *known;
@@ -169,12 +169,12 @@ impl SleepSets {
         id
     }
 
-    /// The set with a number, ascending.
+    /// Returns the set for `id`, in ascending order.
     pub(crate) fn get(&self, id: SleepSetId) -> Rc<[PackedChoice]> {
         Rc::clone(&self.list[id.0 as usize])
     }
 
-    /// Bytes in use, estimated.
+    /// Returns the estimated memory usage in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.list.len() as u64 * 100
     }

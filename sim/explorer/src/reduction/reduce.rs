@@ -1,23 +1,23 @@
-//! What the exhaustive search need not do twice.
+//! State-space reductions for the exhaustive search.
 //!
-//! *Sleep sets.* When a choice was explored in a state, it sleeps in the states behind the choices
-//! that are explored after it there, as long as only steps are taken that commute with it: both
-//! orders lead to the same state. Every state is still visited. A state that is reached again with
-//! less asleep than when it was expanded is expanded again by what has woken up (Godefroid), because
-//! programs that retry have cycles.
+//! *Sleep sets.* Once a choice has been explored from a state, it is put in the sleep set of that
+//! state's later successors, and stays there as long as only independent steps are taken, because
+//! both orders lead to the same state. Every state is still visited. Programs that retry have
+//! cycles, so a state that is reached again with a smaller sleep set is re-expanded with the
+//! choices that are no longer asleep (Godefroid).
 //!
-//! *Invisible steps.* A step that touches nothing but its own process, now and whatever the others
-//! do, is taken at once: the other processes are left for the state behind it. States in between
-//! are not visited; what differs in them is what that one process has done in private. Nothing that
-//! a property looks at, and no state in which nothing is left to do, is lost. To keep loops from
-//! putting the others off for ever, a step that leads back into the present path does not count.
+//! *Invisible steps.* A step that accesses only its own process, regardless of the other processes'
+//! behavior, is taken immediately, and the other processes are deferred to its successor. The
+//! skipped states differ only in that process's private progress, so no terminal state and nothing
+//! that a property observes is lost. To keep a loop from deferring the others forever, a step that
+//! leads back onto the search stack does not qualify (the cycle proviso).
 //!
 //! *Symmetry* of identical workers: see [`super::symmetry`].
 //!
-//! *Order of rows* and *times* count only where some program sees them: that is the server's business, see
-//! [`Matters`].
+//! *Row order* and *absolute time* are part of a state only if some program observes them. The
+//! server implements this; see [`Matters`].
 //!
-//! Why each is sound, and which test would fail if it were not, is in `docs/soundness.md`.
+//! `docs/soundness.md` explains why each reduction is sound and which test would fail otherwise.
 
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashSet;
@@ -30,26 +30,26 @@ use crate::state::hash::mix;
 use crate::state::trie::{Action, NodeId};
 use rowlock_engine::database::{Abstraction, Footprint, MemoMode};
 
-/// Which reductions the exhaustive search uses.
+/// The state-space reductions that the exhaustive search uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reductions {
-    /// Orders of steps that commute are tried once.
+    /// Explore only one order of independent steps.
     pub sleep_sets: bool,
-    /// A step that nobody can see is taken at once.
+    /// Take a step immediately if no other process or property can observe it.
     pub invisible_steps: bool,
-    /// States that differ in nothing but which of several identical workers is which count as one.
+    /// Merge states that differ only by a permutation of identical workers.
     pub symmetry: bool,
-    /// The order in which tables keep their rows counts only where some program sees it.
+    /// Ignore the physical order of rows unless some program observes it.
     pub row_order: bool,
-    /// A statement that was run in an equal state of the server is looked up. Leaves out no state.
+    /// Memoize statements that have already run in an equal server state. This prunes no states.
     pub repeated_statements: bool,
-    /// States that differ in nothing but a shift of all times count as one, unless some program sees what
-    /// time it is.
+    /// Merge states that differ only by a shift of all times, unless some program observes absolute
+    /// time.
     pub relative_times: bool,
 }
 
 impl Reductions {
-    /// Every one that most programs gain from: all but `relative_times`.
+    /// The reductions that benefit most programs: all except `relative_times`.
     pub const ALL: Reductions = Reductions {
         sleep_sets: true,
         invisible_steps: true,
@@ -58,7 +58,7 @@ impl Reductions {
         repeated_statements: true,
         relative_times: false,
     };
-    /// None: every interleaving counts.
+    /// No reductions, so every interleaving is covered.
     pub const NONE: Reductions = Reductions {
         sleep_sets: false,
         invisible_steps: false,
@@ -68,7 +68,7 @@ impl Reductions {
         relative_times: false,
     };
 
-    /// Whether one is on that changes which states are visited.
+    /// Returns whether any enabled reduction changes which states are visited.
     pub(crate) fn any(self) -> bool {
         let visited = Reductions {
             repeated_statements: false,
@@ -77,7 +77,7 @@ impl Reductions {
         visited != Reductions::NONE
     }
 
-    /// What the server remembers.
+    /// Returns the server's memoization mode.
     pub(crate) fn memo_mode(self, injected_bug: InjectedBug) -> MemoMode {
         match injected_bug {
             _ if !self.repeated_statements => MemoMode::Off,
@@ -86,7 +86,7 @@ impl Reductions {
         }
     }
 
-    /// Whether one is on that needs to know what steps touch.
+    /// Returns whether any enabled reduction needs footprints.
     pub(crate) fn needs_footprints(self) -> bool {
         self.sleep_sets || self.invisible_steps
     }
@@ -98,53 +98,54 @@ impl Default for Reductions {
     }
 }
 
-/// A rule of the reductions that is broken on purpose, so that a test can see that it matters.
+/// A bug that is deliberately injected into the reductions, so that a test can show that the
+/// affected rule is necessary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum InjectedBug {
-    /// None.
+    /// No bug.
     #[default]
     Nothing,
-    /// A state that is reached with less asleep is not expanded again.
+    /// A state that is reached with a smaller sleep set is not re-expanded.
     ReExpansion,
-    /// Whatever was explored sleeps, whether it commutes or not.
+    /// Every explored choice stays asleep, even past dependent steps.
     Conflicts,
     /// Monitors are not part of footprints.
     Monitors,
     /// Fault budgets are not part of footprints.
     Budgets,
-    /// What one step writes does not conflict with what another reads.
+    /// Writes do not conflict with reads.
     Reads,
-    /// An invisible step may lead back into the present path.
+    /// An invisible step may lead back onto the search stack.
     Cycles,
-    /// A step counts as invisible although it reads what others write.
+    /// A step counts as invisible although it reads objects that others write.
     PrivateReads,
-    /// An invisible step is taken at once although a fault may come before it.
+    /// An invisible step is taken immediately although a fault could precede it.
     FaultsFirst,
-    /// The last step of a process may be invisible although the clock may move before it.
+    /// The last step of a process may be invisible although a clock advance could precede it.
     LastSteps,
-    /// Workers are exchanged although somebody can see who is who.
+    /// Workers are permuted although their identities are observable.
     Names,
-    /// What sleeps is not renamed with its state.
+    /// Sleep sets are not permuted along with their state.
     UnpermutedSleepSets,
-    /// The order of rows counts nowhere, whoever sees it.
+    /// Row order is ignored even if it is observed.
     RowOrder,
-    /// Run by run, what a step keeps others from doing is not tried in its place.
+    /// DPOR does not backtrack to the choices that a step disables.
     DisabledSteps,
-    /// Run by run, what others could have done is not tried in place of a step that ends the run.
+    /// DPOR does not backtrack to other processes' choices when a step ends the execution.
     EarlyEnd,
-    /// Run by run, a process that ends does not depend on deadlines that others bring.
+    /// DPOR treats the end of a process as independent of the deadlines that others create.
     Deadlines,
-    /// Run by run, what the server does in one session of a process comes in one order with what the process
-    /// does in another.
+    /// DPOR tries only one order of a server event in one session and its process's step in
+    /// another.
     Sessions,
-    /// What a statement did in one state of the server is what it does in every one.
+    /// A memoized statement result is reused in every server state.
     ServerState,
-    /// Times are relative to now, whoever sees what time it is.
+    /// Times are relative even if absolute time is observed.
     Clock,
 }
 
 impl InjectedBug {
-    /// What the time counts for where it need not count.
+    /// Returns the abstraction of absolute time to use with relative times.
     pub(crate) fn clock_abstraction(self) -> Abstraction {
         match self {
             InjectedBug::Clock => Abstraction::AlwaysUnsound,
@@ -153,38 +154,39 @@ impl InjectedBug {
     }
 }
 
-/// A choice that was explored already, with what it touches.
+/// A sleep set entry: an already explored choice and its footprint.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SleepEntry {
     pub(crate) choice: PackedChoice,
     pub(crate) footprint: FootprintId,
 }
 
-/// The search has relied on something that turned out wrong: it starts again, knowing better.
+/// Signals that an assumption of the search proved wrong, so that it must restart with the new
+/// information.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restart;
 
-/// The reductions of one search.
+/// The reduction state of one search.
 pub(crate) struct Reducer {
     pub(crate) enabled: Reductions,
     injected_bug: InjectedBug,
     footprints: FootprintInterner,
-    /// What the last step touched; kept for its memory.
+    /// The footprint of the last step, kept to reuse its allocations.
     last: Footprint,
     sets: SleepSets,
-    /// The sleeping choices of the states on the path, one state after the other.
+    /// The sleep sets of the states on the stack, concatenated.
     pub(crate) sleep_stack: Vec<SleepEntry>,
-    /// Steps that were invisible when they were taken: they are tried first.
+    /// Steps that were invisible when last taken. They are tried first.
     invisible: FxHashSet<(usize, NodeId, u32)>,
-    /// Footprints whose writes are known.
+    /// For each footprint, whether its writes have been added to `written`.
     writes_recorded: Vec<bool>,
-    /// Objects that some step writes, here or in an earlier start of this search.
+    /// The objects that some step writes, in this or an earlier attempt of the search.
     written: FxHashSet<u64>,
-    /// Objects that steps have read which were taken for invisible: nobody may ever write them.
+    /// The objects read by steps that were treated as invisible. No step may ever write them.
     assumed_read_only: FxHashSet<u64>,
     set: Vec<PackedChoice>,
     pub(crate) symmetry: Option<Symmetry>,
-    /// The choices of each state are tried in an order that follows from the state: for tests.
+    /// A seed for shuffling the choices of each state, used by tests.
     pub(crate) shuffle_seed: Option<u64>,
 }
 
@@ -211,7 +213,7 @@ impl Reducer {
         }
     }
 
-    /// Before a search starts again: what was written stays known.
+    /// Resets the reducer for a restart, keeping the set of written objects.
     pub(crate) fn restart(&mut self) {
         self.sleep_stack.clear();
         self.assumed_read_only.clear();
@@ -221,7 +223,7 @@ impl Reducer {
         }
     }
 
-    /// The fingerprint by which the present state is known.
+    /// Returns the canonical fingerprint of the current state.
     pub(crate) fn fingerprint(&mut self, global: &mut GlobalState) -> Result<u128, Restart> {
         let Some(symmetry) = &mut self.symmetry else {
             return Ok(global.fingerprint());
@@ -233,7 +235,7 @@ impl Reducer {
         Ok(symmetry.fingerprint(global))
     }
 
-    /// A choice by the numbers under which the present state is known.
+    /// Maps a choice to the canonical numbering of the current state.
     fn canonicalize(&self, choice: PackedChoice) -> PackedChoice {
         match &self.symmetry {
             Some(symmetry) if self.injected_bug != InjectedBug::UnpermutedSleepSets => {
@@ -243,7 +245,7 @@ impl Reducer {
         }
     }
 
-    /// The choice that is known by these numbers.
+    /// Maps a canonical choice back to the actual numbering.
     fn decanonicalize(&self, choice: PackedChoice) -> Choice {
         match &self.symmetry {
             Some(symmetry) if self.injected_bug != InjectedBug::UnpermutedSleepSets => {
@@ -253,7 +255,7 @@ impl Reducer {
         }
     }
 
-    /// Takes over what the choice that was just carried out has touched.
+    /// Records the footprint of the choice that was just applied.
     pub(crate) fn record_footprint(
         &mut self,
         global: &mut GlobalState,
@@ -289,14 +291,14 @@ impl Reducer {
                 return Err(Restart);
             }
         }
-        // The instants to which the clock may move depend on all that is stored.
+        // The times to which the clock may advance depend on all stored data.
         Ok(match choice {
             Choice::Advance(_) => FootprintId::EVERYTHING,
             _ => id,
         })
     }
 
-    /// Whether the step that was just taken is invisible.
+    /// Returns whether the step that was just taken is invisible.
     pub(crate) fn is_invisible(
         &mut self,
         global: &GlobalState,
@@ -314,7 +316,7 @@ impl Reducer {
             return false;
         };
         let trie = global.actors[process].trie;
-        // Answers to several requests may come in any order.
+        // With several pending requests, the responses may arrive in any order.
         let [pending] = &global.tries[trie].node(node).pending[..] else {
             return false;
         };
@@ -322,7 +324,7 @@ impl Reducer {
         let (Action::Run(..), Some(conn)) = (&pending.action, global.effects.session) else {
             return false;
         };
-        // A fault may hit the session before the step, and then the client learns of it earlier.
+        // A fault may hit the session before the step, and the client would then notice it earlier.
         let budget = global.budget;
         let may_fail = budget.kills + budget.losses + budget.cancels > 0
             || (budget.clock > 0 && global.db.has_timeouts(global.server_id(usize::from(conn))));
@@ -332,8 +334,8 @@ impl Reducer {
         {
             return false;
         }
-        // The clock moves as long as somebody has work left. So a process that ends may keep it from moving
-        // behind what others do.
+        // The clock advances only while some process is running, so a process that ends may prevent
+        // an advance after the steps of others.
         let ends = global.processes[process].phase != Phase::Running;
         if ends && budget.clock > 0 && self.injected_bug != InjectedBug::LastSteps {
             return false;
@@ -353,12 +355,12 @@ impl Reducer {
         private
     }
 
-    /// Whether a step that leads into the present path may still count as invisible.
+    /// Returns whether a step that leads back onto the search stack may count as invisible.
     pub(crate) fn may_close_cycles(&self) -> bool {
         self.injected_bug == InjectedBug::Cycles
     }
 
-    /// Puts first what was invisible before.
+    /// Sorts previously invisible steps to the front.
     pub(crate) fn order_choices(&self, global: &mut GlobalState, choices: &mut [Choice]) {
         if let Some(salt) = self.shuffle_seed {
             let state = global.fingerprint() as u64;
@@ -381,8 +383,8 @@ impl Reducer {
         });
     }
 
-    /// What sleeps behind a step: those that slept before it (from place `from` on) and commute with
-    /// it. Appends them; their set.
+    /// Computes the sleep set after a step: the entries from index `from` on that are independent
+    /// of it. Appends them to the stack and returns the interned set.
     pub(crate) fn next_sleep_set(&mut self, from: usize, footprint_id: FootprintId) -> SleepSetId {
         if !self.enabled.sleep_sets {
             return SleepSetId::EMPTY;
@@ -406,9 +408,9 @@ impl Reducer {
         self.sets.intern(&self.set)
     }
 
-    /// A state that was expanded with `before` asleep is reached with `now` asleep. Gives what has
-    /// woken up, if anything, and what sleeps from now on; of the latter, keeps the sleepers from
-    /// place `from` on.
+    /// Handles a state that was expanded with the sleep set `before` and is now reached with `now`.
+    /// If any choices have woken up, returns them with the intersection of both sets, and trims the
+    /// entries from index `from` on to that intersection.
     pub(crate) fn wake(
         &mut self,
         before: SleepSetId,
@@ -447,13 +449,13 @@ impl Reducer {
         Some((awake, self.sets.intern(&both)))
     }
 
-    /// Whether a choice sleeps in the state whose sleepers begin at `from`.
+    /// Returns whether `choice` is in the sleep set that starts at index `from`.
     pub(crate) fn is_asleep(&self, from: usize, choice: Choice) -> bool {
         let packed = PackedChoice::from(choice);
         self.sleep_stack[from..].iter().any(|s| s.choice == packed)
     }
 
-    /// Bytes in use, estimated.
+    /// Returns the estimated memory usage in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.footprints.bytes() + self.sets.bytes()
     }
@@ -469,7 +471,8 @@ mod tests {
         Choice::Step(ProcessId(process), RequestId(0)).into()
     }
 
-    /// Three steps that commute sleep; the state is reached again while only some of them do.
+    /// Three independent steps are asleep, and the state is reached again while only two of them
+    /// are.
     #[test]
     fn revisit_explores_only_woken_choices() {
         let mut reducer = Reducer::new(Reductions::ALL, InjectedBug::Nothing, None);
@@ -490,14 +493,16 @@ mod tests {
         }
         let before = reducer.next_sleep_set(0, nothing);
         assert_eq!(reducer.sleep_stack.len(), 6);
-        // Now behind a step that conflicts with the one of process 1.
+        // Now reach it through a step that conflicts with that of process 1.
         reducer.sleep_stack.truncate(3);
         let now = reducer.next_sleep_set(0, other[1]);
-        let (awake, both) = reducer.wake(before, now, 3).expect("one has woken up");
+        let (awake, both) = reducer
+            .wake(before, now, 3)
+            .expect("one choice should have woken up");
         assert_eq!(awake, [Choice::from(step(1))]);
         assert_eq!(&*reducer.sets.get(both), [step(0), step(2)]);
         assert_eq!(reducer.sleep_stack.len(), 5);
-        // With no more than that asleep there is nothing new.
+        // Reaching it again with the same sleep set wakes nothing.
         assert!(reducer.wake(both, now, 3).is_none());
     }
 }

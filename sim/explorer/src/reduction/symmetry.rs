@@ -1,15 +1,16 @@
-//! Workers that were declared as identical may be exchanged: states that differ in nothing but who is
-//! who are explored once.
+//! Symmetry reduction: states that differ only by a permutation of workers declared as identical
+//! are explored once.
 //!
-//! Of each class of identical processes, the members are put in the order of what is known of each
-//! of them by itself (its history, its sessions, how they stand in the server). Then processes and
-//! sessions are numbered in that order, and the state is known by its fingerprint under these
-//! numbers. Whatever the order, equal fingerprints mean that one state is the other with its workers
-//! exchanged; members that the order cannot tell apart cost states, never correctness.
+//! The members of each class of identical processes are sorted by their own state (history,
+//! sessions, and the status of those sessions in the server). Processes and sessions are renumbered
+//! in that order, and the fingerprint under this numbering is the state's canonical fingerprint.
+//! For any order, equal fingerprints imply that one state is a permutation of the other. Ties in
+//! the order therefore cost extra states, but never correctness.
 //!
-//! That is sound as long as nobody can see who is who: a process that looks at its name, a text that
-//! may show sessions ([`Database::shows_sessions`]), an error that names them, or a monitor that
-//! tells processes apart switches it off for the whole search.
+//! The reduction is sound only while identities are unobservable. It is disabled for the whole
+//! search by a process that reads its name, a statement that may expose session ids
+//! ([`Database::shows_sessions`]), an error that names sessions, or a monitor that distinguishes
+//! processes.
 
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 
@@ -19,26 +20,26 @@ use crate::state::global::{Connection, GlobalState, ProcessState, Timer};
 use crate::state::hash::mix;
 use rowlock_engine::database::Renaming;
 
-/// The classes of identical processes, and the numbers of the present state.
+/// The classes of identical processes, and the canonical permutation of the current state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Symmetry {
-    /// Processes of each class, ascending; classes of one are left out.
+    /// The processes of each class, in ascending order. Singleton classes are omitted.
     classes: Vec<Vec<usize>>,
-    /// Of the members of one class: what each is sorted by.
+    /// The sort keys of the members of one class.
     keys: Vec<SortKey>,
-    /// The numbers that are being worked out.
+    /// The permutation being computed.
     permutation: Permutation,
-    /// All numbers that states were known by.
+    /// All permutations used so far, each with its renaming for the server.
     permutations: Vec<(Permutation, Renaming)>,
     ids: FxHashMap<Permutation, u32>,
-    /// The place in `namings` of those of the last state.
+    /// The index in `permutations` for the most recent state.
     current: u32,
     cache: CanonicalCache,
     single_renamings: SingleSessionRenamings,
 }
 
-/// A colour and a process in one word that sorts by the colour. Colours that look equal in it and are not
-/// cost states, nothing else.
+/// A color (a hash of a process's own state) and a process index, packed into a word that sorts by
+/// color. Collisions of the truncated color only cost extra states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SortKey(u64);
 
@@ -56,9 +57,8 @@ impl SortKey {
     }
 }
 
-/// What states are known by that were met lately, by their own fingerprints: most steps lead to a
-/// state that has been reached another way. A table of one place for each hash, so that it takes
-/// no more memory than it is worth.
+/// Maps recently seen fingerprints to their canonical fingerprints. Most steps lead to a state that
+/// was already reached by another path. The cache is direct-mapped to limit its memory use.
 #[derive(Clone, Debug, Default)]
 struct CanonicalCache {
     slots: Vec<(u128, u128, u32)>,
@@ -66,7 +66,7 @@ struct CanonicalCache {
 }
 
 impl CanonicalCache {
-    /// Places at the beginning, and at the most.
+    /// The initial and the maximum number of slots.
     const SIZES: (usize, usize) = (1 << 9, 1 << 17);
 
     #[inline]
@@ -91,11 +91,11 @@ impl CanonicalCache {
     }
 }
 
-/// Renamings that give one session the number 1 and all others 0. Their numbers go down from the
-/// highest.
+/// Cached renamings that map one session to 1 and all others to 0. Their ids count down from the
+/// maximum.
 #[derive(Clone, Debug, Default)]
 struct SingleSessionRenamings {
-    /// By session, with the process whose it was then.
+    /// Indexed by session, with the process that owned the session at the time.
     cache: Vec<Option<(u8, Renaming)>>,
     count: u32,
 }
@@ -117,12 +117,12 @@ impl SingleSessionRenamings {
         }
         match &self.cache[at] {
             Some((_, renaming)) => renaming,
-            None => unreachable!("it was just made"),
+            None => unreachable!("the renaming was just created"),
         }
     }
 }
 
-/// New numbers of processes and sessions.
+/// A renumbering of processes and sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Permutation {
     process: Vec<u8>,
@@ -148,20 +148,20 @@ impl Permutation {
         }
     }
 
-    /// A choice under these numbers.
+    /// Applies the permutation to a choice.
     pub(crate) fn apply(&self, choice: Choice) -> Choice {
         let process = |p: ProcessId| ProcessId(self.process[usize::from(p.0)]);
         let session = |s: SessionId| SessionId(self.conn[usize::from(s.0)]);
         map_ids(choice, process, session)
     }
 
-    /// A choice that these numbers have turned into `choice`.
+    /// Applies the inverse permutation to a choice.
     pub(crate) fn apply_inverse(&self, choice: Choice) -> Choice {
         let back = |numbers: &[u8], new: u8| {
             numbers
                 .iter()
                 .position(|n| *n == new)
-                .expect("every number is somebody's") as u8
+                .expect("a permutation contains every index") as u8
         };
         let process = |p: ProcessId| ProcessId(back(&self.process, p.0));
         let session = |s: SessionId| SessionId(back(&self.conn, s.0));
@@ -192,12 +192,13 @@ fn map_ids(
 }
 
 impl Symmetry {
-    /// The classes of a world; `None` if there are none, or if somebody can see who is who.
+    /// Returns the symmetry of a global state, or `None` if there are no identical processes or
+    /// their identities are observable.
     pub(crate) fn detect(global: &GlobalState) -> Option<Symmetry> {
         global.is_symmetric().then(|| Symmetry::declared(global))?
     }
 
-    /// The classes as declared, whoever may see what.
+    /// Returns the declared symmetry, whether or not identities are observable.
     fn declared(global: &GlobalState) -> Option<Symmetry> {
         let mut classes: Vec<Vec<usize>> = vec![Vec::new(); global.tries.len()];
         for (process, actor) in global.actors.iter().enumerate() {
@@ -215,7 +216,7 @@ impl Symmetry {
         (!symmetry.classes.is_empty()).then_some(symmetry)
     }
 
-    /// The numbers under which the last state was known.
+    /// Returns the canonical permutation of the most recent state.
     pub(crate) fn permutation(&self) -> &Permutation {
         match self.permutations.get(self.current as usize) {
             Some((permutation, _)) => permutation,
@@ -223,12 +224,12 @@ impl Symmetry {
         }
     }
 
-    /// Before a search starts again, by other rules.
+    /// Clears the cache before the search restarts under different rules.
     pub(crate) fn restart(&mut self) {
         self.cache = CanonicalCache::default();
     }
 
-    /// The fingerprint of the present state with its workers in order.
+    /// Returns the canonical fingerprint of the current state.
     pub(crate) fn fingerprint(&mut self, global: &mut GlobalState) -> u128 {
         let own = global.fingerprint();
         if let Some((canonical, permutation)) = self.cache.find(own) {
@@ -246,7 +247,7 @@ impl Symmetry {
             let own = |process: &usize| SortKey::new(global.color(*process), *process);
             self.keys.extend(class.iter().map(own));
             self.keys.sort_unstable();
-            // Only who looks like another one from outside is looked at in the server.
+            // Consult the server only to break ties.
             for ties in self
                 .keys
                 .chunk_by_mut(SortKey::has_same_color)
@@ -281,7 +282,7 @@ impl Symmetry {
             })
     }
 
-    /// Looks the present numbers up, or keeps them.
+    /// Interns the current permutation.
     fn intern_permutation(&mut self, global: &GlobalState) {
         self.current = match self.ids.get(&self.permutation) {
             Some(number) => *number,
@@ -296,7 +297,8 @@ impl Symmetry {
         };
     }
 
-    /// What a finished run comes to: the least fingerprint over all ways to exchange workers.
+    /// Returns the canonical hash of a terminal state: the minimum over all permutations of
+    /// identical workers.
     pub(crate) fn canonical_outcome(global: &mut GlobalState) -> u128 {
         match Symmetry::declared(global) {
             Some(mut symmetry) => symmetry.least_outcome(global),
@@ -327,7 +329,7 @@ impl Symmetry {
     }
 }
 
-/// Every order of a few things.
+/// Returns all permutations of a short slice.
 fn permutations(of: &[usize]) -> Vec<Vec<usize>> {
     let [first, rest @ ..] = of else {
         return vec![Vec::new()];
@@ -344,16 +346,16 @@ fn permutations(of: &[usize]) -> Vec<Vec<usize>> {
 }
 
 impl GlobalState {
-    /// Whether nobody has seen who is who, so far.
+    /// Returns whether no process identity has been observed so far.
     pub(crate) fn is_symmetric(&self) -> bool {
         !self.identity_observed
             && !self.db.exposes_session_ids()
-            // Histories are kept by process.
+            // Transaction histories are keyed by process.
             && !self.is_tracing()
             && self.monitors.iter().all(|monitor| monitor.is_symmetric())
     }
 
-    /// What is known of a process by itself, outside of the server.
+    /// Hashes a process's own state outside the server.
     #[inline]
     fn color(&self, process: usize) -> u128 {
         let mut sum = self.process_hashes[process];
@@ -366,7 +368,7 @@ impl GlobalState {
         }
         if self.has_one_session_each() {
             let conn = &self.connections[process];
-            // All open sessions are alike.
+            // All open sessions are equivalent.
             return match *conn == Connection::open(process, 0) {
                 true => sum,
                 false => sum.wrapping_add(
@@ -391,7 +393,7 @@ impl GlobalState {
         sum
     }
 
-    /// How the sessions of a process stand in the server.
+    /// Hashes the server-side state of a process's sessions.
     fn server_color(&mut self, process: usize, single: &mut SingleSessionRenamings) -> u128 {
         const OWN_LINE: u64 = 20;
         if self.has_one_session_each() {
@@ -415,7 +417,7 @@ impl GlobalState {
         sum
     }
 
-    /// Gives a session the number 1, and all others 0.
+    /// Returns a renaming that maps one session to 1 and all others to 0.
     fn single_session_renaming(&self, process: usize, server: SessionId, number: u32) -> Renaming {
         let mut renaming = Renaming {
             number,
@@ -427,7 +429,7 @@ impl GlobalState {
         renaming
     }
 
-    /// Numbers sessions in the order of their processes' numbers.
+    /// Numbers the sessions in the order of their processes' new numbers.
     fn permute_connections(&self, process: &[u8], conn: &mut Vec<u8>) {
         conn.clear();
         if self.has_one_session_each() {
@@ -442,7 +444,7 @@ impl GlobalState {
         }
     }
 
-    /// The names of a process's clients stand for those of another.
+    /// Adds renamings from the client names of a process to those of another.
     fn rename_clients(&self, process: usize, new: &std::sync::Arc<str>, renaming: &mut Renaming) {
         let actor = &self.actors[process];
         renaming.texts.push((actor.name.clone(), new.clone()));
@@ -470,7 +472,7 @@ impl GlobalState {
         all
     }
 
-    /// The fingerprint under other numbers.
+    /// Returns the fingerprint under a permutation.
     fn permuted_fingerprint(
         &mut self,
         permutation: &Permutation,
@@ -480,7 +482,7 @@ impl GlobalState {
         Some(self.combine_permuted(server, &permutation.process, &permutation.conn))
     }
 
-    /// What a finished run comes to, under other numbers.
+    /// Returns the outcome hash of a terminal state under a permutation.
     fn permuted_outcome(&mut self, permutation: &Permutation) -> u128 {
         let renaming = &self.server_renaming(permutation);
         let server = self.with_abstraction(|db| db.fingerprint_renamed(renaming));

@@ -1,4 +1,4 @@
-//! What a process has asked for and was told: the state behind sessions and hosts.
+//! The state behind simulated sessions and hosts: the requests of a process and their responses.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -12,21 +12,21 @@ use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, Value};
 /// The name of a step.
 pub(crate) type Label = Arc<str>;
 
-/// A request of a process.
+/// A request from a process to its host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum HostRequest {
-    /// One statement on a session of the process.
+    /// Runs one statement on a session of the process.
     Exec(u16, Arc<str>, Arc<[Value]>),
-    /// A script on a session of the process.
+    /// Runs a script on a session of the process.
     Batch(u16, Arc<str>),
-    /// A new session.
+    /// Opens a new session.
     Connect,
-    /// So many microseconds on the host's clock.
+    /// Sleeps for this many microseconds on the host clock.
     Sleep(i64),
 }
 
 impl HostRequest {
-    /// The session that the request occupies.
+    /// Returns the session that the request occupies, if any.
     pub(crate) fn session(&self) -> Option<u16> {
         match self {
             HostRequest::Exec(session, ..) | HostRequest::Batch(session, _) => Some(*session),
@@ -35,29 +35,29 @@ impl HostRequest {
     }
 }
 
-/// The answer to an [`Ask`].
+/// The response to a [`HostRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum HostResponse {
-    /// To [`Ask::Exec`].
+    /// The response to [`Ask::Exec`].
     Exec(Result<QueryResult, DbError>),
-    /// To [`Ask::Batch`].
+    /// The response to [`Ask::Batch`].
     Batch(Result<BatchResult, DbError>),
-    /// To [`Ask::Connect`]: the session takes the next free number of the process.
+    /// The response to [`Ask::Connect`]. The new session takes the process's next free index.
     Connected(Result<(), DbError>),
-    /// To [`Ask::Sleep`].
+    /// The response to [`Ask::Sleep`].
     Slept,
-    /// To a request whose future was dropped: that it is over is all that can be seen of it.
+    /// The response to a request whose future was dropped. Only its completion is observable.
     Discarded,
 }
 
-/// Something that a process told monitors.
+/// An event that a process emitted for monitors.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct EmittedEvent {
     pub(crate) name: Arc<str>,
     pub(crate) values: Arc<[Value]>,
 }
 
-/// What a process looked at while it was polled, beyond the answers that it was given.
+/// The inputs, other than responses, that a process read while it was polled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Observed {
     /// The host's clock.
@@ -66,7 +66,7 @@ pub(crate) struct Observed {
     pub(crate) identity: bool,
 }
 
-/// A request that was made and not yet taken back or handed over.
+/// An outstanding request, which has been neither withdrawn nor had its response consumed.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) id: u32,
@@ -74,26 +74,26 @@ pub(super) struct Slot {
     pub(super) task: usize,
     pub(super) label: Option<Label>,
     pub(super) waker: Waker,
-    /// The future was dropped: the statement goes on, nobody waits for it.
+    /// Whether the future was dropped. The statement still runs, but no task awaits it.
     pub(super) orphan: bool,
     pub(super) response: Option<HostResponse>,
 }
 
-/// A session as its process sees it.
+/// The request queue of one session.
 #[derive(Debug, Default)]
 pub(super) struct SessionQueue {
-    /// Requests in the order in which they were made; only the first one is under way.
+    /// Request ids in the order issued. Only the first request is in flight.
     pub(super) queue: VecDeque<u32>,
-    /// Closed or dropped by the process.
+    /// Whether the process has closed or dropped the session.
     pub(super) closed: bool,
-    /// Waits to be closed until the queue is empty.
+    /// The task that waits for the queue to drain in order to close the session.
     pub(super) closer: Option<Waker>,
 }
 
-/// A task that was spawned and not yet taken over by the executor.
+/// A spawned task that the executor has not yet picked up.
 pub(super) type Spawned = (usize, Pin<Box<dyn Future<Output = ()> + Send>>);
 
-/// Everything that one process has on its desk.
+/// The requests, sessions and spawned tasks of one process.
 pub(crate) struct Mailbox {
     pub(super) dialect: Dialect,
     pub(super) process: usize,
@@ -103,8 +103,8 @@ pub(crate) struct Mailbox {
     pub(super) slots: Vec<Slot>,
     pub(super) next_request_id: u32,
     pub(super) queues: Vec<SessionQueue>,
-    /// Of each session that the harness opened, the number of the session that stands in its place
-    /// now.
+    /// For each session that the harness opened, the index of the session that currently fills its
+    /// slot.
     pub(super) session_slots: Vec<u16>,
     pub(super) closed: Vec<u16>,
     pub(super) emitted: Vec<EmittedEvent>,
@@ -139,7 +139,7 @@ impl Mailbox {
         }
     }
 
-    /// Makes a request for the task that is being polled.
+    /// Registers a request for the task that is being polled, and returns its id.
     pub(super) fn submit(&mut self, request: HostRequest, waker: Waker) -> u32 {
         let id = self.next_request_id;
         self.next_request_id += 1;
@@ -169,7 +169,7 @@ impl Mailbox {
         self.slots.binary_search_by_key(&id, |slot| slot.id).ok()
     }
 
-    /// Hands over the answer to a request, if it has come.
+    /// Takes the response to a request, if it has arrived.
     pub(super) fn take_response(&mut self, id: u32, waker: &Waker) -> Option<HostResponse> {
         let at = self.position(id)?;
         let slot = &mut self.slots[at];
@@ -180,7 +180,7 @@ impl Mailbox {
         self.slots.remove(at).response
     }
 
-    /// The future of a request is dropped.
+    /// Handles the drop of a request's future.
     pub(super) fn abandon(&mut self, id: u32) {
         let Some(at) = self.position(id) else { return };
         if self.slots[at].response.is_some() || self.slots[at].request == HostRequest::Connect {
@@ -192,7 +192,7 @@ impl Mailbox {
         }
     }
 
-    /// An answer arrives.
+    /// Stores a response and wakes the task that awaits it.
     pub(super) fn deliver(&mut self, id: u32, response: HostResponse) {
         let Some(at) = self.position(id) else { return };
         if let Some(session) = self.slots[at].request.session() {
@@ -216,7 +216,7 @@ impl Mailbox {
         slot.waker.wake_by_ref();
     }
 
-    /// A session is closed, or its handle dropped.
+    /// Marks a session as closed, either explicitly or because its handle was dropped.
     pub(super) fn close(&mut self, session: u16) {
         let queue = &mut self.queues[usize::from(session)];
         if !queue.closed {
@@ -225,7 +225,7 @@ impl Mailbox {
         }
     }
 
-    /// Nothing is under way and no session is open but those that the harness opened.
+    /// Returns whether no request is outstanding and only the harness's sessions are open.
     pub(super) fn is_quiet(&self) -> bool {
         let kept = |at: usize| self.session_slots.contains(&(at as u16));
         let mut queues = self.queues.iter().enumerate();
@@ -237,18 +237,18 @@ thread_local! {
     static MAILBOX: RefCell<Option<Box<Mailbox>>> = const { RefCell::new(None) };
 }
 
-/// Puts the desk of a process into place while it is polled.
+/// Installs a mailbox for the duration of a poll, and returns the previous one.
 pub(super) fn install(mailbox: Option<Box<Mailbox>>) -> Option<Box<Mailbox>> {
     MAILBOX.with(|cell| cell.replace(mailbox))
 }
 
-/// Works on the desk of the process that is being polled; `None` outside of a poll (when the
-/// futures of a process that nobody needs any more are dropped).
+/// Calls `work` on the mailbox of the process being polled. Returns `None` outside a poll, which
+/// happens when the futures of a discarded process are dropped.
 pub(super) fn with<R>(work: impl FnOnce(&mut Mailbox) -> R) -> Option<R> {
     MAILBOX.with(|cell| cell.borrow_mut().as_deref_mut().map(work))
 }
 
-/// As [`with`], for what makes no sense outside of a poll.
+/// Like [`with`], but panics outside a poll.
 pub(super) fn with_current<R>(work: impl FnOnce(&mut Mailbox) -> R) -> R {
     with(work).expect("a simulated session or host is used outside of its process")
 }

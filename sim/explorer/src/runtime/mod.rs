@@ -1,15 +1,15 @@
-//! The simulated side of the seam: [`SimSession`] and [`SimHost`], and the small deterministic
-//! executor that runs the tasks of one process.
+//! The simulated implementations of the `Session` and `Host` traits, [`SimSession`] and
+//! [`SimHost`], and the small deterministic executor that runs the tasks of one process.
 //!
-//! A process is opaque: it is polled until it waits for *requests* only (`Ask`), and goes on when
-//! its driver gives it the answer to one of them. What it did is then a function of the ordered
-//! answers it was given, of the host's clock where it read it, and of its identity (name and
-//! randomness) where it asked for it. Clock and identity are noted when read, so that the driver
-//! can tell apart what would differ.
+//! A process is opaque. It is polled until it waits only for *requests* (`HostRequest`), and
+//! resumes when its driver delivers the response to one of them. Its behavior is therefore a
+//! function of the sequence of responses, of the host clock wherever it read it, and of its
+//! identity (name and randomness) wherever it read that. Reads of the clock and identity are
+//! recorded, so that the driver can distinguish the cases that would differ.
 //!
-//! Sessions and hosts are numbers: the state behind them is `Desk`, which is put into a
-//! thread-local place while a process is polled. That keeps every future `Send`, as the seam
-//! demands, without a lock or an async runtime.
+//! Sessions and hosts are plain handles. Their state lives in a `Mailbox`, which is installed in a
+//! thread-local variable while the process is polled. This keeps every future `Send`, as the traits
+//! require, without a lock or an async runtime.
 
 mod mailbox;
 mod process;

@@ -1,4 +1,4 @@
-//! A live process: its futures, and the executor that polls them until they rest.
+//! A running process: its futures, and the executor that polls them until all are blocked.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -19,81 +19,83 @@ use super::{SimHost, SimSession};
 /// How a process, or one round of its step function, ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Completion {
-    /// It is done.
+    /// It finished successfully.
     Done,
-    /// It is done and says that it failed.
+    /// It finished with an error.
     Failed(String),
-    /// The text that it interprets is wrong at this place.
+    /// The source text that it interprets has an error at this byte range.
     Text(String, Range<usize>),
-    /// The step function is to be called again with this local state.
+    /// The step function must be called again with this local state.
     Again(u32),
     /// It panicked.
     Panicked(String),
-    /// It waits for something that is neither a request nor another task of the process.
+    /// It spins, or waits for something that is neither a request nor another task of the process.
     Stuck(String),
-    /// Its tasks wait for each other: for a mutex, for a connection of a pool.
+    /// Its tasks are blocked on each other, for example on a mutex or a pool connection.
     TaskDeadlock,
 }
 
 /// The future of one round.
 pub(crate) type Round = Pin<Box<dyn Future<Output = Completion>>>;
 
-/// Starts a round of a process: host, sessions that the harness opened, number of its local state.
+/// Starts a round of a process, given the host, the harness's sessions and the id of the local
+/// state.
 pub(crate) type Start = dyn Fn(SimHost, Vec<SimSession>, u32) -> Round;
 
-/// What a process runs.
+/// The code that a process runs.
 #[derive(Clone)]
 pub(crate) struct Program {
     /// Starts a round.
     pub(crate) start: Rc<Start>,
-    /// Whether a round that was cancelled is followed by another one.
+    /// Whether a canceled round is followed by another one.
     pub(crate) repeats: bool,
 }
 
-/// What a process is told.
+/// An input that is delivered to a process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ProcessInput {
-    /// The answer to one of its requests.
+    /// The response to one of its requests.
     Response(u32, HostResponse),
-    /// The task that waits for this request is cancelled there.
+    /// The task that awaits this request is canceled at that await point.
     Cancel(u32),
 }
 
-/// A request that can be carried out.
+/// A request that is ready to be executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PendingHostRequest {
     pub(crate) id: u32,
     pub(crate) request: HostRequest,
     pub(crate) label: Option<Label>,
-    /// Nobody waits for its answer any more.
+    /// Whether its future was dropped, so that no task awaits the response.
     pub(crate) orphan: bool,
-    /// It is the main task that waits for it.
+    /// Whether the main task awaits it.
     pub(crate) main: bool,
 }
 
-/// A process at rest.
+/// The observable state of a process after it has been polled until blocked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PollResult {
-    /// Requests under way, ascending by number; of each session only the first.
+    /// The pending requests in ascending order of id. Only the first request of each session is
+    /// included.
     pub(crate) pending: Vec<PendingHostRequest>,
-    /// Sessions that the process closed since the last rest.
+    /// The sessions that the process closed during this poll.
     pub(crate) closed: Vec<u16>,
-    /// Sessions ever opened in this round, those of the harness included.
+    /// The total number of sessions opened in this round, including those of the harness.
     pub(crate) sessions: u16,
-    /// Of each session that the harness opened, the one that stands in its place.
+    /// For each session that the harness opened, the session that currently fills its slot.
     pub(crate) session_slots: Vec<u16>,
-    /// What it told monitors since the last rest.
+    /// The events that the process emitted during this poll.
     pub(crate) emitted: Vec<EmittedEvent>,
-    /// What it looked at since the last rest.
+    /// The inputs that the process read during this poll.
     pub(crate) observed: Observed,
-    /// Its end, if it has ended.
+    /// How the process ended, if it has.
     pub(crate) finish: Option<Completion>,
 }
 
-/// Polls for one event before the process counts as spinning.
+/// The number of polls for one event after which the process is considered to be spinning.
 const POLLS_MAX: u32 = 100_000;
 
-/// Tasks to be polled, in the order of their wake-ups.
+/// The queue of tasks to poll, in wake-up order.
 #[derive(Default)]
 struct ReadyQueue(Mutex<VecDeque<usize>>);
 
@@ -127,13 +129,13 @@ impl Wake for TaskWaker {
     }
 }
 
-/// A future of the process with the waker that puts it into the queue.
+/// A future of the process, with the waker that enqueues it.
 struct TaskEntry<F: ?Sized> {
     future: Pin<Box<F>>,
     waker: Arc<TaskWaker>,
 }
 
-/// A process that can go on.
+/// A process whose futures are alive and can be resumed.
 pub(crate) struct RunningProcess {
     mailbox: Option<Box<Mailbox>>,
     program: Program,
@@ -145,7 +147,7 @@ pub(crate) struct RunningProcess {
 }
 
 impl RunningProcess {
-    /// A process before its first poll, with local state `local`.
+    /// Creates a process that has not been polled yet, with the local state `local`.
     pub(crate) fn new(
         program: &Program,
         dialect: Dialect,
@@ -163,12 +165,12 @@ impl RunningProcess {
         }
     }
 
-    /// Starts the first round and polls until the process rests.
+    /// Starts the first round and polls until the process blocks.
     pub(crate) fn start(&mut self, process: usize, name: &Arc<str>, now_micros: i64) -> PollResult {
         self.run(process, name, now_micros, |this| this.begin())
     }
 
-    /// Tells the process something and polls until it rests again.
+    /// Delivers an event and polls until the process blocks again.
     pub(crate) fn deliver(
         &mut self,
         event: &ProcessInput,
@@ -191,7 +193,10 @@ impl RunningProcess {
         now_micros: i64,
         first: impl FnOnce(&mut RunningProcess),
     ) -> PollResult {
-        let mut mailbox = self.mailbox.take().expect("a process is not polled twice");
+        let mut mailbox = self
+            .mailbox
+            .take()
+            .expect("a process is not polled reentrantly");
         mailbox.process = process;
         mailbox.name = Arc::clone(name);
         mailbox.now_micros = now_micros;
@@ -201,7 +206,7 @@ impl RunningProcess {
         let outer = mailbox::install(Some(mailbox));
         assert!(
             outer.is_none(),
-            "processes are not polled inside each other"
+            "polls of different processes are not nested"
         );
         first(self);
         self.poll_until_blocked();
@@ -218,7 +223,7 @@ impl RunningProcess {
         })
     }
 
-    /// Begins a round with the present local state.
+    /// Begins a round with the current local state.
     fn begin(&mut self) {
         let (dialect, slots) =
             mailbox::with_current(|mailbox| (mailbox.dialect, mailbox.session_slots.clone()));
@@ -289,14 +294,15 @@ impl RunningProcess {
             }
         }
         if self.finish.is_some() {
-            // The process is over: its futures are dropped while the desk is there to hear of it.
+            // The process has ended. Drop its futures while the mailbox is installed and can record
+            // that.
             self.main = None;
             self.others.clear();
             mailbox::with_current(|mailbox| std::mem::take(&mut mailbox.spawned));
         }
     }
 
-    /// Takes over spawned and aborted tasks.
+    /// Registers newly spawned tasks and drops aborted ones.
     fn sync_tasks(&mut self) {
         loop {
             let (spawned, aborted) = mailbox::with_current(|mailbox| {
@@ -343,8 +349,8 @@ impl RunningProcess {
         None
     }
 
-    /// A round ended: either the process is over or can be described by its local state alone, or
-    /// the next round begins with the history that led here.
+    /// Handles the end of a round. If tasks, requests or extra sessions remain, the local state
+    /// does not fully describe the process, so the next round continues the current history.
     fn finish_round(&mut self, finish: Completion) {
         self.sync_tasks();
         let quiet = self.others.iter().all(Option::is_none)
@@ -359,7 +365,10 @@ impl RunningProcess {
     }
 
     fn poll_result(&mut self) -> PollResult {
-        let mailbox = self.mailbox.as_deref_mut().expect("the desk is back");
+        let mailbox = self
+            .mailbox
+            .as_deref_mut()
+            .expect("the mailbox is returned after a poll");
         let pending: Vec<PendingHostRequest> = mailbox
             .slots
             .iter()
@@ -400,7 +409,7 @@ impl RunningProcess {
     }
 }
 
-/// What a panic said.
+/// Extracts the message from a panic payload.
 fn panic_message(payload: &(dyn Any + Send)) -> String {
     payload
         .downcast_ref::<&str>()

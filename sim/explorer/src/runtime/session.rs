@@ -1,4 +1,5 @@
-//! [`Session`], [`Host`] and [`Task`] over the desk of the process that is being polled.
+//! Implements [`Session`], [`Host`] and [`Task`] on top of the mailbox of the process that is being
+//! polled.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -12,21 +13,21 @@ use rowlock_model::{
 
 use super::mailbox::{self, EmittedEvent, HostRequest, HostResponse};
 
-/// A simulated connection. Valid only inside the process that it was given to.
+/// A simulated database connection. It is valid only inside the process that it was given to.
 #[derive(Debug)]
 pub struct SimSession {
     pub(super) dialect: Dialect,
     pub(super) local: u16,
-    /// Opened by the harness: dropping the handle does not close it.
+    /// Whether the harness owns the session, in which case dropping the handle does not close it.
     pub(super) kept: bool,
 }
 
-/// The simulated process around the sessions. Valid only inside that process.
+/// The runtime environment of a simulated process. It is valid only inside that process.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct SimHost;
 
-/// A request that is made when first polled.
+/// A future that submits its request when first polled.
 struct RequestFuture {
     request: Option<HostRequest>,
     id: Option<u32>,
@@ -78,14 +79,14 @@ impl Session for SimSession {
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         match RequestFuture::new(HostRequest::Exec(self.local, sql.into(), args.into())).await {
             HostResponse::Exec(result) => result,
-            other => unreachable!("a statement was answered with {other:?}"),
+            other => unreachable!("unexpected response to a statement: {other:?}"),
         }
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         match RequestFuture::new(HostRequest::Batch(self.local, sql.into())).await {
             HostResponse::Batch(result) => result,
-            other => unreachable!("a script was answered with {other:?}"),
+            other => unreachable!("unexpected response to a script: {other:?}"),
         }
     }
 
@@ -108,8 +109,8 @@ impl Session for SimSession {
 }
 
 impl SimHost {
-    /// Puts a session in the place of one that the harness opened: in the next round of a step
-    /// function it is handed out again.
+    /// Replaces the harness's session at index `slot` with `session`, which is then passed to the
+    /// next round of the step function.
     pub fn keep(&self, slot: usize, mut session: SimSession) {
         session.kept = true;
         mailbox::with_current(|mailbox| mailbox.session_slots[slot] = session.local);
@@ -117,7 +118,7 @@ impl SimHost {
 }
 
 impl SimSession {
-    /// Whether the harness hands it out again in the next round, and closes it never.
+    /// Returns whether the harness keeps the session open and passes it to the next round.
     pub fn is_kept(&self) -> bool {
         self.kept
     }
@@ -143,7 +144,7 @@ impl Host for SimHost {
                 kept: false,
             })),
             HostResponse::Connected(Err(error)) => Err(error),
-            other => unreachable!("a connect was answered with {other:?}"),
+            other => unreachable!("unexpected response to a connect request: {other:?}"),
         }
     }
 
@@ -193,7 +194,7 @@ impl Host for SimHost {
             let result = future.await;
             lock(&guard.0).result = Some(result);
         });
-        // What a destructor starts in a process that nobody needs any more never runs.
+        // A task spawned by a destructor of a discarded process never runs.
         let id = mailbox::with(|mailbox| {
             let id = mailbox.next_task;
             mailbox.next_task += 1;
@@ -226,7 +227,7 @@ impl Host for SimHost {
     }
 
     fn emit(&self, name: &str, values: &[Value]) {
-        // Destructors of a process that nobody needs any more are heard by nobody.
+        // Events emitted by destructors of a discarded process are ignored.
         mailbox::with(|mailbox| {
             mailbox.emitted.push(EmittedEvent {
                 name: name.into(),
@@ -236,7 +237,7 @@ impl Host for SimHost {
     }
 }
 
-/// One draw of the splitmix64 generator.
+/// Computes one output of the SplitMix64 generator.
 fn splitmix(seed: u64) -> u64 {
     let mut x = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -244,7 +245,7 @@ fn splitmix(seed: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// How a task ended.
+/// The completion state of a task, shared with its handle.
 struct JoinState<T> {
     result: Option<T>,
     is_done: bool,
@@ -255,7 +256,7 @@ fn lock<T>(end: &Mutex<JoinState<T>>) -> MutexGuard<'_, JoinState<T>> {
     end.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Reports the end of a task when its future is gone, finished or not.
+/// Marks a task as done when its future is dropped, whether or not it finished.
 struct CompletionGuard<T>(Arc<Mutex<JoinState<T>>>);
 
 impl<T> Drop for CompletionGuard<T> {
@@ -268,7 +269,7 @@ impl<T> Drop for CompletionGuard<T> {
     }
 }
 
-/// A task of a simulated process. Dropping the handle lets the task go on.
+/// A handle to a task of a simulated process. Dropping the handle detaches the task.
 pub struct SimTask<T> {
     id: usize,
     end: Arc<Mutex<JoinState<T>>>,

@@ -1,12 +1,12 @@
-//! Long searches: depth first over states, with a checkpoint from which another process goes on.
+//! A depth-first search that saves checkpoints, from which a later run can resume.
 //!
-//! What a search knows is plain data: which states were visited, the path that it is on with the
-//! choices that are left in each state, and counts. States are known by fingerprints, and those
-//! contain numbers that are given out as things come up: histories of processes, states of monitors.
-//! So a checkpoint also has the *first sights*: the paths on which such a number was given out, in
-//! order. Whoever goes on runs them first and gives out the same numbers.
+//! The search state is plain data: the visited set, the current path with the remaining choices of
+//! each state, and counters. Fingerprints contain ids that are assigned in order of discovery, for
+//! process histories and monitor states. A checkpoint therefore also stores the *discovery paths*,
+//! in order: the paths on which such an id was assigned. A resumed search replays them first and so
+//! assigns the same ids.
 //!
-//! Of the reductions it uses symmetry only; the others keep more than is worth writing down.
+//! Symmetry is the only reduction used. The others keep too much state to be worth saving.
 
 use std::collections::HashSet;
 
@@ -21,20 +21,20 @@ use crate::state::global::{GlobalMark, GlobalState, PathAbort};
 use crate::state::graph::PackedChoice;
 use crate::state::hash::{BuildIdentityHasher, StateKey};
 
-/// Transitions between two reports, and between two looks at whether a checkpoint is due.
+/// The number of transitions between progress reports, and between tests for a due checkpoint.
 const REPORT_EVERY: u64 = 1_024;
 
-/// Bytes of a visited state, of a choice on the path, estimated.
+/// The estimated size of a visited state, in bytes.
 const STATE_BYTES: u64 = 34;
 
-/// Where checkpoints go.
+/// Callbacks that control checkpointing.
 pub struct Checkpoints<'a> {
-    /// Whether one is due; asked now and then.
+    /// Returns whether a checkpoint is due. Called periodically.
     pub due: &'a mut dyn FnMut() -> bool,
-    /// Takes one.
+    /// Stores a checkpoint.
     ///
     /// # Errors
-    /// Why it could not be kept; ends the search.
+    /// Returns the reason if the checkpoint could not be stored, which stops the search.
     pub save: &'a mut dyn FnMut(&[u8]) -> Result<(), String>,
 }
 
@@ -44,17 +44,17 @@ impl std::fmt::Debug for Checkpoints<'_> {
     }
 }
 
-/// A state on the path.
+/// A state on the search stack.
 #[derive(Debug)]
 struct Frame {
     mark: GlobalMark,
-    /// What is left to be tried, in reverse.
+    /// The choices still to be tried, in reverse order.
     remaining: Vec<Choice>,
     taken: Option<Choice>,
     committed: u64,
 }
 
-/// What a long search found.
+/// The result of a checkpointed search.
 #[derive(Debug, Default)]
 pub(crate) struct CheckpointedResult {
     pub(crate) states: u64,
@@ -66,10 +66,10 @@ pub(crate) struct CheckpointedResult {
     pub(crate) unsupported: Option<Unsupported>,
 }
 
-/// Why the search is interrupted.
+/// The reason why the search was interrupted.
 enum Stop {
     Abort(PathAbort),
-    /// Something turned out to be seen that was not counted: to start again.
+    /// A program observed something that fingerprints omitted, so the search must restart.
     Restart,
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct CheckpointedSearch<'a> {
     checks: &'a mut PropertyChecker,
     limits: &'a Limits,
     symmetry: Option<Symmetry>,
-    /// Whether symmetry is wanted at all.
+    /// Whether symmetry reduction is enabled.
     use_symmetry: bool,
     visited: HashSet<StateKey, BuildIdentityHasher>,
     stack: Vec<Frame>,
@@ -94,7 +94,7 @@ pub(crate) struct CheckpointedSearch<'a> {
     result: CheckpointedResult,
 }
 
-/// How much was given out.
+/// Counters of the ids assigned so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct IdCounts {
     histories: usize,
@@ -127,10 +127,10 @@ impl<'a> CheckpointedSearch<'a> {
         }
     }
 
-    /// Searches from the beginning, or from a checkpoint.
+    /// Runs the search from the initial state or from a checkpoint.
     ///
     /// # Errors
-    /// As every exploration; and if the checkpoint is not one of this exploration.
+    /// Fails like any exploration, or if the checkpoint belongs to a different exploration.
     pub(crate) fn run(
         mut self,
         checkpoint: Option<&[u8]>,
@@ -157,7 +157,9 @@ impl<'a> CheckpointedSearch<'a> {
             Ok(()) => {}
             Err(PathAbort::Error(error)) => return Err(error),
             Err(PathAbort::Unsupported(what)) => self.result.unsupported = Some(what),
-            Err(PathAbort::Violation { .. }) => unreachable!("violations are noted"),
+            Err(PathAbort::Violation { .. }) => {
+                unreachable!("violations are recorded, not propagated")
+            }
         }
         self.result.states = self.visited.len() as u64;
         Ok(self.result)
@@ -222,8 +224,8 @@ impl<'a> CheckpointedSearch<'a> {
         Ok(())
     }
 
-    /// Limits, the progress, and a checkpoint if one is due. When a limit is hit one is written, so
-    /// that somebody with more can go on.
+    /// Checks the limits, reports progress, and saves a checkpoint if one is due. Reaching a limit
+    /// also saves one, so that the search can resume with higher limits.
     fn poll_limits(&mut self, checkpoints: &mut Checkpoints<'_>, progress: &mut OnProgress<'_>) {
         let states = self.visited.len() as u64;
         let mut stopped = None;
@@ -262,7 +264,7 @@ impl<'a> CheckpointedSearch<'a> {
             + self.stack.len() as u64 * 200
     }
 
-    /// Rules and symmetry as they are known to be now.
+    /// Captures the current rules version and symmetry.
     fn begin(&mut self) {
         self.rules = self.global.db.rules_version();
         self.symmetry = match self.use_symmetry {
@@ -315,7 +317,7 @@ impl<'a> CheckpointedSearch<'a> {
         }
     }
 
-    /// Keeps the path if something was numbered on its last step.
+    /// Records the current path as a discovery path if its last step assigned an id.
     fn record_discovery(&mut self) -> Result<(), Stop> {
         let id_counts = self.current_id_counts();
         if id_counts != self.id_counts {
@@ -330,7 +332,7 @@ impl<'a> CheckpointedSearch<'a> {
         self.stack.iter().filter_map(|frame| frame.taken).collect()
     }
 
-    /// Enters a new state; `false` if a property is violated in it.
+    /// Enters a new state. Returns `false` if it violates a property.
     fn enter(&mut self, mark: GlobalMark, before: Option<u64>) -> Result<bool, PathAbort> {
         let committed = self.global.db.committed_version();
         let mut remaining = Vec::new();
@@ -360,7 +362,7 @@ impl<'a> CheckpointedSearch<'a> {
         Ok(true)
     }
 
-    /// Everything that is needed to go on.
+    /// Serializes everything that is needed to resume.
     fn serialize(&self) -> Vec<u8> {
         let mut out = Writer(Vec::new());
         out.0.extend_from_slice(MAGIC);
@@ -400,11 +402,11 @@ impl<'a> CheckpointedSearch<'a> {
         out.0
     }
 
-    /// Takes a checkpoint over.
+    /// Restores the search state from a checkpoint.
     fn resume(&mut self, bytes: &[u8], start: GlobalMark) -> Result<(), Stop> {
         let corrupt = || {
             PathAbort::Error(ExploreError::Checkpoint(
-                "it is cut off, or of another version".to_owned(),
+                "it is truncated or was written by another version".to_owned(),
             ))
         };
         let bytes = bytes.strip_prefix(MAGIC).ok_or_else(corrupt)?;
@@ -440,7 +442,7 @@ impl<'a> CheckpointedSearch<'a> {
                 taken: taken.first().copied(),
                 committed: self.global.db.committed_version(),
             });
-            // The last state has its choice behind it: it was taken, and undone.
+            // The choice of the last frame was already taken and undone.
             if self.stack.len() as u64 != frames {
                 mark = self.global.mark();
                 self.replay_path(&taken)?;
@@ -462,7 +464,7 @@ impl<'a> CheckpointedSearch<'a> {
         Ok(())
     }
 
-    /// Takes choices that were taken before.
+    /// Replays choices from a checkpoint.
     fn replay_path(&mut self, path: &[Choice]) -> Result<(), PathAbort> {
         let mut enabled = Vec::new();
         for (at, choice) in path.iter().enumerate() {
@@ -483,10 +485,11 @@ impl<'a> CheckpointedSearch<'a> {
     }
 }
 
-/// What a checkpoint begins with. It has fingerprints: the number changes when they are made in another way.
+/// The checkpoint header. Checkpoints contain fingerprints, so the version must change whenever
+/// their computation does.
 const MAGIC: &[u8] = b"rowlock checkpoint 3\n";
 
-/// Numbers of eight bytes, and lists of them behind their length.
+/// Writes 8-byte integers and length-prefixed lists of them.
 struct Writer(Vec<u8>);
 
 impl Writer {
@@ -520,7 +523,7 @@ impl Reader<'_> {
 
     fn list<T>(&mut self, each: impl Fn(u64) -> T) -> Option<Vec<T>> {
         let count = self.number()?;
-        // A damaged length must not ask for more than there is.
+        // A corrupt length must not exceed the remaining input.
         if count > self.0.len() as u64 / 8 {
             return None;
         }

@@ -1,13 +1,12 @@
-//! The anytime mode: what few delays reach comes first.
+//! Iterative delay bounding: schedules with few delays are explored first.
 //!
-//! A delay-bounded scheduler (Emmi, Qadeer, Rakamaric, POPL 2011) lets the process that acted last go
-//! on; where it cannot, the next one in order. Each time it passes over one that could go on it pays a
-//! delay; so does a fault, and a move of the clock that nobody needs. With `k` delays there are few
-//! schedules, and most errors need few delays. The bound goes from 0 to 3; then everything is
-//! explored.
+//! A delay-bounded scheduler (Emmi, Qadeer, Rakamaric, POPL 2011) keeps running the process that
+//! ran last, or the next one in order if that process is blocked. Skipping an enabled process costs
+//! one delay, as does a fault or an unnecessary clock advance. A small bound admits few schedules
+//! but finds most bugs. The bound increases from 0 to 3, and an exhaustive search follows.
 //!
-//! A state that was visited is visited again if more of the budget is left: what is remembered of a
-//! state is the most that was left in it. Who acted last is part of the state here.
+//! The search stores the largest remaining budget with which it has reached each state, and
+//! revisits the state if it arrives with more. The process that ran last is part of the state here.
 
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
@@ -17,35 +16,35 @@ use crate::property::check::PropertyChecker;
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort};
 
-/// States between two reports.
+/// The number of states between progress reports.
 const REPORT_EVERY: u64 = 1_024;
 
-/// Bounds that are tried before everything is.
+/// The delay bounds that are tried before the exhaustive search.
 pub(crate) const BOUNDS: std::ops::RangeInclusive<u32> = 0..=3;
 
-/// What a bounded search comes to.
+/// The result of a delay-bounded search.
 pub(crate) enum BoundedResult {
-    /// Nothing is violated within the bound.
+    /// No violation was found within the bound.
     NoViolation,
     /// The choices that lead to a violation.
     Violated(Vec<Choice>),
-    /// A limit was hit.
+    /// The described resource limit was reached.
     Stopped(String),
 }
 
-/// A search with so many delays at most.
+/// A delay-bounded depth-first search.
 pub(crate) struct DelayBoundedSearch<'a> {
     pub(crate) global: &'a mut GlobalState,
     pub(crate) checks: &'a mut PropertyChecker,
     pub(crate) states_max: u64,
     pub(crate) depth_max: u32,
     memory_max: u64,
-    /// The most that was left, by state and who acted last.
+    /// The largest remaining delay budget seen, keyed by fingerprint and the process that ran last.
     best_budget: FxHashMap<(u128, usize), u32>,
     pub(crate) transitions: u64,
 }
 
-/// A state on the path.
+/// A state on the search stack.
 struct Frame {
     mark: crate::state::global::GlobalMark,
     choices: Vec<(Choice, u32)>,
@@ -72,12 +71,13 @@ impl<'a> DelayBoundedSearch<'a> {
         }
     }
 
-    /// States, told apart by who acted last.
+    /// Returns the number of visited states. States that differ in the process that ran last count
+    /// separately.
     pub(crate) fn states(&self) -> u64 {
         self.best_budget.len() as u64
     }
 
-    /// Everything that `bound` delays reach. The world is then as before.
+    /// Explores all schedules with at most `bound` delays, then restores the global state.
     pub(crate) fn run(
         &mut self,
         bound: u32,
@@ -97,7 +97,7 @@ impl<'a> DelayBoundedSearch<'a> {
         progress: &mut OnProgress<'_>,
     ) -> Result<BoundedResult, PathAbort> {
         let mut stack: Vec<Frame> = Vec::new();
-        // Nobody has acted: the first process is first.
+        // No process has run yet, so start with process 0.
         match self.enter(mark, None, bound, 0)? {
             Some(frame) => stack.push(frame),
             None => return Ok(BoundedResult::Violated(Vec::new())),
@@ -170,8 +170,8 @@ impl<'a> DelayBoundedSearch<'a> {
         report.report(self.memory_max, progress)
     }
 
-    /// Checks the present state and lists its choices with what they cost; `None` if a property is
-    /// violated.
+    /// Checks the current state and lists its choices with their cost in delays. Returns `None` if
+    /// a property is violated.
     fn enter(
         &mut self,
         mark: crate::state::global::GlobalMark,

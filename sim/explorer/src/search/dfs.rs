@@ -1,4 +1,4 @@
-//! The exhaustive search: depth first over states, each expanded once.
+//! The exhaustive search: a stateful depth-first search that expands each state once.
 
 use std::ops::ControlFlow;
 
@@ -17,23 +17,24 @@ use crate::state::hash::StateKey;
 use crate::state::visited::VisitedTable;
 use rowlock_engine::database::MemoMode;
 
-/// How far a search is, for a progress line.
+/// A progress report of a search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Distinct states so far.
+    /// The number of distinct states so far.
     pub states: u64,
-    /// Transitions so far.
+    /// The number of transitions so far.
     pub transitions: u64,
-    /// Events on the present path.
+    /// The number of events on the current path.
     pub depth: u32,
-    /// Random mode: executions so far.
+    /// The number of executions so far, in the random mode.
     pub executions: u64,
-    /// Bytes in use, estimated.
+    /// The estimated memory usage in bytes.
     pub memory_bytes: u64,
 }
 
 impl Progress {
-    /// Tells of it; the limit that is hit, if memory is used up or whoever hears it has had enough.
+    /// Passes the report to the callback. Returns the reason to stop if the callback requests it or
+    /// the memory limit is exceeded.
     pub(crate) fn report(&self, memory_max: u64, progress: &mut OnProgress<'_>) -> Option<String> {
         let is_full = self.memory_bytes > memory_max;
         progress(self)
@@ -42,70 +43,71 @@ impl Progress {
     }
 }
 
-/// Hears of the progress; may stop the search with a reason (`time`).
+/// A progress callback. It may stop the search by returning a reason, such as `time`.
 pub type OnProgress<'a> = dyn FnMut(&Progress) -> ControlFlow<String> + 'a;
 
-/// Transitions between two reports.
+/// The number of transitions between progress reports.
 const REPORT_EVERY: u64 = 1_024;
 
-/// States explored beyond the first violation, at least, to find a smaller schedule.
+/// The minimum number of states explored after the first violation to find a smaller
+/// counterexample.
 const BEYOND_VIOLATION: u64 = 400_000;
 
-/// What a search found.
+/// The result of a search.
 #[derive(Debug, Default)]
 pub(crate) struct SearchResult {
     pub(crate) states: u64,
     pub(crate) transitions: u64,
     pub(crate) terminal_states: u64,
-    /// Runs that came to their end.
+    /// The number of terminal states in which all processes finished.
     pub(crate) ends: u64,
     /// States in which a property is violated.
     pub(crate) violations: Vec<u32>,
     /// A path to the first of them.
     pub(crate) witness: Vec<Choice>,
     pub(crate) graph: StateGraph,
-    /// The limit that was hit.
+    /// The resource limit that was reached, if any.
     pub(crate) stopped: Option<String>,
-    /// What is not modelled; ends the search as well.
+    /// The unsupported feature that stopped the search, if any.
     pub(crate) unsupported: Option<Unsupported>,
-    /// What a survey collects.
+    /// All outcomes, if they were requested.
     pub(crate) outcomes: Option<OutcomeSet>,
 }
 
-/// When a search ends.
+/// The condition under which a search stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopCondition {
-    /// A while after the first violation, to find a small schedule.
+    /// Some time after the first violation, to find a small counterexample.
     SmallViolation,
     /// At the first violation.
     AnyViolation,
-    /// When everything was explored.
+    /// When the whole state space has been explored.
     Exhausted,
 }
 
-/// One state on the present path.
+/// A state on the search stack.
 struct Frame {
     state: u32,
-    /// Before the state was entered.
+    /// The undo mark from before the state was entered.
     mark: GlobalMark,
     choices: usize,
     next: usize,
     edges: usize,
     committed: u64,
-    /// Where its sleeping choices begin.
+    /// The start of its sleep set in the reducer's stack.
     sleep_start: usize,
-    /// What was explored last: it sleeps from then on.
+    /// The most recently explored choice, which joins the sleep set next.
     explored: Option<SleepEntry>,
     /// The choice that is being explored.
     taken: Option<Choice>,
-    /// Whether the state was not on the path before.
+    /// Whether this is the state's first occurrence on the stack.
     first: bool,
 }
 
-/// Why a search is interrupted.
+/// The reason why a search was interrupted.
 enum Stop {
     Abort(PathAbort),
-    /// To start again.
+    /// The search must restart.
     Restart,
 }
 
@@ -127,18 +129,18 @@ pub(crate) struct Search<'a> {
     limits: &'a Limits,
     until: StopCondition,
     visited: VisitedTable,
-    /// Of each state, what slept when it was expanded; only with reductions.
+    /// For each state, its sleep set when it was expanded. Used only with reductions.
     sleep_sets: Vec<SleepSetId>,
     stack: Vec<Frame>,
-    /// Of each state, whether it is on the stack.
+    /// For each state, whether it is on the stack.
     on_stack: Vec<bool>,
-    /// Choices of the states on the path, one after the other.
+    /// The choices of the states on the stack, concatenated.
     choices: Vec<Choice>,
-    /// Edges of the states on the path, as far as they were explored.
+    /// The edges explored so far from the states on the stack.
     edges: Vec<(u32, PackedChoice)>,
     reducer: Option<Reducer>,
-    /// Whether the graph is kept: without, a search takes less time and memory, and cannot say which
-    /// violating schedule is the smallest.
+    /// Whether to keep the state graph. Without it, the search is faster and uses less memory, but
+    /// cannot find the smallest counterexample.
     keeps_graph: bool,
     rules_version: u64,
     result: SearchResult,
@@ -173,7 +175,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Searches until everything is explored or a limit is hit. The world is then as before.
+    /// Searches until the state space is exhausted or a limit is reached, then restores the global
+    /// state.
     pub(crate) fn run(
         mut self,
         progress: &mut OnProgress<'_>,
@@ -202,13 +205,15 @@ impl<'a> Search<'a> {
             Ok(()) => {}
             Err(PathAbort::Error(error)) => return Err(error),
             Err(PathAbort::Unsupported(what)) => self.result.unsupported = Some(what),
-            Err(PathAbort::Violation { .. }) => unreachable!("violations are noted"),
+            Err(PathAbort::Violation { .. }) => {
+                unreachable!("violations are recorded, not propagated")
+            }
         }
         self.result.states = self.visited.len() as u64;
         Ok(self.result)
     }
 
-    /// Forgets everything but what steps have turned out to write.
+    /// Resets the search, keeping only the set of objects that steps are known to write.
     fn restart(&mut self) {
         self.visited = VisitedTable::default();
         self.sleep_sets.clear();
@@ -262,7 +267,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// What the present state is known by.
+    /// Returns the key of the current state in the visited table.
     #[inline(always)]
     fn state_key(&mut self) -> Result<StateKey, Stop> {
         Ok(StateKey::from(match &mut self.reducer {
@@ -271,7 +276,7 @@ impl<'a> Search<'a> {
         }))
     }
 
-    /// Numbers a state that is new.
+    /// Adds a new state to the visited table and returns its id.
     #[inline]
     fn visit(&mut self, key: StateKey, asleep: SleepSetId) -> u32 {
         if self.reducer.is_some() {
@@ -281,7 +286,7 @@ impl<'a> Search<'a> {
         self.visited.add(key)
     }
 
-    /// Takes one choice in the present state.
+    /// Explores one choice of the current state.
     fn explore_choice(&mut self, choice: Choice) -> Result<(), Stop> {
         self.result.transitions += 1;
         let mark = self.global.mark();
@@ -340,7 +345,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Notes an edge from the present state.
+    /// Records an edge from the current state.
     #[inline]
     fn record_edge(&mut self, to: u32, choice: Choice) {
         if self.keeps_graph {
@@ -348,7 +353,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// A state is reached again, with `asleep` asleep: goes back, unless something has woken up.
+    /// Handles a revisited state: backtracks, unless some choices have left its sleep set.
     fn revisit(&mut self, state: u32, mark: GlobalMark, asleep: SleepSetId, from: usize) {
         if let Some(reducer) = &mut self.reducer {
             let before = &mut self.sleep_sets[state as usize];
@@ -361,12 +366,13 @@ impl<'a> Search<'a> {
         self.global.undo_to(mark);
     }
 
-    /// Notes a violation in the present, half-entered state; other flaws end the search.
+    /// Records a violation that occurred in the middle of a transition. Other errors end the
+    /// search.
     fn handle_abort(&mut self, abort: PathAbort) -> Result<u32, PathAbort> {
         let PathAbort::Violation { property, .. } = &abort else {
             return Err(abort);
         };
-        // Told apart from the same state without the violation.
+        // Distinguish it from the same state without the violation.
         let salt = property.bytes().fold(1u128 << 127 | 1, |salt, byte| {
             salt.rotate_left(9) ^ u128::from(byte)
         });
@@ -399,7 +405,7 @@ impl<'a> Search<'a> {
         self.result.violations.push(state);
     }
 
-    /// Enters a new state: checks it and lists its choices, without those that sleep.
+    /// Enters a new state: checks it and lists its choices, except those in the sleep set.
     fn enter(
         &mut self,
         state: u32,
@@ -431,7 +437,7 @@ impl<'a> Search<'a> {
             let sleeping = reducer.sleep_stack.len() - asleep;
             debug_assert!(
                 all == 0 || kept - choices + sleeping == all,
-                "a step that sleeps is not possible any more: some footprint is too small"
+                "a step in the sleep set is disabled: some footprint is too small"
             );
             reducer.order_choices(self.global, &mut self.choices[choices..]);
         }
@@ -439,7 +445,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Enters a state again that was expanded with more asleep.
+    /// Re-enters a state that was expanded with a larger sleep set.
     fn reenter(&mut self, state: u32, mark: GlobalMark, awake: &[Choice], asleep: usize) {
         let choices = self.choices.len();
         self.choices.extend_from_slice(awake);
@@ -456,7 +462,7 @@ impl<'a> Search<'a> {
         committed: u64,
         asleep: usize,
     ) {
-        // Only reductions ask which states are on the path.
+        // Only reductions need to know which states are on the stack.
         let first =
             self.reducer.is_some() && !std::mem::replace(&mut self.on_stack[state as usize], true);
         self.stack.push(Frame {
@@ -477,7 +483,7 @@ impl<'a> Search<'a> {
         if !self.checks.properties.is_empty() {
             let checked = self.checks.check_after_step(self.global, before);
             match (checked, &mut self.result.outcomes) {
-                // Whoever wants to know everything goes on.
+                // When collecting all outcomes, continue past the violation.
                 (Err(PathAbort::Violation { property, .. }), Some(outcomes)) => {
                     let path = path_of(&self.stack);
                     let known = outcomes.violated.entry(property);
@@ -505,7 +511,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Leaves the last state of the path.
+    /// Pops the top state off the stack.
     fn pop(&mut self) {
         let frame = self.stack.pop().expect("a frame is on the stack");
         if self.keeps_graph {
@@ -554,7 +560,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Leaves, of the choices from `next` on, those of one process.
+/// Keeps only the choices of `process` among those from index `next` on.
 fn retain_process(
     global: &GlobalState,
     process: Option<usize>,
@@ -571,7 +577,7 @@ fn retain_process(
     choices.truncate(kept);
 }
 
-/// The choices that led to the present state.
+/// Returns the choices that led to the current state.
 fn path_of(stack: &[Frame]) -> Vec<Choice> {
     stack.iter().filter_map(|frame| frame.taken).collect()
 }

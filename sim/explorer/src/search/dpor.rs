@@ -1,17 +1,16 @@
-//! Run by run, without remembering states: source-DPOR with sleep sets (Abdulla, Aronis, Jonsson,
-//! Sagonas, POPL 2014).
+//! Stateless search: source-DPOR with sleep sets (Abdulla, Aronis, Jonsson, Sagonas, POPL 2014).
 //!
-//! Each run is followed to its end. Where two of its steps depend on each other and nothing orders them
-//! otherwise, another run is begun in which they come the other way round. So there is one run, or few,
-//! for each order of what depends on each other; what a whole run comes to is found in one of them. It
-//! shares nothing with the search over states but what a step touches, so each judges the other. There
-//! are far more runs than states, so it is for small programs.
+//! Each execution runs to completion. When two of its steps race (they are dependent and not
+//! otherwise ordered), another execution is scheduled that reverses them. This explores one or a
+//! few executions per ordering of the dependent steps, which covers every outcome of a complete
+//! execution. The search shares only footprints with the stateful search, so the two cross-check
+//! each other. There are far more executions than states, so it suits only small programs.
 //!
-//! Faults need not happen, so a run may end with faults left; those of a process are tried wherever its
-//! steps are, and moves of the clock wherever they are possible.
+//! Faults are optional, so an execution may end with fault budget left. A process's faults are
+//! tried wherever its steps are, and clock advances wherever they are enabled.
 //!
-//! Steps of one process depend on each other, whichever of several choices they are. A step that
-//! commits something depends on others that do, if some property looks at committed states.
+//! All choices of one process are dependent on each other. Steps that commit are dependent on each
+//! other if any property reads committed state.
 
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::Unsupported;
@@ -28,75 +27,74 @@ use crate::state::graph::PackedChoice;
 use crate::state::hash::mix;
 use rowlock_engine::database::Footprint;
 
-/// Events of one run after which it gives up: the program has a loop.
+/// The maximum number of events per execution. A longer execution indicates a loop in the program.
 const DEPTH_MAX: usize = 120;
 
-/// Steps between two reports.
+/// The number of steps between progress reports.
 const REPORT_EVERY: u64 = 1_024;
 
-/// The name of "something was committed" in footprints.
+/// The footprint object that every committing step writes.
 const COMMITTED: u64 = 0xf0f0_f0f1_0000_0001;
 
-/// The name of the instants to which the clock may move.
+/// The footprint object for the set of times to which the clock may advance.
 const DEADLINES: u64 = 0xf0f0_f0f1_0000_0002;
 
-/// Who does an event: a process, or the clock.
+/// The originator of an event: a process, or `None` for the clock.
 type Actor = Option<usize>;
 
-/// A choice that sleeps, with what it touches.
+/// A choice in a sleep set, with its footprint.
 type SleepEntry = (Choice, FootprintId);
 
-/// A state on the run, with the event that was taken in it.
+/// A state of the current execution, with the event taken from it.
 struct Frame {
     enabled: Vec<Choice>,
-    /// Whose choices are to be tried.
+    /// The backtrack set: the actors whose choices must be tried from this state.
     backtrack: Vec<Actor>,
     taken: Choice,
     footprint: FootprintId,
-    /// The session in which it happened.
+    /// The session in which the event occurred.
     session: Option<u8>,
-    /// Events before this one that it depends on, directly or not, a bit each.
+    /// A bit set of the earlier events that happen before this one, directly or transitively.
     happens_after: u128,
 }
 
-/// When to give up, or to have seen enough.
+/// The conditions under which the search stops early.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StopConditions {
     pub(crate) transitions: u64,
     pub(crate) runs: u64,
     pub(crate) memory_bytes: u64,
-    /// Events of one run.
+    /// The maximum number of events per execution.
     pub(crate) depth: u32,
-    /// Whether the first violation ends it.
+    /// Whether to stop at the first violation.
     pub(crate) violation: bool,
 }
 
-/// What tests change.
+/// Options that only tests set.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TestOptions {
-    /// The rule that is broken.
+    /// The injected bug.
     pub(crate) injected_bug: InjectedBug,
-    /// The choices of each state are tried in an order that follows from this number. Nothing may depend
-    /// on the order.
+    /// A seed for shuffling the choices of each state. The result must not depend on their order.
     pub(crate) shuffled: Option<u64>,
 }
 
-/// What all runs come to.
+/// The combined result of all executions.
 #[derive(Debug)]
 pub(crate) struct DporResult {
-    /// With the number of runs as the number of states.
+    /// The outcomes. Their state count holds the number of executions.
     pub(crate) outcomes: OutcomeSet,
-    /// Runs that came to the end of the program.
+    /// The number of executions in which the program ran to completion.
     pub(crate) ends: u64,
     /// The choices that lead to the first violation.
     pub(crate) violation: Option<Vec<Choice>>,
-    /// Something that is not modelled was met.
+    /// The unsupported feature that was encountered, if any.
     pub(crate) unsupported: Option<Unsupported>,
-    /// The limit that was hit.
+    /// The resource limit that was reached, if any.
     pub(crate) stopped: Option<String>,
 }
 
-/// All runs from one state on.
+/// A DPOR search of all executions from one state.
 pub(crate) struct DporSearch<'a> {
     global: &'a mut GlobalState,
     checks: &'a mut PropertyChecker,
@@ -111,14 +109,14 @@ pub(crate) struct DporSearch<'a> {
     violation: Option<Vec<Choice>>,
 }
 
-/// How an attempt ends.
+/// The reason why a search attempt ended.
 enum SearchStatus {
     Complete,
-    /// A limit was hit.
+    /// The described resource limit was reached.
     Stopped(String),
-    /// The first violation is all that is asked for.
+    /// A violation was found, and the caller asked only for the first.
     Violated,
-    /// What is read follows other rules now: to start again.
+    /// The rules for footprints have changed, so the search must restart.
     Restart,
 }
 
@@ -144,7 +142,7 @@ impl<'a> DporSearch<'a> {
         }
     }
 
-    /// Runs them all.
+    /// Runs the search.
     pub(crate) fn run(mut self, progress: &mut OnProgress<'_>) -> Result<DporResult, ExploreError> {
         let mark = self.global.mark();
         self.global.tracks_footprints = true;
@@ -179,7 +177,9 @@ impl<'a> DporSearch<'a> {
             Ok(_) => {}
             Err(PathAbort::Error(error)) => return Err(error),
             Err(PathAbort::Unsupported(what)) => runs.unsupported = Some(what),
-            Err(PathAbort::Violation { .. }) => unreachable!("violations are noted"),
+            Err(PathAbort::Violation { .. }) => {
+                unreachable!("violations are recorded, not propagated")
+            }
         }
         Ok(runs)
     }
@@ -209,7 +209,7 @@ impl<'a> DporSearch<'a> {
         let awake = |sleep_set: &[SleepEntry], choice: &Choice| {
             sleep_set.iter().all(|(sleeper, _)| sleeper != choice)
         };
-        // Faults need not happen: a run goes on by work, and may end with faults left.
+        // Faults are optional. Prefer work, so that an execution may end with fault budget left.
         let can = |choice: &&Choice| awake(sleep_set, choice);
         let work = enabled
             .iter()
@@ -224,16 +224,17 @@ impl<'a> DporSearch<'a> {
         let depth_max = DEPTH_MAX.min(self.until.depth as usize);
         if depth >= depth_max {
             return Ok(SearchStatus::Stopped(format!(
-                "a run of {depth_max} events"
+                "an execution of {depth_max} events"
             )));
         }
         let mut backtrack = vec![self.global.process_of(*first)];
         if GlobalState::may_advance(&enabled) && !backtrack.contains(&None) {
-            // When all are done the clock does not move any more: it is moved wherever it can be.
+            // The clock cannot advance once all processes finish, so try an advance wherever it is
+            // enabled.
             backtrack.push(None);
         }
         if !is_work(*first) {
-            // Who spends the last fault keeps the others from theirs: nobody's is left out.
+            // Spending the last fault disables the faults of other processes, so try every process.
             for choice in &enabled {
                 let process = self.global.process_of(*choice);
                 if !backtrack.contains(&process) {
@@ -268,7 +269,7 @@ impl<'a> DporSearch<'a> {
         Ok(SearchStatus::Complete)
     }
 
-    /// Takes a choice, and everything behind it; then it sleeps.
+    /// Applies a choice, explores its subtree, and adds the choice to the sleep set.
     fn explore_choice(
         &mut self,
         depth: usize,
@@ -310,12 +311,12 @@ impl<'a> DporSearch<'a> {
         Ok(status)
     }
 
-    /// Whether a violation has been met that was all that is asked for.
+    /// Returns `Violated` if the search should stop because it has found a violation.
     fn stop_on_violation(&self) -> Option<SearchStatus> {
         (self.until.violation && self.violation.is_some()).then_some(SearchStatus::Violated)
     }
 
-    /// The limit that is hit, if one is.
+    /// Returns the resource limit that has been reached, if any, and reports progress periodically.
     fn check_limits(&self, progress: &mut OnProgress<'_>) -> Option<String> {
         if self.outcomes.transitions > self.until.transitions {
             return Some(format!("{} steps", self.until.transitions));
@@ -347,7 +348,8 @@ impl<'a> DporSearch<'a> {
         continues: bool,
     ) -> FootprintId {
         let mut footprint = self.global.take_footprint();
-        // A property that looks at locks or sessions sees more than what is committed: any step.
+        // A property that reads locks or sessions sees uncommitted state, so any step may affect
+        // it.
         let clear = self.global.db.has_verified_footprints()
             && !self.checks.reads_uncommitted()
             && continues
@@ -365,7 +367,7 @@ impl<'a> DporSearch<'a> {
         self.footprints.intern(&footprint)
     }
 
-    /// Deadlines in the server, if the clock may still move.
+    /// Returns the server's deadlines, if the clock may still advance.
     fn deadlines(&self) -> Vec<i64> {
         let mut deadlines = Vec::new();
         if self.global.budget.clock > 0 {
@@ -374,9 +376,9 @@ impl<'a> DporSearch<'a> {
         deadlines
     }
 
-    /// The clock moves only as long as a process runs, and to instants that its process sees. So a process that
-    /// ends keeps the clock from moving to a deadline that another one is about to bring: these depend on
-    /// each other.
+    /// Adds the dependency between creating a deadline and ending a process. The clock advances
+    /// only while a process is running, and to the times that this process sees. A process that
+    /// ends can therefore prevent an advance to a deadline that another process is about to create.
     fn add_deadline_access(&self, process: Actor, before: &[i64], footprint: &mut Footprint) {
         if self.global.budget.clock == 0 || self.test_options.injected_bug == InjectedBug::Deadlines
         {
@@ -395,8 +397,8 @@ impl<'a> DporSearch<'a> {
         }
     }
 
-    /// What the last event comes after, and with which events it is in a race: those are to come the
-    /// other way round in another run.
+    /// Computes the happens-before set of the last event and schedules the reversal of each race
+    /// that it is part of.
     fn detect_races(&mut self, depth: usize, process: Actor) {
         let touches = self.frames[depth].footprint;
         let mut after = 0u128;
@@ -418,8 +420,8 @@ impl<'a> DporSearch<'a> {
         }
     }
 
-    /// Whether the last event, by the server in one session, was not possible yet when its process did something
-    /// in another session: had it been possible earlier, either could have come first.
+    /// Returns whether the last event is a server event that was not yet enabled when its process
+    /// acted in another session. Had it been enabled earlier, either could have come first.
     fn was_enabled_later(&self, at: usize, last: usize) -> bool {
         let (earlier, last) = (&self.frames[at], &self.frames[last]);
         self.test_options.injected_bug != InjectedBug::Sessions
@@ -429,9 +431,11 @@ impl<'a> DporSearch<'a> {
             && !earlier.enabled.contains(&last.taken)
     }
 
-    /// The event at `at` is to come after the one at `last`, which is in a race with it.
+    /// Adds a backtrack point so that the event at `at` runs after the event at `last`, which races
+    /// with it.
     fn reverse_race(&mut self, at: usize, last: usize) {
-        // What does not come after it, and then the last one: whoever can be first there will do.
+        // Take the events that do not happen after `at`, followed by `last`. Any initial of that
+        // sequence will do.
         let bit = 1u128 << at;
         let rest: Vec<usize> = (at + 1..last)
             .filter(|other| self.frames[*other].happens_after & bit == 0)
@@ -461,7 +465,7 @@ impl<'a> DporSearch<'a> {
         };
         match first.iter().find(|process| can(process)) {
             Some(process) => frame.backtrack.push(*process),
-            // It was not possible there yet: anything may make it so.
+            // No initial was enabled there yet, and any process might enable one.
             None => {
                 for choice in &frame.enabled {
                     let process = global.process_of(*choice);
@@ -473,10 +477,10 @@ impl<'a> DporSearch<'a> {
         }
     }
 
-    /// What the last event keeps others from doing would never be in a race with it, for it does not
-    /// happen in this run: it is to be tried in its place. Faults need no such care: those of a process
-    /// are tried wherever its steps are. Unless the run ends here, by a violation: that keeps everybody
-    /// from everything.
+    /// Adds backtrack points for the steps that the last event disabled. They do not occur in this
+    /// execution, so race detection would never see them. Faults need no such handling, because a
+    /// process's faults are tried wherever its steps are. The exception is an execution that ends
+    /// here with a violation, which disables every choice.
     fn backtrack_disabled(&mut self, depth: usize, process: Actor, continues: bool) {
         let mut now = Vec::new();
         match continues {
@@ -499,11 +503,12 @@ impl<'a> DporSearch<'a> {
         self.frames.iter().map(|frame| frame.taken).collect()
     }
 
-    /// A run has come to its end.
+    /// Records the end of an execution.
     fn finish_execution(&mut self) -> Result<(), PathAbort> {
         self.outcomes.states += 1;
         if self.until.violation {
-            // Only counted. To compare ends up to exchanging workers takes every order of them.
+            // Only count it. Comparing terminal states up to symmetry requires every permutation of
+            // the workers.
             self.outcomes.exact.insert(self.global.fingerprint());
         } else {
             let (hash, exact) = self.hasher.hashes(self.global);
@@ -520,7 +525,8 @@ impl<'a> DporSearch<'a> {
         Ok(())
     }
 
-    /// Whether nothing is violated; other flaws are errors.
+    /// Runs `step` and records a violation if it reports one. Returns whether there was none, and
+    /// propagates other errors.
     fn record_violation(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<(), PathAbort>,

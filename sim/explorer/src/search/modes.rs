@@ -1,5 +1,4 @@
-//! Other ways to explore than all at once: what few delays reach first, with checkpoints, and run by
-//! run.
+//! Alternative search modes: iterative delay bounding, checkpointed search and stateless DPOR.
 
 use std::ops::ControlFlow;
 
@@ -19,12 +18,12 @@ use crate::state::choices::is_fault;
 use crate::state::global::{Budget, PathAbort};
 use rowlock_engine::database::Abstraction;
 
-/// States of the search for the smallest schedule of something that was found otherwise.
+/// The state limit of the search that minimizes a counterexample found by another mode.
 const MINIMIZE_STATES_MAX: u64 = 50_000;
 
 impl Explorer {
-    /// As [`run_with`](Self::run_with), and what few delays reach comes first: errors that need few are
-    /// found early in explorations that are too large to be exhausted.
+    /// Like [`run_with`](Self::run_with), but explores schedules with few delays first. This finds
+    /// shallow bugs early in state spaces that are too large to exhaust.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -49,7 +48,9 @@ impl Explorer {
                 Ok(BoundedResult::Violated(path)) => run.shrunk_verdict(path)?,
                 Err(PathAbort::Error(error)) => return Err(error),
                 Err(PathAbort::Unsupported(what)) => Verdict::Unsupported(Box::new(what)),
-                Err(PathAbort::Violation { .. }) => unreachable!("violations are noted"),
+                Err(PathAbort::Violation { .. }) => {
+                    unreachable!("violations are recorded, not propagated")
+                }
             };
             let mut counts = run.counts();
             counts.states = states;
@@ -60,11 +61,12 @@ impl Explorer {
         Ok(detailed.exploration)
     }
 
-    /// As [`run_with`](Self::run_with), with checkpoints: `from` is one that an earlier run of the same
-    /// exploration has given to [`Checkpoints::save`]. The result is the same as without interruption.
+    /// Like [`run_with`](Self::run_with), but with checkpoints. `from` is a checkpoint that an
+    /// earlier run of the same exploration passed to [`Checkpoints::save`]. The result is the same
+    /// as that of an uninterrupted run.
     ///
     /// # Errors
-    /// See [`run`](Self::run), and [`ExploreError::Checkpoint`].
+    /// See [`run`](Self::run) and [`ExploreError::Checkpoint`].
     pub fn run_checkpointed(
         self,
         from: Option<&[u8]>,
@@ -101,10 +103,13 @@ impl Explorer {
 }
 
 impl Explorer {
-    /// What all runs come to, one for each order of what depends on each other (source-DPOR with sleep
-    /// sets), with the number of runs as the number of states; `None` if that takes more than
-    /// `transitions_max` steps. Knows no states, and so judges the search that does. Ends, violations of
-    /// committed states and of whole runs are found; a schedule for each is in the survey.
+    /// Collects all outcomes using source-DPOR with sleep sets, which runs one execution per
+    /// ordering of the dependent steps. The state count of the result is the number of executions.
+    /// Returns `None` if the search takes more than `transitions_max` steps.
+    ///
+    /// The search is stateless and so cross-checks the stateful one. It finds terminal states and
+    /// violations of properties of committed states and of whole executions, with a schedule for
+    /// each.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -120,8 +125,9 @@ impl Explorer {
             .db
             .set_clock_abstraction(Abstraction::ExactTracked);
         if test_options.shuffled.is_some() {
-            // Statements are numbered as they are met, and an end in which one waits shows its number. A search
-            // numbers them as other searches do.
+            // Statements are numbered in order of discovery, and a terminal state with a blocked
+            // statement includes that number. Run a stateful search first, so that the numbering
+            // matches other searches.
             let until = StopCondition::Exhausted;
             let search = Search::new(&mut run.global, &mut run.checks, &limits, until, None);
             search.run(&mut |_| ControlFlow::Continue(()))?;
@@ -141,9 +147,9 @@ impl Explorer {
         Ok(runs.stopped.is_none().then_some(runs.outcomes))
     }
 
-    /// As [`run_with`](Self::run_with), run by run instead of state by state: one run for each order of
-    /// what depends on each other, and nothing is remembered but the present run. For small programs,
-    /// and to judge the other search. The limit of states is one of runs here.
+    /// Like [`run_with`](Self::run_with), but uses stateless DPOR: one execution per ordering of
+    /// the dependent steps, storing only the current execution. Suitable for small programs and for
+    /// cross-checking the stateful search. The state limit applies to the number of executions.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -191,7 +197,7 @@ impl Explorer {
 }
 
 impl ActiveExploration {
-    /// The verdict of a path that violates something, made small.
+    /// Shrinks a violating path and returns its verdict.
     pub(crate) fn shrunk_verdict(&mut self, path: Vec<Choice>) -> Result<Verdict, ExploreError> {
         let property = self.counterexample(&path)?.property;
         let path = self.global.shrink(&mut self.checks, path, &property)?;
@@ -199,9 +205,9 @@ impl ActiveExploration {
         Ok(Verdict::Violated(Box::new(self.counterexample(&path)?)))
     }
 
-    /// The schedule that the search of all states shows, if one with no more faults than there are in
-    /// `path` is small enough; otherwise `path`. So the same error comes out as the same schedule,
-    /// however it was found.
+    /// Returns the counterexample that the exhaustive search would report, if a search limited to
+    /// the number of faults in `path` is small enough. Otherwise returns `path`. The same bug thus
+    /// gives the same schedule however it was found.
     fn canonical_counterexample(
         &mut self,
         path: Vec<Choice>,
@@ -215,7 +221,8 @@ impl ActiveExploration {
             clock: used(|c| matches!(c, Choice::Advance(_))),
             cancels: used(|c| matches!(c, Choice::Cancel(..))),
         };
-        // A fault may stand for one of another kind, and saves a move of the clock, which counts less.
+        // A fault may be replaceable by one of another kind, or by a clock advance, which costs
+        // less.
         let faults = used(|c| is_fault(*c));
         let all = self.global.budget;
         let wide = match faults {
@@ -243,8 +250,7 @@ impl ActiveExploration {
         Ok(if same && smaller { other } else { path })
     }
 
-    /// The smallest schedule that violates something with so many faults, and whether the search came
-    /// to its end.
+    /// Returns the smallest counterexample within `budget`, and whether the search was complete.
     fn smallest_within(
         &mut self,
         budget: Budget,
@@ -274,7 +280,8 @@ impl ActiveExploration {
         Ok(Some((path, found.stopped.is_none())))
     }
 
-    /// What was asked about loops, once everything else holds: `None` if nothing is wrong.
+    /// Checks the requested liveness guarantees after all safety properties have passed. Returns
+    /// `None` if they hold.
     pub(crate) fn check_liveness(
         &mut self,
         limits: &rowlock_model::verdict::Limits,
@@ -292,7 +299,8 @@ impl ActiveExploration {
         if requested.is_empty() {
             return Ok(None);
         }
-        // A loop must come back to the very state, whatever the search before has left out.
+        // A cycle must return to exactly the same state, regardless of the preceding search's
+        // abstractions.
         self.global.db.set_row_order(Abstraction::Exact);
         let graph = LivenessChecker::new(&mut self.global, &mut self.checks, limits);
         Ok(match graph.run(&requested, progress)? {

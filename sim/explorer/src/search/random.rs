@@ -1,4 +1,4 @@
-//! The random mode: seeded executions for what is too large to exhaust.
+//! The random mode, which samples seeded executions of state spaces that are too large to exhaust.
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
@@ -14,26 +14,27 @@ use crate::state::global::{Budget, GlobalState, PathAbort};
 use crate::state::hash::StateKey;
 use crate::state::visited::VisitedTable;
 
-/// What to run at random.
+/// Options for the random mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Random {
-    /// The same seed gives the same executions.
+    /// The random seed. The same seed gives the same executions.
     pub seed: u64,
-    /// How many.
+    /// The number of executions.
     pub executions: u64,
-    /// Who goes on.
+    /// The scheduling strategy.
     pub strategy: Strategy,
-    /// Whether distinct states are counted, which tells how much was not seen. That needs the
-    /// fingerprint of every state.
+    /// Whether to count distinct states and estimate coverage. This requires fingerprinting every
+    /// state.
     pub coverage: bool,
 }
 
-/// What is said of executions that all came to their ends, behind their number.
+/// The text that follows the execution count in the verdict when all executions ran without a
+/// violation.
 pub(crate) const FOUND_NOTHING: &str = "random executions found nothing";
 
 impl Random {
-    /// Whether this is the verdict of random executions that have all run and found nothing, and not of some
-    /// that a limit has cut short.
+    /// Returns whether `verdict` means that all random executions ran without a violation, as
+    /// opposed to being stopped by a limit.
     pub fn found_nothing(verdict: &Verdict) -> bool {
         matches!(verdict, Verdict::Incomplete(reason) if reason.contains(FOUND_NOTHING))
     }
@@ -50,19 +51,19 @@ impl Default for Random {
     }
 }
 
-/// One stream of random numbers a purpose, so that faults do not change the interleaving.
+/// Each purpose has its own random stream, so that faults do not change the interleaving.
 const SCHEDULING: u64 = 0;
 const FAULTS: u64 = 1;
 
-/// Executions between two reports.
+/// The number of executions between progress reports.
 const REPORT_EVERY: u64 = 128;
 
-/// What random executions found.
+/// The result of the random executions.
 #[derive(Debug, Default)]
 pub(crate) struct SampleResult {
     pub(crate) executions: u64,
     pub(crate) transitions: u64,
-    /// If they were counted.
+    /// The coverage statistics, if they were collected.
     pub(crate) coverage: Option<Coverage>,
     pub(crate) ends: u64,
     /// The choices of the first execution that violates a property.
@@ -78,13 +79,14 @@ pub(crate) struct Sampler<'a> {
     faults: ChaCha8Rng,
     scheduler: Scheduler,
     work: Vec<Choice>,
-    /// The states that were met, if they are counted, and how often each.
+    /// The visited states, if coverage is collected. `visit_counts` holds the number of visits to
+    /// each.
     visited: Option<VisitedTable>,
     visit_counts: Vec<u32>,
     states_max: u64,
     depth_max: u32,
     memory_max: u64,
-    /// Events of the longest execution so far: faults are spread over that length.
+    /// The number of events in the longest execution so far. Faults are spread over this length.
     length: u64,
     result: SampleResult,
 }
@@ -178,7 +180,7 @@ impl<'a> Sampler<'a> {
         Ok(self.result)
     }
 
-    /// One execution from the initial state to an end.
+    /// Runs one execution from the initial state to a terminal state.
     fn execute(
         &mut self,
         path: &mut Vec<Choice>,
@@ -209,7 +211,7 @@ impl<'a> Sampler<'a> {
             }
             let choice = match fault {
                 true => {
-                    // Without work only time can help.
+                    // If no work is enabled, only a clock advance can make progress.
                     let is_candidate =
                         |c: &Choice| !is_work(*c) && (work || matches!(c, Choice::Advance(_)));
                     let candidates = choices.iter().filter(|c| is_candidate(c)).count();
@@ -269,9 +271,9 @@ impl<'a> Sampler<'a> {
         }
     }
 
-    /// Where in this execution faults and clock moves happen: a random number of them within the
-    /// bounds, at points drawn over the length of an execution. Drawn event by event they would
-    /// nearly all happen at its beginning. Descending.
+    /// Draws the positions of this execution's faults and clock advances, in descending order.
+    /// Their number is random within the budgets, and they are spread over the expected length.
+    /// Drawing them event by event would put nearly all of them at the start.
     fn fault_points(&mut self) -> Vec<u64> {
         let budget = self.global.budget;
         let all = [
@@ -307,7 +309,7 @@ impl<'a> Sampler<'a> {
     }
 }
 
-/// A number below `n`, near enough to uniform for small `n`.
+/// Returns a random number below `n`. It is close enough to uniform for small `n`.
 pub(crate) fn random_below(rng: &mut impl Rng, n: usize) -> usize {
     ((u128::from(rng.next_u64()) * n as u128) >> 64) as usize
 }

@@ -1,4 +1,4 @@
-//! Running one sequence of choices, and writing down what each of them did.
+//! Replays a sequence of choices and records the effect of each.
 
 use rowlock_model::schedule::{Choice, Event, Schedule, Statement};
 use rowlock_model::{Outcome, QueryResult};
@@ -9,21 +9,21 @@ use crate::runtime::HostRequest;
 use crate::state::global::{GlobalState, PathAbort};
 use rowlock_engine::database::Response;
 
-/// A schedule that was run.
+/// The result of replaying a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplayResult {
-    /// The events with statements and outcomes, up to the first violation.
+    /// The events with their statements and outcomes, up to the first violation.
     pub schedule: Schedule,
-    /// The property that does not hold, and what was seen.
+    /// The violated property and a description of the violation.
     pub violation: Option<(String, String)>,
-    /// The events that the violated monitor took note of.
+    /// The indexes of the events that are relevant to the violation.
     pub relevant_events: Vec<usize>,
-    /// Whether nothing was left to do at the end.
+    /// Whether all processes had finished at the end.
     pub finished: bool,
 }
 
 impl GlobalState {
-    /// Runs `choices` from the present state, which is put back afterwards.
+    /// Replays `choices` from the current state, which is restored afterwards.
     pub(crate) fn replay(
         &mut self,
         checks: &mut PropertyChecker,
@@ -41,7 +41,9 @@ impl GlobalState {
                 process: String::new(),
                 detail: what.to_string(),
             }),
-            Err(PathAbort::Violation { .. }) => unreachable!("violations are noted"),
+            Err(PathAbort::Violation { .. }) => {
+                unreachable!("violations are recorded, not propagated")
+            }
         }
     }
 
@@ -97,8 +99,8 @@ impl GlobalState {
         Ok(replayed)
     }
 
-    /// The events at which the monitor of `property` changed its mind, and the last one if it is
-    /// what the monitor has `seen` to violate the property.
+    /// Returns the events that changed the state of the monitor of `property`, plus the last event
+    /// if it triggered the violation (`seen`).
     fn relevant_events(&self, property: &str, histories: &[Vec<u32>], seen: bool) -> Vec<usize> {
         let is_anomaly = |g: &rowlock_model::Guarantee| g.name() == property;
         if let Some(history) = &self.history
@@ -117,7 +119,7 @@ impl GlobalState {
             .collect()
     }
 
-    /// What the last choice did.
+    /// Describes the last choice as a schedule event.
     fn last_event(&self, choice: Choice) -> Event {
         let happened = &self.effects;
         let session = happened.session.map(usize::from);
@@ -171,7 +173,7 @@ impl GlobalState {
         self.effects.response.as_ref().map(response_outcome)
     }
 
-    /// The names of the sessions that a session waits for, sorted.
+    /// Returns the sorted names of the sessions that block a session.
     fn blockers(&self, conn: usize) -> Vec<String> {
         let waits = self.db.waits();
         let wait = waits
@@ -190,7 +192,7 @@ impl GlobalState {
         names
     }
 
-    /// A choice for a person.
+    /// Describes a choice in readable form.
     pub(crate) fn describe(&self, choice: Choice) -> String {
         let process =
             |p: rowlock_model::schedule::ProcessId| match self.actors.get(usize::from(p.0)) {
@@ -212,12 +214,12 @@ impl GlobalState {
             Choice::Deadlock(s) => format!("{} finds a deadlock", session(s)),
             Choice::Expire(s) => format!("a timer of {}", session(s)),
             Choice::Crash(p) => format!("{} crashes", process(p)),
-            Choice::Notice(s) => format!("the server notices the end of {}", session(s)),
+            Choice::Notice(s) => format!("the server detects the disconnect of {}", session(s)),
             Choice::Kill(s) => format!("{} is killed", session(s)),
             Choice::Lose(p, r, loss) => format!("{} request {} lost: {loss}", process(p), r.0),
             Choice::Late(s) => format!("the late statement of {}", session(s)),
-            Choice::Advance(by) => format!("the clock moves by {by} us"),
-            Choice::Cancel(p, r) => format!("{} request {} cancelled", process(p), r.0),
+            Choice::Advance(by) => format!("the clock advances by {by} us"),
+            Choice::Cancel(p, r) => format!("{} request {} canceled", process(p), r.0),
         }
     }
 
@@ -232,7 +234,7 @@ impl GlobalState {
     }
 }
 
-/// Whether a schedule may make this choice: the clock may be moved by any amount.
+/// Returns whether a schedule may make this choice. A clock advance may be by any positive amount.
 fn is_enabled(choice: Choice, enabled: &[Choice]) -> bool {
     match choice {
         Choice::Advance(by) => by > 0 && enabled.iter().any(|c| matches!(c, Choice::Advance(_))),
@@ -240,7 +242,7 @@ fn is_enabled(choice: Choice, enabled: &[Choice]) -> bool {
     }
 }
 
-/// The answer as schedules write it: of a script, its error or its last reply.
+/// Converts a response to a schedule outcome. For a script, this is its error or its last result.
 pub(crate) fn response_outcome(response: &Response) -> Outcome {
     match response {
         Response::Exec(result) => Outcome::from_result(result),

@@ -1,10 +1,11 @@
-//! Small schedules from failing ones: fewest faults, then moves of the clock, then switches between
-//! processes, then events; among equal ones the first in the order of choices, so that equal errors
-//! come out equal.
+//! Shrinks counterexamples. Schedules are compared by the number of faults, then clock advances,
+//! then context switches, then events. Ties are broken by the order of choices, so that the same
+//! bug gives the same schedule.
 //!
-//! For what was found at random, or within a bound: a search over the graph finds the smallest one by
-//! itself. Stretches of events are left out as long as the same property fails (ddmin); then events
-//! are moved to others of their process, and neighbours are exchanged, as long as that makes it smaller.
+//! Shrinking applies to counterexamples from random or bounded searches; the graph search finds the
+//! smallest one directly. Runs of events are removed as long as the same property fails (ddmin).
+//! Events are then moved next to others of their process, or swapped with their neighbors, as long
+//! as that makes the schedule smaller.
 
 use rowlock_model::schedule::Choice;
 
@@ -14,14 +15,14 @@ use crate::state::choices::is_fault;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::graph::PackedChoice;
 
-/// Runs of a schedule after which it is small enough.
+/// The maximum number of candidate schedules to run.
 const ATTEMPTS_MAX: u32 = 20_000;
 
-/// What counts, most important first.
+/// The size of a schedule, most significant component first.
 type Cost = (usize, usize, usize, usize, Vec<PackedChoice>);
 
 impl GlobalState {
-    /// Makes a failing schedule smaller, as long as the same property still fails.
+    /// Shrinks a failing schedule while the same property still fails.
     pub(crate) fn shrink(
         &mut self,
         checks: &mut PropertyChecker,
@@ -61,7 +62,7 @@ impl GlobalState {
         (faults, advances.count(), switches, path.len(), order)
     }
 
-    /// Leaves out stretches of events, long ones first, then single ones.
+    /// Removes runs of events, from long runs down to single events.
     fn remove_events(
         &mut self,
         checks: &mut PropertyChecker,
@@ -84,7 +85,7 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Moves each event to others of its process, or one place to the front.
+    /// Tries to move each event next to another of its process, or one position earlier.
     fn rearrange(
         &mut self,
         checks: &mut PropertyChecker,
@@ -120,7 +121,8 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Whether `other`, as far as it is possible, fails as well and is smaller: then it is the best one.
+    /// Replaces `best` with the enabled events of `other` if they also fail and are smaller.
+    /// Returns whether it did.
     fn try_candidate(
         &mut self,
         checks: &mut PropertyChecker,
@@ -143,8 +145,8 @@ impl GlobalState {
         Ok(smaller)
     }
 
-    /// Runs those of `path` that are possible where they stand; what was run, if the property
-    /// fails.
+    /// Runs `path`, skipping choices that are not enabled. Returns the choices that ran if
+    /// `property` is violated.
     fn run_candidate(
         &mut self,
         checks: &mut PropertyChecker,

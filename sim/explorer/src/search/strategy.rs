@@ -1,8 +1,8 @@
-//! Who goes on in a random execution.
+//! Scheduling strategies for the random mode.
 //!
-//! Drawing uniformly among all that is possible finds what needs few switches only by luck once runs
-//! are long. The other strategies spread executions over orders differently; which of them finds an
-//! error first depends on the error, so a run may try several.
+//! In long executions, choosing uniformly among the enabled steps rarely finds bugs that need few
+//! context switches. The other strategies distribute executions differently over the possible
+//! orders. The best one depends on the bug, so it is worth trying several.
 
 use rand_core::Rng;
 use rowlock_model::schedule::{Choice, ProcessId};
@@ -14,49 +14,50 @@ use crate::state::global::GlobalState;
 use crate::state::graph::PackedChoice;
 use crate::state::trie::NodeId;
 
-/// How random executions choose who goes on. Faults and moves of the clock are placed the same way
-/// by all of them.
+/// The scheduler for random executions. All strategies place faults and clock advances in the same
+/// way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Strategy {
-    /// Each possible step is as likely as any other.
+    /// All enabled steps are equally likely.
     #[default]
     Uniform,
-    /// Probabilistic concurrency testing: processes have random priorities, the highest one that can
-    /// goes on, and at `depth - 1` random points the one that is about to go on falls behind all
-    /// others. Finds an error that takes `depth` ordered steps with a known least probability
-    /// (Burckhardt et al., ASPLOS 2010).
+    /// Probabilistic concurrency testing. Processes get random priorities, the enabled process with
+    /// the highest priority runs, and at `depth - 1` random points the process about to run drops
+    /// below all others. Finds a bug that needs `depth` ordering constraints with a known minimum
+    /// probability (Burckhardt et al., ASPLOS 2010).
     Pct {
-        /// The number of steps whose order makes the error.
+        /// The bug depth: the number of steps whose order causes the bug.
         depth: u32,
     },
-    /// Partial order sampling: each step that becomes possible draws a priority, the highest one is
-    /// taken, and steps that depend on it draw again (Yuan et al., CAV 2018).
+    /// Partial order sampling. Each newly enabled step draws a priority, the step with the highest
+    /// priority runs, and the steps that depend on it draw again (Yuan et al., CAV 2018).
     Pos,
-    /// Uniform random walk: a process is as likely as it has steps left, judging by earlier
-    /// executions, so that each interleaving is about as likely as any other (Zhao et al., ASPLOS
-    /// 2025).
+    /// Uniform random walk. Each process is weighted by its remaining steps, estimated from earlier
+    /// executions, so that all interleavings are about equally likely (Zhao et al., ASPLOS 2025).
     Urw,
 }
 
-/// A strategy at work.
+/// The state of a scheduling strategy.
 #[derive(Debug)]
 pub(crate) struct Scheduler {
     strategy: Strategy,
-    /// Priorities of processes, and what is left of the points at which one falls behind.
+    /// The PCT priority of each process. `change_points` holds the remaining priority change
+    /// points.
     priorities: Vec<u64>,
     change_points: Vec<u64>,
-    /// Priorities of possible steps.
+    /// The POS priorities of the enabled steps.
     step_priorities: FxHashMap<PackedChoice, u64>,
     footprints: FootprintInterner,
-    /// What steps touched when they were last taken: a guess of what they will touch.
+    /// The last footprint of each step, used to predict its next one.
     last_footprints: FxHashMap<RequestSite, FootprintId>,
-    /// Steps of each process in this execution, and the most in an earlier one.
+    /// The number of steps of each process in this execution. `max_steps` holds the maximum over
+    /// earlier executions.
     steps_taken: Vec<u64>,
     max_steps: Vec<u64>,
     steps: u64,
 }
 
-/// A request of a program, wherever it is made.
+/// Identifies a request within a program: the trie, the node and the request id.
 type RequestSite = (usize, NodeId, u32);
 
 impl Scheduler {
@@ -74,12 +75,12 @@ impl Scheduler {
         }
     }
 
-    /// Whether it wants to know what steps touch.
+    /// Returns whether the strategy needs footprints.
     pub(crate) fn needs_footprints(&self) -> bool {
         self.strategy == Strategy::Pos
     }
 
-    /// Before an execution that will take about `length` steps.
+    /// Prepares for an execution of about `length` steps.
     pub(crate) fn begin(&mut self, rng: &mut impl Rng, length: u64) {
         for (most, done) in self.max_steps.iter_mut().zip(&mut self.steps_taken) {
             *most = (*most).max(*done);
@@ -89,7 +90,7 @@ impl Scheduler {
         self.step_priorities.clear();
         self.change_points.clear();
         if let Strategy::Pct { depth } = self.strategy {
-            // Priorities below the first 2^32 are for those that fall behind.
+            // Priorities below 2^32 are reserved for demoted processes.
             for priority in &mut self.priorities {
                 *priority = 1 << 32 | u64::from(rng.next_u32());
             }
@@ -100,7 +101,7 @@ impl Scheduler {
         }
     }
 
-    /// One of the choices that carry work forward.
+    /// Picks one of the choices that make progress.
     pub(crate) fn choose(
         &mut self,
         rng: &mut impl Rng,
@@ -133,7 +134,10 @@ impl Scheduler {
                 }
                 let priority =
                     |choice: &&Choice| self.step_priorities[&PackedChoice::from(**choice)];
-                *work.iter().max_by_key(priority).expect("there is work")
+                *work
+                    .iter()
+                    .max_by_key(priority)
+                    .expect("some work should be enabled")
             }
             Strategy::Urw => {
                 let remaining = |choice: &Choice| {
@@ -170,7 +174,7 @@ impl Scheduler {
         best
     }
 
-    /// Which request a choice is about.
+    /// Returns the request that a choice refers to.
     pub(crate) fn request_site(global: &GlobalState, choice: Choice) -> Option<RequestSite> {
         let Choice::Step(ProcessId(process), request) = choice else {
             return None;
@@ -180,7 +184,7 @@ impl Scheduler {
         Some((global.actors[process].trie, node, request.0))
     }
 
-    /// After the step at `place`: steps that depend on it draw again.
+    /// Records a step that was taken, and discards the priorities of the steps that depend on it.
     pub(crate) fn record_step(
         &mut self,
         global: &mut GlobalState,
@@ -194,7 +198,7 @@ impl Scheduler {
         self.step_priorities.remove(&choice.into());
         let (last_footprints, footprints) = (&self.last_footprints, &mut self.footprints);
         self.step_priorities.retain(|other, _| {
-            // What was never seen, and what is no statement, may touch anything.
+            // A step that was never seen, or is not a statement, may access anything.
             let site = Scheduler::request_site(global, (*other).into());
             let guess = site.and_then(|site| last_footprints.get(&site));
             guess.is_some_and(|guess| !footprints.conflict(*guess, footprint))
@@ -202,21 +206,21 @@ impl Scheduler {
     }
 }
 
-/// How often each state was met: from that, what share of a further execution would be new.
+/// Visit counts of states, from which the coverage of the random executions is estimated.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Coverage {
-    /// States met once, and twice.
+    /// The number of states visited exactly once. `twice` counts those visited exactly twice.
     pub(crate) once: u64,
     pub(crate) twice: u64,
-    /// Distinct states, and how many were met in all.
+    /// The number of distinct states. `visits` is the total number of visits.
     pub(crate) distinct: u64,
     pub(crate) visits: u64,
-    /// There was no room for more states, so those that are rare are missing from the counts.
+    /// Whether the state limit was reached, in which case rare states are missing from the counts.
     pub(crate) is_full: bool,
 }
 
 impl Coverage {
-    /// The probability that the next state is a new one (Good and Turing).
+    /// Returns the Good-Turing estimate of the probability that the next state is new.
     pub(crate) fn unseen_mass(&self) -> f64 {
         match self.visits {
             0 => 1.0,
@@ -224,7 +228,7 @@ impl Coverage {
         }
     }
 
-    /// A lower bound for the number of states (Chao's first estimator).
+    /// Returns the Chao1 lower bound on the number of states.
     pub(crate) fn chao1(&self) -> f64 {
         let once = self.once as f64;
         self.distinct as f64 + once * (once - 1.0).max(0.0) / (2.0 * (self.twice as f64 + 1.0))
@@ -232,8 +236,8 @@ impl Coverage {
 }
 
 impl std::fmt::Display for Coverage {
-    /// Always both estimates: a small unseen mass goes together with most states unseen if those are
-    /// rare, as those behind a late fault are.
+    /// Always shows both estimates. The unseen mass can be small although most states are unseen,
+    /// if those states are rare, like the ones after a late fault.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (distinct, at_least) = (self.distinct, self.chao1());
         if self.is_full {
@@ -264,7 +268,7 @@ impl std::fmt::Display for Coverage {
 mod tests {
     use super::*;
 
-    /// Counts of an example that is worked by hand.
+    /// Checks the estimates against an example computed by hand.
     #[test]
     fn coverage_estimates() {
         let coverage = Coverage {

@@ -1,8 +1,9 @@
-//! Whether states that count as one are one: a search goes on from the first of them only.
+//! Checks that fingerprints are sound: two states with the same fingerprint must have the same
+//! successors. The search expands only the first of them.
 //!
-//! Whenever a state is reached that is known by its fingerprint, every step is taken from it once more. The
-//! same steps must be possible as before, and lead to the same states. A fingerprint that leaves out what
-//! matters later is found so, right where that begins to show.
+//! Whenever a known fingerprint is reached again, every step is applied once more. The same steps
+//! must be enabled as before, and they must lead to the same states. A fingerprint that omits
+//! relevant state is thus caught at the first step where the omission has an effect.
 
 use std::fmt;
 
@@ -12,45 +13,50 @@ use rustc_hash::FxHashMap;
 use super::independence::{Parts, format_difference, missing_parts};
 use crate::state::global::{GlobalState, PathAbort};
 
-/// Two ways to what counts as one state and is not.
+/// Two paths to states that have the same fingerprint but behave differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FalseMerge {
-    /// The two ways.
+    /// The two paths.
     pub paths: [Vec<String>; 2],
-    /// What shows it: a step that is possible behind one of them, or leads to different states.
+    /// The distinguishing step. It is enabled after only one path, or leads to different states.
     pub step: String,
-    /// What the step leaves behind one of them, and behind the other.
+    /// The difference between the two states that the step leads to.
     pub difference: String,
 }
 
 impl fmt::Display for FalseMerge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [one, other] = &self.paths;
-        writeln!(f, "states count as one that {} tells apart", self.step)?;
+        writeln!(
+            f,
+            "two states have the same fingerprint, but {} distinguishes them",
+            self.step
+        )?;
         writeln!(f, "after\n  {}", one.join("\n  "))?;
         writeln!(f, "and after\n  {}", other.join("\n  "))?;
-        write!(f, "it leaves {}", self.difference)
+        write!(f, "it results in {}", self.difference)
     }
 }
 
-/// Two ways to what counts as one state, and the step that tells.
+/// Two paths to the same fingerprint, and the step that distinguishes their states.
 type Witness = ([Vec<Choice>; 2], Choice);
 
-/// Where the steps from a state lead; nowhere if they violate a property.
+/// The choices of a state, each with the fingerprint of its successor, or `None` if it violates a
+/// property.
 type Successors = Vec<(Choice, Option<u128>)>;
 
-/// Looks at states that are reached again.
+/// Compares the successors of states that are reached more than once.
 pub(crate) struct FingerprintChecker<'a> {
     pub(crate) global: &'a mut GlobalState,
-    /// States after which it is enough.
+    /// The maximum number of states to visit.
     pub(crate) states_max: usize,
-    /// What was found in each state, and how it was reached.
+    /// The successors of each visited state, and the first path to it.
     pub(crate) visited: FxHashMap<u128, (Successors, Vec<Choice>)>,
     pub(crate) path: Vec<Choice>,
 }
 
 impl FingerprintChecker<'_> {
-    /// The first two states that count as one and are not, among those that follow from the present one.
+    /// Searches the states reachable from the current one and returns the first false merge.
     pub(crate) fn run(mut self) -> Result<Option<FalseMerge>, PathAbort> {
         loop {
             let rules = self.global.db.rules_version();
@@ -60,13 +66,13 @@ impl FingerprintChecker<'_> {
             if self.global.db.rules_version() == rules {
                 return found?.map(|found| self.explain(found)).transpose();
             }
-            // What was seen until then follows other rules.
+            // The engine's rules changed, so the states visited so far are stale.
             self.visited.clear();
             self.path.clear();
         }
     }
 
-    /// Goes both ways once more, and shows what the step leaves there.
+    /// Replays both paths and describes how the results of the distinguishing step differ.
     fn explain(&mut self, (paths, step): Witness) -> Result<FalseMerge, PathAbort> {
         let mut description = String::new();
         let mut results = [Parts::new(), Parts::new()];
@@ -126,7 +132,7 @@ impl FingerprintChecker<'_> {
         Ok(None)
     }
 
-    /// Takes every step from the present state, and comes back.
+    /// Computes all successors of the current state, leaving the state unchanged.
     fn successors(&mut self) -> Result<Successors, PathAbort> {
         let mut choices = Vec::new();
         self.global.choices(&mut choices);

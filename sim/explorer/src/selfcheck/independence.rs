@@ -1,9 +1,10 @@
-//! Whether steps commute that are said to: whatever leaves out one of two orders relies on it.
+//! Checks that steps with non-conflicting footprints really are independent. Partial-order
+//! reduction relies on this.
 //!
-//! In every state, both orders of each two steps are run whose footprints do not conflict. They must lead
-//! to the same state, and neither step may touch behind the other what it does not touch by itself: else it
-//! would sleep on behind a third one that it depends on. Nor may one keep from happening what the other makes
-//! possible: whoever looks for races in a run would not hear of it.
+//! In every state, each such pair of steps is run in both orders. Both orders must lead to the same
+//! state. Neither step may access more objects after the other than it does alone, or it would stay
+//! in a sleep set past a third step that it depends on. Neither step may disable a step that the
+//! other enables, or DPOR's race detection would miss it.
 
 use std::fmt;
 use std::hash::Hasher as _;
@@ -17,14 +18,14 @@ use crate::state::trie::describe_request;
 use rowlock_engine::database::Footprint;
 use rowlock_engine::world::Digest;
 
-/// Two steps that depend on each other although their footprints do not say so.
+/// Two steps that are dependent although their footprints do not conflict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dependence {
-    /// How to get to the state in which both are possible.
+    /// The path to the state in which both steps are enabled.
     pub path: Vec<String>,
     /// The two steps.
     pub steps: [String; 2],
-    /// What shows it: the object that differs, or that one of them touches only behind the other.
+    /// The evidence: the object that differs, or that one step accesses only after the other.
     pub reason: String,
 }
 
@@ -40,38 +41,39 @@ impl fmt::Display for Dependence {
     }
 }
 
-/// A step by itself.
+/// The effect of one step, run alone from the current state.
 struct SingleStep {
     choice: Choice,
     footprint: Footprint,
-    /// The steps that are possible behind it and were not before.
+    /// The steps that this step newly enables.
     enables: Vec<Choice>,
 }
 
-/// What two steps came to.
+/// The result of running two steps in one order.
 struct PairOutcome {
     fingerprint: u128,
-    /// What the second one touched.
+    /// The footprint of the second step.
     footprint: Footprint,
-    /// The steps that are possible then.
+    /// The steps that are enabled afterwards.
     enabled: Vec<Choice>,
 }
 
-/// Everything that a fingerprint is made of.
+/// The components of a fingerprint, each as a digest and a description.
 pub(crate) type Parts = Vec<(u128, String)>;
 
-/// Looks at pairs of steps in one state after the other.
+/// Checks all pairs of steps in each reachable state.
 pub(crate) struct IndependenceChecker<'a> {
     pub(crate) global: &'a mut GlobalState,
-    /// States after which it is enough.
+    /// The maximum number of states to visit.
     pub(crate) states_max: usize,
-    /// Both orders must lead to one state, and touch the same.
+    /// Whether both orders must also reach the same state and access the same objects.
     pub(crate) compares_states: bool,
     pub(crate) visited: FxHashSet<u128>,
 }
 
 impl IndependenceChecker<'_> {
-    /// The first two steps that do not commute and should, in the states that follow from the present one.
+    /// Searches the states reachable from the current one and returns the first pair of steps that
+    /// should commute but does not.
     pub(crate) fn run(mut self) -> Result<Option<Dependence>, PathAbort> {
         let tracking = std::mem::replace(&mut self.global.tracks_footprints, true);
         let found = loop {
@@ -82,7 +84,7 @@ impl IndependenceChecker<'_> {
             if self.global.db.rules_version() == rules {
                 break found;
             }
-            // What was seen until then follows other rules.
+            // The engine's rules changed, so the states visited so far are stale.
             self.visited.clear();
         };
         self.global.tracks_footprints = tracking;
@@ -100,7 +102,7 @@ impl IndependenceChecker<'_> {
         for choice in &choices {
             let (choice, mark) = (*choice, self.global.mark());
             if let Some(footprint) = self.apply(choice)? {
-                // Moving the clock depends on everything.
+                // A clock advance is dependent on every step.
                 if !matches!(choice, Choice::Advance(_)) {
                     let mut enables = self.enabled_work();
                     enables.retain(|next| !choices.contains(next));
@@ -135,7 +137,7 @@ impl IndependenceChecker<'_> {
         Ok(None)
     }
 
-    /// The steps that are possible now.
+    /// Returns the enabled choices that make progress.
     fn enabled_work(&mut self) -> Vec<Choice> {
         let mut enabled = Vec::new();
         self.global.choices(&mut enabled);
@@ -143,7 +145,7 @@ impl IndependenceChecker<'_> {
         enabled
     }
 
-    /// Carries out a choice: what it touches; `None` if it violates a property.
+    /// Applies a choice and returns its footprint, or `None` if it violates a property.
     fn apply(&mut self, choice: Choice) -> Result<Option<Footprint>, PathAbort> {
         let applied = self.global.apply(choice);
         let footprint = self.global.take_footprint();
@@ -154,7 +156,7 @@ impl IndependenceChecker<'_> {
         }
     }
 
-    /// Why two steps do not commute, if they do not.
+    /// Returns the reason why two steps do not commute, or `None` if they do.
     fn compare(&mut self, a: &SingleStep, b: &SingleStep) -> Result<Option<String>, PathAbort> {
         let (first, second) = (a.choice, b.choice);
         let ab =
@@ -171,7 +173,7 @@ impl IndependenceChecker<'_> {
             let (ab, ba) = (ab.unwrap_or_default(), ba.unwrap_or_default());
             let (one, other) = (missing_parts(&ab, &ba), missing_parts(&ba, &ab));
             return Ok(Some(format!(
-                "they leave {}",
+                "the two orders result in {}",
                 format_difference(&one, &other)
             )));
         }
@@ -180,13 +182,15 @@ impl IndependenceChecker<'_> {
             let grown = extra_access(&alone.footprint, &after.footprint);
             if let Some(name) = grown.filter(|_| self.compares_states) {
                 let object = self.global.db.object_kind(name);
-                return Ok(Some(format!("behind the other, {step} touches {object}")));
+                return Ok(Some(format!(
+                    "after the other step, {step} also accesses {object}"
+                )));
             }
             let mut enables = alone.enables.iter();
             if let Some(next) = enables.find(|next| !after.enabled.contains(next)) {
                 let next = self.global.describe(*next);
                 return Ok(Some(format!(
-                    "behind the other, {step} does not make possible: {next}"
+                    "after the other step, {step} does not enable: {next}"
                 )));
             }
         }
@@ -201,8 +205,8 @@ impl IndependenceChecker<'_> {
         }
     }
 
-    /// What `look` finds behind two steps; the world is then as before. `Err`: the second one is not
-    /// possible, or violates something.
+    /// Applies two steps, calls `inspect`, and restores the state. The inner `Err` means that the
+    /// second step is disabled or violates a property.
     fn with_pair_applied<R>(
         &mut self,
         first: Choice,
@@ -214,20 +218,24 @@ impl IndependenceChecker<'_> {
         let mut enabled = Vec::new();
         self.global.choices(&mut enabled);
         let seen = match enabled.contains(&second) {
-            false => Err("is not possible"),
+            false => Err("is not enabled"),
             true => match self.apply(second)? {
                 None => Err("violates a property"),
                 Some(footprint) => Ok(inspect(self, footprint)),
             },
         };
         self.global.undo_to(mark);
-        Ok(seen
-            .map_err(|what| format!("behind the other, {} {what}", self.global.describe(second))))
+        Ok(seen.map_err(|what| {
+            format!(
+                "after the other step, {} {what}",
+                self.global.describe(second)
+            )
+        }))
     }
 }
 
 impl GlobalState {
-    /// A choice with the text that it sends or goes on with.
+    /// Describes a choice, including the SQL that it sends or resumes.
     pub(crate) fn describe_with_sql(&self, choice: Choice) -> String {
         let pending = match choice {
             Choice::Step(process, request) => Some((usize::from(process.0), request.0)),
@@ -247,7 +255,7 @@ impl GlobalState {
         pending.map_or_else(|| choice.clone(), |pending| format!("{choice}: {pending}"))
     }
 
-    /// Everything that the fingerprint is made of: the digest of each part, and the part for a person.
+    /// Returns the components of the fingerprint, each as a digest and a readable description.
     pub(crate) fn parts(&self) -> Parts {
         let mut parts = self.db.fingerprint_parts();
         let mut add = |part: String| {
@@ -269,7 +277,7 @@ impl GlobalState {
     }
 }
 
-/// An object that a step touches, or writes, behind another one and not by itself.
+/// Returns an object that a step reads or writes after another step, but not when run alone.
 fn extra_access(alone: &Footprint, after: &Footprint) -> Option<u64> {
     let wrote = |name: &&u64| alone.writes.binary_search(name).is_ok();
     let read = |name: &&u64| alone.reads.binary_search(name).is_ok();
@@ -278,14 +286,14 @@ fn extra_access(alone: &Footprint, after: &Footprint) -> Option<u64> {
     writes.or(reads).copied()
 }
 
-/// What is in one state and not in the other.
+/// Returns the descriptions of the components that are in `here` but not in `there`.
 pub(crate) fn missing_parts(here: &Parts, there: &Parts) -> Vec<String> {
     let missing = |part: &&(u128, String)| !there.iter().any(|other| other.0 == part.0);
     let parts = here.iter().filter(missing);
     parts.map(|(_, text)| text.clone()).collect()
 }
 
-/// Two descriptions from the place on where they differ.
+/// Formats two descriptions, starting shortly before their first difference.
 pub(crate) fn format_difference(one: &[String], other: &[String]) -> String {
     let (one, other) = (one.join("; "), other.join("; "));
     let same = one.bytes().zip(other.bytes()).take_while(|(a, b)| a == b);

@@ -1,5 +1,5 @@
-//! Everything that an exploration can come to: what a test compares to see that a reduction loses
-//! nothing.
+//! Collects all outcomes of an exploration. Tests compare these sets to check that a reduction
+//! loses no behavior.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,25 +14,25 @@ use crate::state::global::{GlobalState, PathAbort};
 use crate::state::hash::mix;
 use rowlock_engine::database::Abstraction;
 
-/// What all interleavings together come to.
+/// The terminal states and violations of all interleavings.
 #[derive(Clone, Debug, Default)]
 pub struct OutcomeSet {
-    /// Distinct states; of an enumeration, the number of runs.
+    /// The number of distinct states, or of executions for a stateless search.
     pub states: u64,
-    /// Steps taken.
+    /// The number of transitions taken.
     pub transitions: u64,
-    /// The states in which nothing is left to do, by hash (of the state of the server, of which
-    /// processes crashed and which wait for ever, whichever of several identical ones it is), each
-    /// with a schedule in words.
+    /// The terminal states, each with a readable schedule. The key hashes the server state and
+    /// which processes crashed or are blocked forever, up to a permutation of identical processes.
     pub terminal: BTreeMap<u128, Vec<String>>,
-    /// The same, with identical processes told apart.
+    /// The hashes of the terminal states, with identical processes distinguished.
     pub exact: BTreeSet<u128>,
-    /// Properties that are violated somewhere, each with a schedule in words.
+    /// The violated properties, each with a readable schedule.
     pub violated: BTreeMap<String, Vec<String>>,
 }
 
 impl OutcomeSet {
-    /// What this survey has found and `other` has not, with a schedule that leads there.
+    /// Describes an outcome that is in this set but not in `other`, with a schedule that reaches
+    /// it.
     pub fn missing_in(&self, other: &OutcomeSet) -> Option<String> {
         let violation = self
             .violated
@@ -43,15 +43,15 @@ impl OutcomeSet {
             .terminal
             .iter()
             .find(|(hash, _)| !other.terminal.contains_key(*hash))
-            .map(|(hash, path)| (format!("the end {hash:032x}"), path));
+            .map(|(hash, path)| (format!("the terminal state {hash:032x}"), path));
         let (what, path) = violation.or(terminal)?;
         Some(format!("{what} is lost:\n  {}", path.join("\n  ")))
     }
 }
 
 impl GlobalState {
-    /// What a state in which nothing is left to do comes to. Histories are left out: their numbers
-    /// depend on the order of the search.
+    /// Hashes a terminal state. Process histories are omitted, because their ids depend on the
+    /// search order.
     pub(crate) fn outcome_hash(&mut self) -> u128 {
         let server = self.with_abstraction(|db| db.fingerprint());
         let mut sum = mix(1, server as u64, (server >> 64) as u64);
@@ -64,8 +64,8 @@ impl GlobalState {
         sum
     }
 
-    /// What `look` sees of the server if the order of rows and the time do not count as long as nobody has
-    /// seen them.
+    /// Calls `inspect` on the server with row order and absolute time abstracted away, unless they
+    /// have been observed.
     pub(crate) fn with_abstraction<R>(&mut self, inspect: impl FnOnce(&mut BoxedEngine) -> R) -> R {
         let (order, clock) = (self.db.row_order(), self.db.clock_abstraction());
         if order == Abstraction::ExactTracked {
@@ -80,22 +80,23 @@ impl GlobalState {
         result
     }
 
-    /// A schedule for a person.
+    /// Describes each choice of a path in readable form.
     pub(crate) fn describe_path(&self, path: &[Choice]) -> Vec<String> {
         path.iter().map(|choice| self.describe(*choice)).collect()
     }
 }
 
-/// What runs come to, by the state in which they end: runs that know no other state end in the same few again and
-/// again, and leaving out the order of rows takes each time a look at everything.
+/// Caches the outcome hashes of terminal states. A stateless search reaches the same few terminal
+/// states repeatedly, and abstracting row order takes a full pass over the database each time.
 #[derive(Debug, Default)]
 pub(crate) struct OutcomeHasher {
-    /// By fingerprint and version of the rules.
+    /// Keyed by fingerprint and rules version.
     cache: FxHashMap<(u128, u64), (u128, u128)>,
 }
 
 impl OutcomeHasher {
-    /// Hashes of the present end as in [`Survey::terminal`] and [`Survey::exact`].
+    /// Returns the hashes of the current terminal state for [`Survey::terminal`] and
+    /// [`Survey::exact`].
     pub(crate) fn hashes(&mut self, global: &mut GlobalState) -> (u128, u128) {
         let state = (global.fingerprint(), global.db.rules_version());
         let known = self.cache.entry(state);
@@ -103,15 +104,15 @@ impl OutcomeHasher {
     }
 }
 
-/// Events of one run after which an enumeration gives up: the program has a loop.
+/// The maximum number of events per execution. A longer execution indicates a loop in the program.
 const DEPTH_MAX: usize = 100;
 
-/// Runs every interleaving from beginning to end, without remembering any state: slow, and an
-/// independent judge of the search.
+/// Runs every interleaving from start to finish, without merging states. This is slow, but gives an
+/// independent check of the search.
 pub(crate) struct Enumeration<'a> {
     pub(crate) global: &'a mut GlobalState,
     pub(crate) checks: &'a mut PropertyChecker,
-    /// Steps after which it gives up.
+    /// The maximum number of transitions.
     pub(crate) transitions_max: u64,
     pub(crate) outcomes: OutcomeSet,
     pub(crate) hasher: OutcomeHasher,
@@ -119,7 +120,7 @@ pub(crate) struct Enumeration<'a> {
 }
 
 impl Enumeration<'_> {
-    /// All runs from the present state; `None` if there are too many.
+    /// Runs all executions from the current state. Returns `None` if there are too many.
     pub(crate) fn run(mut self) -> Result<Option<OutcomeSet>, ExploreError> {
         let found = loop {
             let rules = self.global.db.rules_version();
@@ -132,7 +133,7 @@ impl Enumeration<'_> {
             if self.global.db.rules_version() == rules {
                 break found;
             }
-            // What was found until then follows other rules.
+            // The engine's rules changed, so the outcomes found so far are stale.
             self.global.undo_to(mark);
             self.outcomes = OutcomeSet::default();
             self.path.clear();
@@ -142,12 +143,15 @@ impl Enumeration<'_> {
             Ok(false) => Ok(None),
             Err(PathAbort::Error(error)) => Err(error),
             Err(PathAbort::Unsupported(what)) => Err(ExploreError::Unsupported(what)),
-            Err(PathAbort::Violation { .. }) => unreachable!("violations are noted"),
+            Err(PathAbort::Violation { .. }) => {
+                unreachable!("violations are recorded, not propagated")
+            }
         }
     }
 
-    /// How many steps all runs from the present state take together; `None` if there are too many, so that none
-    /// need be run. Of each state that is `known` it is asked once; `None` while it is on the path.
+    /// Counts the transitions of all executions from the current state, or returns `None` if there
+    /// are too many to run. `known` caches the count of each state, and holds `None` while the
+    /// state is on the path.
     fn count_transitions(
         &mut self,
         depth: usize,
@@ -183,7 +187,7 @@ impl Enumeration<'_> {
 
     fn run_executions(&mut self, committed: Option<u64>) -> Result<bool, PathAbort> {
         let mut choices = Vec::new();
-        // A state in which a property is violated is one like others.
+        // Continue past a state that violates a property.
         self.record_violation(|this| this.checks.check_after_step(this.global, committed))?;
         let work = self.global.choices(&mut choices);
         if !work && !GlobalState::may_advance(&choices) {
@@ -218,7 +222,8 @@ impl Enumeration<'_> {
         Ok(true)
     }
 
-    /// Whether nothing is violated; other flaws are errors.
+    /// Runs `step` and records a violation if it reports one. Returns whether there was none, and
+    /// propagates other errors.
     fn record_violation(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<(), PathAbort>,

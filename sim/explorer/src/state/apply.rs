@@ -1,4 +1,4 @@
-//! Carrying out a choice.
+//! Applies a choice to the global state: the transition function of the model checker.
 
 use rowlock_model::ErrorClass;
 use rowlock_model::schedule::{Choice, Loss, ProcessId, SessionId};
@@ -16,7 +16,7 @@ use rowlock_engine::database::{Footprint, Progress, Request, Response, ServerEve
 use rowlock_engine::trace::{TraceLevel, Tracer};
 
 impl GlobalState {
-    /// Carries out a choice that [`choices`](World::choices) listed.
+    /// Applies a choice returned by [`choices`](World::choices).
     #[inline]
     pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
         self.effects.response = None;
@@ -37,13 +37,15 @@ impl GlobalState {
         }
     }
 
-    /// Whether somebody keeps the statements of a run, or the rows that they read and write.
+    /// Returns whether the statements of the execution, or the rows that they read and write, are
+    /// being traced.
     #[inline]
     pub(crate) fn is_tracing(&self) -> bool {
         self.trace_detail != TraceLevel::Off
     }
 
-    /// Carries out a choice of which somebody wants to know more than the state behind it.
+    /// Applies a choice when more than the successor state is needed: a footprint, contention, a
+    /// trace or monitor observations.
     #[inline(never)]
     fn apply_tracked(&mut self, choice: Choice) -> Result<(), PathAbort> {
         let records = self.tracks_footprints || !self.contention.found;
@@ -53,7 +55,8 @@ impl GlobalState {
         }
         let before_micros = self.db.now_micros();
         let result = self.apply_monitored(choice);
-        // A server's time may pass by itself while a statement runs: sleeps that begin count from it.
+        // The server's clock may advance while a statement runs, and new sleeps are measured from
+        // it.
         if self.db.now_micros() != before_micros {
             self.touch(ExplorerObject::Time);
         }
@@ -78,7 +81,8 @@ impl GlobalState {
         if !self.contention.found {
             self.detect_contention();
         }
-        // What a process says of itself comes before what is said about it.
+        // A failure reported by the process itself takes precedence over one found by tracing or
+        // monitors.
         applied?;
         traced?;
         if !self.monitors.is_empty() {
@@ -87,14 +91,15 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Everything that the last choice touched, in the server and here. Only while tracking.
+    /// Returns the footprint of the last choice, covering both the server and the explorer. Valid
+    /// only while footprints are tracked.
     pub(crate) fn take_footprint(&mut self) -> Footprint {
         let mut footprint = Footprint::default();
         self.take_footprint_into(&mut footprint);
         footprint
     }
 
-    /// The same, in memory that is there.
+    /// Like `take_footprint`, but reuses the allocations of `footprint`.
     pub(crate) fn take_footprint_into(&mut self, footprint: &mut Footprint) {
         self.db.footprint_into(footprint);
         self.db.end_footprint();
@@ -106,7 +111,7 @@ impl GlobalState {
         footprint.writes.dedup();
     }
 
-    /// Notes that the present choice depends on an object of the explorer and changes it.
+    /// Records that the current choice reads and writes an object of the explorer.
     pub(crate) fn touch(&mut self, object: ExplorerObject) {
         if self.tracks_footprints {
             self.touched.push(object.id());
@@ -157,7 +162,7 @@ impl GlobalState {
         fault: Option<Fault>,
         counter: impl FnOnce(&mut Budget) -> &mut u32,
     ) {
-        // The clock is no object: moving it conflicts with everything.
+        // The clock needs no footprint object, because an advance conflicts with everything.
         if let Some(fault) = fault {
             self.touch(ExplorerObject::Budget(fault));
         }
@@ -166,13 +171,14 @@ impl GlobalState {
         self.set_budget(budget);
     }
 
-    /// Remembers which request the choice is about.
+    /// Records the request that the current choice refers to.
     fn record_request(&mut self, process: usize, request: u32) {
         let found = self.node(process).find(request).map(|(at, _)| at);
         self.effects.request = found.map(|at| (self.processes[process].node, at));
     }
 
-    /// Sees whom the process that acts meets in the server.
+    /// Detects contention: whether the acting process accessed a server object that another process
+    /// wrote.
     fn detect_contention(&mut self) {
         let Some(process) = self.effects.process else {
             return;
@@ -194,13 +200,13 @@ impl GlobalState {
         let (at, pending) = trie
             .node(node)
             .find(request)
-            .expect("a choice names a pending request");
+            .expect("a choice should refer to a pending request");
         self.effects.request = Some((node, at));
         match &pending.action {
             Action::Run(local, sent) => {
                 let conn = self.find_connection(process, *local);
                 self.effects.session = Some(conn as u8);
-                // What was sent before its session was closed still arrives.
+                // A request sent before its session was closed still reaches the server.
                 let client = self.connections[conn].client;
                 if client == ClientState::Lost || (client == ClientState::Closed && !pending.orphan)
                 {
@@ -236,7 +242,7 @@ impl GlobalState {
         let local = self.node(process).sessions;
         if self.connections.len() >= 200 {
             return Err(PathAbort::Error(ExploreError::TooMany(format!(
-                "process `{}` opens more and more sessions; bound its rounds",
+                "process `{}` opens too many sessions; bound its number of rounds",
                 self.actors[process].name
             ))));
         }
@@ -250,7 +256,7 @@ impl GlobalState {
         )
     }
 
-    /// A request that was sent has got so far.
+    /// Handles the server's progress on a request that was just submitted.
     #[inline(never)]
     fn handle_progress(
         &mut self,
@@ -291,7 +297,7 @@ impl GlobalState {
         }
     }
 
-    /// Gives a request to the server, and tells whoever keeps the statements of a run.
+    /// Submits a request to the server and records it in the statement trace, if there is one.
     fn submit(&mut self, conn: usize, request: &Request) -> Progress {
         self.statements += 1;
         let now_micros = self.db.now_micros();
@@ -310,7 +316,7 @@ impl GlobalState {
         }
     }
 
-    /// The answer of the matching kind that carries `error`.
+    /// Wraps `error` in the response variant that matches the request.
     fn error_response(
         &self,
         process: usize,
@@ -329,7 +335,7 @@ impl GlobalState {
         }
     }
 
-    /// The client of `line` gets an answer to `request` that the server gave by number.
+    /// Delivers a memoized response, identified by `number`, to the client of a connection.
     #[inline(always)]
     fn respond_memoized(
         &mut self,
@@ -351,7 +357,8 @@ impl GlobalState {
         self.respond_materialized(process, request, conn, number, is_plain)
     }
 
-    /// The same by the answer itself. If nothing else happens (`is_plain`), its number will do next time.
+    /// Slow path of `respond_memoized` that materializes the response. If delivery has no other
+    /// effects (`is_plain`), caches the trie edge under `number` for next time.
     #[inline(never)]
     fn respond_materialized(
         &mut self,
@@ -380,13 +387,13 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Whether somebody looks at events.
+    /// Returns whether events are being recorded or monitored.
     #[inline]
     pub(crate) fn is_observed(&self) -> bool {
         self.recording || !self.monitors.is_empty()
     }
 
-    /// The client of `line` gets the answer to `request`.
+    /// Delivers the response to `request` to the client of a connection.
     #[inline(never)]
     fn respond(
         &mut self,
@@ -403,7 +410,7 @@ impl GlobalState {
                     | ErrorClass::Contention
                     | ErrorClass::Unique
             );
-            // It names the sessions of the cycle.
+            // A deadlock error names the sessions in the cycle, which breaks symmetry.
             self.identity_observed |= error.class == ErrorClass::Deadlock;
             if error.class == ErrorClass::Unsupported {
                 return Err(PathAbort::Unsupported(
@@ -453,7 +460,7 @@ impl GlobalState {
         }
     }
 
-    /// Something that the server does by itself in a session.
+    /// Applies an event that the server initiates in a session.
     #[inline(never)]
     fn apply_server_event(
         &mut self,
@@ -477,7 +484,7 @@ impl GlobalState {
                 Ok(())
             }
             Progress::Blocked => {
-                // A resumed session that waits again has contended before.
+                // A resumed session that blocks again has already contended.
                 self.contention.found = true;
                 self.effects.waits = true;
                 Ok(())
@@ -501,14 +508,14 @@ impl GlobalState {
         }
     }
 
-    /// Whether somebody is there to take an answer of this session.
+    /// Returns whether a client is present to receive a response on this connection.
     fn has_client(&self, conn: usize) -> bool {
         let Connection {
             process, client, ..
         } = self.connections[conn];
         let process = usize::from(process);
         let running = self.processes[process].phase == Phase::Running;
-        // A closed session whose last statement is still under way belongs to its process.
+        // A closed session still belongs to its process while its last statement is in flight.
         running
             && (client == ClientState::Open
                 || (client == ClientState::Closed && self.has_request(conn)))
@@ -586,7 +593,8 @@ impl GlobalState {
         } = self.connections[conn];
         let process = usize::from(process);
         match running {
-            // The client hears of it at once if it waits for an answer, else when it asks next.
+            // The client gets the error immediately if it is waiting for a response, otherwise on
+            // its next request.
             Some(request) => {
                 self.record_request(process, request);
                 let error = self.error_response(process, request, terminated_error());
@@ -606,10 +614,10 @@ impl GlobalState {
         self.spend_budget(Some(Fault::Loss), |budget| &mut budget.losses);
         self.record_request(process, request);
         let Some((at, pending)) = self.node(process).find(request) else {
-            unreachable!("a choice names a pending request");
+            unreachable!("a choice should refer to a pending request");
         };
         let Action::Run(local, _) = pending.action else {
-            unreachable!("only statements are lost");
+            unreachable!("only statements can be lost");
         };
         let conn = self.find_connection(process, local);
         self.effects.session = Some(conn as u8);
@@ -638,7 +646,7 @@ impl GlobalState {
         self.respond(process, request, conn, error)
     }
 
-    /// Numbers a request that comes late; the same request has the same number.
+    /// Interns a delayed request and returns its index. Equal requests get the same index.
     fn intern_late_request(&mut self, request: Request) -> u32 {
         let known = self.late_requests.iter().position(|late| *late == request);
         known.unwrap_or_else(|| {
@@ -651,7 +659,9 @@ impl GlobalState {
     fn deliver_late_request(&mut self, conn: usize) -> Result<(), PathAbort> {
         self.effects.session = Some(conn as u8);
         let state = self.connections[conn];
-        let number = state.late.expect("a choice names a late statement");
+        let number = state
+            .late
+            .expect("a `Late` choice should refer to a delayed statement");
         self.set_connection(
             conn,
             Connection {

@@ -1,4 +1,4 @@
-//! Which choices there are in a state of the world.
+//! Enumerates the choices that are enabled in a global state.
 
 use rowlock_model::schedule::{Choice, Loss, ProcessId, RequestId, SessionId};
 
@@ -6,11 +6,13 @@ use super::global::{ClientState, GlobalState, Phase};
 use super::trie::Action;
 use rowlock_engine::database::ServerEvent;
 
-/// How long after a deadline the clock also stops, in microseconds: far enough that `<` and `<=`
-/// agree and that a live server can be shown the same, near enough that nothing else is due.
+/// The offset after a deadline at which the clock also stops, in microseconds. It is large enough
+/// that `<` and `<=` agree and that a live server can reproduce it, and small enough that nothing
+/// else becomes due.
 pub(crate) const JUST_AFTER_MICROS: i64 = 1_000;
 
-/// Whether a choice carries work forward; the others are faults and time, which need not happen.
+/// Returns whether a choice makes progress. The other choices, faults and clock advances, are
+/// optional.
 pub(crate) fn is_work(choice: Choice) -> bool {
     matches!(
         choice,
@@ -25,7 +27,7 @@ pub(crate) fn is_work(choice: Choice) -> bool {
     )
 }
 
-/// Whether a choice is a fault that a bound counts, time aside.
+/// Returns whether a choice is a fault that counts against a budget. Clock advances are excluded.
 pub(crate) fn is_fault(choice: Choice) -> bool {
     matches!(
         choice,
@@ -34,8 +36,8 @@ pub(crate) fn is_fault(choice: Choice) -> bool {
 }
 
 impl GlobalState {
-    /// Appends every choice that the present state allows, in a fixed order. Returns whether one
-    /// of them carries work forward.
+    /// Appends all enabled choices to `out` in a deterministic order. Returns whether any of them
+    /// makes progress.
     pub(crate) fn choices(&mut self, out: &mut Vec<Choice>) -> bool {
         let start = out.len();
         let is_plain =
@@ -67,7 +69,7 @@ impl GlobalState {
         work
     }
 
-    /// What may become of each request that a running process has made.
+    /// Appends the choices for each pending request of a running process.
     #[inline(never)]
     fn request_choices(&self, process: usize, out: &mut Vec<Choice>) {
         let id = ProcessId(process as u8);
@@ -78,7 +80,7 @@ impl GlobalState {
                     let at = self.find_connection(process, *local);
                     let conn = &self.connections[at];
                     if conn.in_flight.is_some() {
-                        // Sent already.
+                        // The request is already in flight.
                     } else {
                         out.push(Choice::Step(id, request));
                         let lossy = self.budget.losses > 0
@@ -109,7 +111,7 @@ impl GlobalState {
         }
     }
 
-    /// Whether a sleep is over.
+    /// Returns whether a sleep has elapsed.
     fn has_sleep_elapsed(&self, process: usize, request: u32) -> bool {
         let now = self.db.now_micros();
         self.timers
@@ -154,7 +156,7 @@ impl GlobalState {
             match conn.client {
                 ClientState::Open if alive => out.push(Choice::Kill(id)),
                 ClientState::Open => {}
-                // A server looks at its client only between two statements.
+                // A server detects a disconnect only between statements.
                 ClientState::Lost | ClientState::Closed => {
                     if !self.db.is_busy(server) && !self.has_orphan(process, at) {
                         out.push(Choice::Notice(id));
@@ -164,7 +166,7 @@ impl GlobalState {
         }
     }
 
-    /// Whether a statement is still on its way on a session that its process has closed.
+    /// Returns whether a statement is still in flight on a session that its process has closed.
     fn has_orphan(&self, process: usize, conn: usize) -> bool {
         self.processes[process].phase == Phase::Running
             && self.connections[conn].client == ClientState::Closed
@@ -173,9 +175,9 @@ impl GlobalState {
             })
     }
 
-    /// The clock may move to any instant at which something changes: the end of a sleep, a
-    /// deadline in the server, the moment at which a process whose clock is off believes that the
-    /// deadline has come; and just after a deadline.
+    /// Appends a clock advance to every time at which something changes: the end of a sleep, a
+    /// server deadline, the time at which a process with clock skew sees that deadline, and just
+    /// after each deadline.
     #[inline(never)]
     fn clock_choices(&self, out: &mut Vec<Choice>) {
         if self.processes.iter().all(|p| p.phase != Phase::Running) {

@@ -1,4 +1,4 @@
-//! Telling a process what it waits for, and taking over what it does then.
+//! Delivers responses to processes and updates the global state with their next requests.
 
 use std::sync::Arc;
 
@@ -10,11 +10,12 @@ use crate::error::ExploreError;
 use crate::reduction::footprints::ExplorerObject;
 use crate::runtime::{Completion, ProcessInput};
 
-/// Rounds of a step function without a request after which it counts as spinning.
+/// The number of consecutive rounds without a request after which a step function is considered to
+/// be spinning.
 const EMPTY_ROUNDS_MAX: u32 = 1_000;
 
 impl GlobalState {
-    /// A process is told something.
+    /// Delivers an event to a process and advances it to its next trie node.
     pub(crate) fn deliver(&mut self, process: usize, event: ProcessInput) -> Result<(), PathAbort> {
         let GlobalState {
             db,
@@ -38,7 +39,7 @@ impl GlobalState {
         self.enter(process, next)
     }
 
-    /// A process has looked at its clock or its name on its way to a node.
+    /// Records whether the process read its clock or its name on the way to `node`.
     fn record_observations(&mut self, trie: usize, node: NodeId) {
         let node = self.tries[trie].node(node);
         let (clock, name) = (node.reads_clock(), node.reads_identity());
@@ -51,7 +52,8 @@ impl GlobalState {
         }
     }
 
-    /// A process has come to rest at `node`: sessions are closed, sleeps begin, a next round does.
+    /// Moves a process to `node`: closes sessions, starts sleeps and begins the next round as
+    /// needed.
     #[inline(always)]
     pub(crate) fn enter(&mut self, process: usize, node: NodeId) -> Result<(), PathAbort> {
         match self.try_enter_fast(process, node) {
@@ -60,7 +62,8 @@ impl GlobalState {
         }
     }
 
-    /// Puts a process at a node if that is all there is to do, as it mostly is.
+    /// Fast path for the common case in which moving to `node` has no other effects. Returns
+    /// whether it applied.
     #[inline(always)]
     fn try_enter_fast(&mut self, process: usize, node: NodeId) -> bool {
         let trie = &self.tries[self.actors[process].trie];
@@ -114,13 +117,11 @@ impl GlobalState {
         }
         Err(PathAbort::Error(ExploreError::Actor {
             process: self.actors[process].name.to_string(),
-            detail: "its step function is called again and again without making a request"
-                .to_owned(),
+            detail: "its step function repeats without making a request".to_owned(),
         }))
     }
 
-    /// The first history of the next round, if nothing happens between the rounds that anybody could
-    /// see.
+    /// Returns the root node of the next round if nothing observable happens between the rounds.
     fn next_round(&mut self, process: usize, node: NodeId) -> Result<Option<NodeId>, PathAbort> {
         let trie = &self.tries[self.actors[process].trie];
         let found = trie.node(node);
@@ -140,8 +141,8 @@ impl GlobalState {
         Ok(next.filter(|_| is_quiet))
     }
 
-    /// Takes over what a process did on its way to `node`. Returns the local state with which the
-    /// next round begins, if one does.
+    /// Applies the effects of a process reaching a trie node. Returns the local state for the next
+    /// round, if one begins.
     fn enter_node(&mut self, process: usize, id: NodeId) -> Result<Option<u32>, PathAbort> {
         let trie = self.actors[process].trie;
         if self.is_observed() {
@@ -177,7 +178,8 @@ impl GlobalState {
             Some(Completion::Again(local)) => Ok(Some(*local)),
             Some(Completion::Done) => {
                 self.effects.finished = !was_done;
-                // What the process sent without waiting for the answer still arrives.
+                // Requests that the process sent without awaiting the response still reach the
+                // server.
                 if self.node(process).pending.is_empty() {
                     self.end_process(process, Phase::Done);
                     self.check_leaks(process)?;
@@ -192,7 +194,7 @@ impl GlobalState {
             Some(Completion::Panicked(message)) => Err(failed("panic", message)),
             Some(Completion::TaskDeadlock) => Err(failed(
                 "stuck",
-                "its tasks wait for each other, and for nothing that a server knows of",
+                "its tasks are blocked on each other, not on the database",
             )),
             Some(Completion::Stuck(detail)) => Err(PathAbort::Error(ExploreError::Actor {
                 process: self.actors[process].name.to_string(),
@@ -201,7 +203,7 @@ impl GlobalState {
         }
     }
 
-    /// Sleeps that are new begin now; those that are over or dropped are forgotten.
+    /// Starts timers for new sleeps and removes those of finished or dropped sleeps.
     fn update_timers(&mut self, process: usize) {
         let sleeps = |pending: &Pending| match pending.action {
             Action::Sleep(micros) => Some((pending.id, micros)),
@@ -233,7 +235,7 @@ impl GlobalState {
         self.set_timers(timers);
     }
 
-    /// Sessions of the harness that were lost are replaced before the next round, as a pool would.
+    /// Replaces lost harness sessions before the next round, as a connection pool would.
     fn reconnect(&mut self, process: usize) -> Result<(), PathAbort> {
         for local in 0..self.actors[process].sessions as u16 {
             let conn = self.find_connection(process, local);
@@ -246,7 +248,7 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Sessions that the process has put in the place of those of the harness take their numbers.
+    /// Renumbers the sessions that the process substituted for its harness sessions.
     fn replace_sessions(&mut self, process: usize, node: NodeId) {
         for slot in 0..self.actors[process].sessions as u16 {
             let trie = &self.tries[self.actors[process].trie];

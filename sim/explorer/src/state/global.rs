@@ -1,8 +1,9 @@
-//! The world that is explored: one simulated server, and the processes and clients around it.
+//! The global state of the model: one simulated server, and the processes and connections around
+//! it.
 //!
-//! Everything outside the server is kept in small copyable records; each change notes the old
-//! record in a journal, so that the world can be put back, and adjusts a 128-bit sum of hashes, so
-//! that the fingerprint costs nothing to keep.
+//! Everything outside the server is kept in small `Copy` records. Each change saves the old record
+//! in an undo log and updates a 128-bit sum of hashes, so backtracking is cheap and the fingerprint
+//! is maintained incrementally.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use crate::reduction::footprints::ExplorerObject;
 use rowlock_engine::database::{Mark, MemoMode, Progress, Request, Response};
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
 
-/// How far a process is.
+/// The lifecycle phase of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Running,
@@ -30,51 +31,53 @@ pub(crate) enum Phase {
     Crashed,
 }
 
-/// A process.
+/// The state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProcessState {
     pub(crate) node: NodeId,
     pub(crate) phase: Phase,
-    /// Rounds begun; counted only if they are bounded.
+    /// The number of rounds started. Counted only if rounds are bounded.
     pub(crate) rounds: u32,
-    /// [`Node::only`](super::trie::Node::only) of its history, at hand: every state asks for it.
+    /// A copy of [`Node::only`](super::trie::Node::only) for its node, cached because every state
+    /// reads it.
     pub(crate) sole_request: Option<u32>,
 }
 
-/// What the client's side of a session knows.
+/// The client's view of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientState {
-    /// Connected, as far as it knows.
+    /// The client believes that it is connected.
     Open,
-    /// It was told that the connection is lost.
+    /// The client has received a connection-lost error.
     Lost,
-    /// It closed the connection, or crashed: nobody is there any more.
+    /// The client closed the connection or crashed.
     Closed,
 }
 
-/// A session, seen from outside of the server.
+/// The client side of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Connection {
     pub(crate) process: u8,
-    /// Its number within the process.
+    /// The session's index within its process.
     pub(crate) local: u16,
     pub(crate) client: ClientState,
-    /// The request of the process that the server has not answered yet.
+    /// The id of the in-flight request, if any.
     pub(crate) in_flight: Option<u32>,
-    /// A request that the server will get although its client was told of a loss.
+    /// A delayed request that will reach the server although its client has received a connection
+    /// error.
     pub(crate) late: Option<u32>,
 }
 
-/// A sleep under way.
+/// A sleep in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Timer {
     pub(crate) process: u8,
     pub(crate) request: u32,
-    /// The server's time at which it is over.
+    /// The server time at which the sleep ends.
     pub(crate) due: i64,
 }
 
-/// Faults that may still be injected.
+/// The remaining budgets for faults and clock advances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Budget {
     pub(crate) crashes: u32,
@@ -84,8 +87,8 @@ pub(crate) struct Budget {
     pub(crate) cancels: u32,
 }
 
-/// What a process or a session was, with its place and its hash. Nearly every step changes one; in journals of their
-/// own they are written and put back without asking what they are.
+/// The previous state of a process or connection, with its index and hash. Nearly every step
+/// changes one, so each kind has its own undo log and needs no dispatch on a tag.
 #[derive(Clone, Copy, Debug)]
 struct UndoEntry<T> {
     at: usize,
@@ -93,7 +96,7 @@ struct UndoEntry<T> {
     hash: u128,
 }
 
-/// What else is put back.
+/// An undo record for any other change.
 #[derive(Clone, Debug)]
 enum JournalEntry {
     ConnectionAdded,
@@ -101,14 +104,14 @@ enum JournalEntry {
     Monitor(u8, u32),
 }
 
-/// A position in both undo logs.
+/// A position in the undo logs of the server and the explorer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GlobalMark {
     db: Mark,
     journal: usize,
     processes: usize,
     connections: usize,
-    /// Kept, so that putting things back computes nothing.
+    /// Saved so that undoing needs no rehashing.
     hash: u128,
     budget: Budget,
     disconnected: usize,
@@ -117,19 +120,19 @@ pub(crate) struct GlobalMark {
     history: usize,
 }
 
-/// Why a path ends.
+/// The reason why a path is aborted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PathAbort {
-    /// A property does not hold.
+    /// A property is violated.
     Violation { property: String, detail: String },
-    /// The simulator does not model what a process asks for.
+    /// A process uses a feature that the simulator does not support.
     Unsupported(Unsupported),
-    /// The exploration itself fails.
+    /// The exploration itself failed.
     Error(ExploreError),
 }
 
 impl PathAbort {
-    /// Something is not modelled that is no statement.
+    /// Creates an abort for an unsupported feature that is not tied to a statement.
     pub(crate) fn unsupported(what: String) -> PathAbort {
         PathAbort::Unsupported(Unsupported {
             what,
@@ -138,12 +141,12 @@ impl PathAbort {
         })
     }
 
-    /// The query of a property failed.
+    /// Creates an abort for a failed property query.
     pub(crate) fn from_query_error(property: &str, error: DbError) -> PathAbort {
         PathAbort::from_sql_error(format!("the query of property `{property}`"), error)
     }
 
-    /// SQL that belongs to no process failed.
+    /// Creates an abort for failed SQL that belongs to no process.
     pub(crate) fn from_sql_error(what: String, error: DbError) -> PathAbort {
         match error.class {
             ErrorClass::Unsupported => PathAbort::Unsupported(Unsupported {
@@ -165,12 +168,12 @@ impl From<ExploreError> for PathAbort {
     }
 }
 
-/// What the last choice did, for monitors and schedules.
+/// The effects of the last choice, recorded for monitors and schedules.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StepEffects {
     pub(crate) process: Option<u8>,
     pub(crate) session: Option<u8>,
-    /// The node and the place of the request that was carried out or answered.
+    /// The node and index of the request that was sent or completed.
     pub(crate) request: Option<(NodeId, usize)>,
     pub(crate) response: Option<Response>,
     pub(crate) waits: bool,
@@ -180,7 +183,7 @@ pub(crate) struct StepEffects {
     pub(crate) finished: bool,
 }
 
-/// One declared process after names were given.
+/// The static configuration of one named process instance.
 #[derive(Clone, Debug)]
 pub(crate) struct Actor {
     pub(crate) name: Arc<str>,
@@ -193,16 +196,16 @@ pub(crate) struct Actor {
     pub(crate) reconnects: bool,
 }
 
-/// Switches that change which choices there are.
+/// Options that affect which choices are enabled.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rules {
-    /// A crash is noticed by the server at once: one event instead of several.
+    /// Whether the server detects a crash immediately, making it one event instead of several.
     pub(crate) detect_crashes_immediately: bool,
-    /// Rounds of each process; 0 = no bound.
+    /// The maximum number of rounds per process, or 0 for no limit.
     pub(crate) rounds: u32,
 }
 
-/// The world.
+/// The state of the whole system: the server, the processes, their connections and the monitors.
 pub(crate) struct GlobalState {
     pub(crate) db: BoxedEngine,
     pub(crate) actors: Vec<Actor>,
@@ -213,66 +216,67 @@ pub(crate) struct GlobalState {
     pub(crate) budget: Budget,
     pub(crate) monitors: Vec<Box<dyn DynMonitor>>,
     pub(crate) monitor_states: Vec<u32>,
-    /// Monitors that have said so: what must happen has happened.
+    /// For each monitor, whether it has reported its required event.
     pub(crate) occurred: Vec<bool>,
     pub(crate) rules: Rules,
-    /// Number of the server's session that is session 0 here; set-up may have used some.
+    /// The server session id of connection 0. The setup may have used lower ids.
     pub(crate) first_session: u8,
     pub(crate) late_requests: Vec<Request>,
     journal: Vec<JournalEntry>,
     old_processes: Vec<UndoEntry<ProcessState>>,
     old_connections: Vec<UndoEntry<Connection>>,
     hash: u128,
-    /// The hash of the state of each process, whoever is in it; times the factor of its place it is
-    /// a part of the hash.
+    /// The hash of each process's state, independent of its index. Multiplied by the factor for the
+    /// index, it is a term of the total hash.
     pub(crate) process_hashes: Vec<u128>,
     factors: Vec<u128>,
-    /// The part of each session in the hash.
+    /// Each connection's term of the total hash.
     connection_hashes: Vec<u128>,
-    /// Whether the hash follows what processes do. Nobody looks at it where states are not counted.
+    /// Whether the hash is updated when processes change. It is not needed unless states are
+    /// counted.
     pub(crate) is_hashed: bool,
-    /// How many sessions have lost their client, or their client them.
+    /// The number of connections that are lost or closed.
     pub(crate) disconnected: usize,
-    /// A time with its part in the fingerprint.
+    /// A cached time and its term of the fingerprint.
     now_hash: (i64, u128),
-    /// Every process was declared with one session.
+    /// Whether every process was declared with exactly one session.
     one_session_each: bool,
     pub(crate) effects: StepEffects,
-    /// Whether [`Happened::answer`] is wanted.
+    /// Whether to record [`Happened::answer`].
     pub(crate) recording: bool,
-    /// Statements given to the server so far.
+    /// The number of statements submitted so far.
     pub(crate) statements: u64,
-    /// Statements that began to wait.
+    /// The number of statements that blocked.
     pub(crate) waits: u64,
     pub(crate) contention: Contention,
-    /// Somebody has seen who is who: workers may not be exchanged.
+    /// Whether a process identity has been observed, which rules out symmetry reduction.
     pub(crate) identity_observed: bool,
-    /// A process has looked at its clock, and the server knows.
+    /// Whether a process has read its clock and the server has been informed.
     pub(crate) clock_observed: bool,
-    /// Whether [`World::take_footprint`] is wanted.
+    /// Whether to track footprints for [`World::take_footprint`].
     pub(crate) tracks_footprints: bool,
-    /// What the server may remember while states are searched.
+    /// The server's memoization mode during a stateful search.
     pub(crate) memo_mode: MemoMode,
-    /// Objects of the explorer that the last choice touched.
+    /// The explorer objects that the last choice accessed.
     pub(crate) touched: Vec<u64>,
     pub(crate) server_events: Vec<rowlock_engine::database::ServerEvent>,
-    /// What was committed so far, if somebody asks whether it is serializable.
+    /// The logs of committed transactions, if serializability is checked.
     pub(crate) serial: Option<Box<SerializabilityChecker>>,
-    /// Who read and wrote what, if somebody asks for anomalies.
+    /// The history of reads and writes, if anomalies are checked.
     pub(crate) history: Option<Box<History>>,
-    /// Whether a process that is done must not leave anything behind.
+    /// Whether a finished process must have released all its resources.
     pub(crate) no_leak: bool,
-    /// How much the server is asked to tell of each step, and what it has told of the last one.
+    /// The level of tracing requested from the server. `traces` holds the traces of the last step.
     pub(crate) trace_detail: TraceLevel,
     pub(crate) traces: Vec<(SessionId, TraceEvent)>,
 }
 
-/// Whether processes got in each other's way at all: one waited, was refused, or read or wrote what
-/// another one had written on the same path.
+/// Tracks whether processes conflicted at all: one blocked, was aborted, or accessed an object that
+/// another had written on the same path.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contention {
     pub(crate) found: bool,
-    /// Objects written on the present path, with the process that did it.
+    /// The objects written on the current path, each with the writing process.
     pub(crate) writers: Vec<(u64, u8)>,
 }
 
@@ -282,11 +286,11 @@ const TIMER: u64 = 3;
 const BUDGET: u64 = 4;
 const MONITOR: u64 = 5;
 const NOW: u64 = 6;
-/// The server's fingerprint is a sum of hashes as the world's is; the factor keeps them apart.
+/// The server's fingerprint is also a sum of hashes. This factor keeps the two sums from colliding.
 const SERVER: u128 = 0x9e37_79b9_7f4a_7c15_d6e8_feb8_6659_fd93;
 
 impl GlobalState {
-    /// Opens the sessions of all processes in the order of declaration.
+    /// Creates the initial state and opens the sessions of all processes in declaration order.
     pub(crate) fn new(
         mut db: BoxedEngine,
         specs: &[ProcessSpec],
@@ -396,7 +400,7 @@ impl GlobalState {
         Ok(global)
     }
 
-    /// Starts every process. Done once, before the search.
+    /// Starts every process. Called once, before the search.
     pub(crate) fn start(&mut self) -> Result<(), PathAbort> {
         for process in 0..self.actors.len() {
             let context = self.poll_context(process);
@@ -421,18 +425,19 @@ impl GlobalState {
         }
     }
 
-    /// The number of a session in the server.
+    /// Returns the server session id of a connection.
     #[inline]
     pub(crate) fn server_id(&self, conn: usize) -> SessionId {
         SessionId(self.first_session + conn as u8)
     }
 
-    /// A session of the server as numbered here.
+    /// Returns the connection index of a server session.
     pub(crate) fn connection_index(&self, session: SessionId) -> usize {
         usize::from(session.0 - self.first_session)
     }
 
-    /// Where the sessions of a process are among those of all; others may lie between them.
+    /// Returns a range of indexes that contains all connections of a process. It may contain others
+    /// too.
     #[inline]
     pub(crate) fn connection_range(&self, process: usize) -> std::ops::Range<usize> {
         match self.has_one_session_each() {
@@ -441,8 +446,8 @@ impl GlobalState {
         }
     }
 
-    /// The session that a process knows by its local number: the newest one, since a lost session
-    /// of the harness is replaced.
+    /// Returns the connection that a process knows by the index `local`. This is the newest match,
+    /// since lost harness sessions are replaced.
     #[inline]
     pub(crate) fn find_connection(&self, process: usize, local: u16) -> usize {
         if local == 0 && self.has_one_session_each() {
@@ -451,7 +456,7 @@ impl GlobalState {
         self.connections
             .iter()
             .rposition(|conn| usize::from(conn.process) == process && conn.local == local)
-            .expect("a process asks only on its own sessions")
+            .expect("a process only sends requests on its own sessions")
     }
 
     #[inline]
@@ -459,7 +464,7 @@ impl GlobalState {
         self.tries[self.actors[process].trie].node(self.processes[process].node)
     }
 
-    /// Bytes that the histories of processes take, estimated: they grow in every way to explore.
+    /// Returns the estimated memory usage of the tries in bytes. They grow in every search mode.
     pub(crate) fn bytes(&self) -> u64 {
         self.tries
             .iter()
@@ -467,7 +472,8 @@ impl GlobalState {
             .sum()
     }
 
-    /// The name of a session: that of its process, with the number if it has several.
+    /// Returns the name of a session: the process name, followed by a number if the process has
+    /// several sessions.
     pub(crate) fn session_name(&self, conn: usize) -> Arc<str> {
         let Connection { process, local, .. } = self.connections[conn];
         let actor = &self.actors[usize::from(process)];
@@ -477,7 +483,7 @@ impl GlobalState {
         }
     }
 
-    /// The process that acts in a choice.
+    /// Returns the process that acts in a choice.
     #[inline]
     pub(crate) fn process_of(&self, choice: Choice) -> Option<usize> {
         match choice {
@@ -534,7 +540,7 @@ impl GlobalState {
             self.process_hashes[entry.at] = entry.hash;
         }
         self.old_processes.truncate(mark.processes);
-        // Before the sessions go that were added.
+        // Restore connections before removing those that were added.
         for entry in self.old_connections[mark.connections..].iter().rev() {
             self.connections[entry.at] = entry.state;
             self.connection_hashes[entry.at] = entry.hash;
@@ -553,8 +559,8 @@ impl GlobalState {
         }
     }
 
-    /// From now on the server may look up what it did before, or not any more. Whoever follows the rows that
-    /// statements read and write must see every statement.
+    /// Sets the server's memoization mode. It stays off while tracing, which must see every
+    /// statement.
     pub(crate) fn set_memo_mode(&mut self, mode: MemoMode) {
         let mode = if self.is_tracing() {
             MemoMode::Off
@@ -565,12 +571,12 @@ impl GlobalState {
             .set_memo_mode(mode, self.first_session + self.connections.len() as u8);
     }
 
-    /// The fingerprint of the whole world.
+    /// Returns the fingerprint of the global state.
     #[inline(always)]
     pub(crate) fn fingerprint(&mut self) -> u128 {
         debug_assert!(
             self.is_hashed,
-            "a fingerprint is asked for that was not kept"
+            "a fingerprint was requested while hashing was disabled"
         );
         let now = self.db.now_micros();
         let hashed_time = self.hashed_time(now);
@@ -591,7 +597,8 @@ impl GlobalState {
         sum.wrapping_add(server.wrapping_mul(SERVER))
     }
 
-    /// What time it is, as far as it matters: 0 if nobody has seen it.
+    /// Returns the time to include in the fingerprint, which is 0 if absolute time is abstracted
+    /// away.
     #[inline]
     fn hashed_time(&self, now_micros: i64) -> i64 {
         match self.db.uses_relative_time() {
@@ -600,14 +607,15 @@ impl GlobalState {
         }
     }
 
-    /// Whether every process has the one session that it was declared with: then both have the same
-    /// number.
+    /// Returns whether every process has only its one declared session, so that process and
+    /// connection indexes coincide.
     #[inline]
     pub(crate) fn has_one_session_each(&self) -> bool {
         self.one_session_each && self.connections.len() == self.actors.len()
     }
 
-    /// The fingerprint around a server's, with processes and sessions under other numbers.
+    /// Combines a server fingerprint with the rest of the state, under a renumbering of processes
+    /// and connections.
     pub(crate) fn combine_permuted(&self, server: u128, process: &[u8], conn: &[u8]) -> u128 {
         let now = self.db.now_micros();
         let hashed_time = self.hashed_time(now);
@@ -638,7 +646,7 @@ impl GlobalState {
                 ..*state
             };
             if one_session_each {
-                // Open sessions among themselves may be exchanged: only the others count.
+                // Open connections are interchangeable, so only the others need adjusting.
                 let open = |at: usize| Connection::open(at, 0);
                 if *state != open(at) {
                     sum = sum.wrapping_sub(self.connection_hashes[at]);
@@ -658,11 +666,11 @@ impl GlobalState {
         sum.wrapping_add(server.wrapping_mul(SERVER))
     }
 
-    /// Computes the hash of everything outside of the server.
+    /// Recomputes the hash of everything outside the server.
     fn recompute_hash(&mut self) {
         let mut sum = self.budget.hash();
         self.process_hashes = self.processes.iter().map(ProcessState::hash).collect();
-        // Random ones: no two ways to distribute states over places have the same sum.
+        // Random factors, so that different assignments of states to processes give different sums.
         let indexes = 0..self.processes.len() as u64;
         self.factors = indexes.map(|at| mix(PROCESS, at, 0) | 1).collect();
         for (hash, factor) in self.process_hashes.iter().zip(&self.factors) {
@@ -679,7 +687,7 @@ impl GlobalState {
         self.hash = sum;
     }
 
-    /// A part of the hash is replaced.
+    /// Replaces one term of the hash.
     #[inline]
     fn rehash(&mut self, old: u128, new: u128) {
         self.hash = self.hash.wrapping_sub(old).wrapping_add(new);
@@ -755,7 +763,7 @@ impl GlobalState {
 }
 
 impl Timer {
-    /// Its hash as that of a process with the number `process`.
+    /// Hashes the timer as if it belonged to `process`.
     pub(crate) fn hash(&self, process: u8, now_micros: i64) -> u128 {
         let owner = u64::from(process) << 32 | u64::from(self.request);
         mix(TIMER, owner, (self.due - now_micros) as u64)
@@ -792,7 +800,7 @@ impl Connection {
 }
 
 impl Budget {
-    /// Each count times a random factor, so that spending one is a subtraction.
+    /// Sums each count times a random factor, so that spending one unit is a subtraction.
     #[inline(always)]
     fn hash(&self) -> u128 {
         let counts = [
@@ -811,7 +819,8 @@ impl Budget {
     }
 }
 
-/// Opens a session of a process, by its number there: it is named as schedules name it.
+/// Opens session `local` of a process, under the name that schedules use, and runs its connect
+/// script.
 pub(crate) fn open_session(
     db: &mut BoxedEngine,
     actor: &Actor,
@@ -839,7 +848,7 @@ pub(crate) fn open_session(
     }
 }
 
-/// What a client is told when it uses a connection that the server ended.
+/// Returns the error that a client gets on a connection that the server terminated.
 pub(crate) fn terminated_error() -> DbError {
     DbError::postgres(
         "57P01",
@@ -847,7 +856,7 @@ pub(crate) fn terminated_error() -> DbError {
     )
 }
 
-/// What a client is told when the connection breaks.
+/// Returns the error that a client gets when its connection breaks.
 pub(crate) fn connection_lost_error() -> DbError {
     DbError::connection_lost("the connection is lost")
 }

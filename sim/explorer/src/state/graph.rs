@@ -1,5 +1,5 @@
-//! The explored graph, kept compactly so that questions can be asked after the search: what is the
-//! smallest schedule that leads to a violation, and how many interleavings were covered.
+//! A compact representation of the explored state graph. It is analyzed after the search to find
+//! the smallest counterexample and to count the interleavings covered.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -8,7 +8,7 @@ use rowlock_model::schedule::{Choice, Loss, ProcessId, RequestId, SessionId};
 
 use super::choices::is_fault;
 
-/// A choice in one word.
+/// A choice packed into 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct PackedChoice(u64);
 
@@ -17,12 +17,12 @@ const ACTOR_SHIFT: u32 = 52;
 const LOSS_SHIFT: u32 = 48;
 
 impl PackedChoice {
-    /// The word.
+    /// Returns the raw bits.
     pub(crate) fn to_bits(self) -> u64 {
         self.0
     }
 
-    /// What was packed into a word.
+    /// Wraps raw bits obtained from `to_bits`.
     pub(crate) fn from_bits(word: u64) -> PackedChoice {
         PackedChoice(word)
     }
@@ -45,7 +45,7 @@ impl From<Choice> for PackedChoice {
             Choice::Kill(s) => pack(6, s.0, 0, 0),
             Choice::Lose(p, r, loss) => pack(7, p.0, loss as u64, r.0.into()),
             Choice::Late(s) => pack(8, s.0, 0, 0),
-            // Moves are positive and below 2^60 microseconds (36,000 years).
+            // Clock advances are positive and below 2^60 microseconds (36,000 years).
             Choice::Advance(by) => {
                 PackedChoice(9 << KIND_SHIFT | by as u64 & ((1 << KIND_SHIFT) - 1))
             }
@@ -84,18 +84,17 @@ impl From<PackedChoice> for Choice {
     }
 }
 
-/// States are numbered in the order in which they were found; 0 is the initial one.
+/// The state graph. States are numbered in order of discovery, and state 0 is the initial state.
 #[derive(Debug, Default)]
 pub(crate) struct StateGraph {
-    /// Of each state, where its edges begin and how many there are; states that were not expanded
-    /// have none.
+    /// For each state, the offset and number of its edges. Unexpanded states have none.
     spans: Vec<(u64, u32)>,
     to: Vec<u32>,
     choices: Vec<PackedChoice>,
 }
 
 impl StateGraph {
-    /// Sets down edges of a state, in addition to those that it has.
+    /// Adds outgoing edges to a state, keeping those that it already has.
     pub(crate) fn add_edges(&mut self, state: u32, edges: &[(u32, PackedChoice)]) {
         let at = state as usize;
         if self.spans.len() <= at {
@@ -105,7 +104,7 @@ impl StateGraph {
         let known = start as usize..start as usize + len as usize;
         self.spans[at] = (self.to.len() as u64, len + edges.len() as u32);
         if len > 0 {
-            // A state that was expanded again: its edges move to the end together.
+            // The state was expanded before. Move its edges to the end to keep them contiguous.
             self.to.extend_from_within(known.clone());
             self.choices.extend_from_within(known);
         }
@@ -115,7 +114,7 @@ impl StateGraph {
         }
     }
 
-    /// Bytes in use.
+    /// Returns the memory usage in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         (self.spans.capacity() * 16 + self.to.capacity() * 4 + self.choices.capacity() * 8) as u64
     }
@@ -126,8 +125,8 @@ impl StateGraph {
         range.map(|at| (self.to[at], Choice::from(self.choices[at])))
     }
 
-    /// The exact number of paths from the initial state to states without edges, if it is finite
-    /// (no cycle). Beyond 2^53 it is rounded.
+    /// Returns the number of paths from the initial state to terminal states, or `None` if the
+    /// graph has a cycle. Counts above 2^53 are rounded.
     pub(crate) fn interleavings(&self) -> Option<f64> {
         const OPEN: f64 = -1.0;
         const NEW: f64 = -2.0;
@@ -168,10 +167,11 @@ impl StateGraph {
         self.spans.len().max(last + 1)
     }
 
-    /// The smallest path from the initial state to one of `targets`: fewest faults, then clock
-    /// moves, then events that overtake a session whose lock was already granted (a live server
-    /// would hardly do that), then switches between processes, then events; among equal ones the
-    /// first in the order of choices.
+    /// Returns the smallest path from the initial state to one of `targets`.
+    ///
+    /// Paths are compared by the number of faults, then clock advances, then events that overtake a
+    /// session whose lock is already granted (unlikely on a live server), then context switches,
+    /// then events. Ties are broken by the order of choices.
     pub(crate) fn smallest_path(
         &self,
         targets: &[u32],
@@ -179,7 +179,7 @@ impl StateGraph {
         processes: usize,
     ) -> Vec<Choice> {
         let states = self.state_count();
-        // Who acted last is part of a place, unless that takes too much memory.
+        // A search node includes the process that ran last, unless that takes too much memory.
         let actors = match states.saturating_mul(processes + 1) {
             nodes if nodes <= NODES_MAX => processes + 1,
             _ => 1,
@@ -193,7 +193,7 @@ impl StateGraph {
         paths.smallest(targets, states)
     }
 
-    /// States in which some session may resume.
+    /// Returns, for each state, whether some session can resume in it.
     fn states_with_grants(&self, states: usize) -> Vec<bool> {
         (0..states as u32)
             .map(|state| {
@@ -204,7 +204,7 @@ impl StateGraph {
     }
 }
 
-/// States times processes that the search for the smallest path may number.
+/// The maximum number of nodes (states times processes) in the search for the smallest path.
 const NODES_MAX: usize = 60_000_000;
 
 type Cost = u128;
@@ -215,17 +215,17 @@ const OVERTAKES: u32 = 48;
 const CLOCK: u32 = 72;
 const FAULTS: u32 = 96;
 
-/// The search for the smallest path, backwards from the targets.
+/// Dijkstra's search for the smallest path, run backwards from the targets.
 struct PathSearch<'a, F> {
     graph: &'a StateGraph,
     process_of: &'a F,
-    /// Number of last actors told apart; the last number stands for nobody.
+    /// The number of distinct values for the process that ran last. The highest value means none.
     actors: usize,
     overtakes: Vec<bool>,
 }
 
 impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
-    /// Who is at work after a choice; `None` if the choice leaves that open.
+    /// Returns the running process after a choice, or `None` if the choice does not determine it.
     fn running_process(&self, choice: Choice) -> Option<usize> {
         match choice {
             Choice::Step(..)
@@ -320,7 +320,7 @@ impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
     }
 }
 
-/// Edges by the state that they lead to.
+/// The edges of the graph, indexed by target state.
 struct ReverseEdges {
     start: Vec<u64>,
     edges: Vec<(u32, PackedChoice)>,
@@ -329,7 +329,7 @@ struct ReverseEdges {
 impl ReverseEdges {
     fn new(graph: &StateGraph, states: usize) -> ReverseEdges {
         let mut start = vec![0u64; states + 1];
-        // Edges that have moved have left their old places behind.
+        // Iterate over the spans, because moved edges leave stale entries in `to`.
         for (first, len) in &graph.spans {
             for to in &graph.to[*first as usize..*first as usize + *len as usize] {
                 start[*to as usize + 1] += 1;
@@ -405,7 +405,7 @@ mod tests {
         let expected = [step(0, 0), step(0, 1), step(1, 0)].map(Choice::from);
         assert_eq!(path, expected);
         assert_eq!(graph.interleavings(), Some(3.0));
-        // A state that is expanded again keeps what it had.
+        // A state that is expanded again keeps its earlier edges.
         graph.add_edges(2, &[(3, step(1, 1))]);
         assert_eq!(graph.interleavings(), Some(4.0));
         assert_eq!(graph.smallest_path(&[4], process_of, 2), expected);

@@ -1,9 +1,9 @@
-//! 128-bit hashes of small records, made to be added up.
+//! 128-bit hashes of small records, designed to be summed into an incremental fingerprint.
 
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// The hash of three words. Sums of such hashes are compared, never the hashes alone, so both
-/// halves go through a full finaliser (that of splitmix64, with two sets of constants).
+/// Hashes three words. Only sums of these hashes are compared, so both halves go through a full
+/// finalizer (that of SplitMix64, with two sets of constants).
 #[inline(always)]
 pub(crate) fn mix(tag: u64, a: u64, b: u64) -> u128 {
     let low = finish(
@@ -29,18 +29,19 @@ fn finish(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// A fingerprint as a key: two words, so that entries of the visited table take no padding.
+/// A fingerprint used as a table key. It is stored as two words so that entries of the visited
+/// table need no padding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StateKey([u64; 2]);
 
 impl StateKey {
-    /// A word in which keys differ evenly.
+    /// Returns a uniformly distributed 64-bit hash of the key.
     #[inline]
     pub(crate) fn hash64(self) -> u64 {
         self.0[0] ^ self.0[1].rotate_left(32)
     }
 
-    /// The low and the high word.
+    /// Returns the low and the high word.
     pub(crate) fn words(self) -> [u64; 2] {
         self.0
     }
@@ -59,7 +60,7 @@ impl std::hash::Hash for StateKey {
     }
 }
 
-/// Fingerprints are hashes already.
+/// A pass-through hasher, since fingerprints are already hashes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct IdentityHasher(u64);
 
@@ -69,7 +70,7 @@ impl Hasher for IdentityHasher {
     }
 
     fn write(&mut self, _: &[u8]) {
-        unreachable!("only keys of fingerprints are hashed");
+        unreachable!("only fingerprint keys are hashed");
     }
 
     fn write_u64(&mut self, word: u64) {

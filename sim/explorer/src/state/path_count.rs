@@ -1,11 +1,11 @@
-//! How many interleavings a graph of states stands for.
+//! Counts the interleavings that a state graph represents.
 
 use rowlock_model::verdict::Interleavings;
 
 use super::graph::StateGraph;
 
 impl StateGraph {
-    /// The exact number of paths from the initial state to states without edges.
+    /// Returns the exact number of paths from the initial state to terminal states.
     pub(crate) fn path_count(&self) -> Interleavings {
         const NEW: u32 = 0;
         const OPEN: u32 = 1;
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(diamond.path_count(), Interleavings::Exactly(2));
         let cycle = graph(&[(0, 1), (1, 2), (2, 0)]);
         assert_eq!(cycle.path_count(), Interleavings::Endless);
-        // Sixty times two ways each; and a hundred and thirty times, which is more than fits.
+        // A chain of 60 diamonds has 2^60 paths. One of 130 diamonds overflows the counter.
         let chain = |n: u32| -> Vec<(u32, u32)> {
             let link = |at: u32| {
                 let (here, next) = (3 * at, 3 * at + 3);

@@ -1,17 +1,19 @@
-//! Histories of a program: a trie whose nodes are what a process has seen.
+//! A trie of the histories of a program. Each node is the sequence of events that a process has
+//! received.
 //!
-//! The code under test is opaque, but its state is a function of the program and of the events
-//! that it has seen, so a node stands for that state: same node, same pending requests. Each node
-//! is polled once, when it is first reached; after that, moving along an edge costs a comparison.
-//! When a second branch leaves a node whose live futures went along the first, the process is
-//! built anew by replaying the recorded events, without running any SQL.
+//! The code under test is opaque, but its state is a function of the program and its history, so a
+//! node represents that state: the same node implies the same pending requests. Each node is polled
+//! once, when it is first reached. After that, following an edge costs one comparison. If a second
+//! edge leaves a node whose futures have already moved along the first, the process is rebuilt by
+//! replaying the recorded events, without running any SQL.
 //!
-//! Identical processes share a trie. What would differ between them, or between two times, is
-//! noted when the code looks at it (host clock, name, randomness), and the edge is then keyed by it
-//! as well.
+//! Identical processes share a trie. When the code reads something that differs between processes
+//! or over time (the host clock, its name, randomness), the read is recorded and the edge is also
+//! keyed by that value.
 //!
-//! The code must be deterministic. It is checked: every rebuilt history is compared node by node
-//! with what was recorded, and beyond that the first nodes and then some are rebuilt on purpose.
+//! The code must be deterministic. To check this, every rebuilt history is compared node by node
+//! with the recording. The first nodes, and a sample of later ones, are rebuilt for this purpose
+//! alone.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -26,16 +28,16 @@ use crate::runtime::{
 };
 use rowlock_engine::database::{Request, StatementId};
 
-/// A node: one history.
+/// The id of a trie node, which identifies one history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct NodeId(pub(crate) u32);
 
 impl NodeId {
-    /// No history any more: the process crashed or is done.
+    /// The node of a process that has crashed or finished.
     pub(crate) const NONE: NodeId = NodeId(u32::MAX);
 }
 
-/// Who is polled, and when.
+/// The process that is being polled, and its current time.
 #[derive(Clone, Debug)]
 pub(crate) struct PollContext {
     pub(crate) process: usize,
@@ -43,14 +45,14 @@ pub(crate) struct PollContext {
     pub(crate) now_micros: i64,
 }
 
-/// What a pending request does.
+/// The operation of a pending request.
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
-    /// Runs on a session of the process.
+    /// Runs a request on a session of the process.
     Run(u16, Request),
     /// Opens a session.
     Connect,
-    /// Ends after so many microseconds.
+    /// Sleeps for this many microseconds.
     Sleep(i64),
 }
 
@@ -64,7 +66,7 @@ pub(crate) struct Pending {
     pub(crate) main: bool,
 }
 
-/// A process after one history.
+/// The state of a process after one history.
 pub(crate) struct Node {
     pub(crate) pending: Vec<Pending>,
     pub(crate) closed: Vec<u16>,
@@ -72,13 +74,14 @@ pub(crate) struct Node {
     pub(crate) session_slots: Vec<u16>,
     pub(crate) emitted: Vec<EmittedEvent>,
     pub(crate) finish: Option<Completion>,
-    /// Nothing but a new history: no session was closed, no sleep begins, nothing has ended.
+    /// Whether entering the node has no other effects: no session is closed, no sleep is pending,
+    /// and nothing has finished.
     pub(crate) is_simple: bool,
-    /// If all that is pending is one statement in the first session: its number.
+    /// The request id, if the only pending request is a statement on the first session.
     pub(crate) sole_request: Option<u32>,
-    /// Sessions that the harness opened stand where they stood.
+    /// Whether none of the harness's sessions has been replaced.
     pub(crate) keeps_sessions: bool,
-    /// Where answers lead that the server gives by number: request, number, history.
+    /// Shortcut edges for memoized responses: request id, response id and child node.
     memo_edges: Vec<(u32, u32, NodeId)>,
     poll_result: PollResult,
     origin: Origin,
@@ -86,7 +89,7 @@ pub(crate) struct Node {
     process: Option<RunningProcess>,
 }
 
-/// How a node is reached.
+/// The edge and the poll context through which a node was first reached.
 #[derive(Clone)]
 struct Origin {
     parent: Parent,
@@ -95,13 +98,13 @@ struct Origin {
 
 #[derive(Clone)]
 enum Parent {
-    /// A round begins with this local state.
+    /// A round starts with this local state.
     Start(u32),
-    /// An event after another history.
+    /// An event follows a parent node.
     After(NodeId, ProcessInput),
 }
 
-/// Children by key; scanned while few.
+/// A map from keys to edges, searched linearly while it is small.
 struct Edges<K> {
     list: Vec<(K, Edge)>,
     index: FxHashMap<K, u32>,
@@ -143,11 +146,11 @@ impl<K: Eq + std::hash::Hash + Clone> Edges<K> {
     }
 }
 
-/// Where an event leads.
+/// The target of an event.
 enum Edge {
-    /// Always to the same history.
+    /// The event always leads to the same node.
     To(NodeId),
-    /// That depends on what the code looked at while it was polled.
+    /// The node depends on the time or identity that the code read while it was polled.
     ByContext(Observed, Vec<(i64, usize, NodeId)>),
 }
 
@@ -165,7 +168,7 @@ impl Edge {
     }
 }
 
-/// What of the viewer counts, given what was looked at.
+/// Returns the parts of the poll context that the code observed, with the others set to 0.
 fn observed_context(observed: Observed, context: &PollContext) -> (i64, usize) {
     (
         if observed.clock {
@@ -188,13 +191,13 @@ pub(crate) struct Trie {
     sessions: usize,
     nodes: Vec<Node>,
     roots: Edges<u32>,
-    /// Nodes that were polled for the first time: distinct histories.
+    /// The number of first-time polls, which equals the number of distinct histories.
     pub(crate) polls: u64,
-    /// Polls for rebuilding and auditing.
+    /// The number of polls for rebuilding processes and checking determinism.
     pub(crate) rebuild_polls: u64,
 }
 
-/// Prepares a statement text.
+/// A callback that prepares a statement.
 pub(crate) type Prepare<'a> = &'a mut dyn FnMut(&str) -> StatementId;
 
 impl Trie {
@@ -215,12 +218,13 @@ impl Trie {
         &self.nodes[id.0 as usize]
     }
 
-    /// Number of histories.
+    /// Returns the number of nodes.
     pub(crate) fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// The history of a round that begins with local state `local`.
+    /// Returns the root node of a round that starts with the local state `local`, creating it if
+    /// needed.
     pub(crate) fn root(
         &mut self,
         local: u32,
@@ -239,8 +243,8 @@ impl Trie {
         self.add(origin, poll_result, running, prepare)
     }
 
-    /// The history of a round that begins with local state `local`, if it is known and the same for
-    /// all.
+    /// Returns the root node for the local state `local`, if it exists and does not depend on the
+    /// poll context.
     #[inline]
     pub(crate) fn plain_root(&self, local: u32) -> Option<NodeId> {
         match self.roots.get(&local) {
@@ -249,7 +253,8 @@ impl Trie {
         }
     }
 
-    /// The history after an answer by number, if it is known and the same for all.
+    /// Returns the child for a memoized response, if it is cached and does not depend on the poll
+    /// context.
     #[inline(always)]
     pub(crate) fn memoized_child(&self, node: NodeId, request: u32, number: u32) -> Option<NodeId> {
         let known = self.node(node).memo_edges.iter();
@@ -257,7 +262,7 @@ impl Trie {
         found.next().map(|(.., next)| *next)
     }
 
-    /// Remembers where an answer by number leads, if that is the same for all.
+    /// Caches the child for a memoized response, if it does not depend on the poll context.
     pub(crate) fn cache_memoized_child(
         &mut self,
         node: NodeId,
@@ -272,7 +277,7 @@ impl Trie {
         }
     }
 
-    /// The history after `event` was added to that of `node`.
+    /// Returns the child of `node` for `event`, polling the process if the child is new.
     pub(crate) fn advance(
         &mut self,
         node: NodeId,
@@ -343,7 +348,7 @@ impl Trie {
             session_slots: poll_result.session_slots.clone(),
             emitted: poll_result.emitted.clone(),
             finish: poll_result.finish.clone(),
-            // Statements may still be on their way when a process is done.
+            // Statements may still be in flight when a process finishes.
             process: (poll_result.finish.is_none() || !poll_result.pending.is_empty())
                 .then_some(running),
             edges: Edges::default(),
@@ -357,7 +362,7 @@ impl Trie {
         Ok(id)
     }
 
-    /// Enters a new node under its parent.
+    /// Links a new node to its parent.
     fn link(
         &mut self,
         origin: &Origin,
@@ -381,7 +386,7 @@ impl Trie {
             Some(_) => {
                 return Err(ExploreError::nondeterministic(
                     &origin.context.name,
-                    "it looked at the clock or its name in one run and not in another".to_owned(),
+                    "it read the clock or its name in one run but not in another".to_owned(),
                 ));
             }
             None => match &origin.parent {
@@ -396,7 +401,8 @@ impl Trie {
         Ok(())
     }
 
-    /// Builds the process after the history of `node` anew and compares it with the record.
+    /// Rebuilds the process by replaying the history of `node`, and compares each step with the
+    /// recording.
     fn rebuild(
         &mut self,
         node: NodeId,
@@ -414,7 +420,8 @@ impl Trie {
         let mut running = RunningProcess::new(&self.program, self.dialect, self.sessions, local);
         for (at, id) in path.iter().enumerate() {
             let node = self.node(*id);
-            // A viewer that was looked at is the same for all who get here; else anyone will do.
+            // If the context was observed, it is the same for every process that gets here.
+            // Otherwise any context will do.
             let by = match node.poll_result.observed == Observed::default() {
                 true => context,
                 false => &node.origin.context,
@@ -437,14 +444,14 @@ impl Trie {
         Ok(running)
     }
 
-    /// Two runs of the same history, side by side.
+    /// Describes how two runs of the same history differ.
     fn describe_difference(
         &self,
         path: &[NodeId],
         first: &PollResult,
         second: &PollResult,
     ) -> String {
-        let mut text = String::from("after the same history it went on differently\nhistory:\n");
+        let mut text = String::from("it behaved differently after the same history\nhistory:\n");
         for id in path {
             match &self.node(*id).origin.parent {
                 Parent::Start(local) if *local == 0 => text.push_str("  start\n"),
@@ -466,7 +473,8 @@ impl Trie {
     }
 }
 
-/// Whether the n-th node is rebuilt at once: the first ones, then exponentially rarer, and a few.
+/// Returns whether the n-th node gets a determinism check: the first few, then powers of two and
+/// every 256th.
 fn should_check_determinism(n: usize) -> bool {
     n <= 8 || n.is_power_of_two() || n.is_multiple_of(256)
 }
@@ -483,23 +491,23 @@ fn action(request: &HostRequest, prepare: Prepare<'_>) -> Action {
 }
 
 impl Node {
-    /// The pending request with this number, and its place.
+    /// Returns the index of the pending request with this id, and the request.
     #[inline]
     pub(crate) fn find(&self, id: u32) -> Option<(usize, &Pending)> {
         self.pending.iter().enumerate().find(|(_, p)| p.id == id)
     }
 
-    /// Whether the code looked at its clock when it got here.
+    /// Returns whether the code read its clock on the way to this node.
     pub(crate) fn reads_clock(&self) -> bool {
         self.poll_result.observed.clock
     }
 
-    /// Whether the code looked at its name, or drew a random number, when it got here.
+    /// Returns whether the code read its name or drew a random number on the way to this node.
     pub(crate) fn reads_identity(&self) -> bool {
         self.poll_result.observed.identity
     }
 
-    /// What the process asked for in a pending request.
+    /// Returns the original host request of the pending request at index `at`.
     pub(crate) fn host_request(&self, at: usize) -> &HostRequest {
         &self.poll_result.pending[at].request
     }
@@ -543,7 +551,7 @@ fn describe_response(response: &HostResponse) -> String {
         },
         HostResponse::Batch(Err(error)) | HostResponse::Connected(Err(error)) => error.to_string(),
         HostResponse::Connected(Ok(())) | HostResponse::Slept => "ok".to_owned(),
-        HostResponse::Discarded => "over, nobody waited".to_owned(),
+        HostResponse::Discarded => "completed after its future was dropped".to_owned(),
     }
 }
 

@@ -1,42 +1,42 @@
 //! The table of visited states.
 //!
-//! Fingerprints lie in the order in which they came, so the place of one is the number of its state. A
-//! search mostly comes back to states that it has met a short while ago, and these lie together. Only
-//! the numbers are looked at all over, and a number has four bytes.
+//! Fingerprints are stored in order of discovery, so a fingerprint's index is its state id. A
+//! search mostly revisits recent states, which are therefore close together in memory. Only the
+//! hash table of 4-byte ids is accessed randomly.
 
 use hashbrown::HashTable;
 
 use super::hash::StateKey;
 
-/// Fingerprints, numbered from 0 as they come. Who keeps more of a state keeps it under its number.
+/// Assigns ids to fingerprints, starting at 0. Callers use the id to index other per-state data.
 #[derive(Debug, Default)]
 pub(crate) struct VisitedTable {
     ids: HashTable<u32>,
     keys: Vec<StateKey>,
 }
 
-/// For so many there is room at the beginning.
+/// The initial capacity.
 const INITIAL_CAPACITY: usize = 1 << 9;
 
 impl VisitedTable {
-    /// How many there are.
+    /// Returns the number of states.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
 
-    /// Bytes in use.
+    /// Returns the memory usage in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         (self.ids.allocation_size() + size_of_val(&*self.keys)) as u64
     }
 
-    /// The number of a key.
+    /// Returns the id of a key.
     #[inline]
     pub(crate) fn find(&self, key: StateKey) -> Option<u32> {
         let is_match = |id: &u32| self.keys[*id as usize] == key;
         self.ids.find(key.hash64(), is_match).copied()
     }
 
-    /// Adds a key that is not there; its number.
+    /// Adds a key that is not yet present and returns its id.
     #[inline]
     pub(crate) fn add(&mut self, key: StateKey) -> u32 {
         debug_assert_eq!(self.find(key), None);
@@ -55,7 +55,8 @@ impl VisitedTable {
         self.ids.insert_unique(hash(&id), id, hash);
     }
 
-    /// Growing by itself, the table would read the keys in its own order, each from somewhere else in memory.
+    /// Rebuilds the hash table, reading the keys sequentially. Its own resizing would read them in
+    /// random order.
     #[cold]
     fn grow(&mut self) {
         self.ids = HashTable::with_capacity((self.keys.len() * 2).max(INITIAL_CAPACITY));

@@ -1,4 +1,4 @@
-//! Letting the monitors see what happened.
+//! Passes the effects of each choice to the monitors.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::property::monitor::{CommittedState, MonitorResult, Observation, Obser
 use crate::reduction::footprints::ExplorerObject;
 
 impl GlobalState {
-    /// Lets the monitors see what happened.
+    /// Passes the observations of the last choice to the monitors.
     pub(crate) fn notify_monitors(&mut self, choice: Choice) -> Result<(), PathAbort> {
         let effects = std::mem::take(&mut self.effects);
         let result = self.emit_observations(choice, &effects);
@@ -64,7 +64,7 @@ impl GlobalState {
         Ok(())
     }
 
-    /// The name of the step that a choice was about.
+    /// Returns the name of the step that a choice refers to.
     pub(crate) fn step_label(&self, effects: &StepEffects) -> Option<Arc<str>> {
         let (node, at) = effects.request?;
         let process = usize::from(effects.process?);
@@ -92,7 +92,7 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Lets the monitors judge a complete run.
+    /// Runs the monitors' checks of a complete execution.
     pub(crate) fn check_monitors_at_end(&mut self) -> Result<(), PathAbort> {
         for at in 0..self.monitors.len() {
             let result = self.monitors[at].end(self.monitor_states[at]);

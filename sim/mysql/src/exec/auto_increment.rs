@@ -1,25 +1,25 @@
-//! The automatic numbers of one `INSERT`.
+//! `AUTO_INCREMENT` allocation for one `INSERT` statement.
 //!
-//! A statement reserves numbers of its table: as many as it has rows, or, where that is not known beforehand,
-//! 1, 2, 4 and so on. What is left over is lost. A row that is not inserted (`IGNORE`, `ON DUPLICATE KEY
-//! UPDATE`) leaves its number to the next row of the statement.
+//! A statement reserves values from its table: one per row, or batches of 1, 2, 4 and so on if the
+//! row count is unknown. Unused values are lost. A row that is not inserted (`IGNORE`,
+//! `ON DUPLICATE KEY UPDATE`) passes its value on to the next row of the statement.
 
-/// What a statement has reserved.
+/// The `AUTO_INCREMENT` values that a statement has reserved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AutoIncReservation {
-    /// How many rows it has; 0 if that is not known.
+    /// The statement's row count, or 0 if it is unknown.
     pub rows: i64,
-    /// Whether the row before was inserted.
+    /// Whether the previous row was inserted.
     pub last_was_inserted: bool,
     next: i64,
     end: i64,
     reservations: u32,
-    /// The number of the row before, if it was given one.
+    /// The value generated for the previous row, if any.
     last: Option<i64>,
 }
 
 impl AutoIncReservation {
-    /// The number of a row that was not inserted is free again.
+    /// Reclaims the value of the previous row if that row was not inserted.
     pub(crate) fn reclaim_unused(&mut self) {
         if let Some(last) = self.last.take()
             && !self.last_was_inserted
@@ -28,9 +28,9 @@ impl AutoIncReservation {
         }
     }
 
-    /// How many have to be reserved before one can be drawn.
+    /// Returns how many values to reserve, if the current reservation is exhausted.
     pub(crate) fn count_to_reserve(&self) -> Option<i64> {
-        // `AUTO_INC_DEFAULT_NB_MAX_BITS` of the servers.
+        // `AUTO_INC_DEFAULT_NB_MAX_BITS` in the server source.
         const MAX_BITS: u32 = 16;
         let count = match (self.reservations, self.rows) {
             (0, rows @ 1..) => rows,
@@ -52,7 +52,7 @@ impl AutoIncReservation {
         number
     }
 
-    /// A row brings its own number.
+    /// Skips past a value that a row specifies explicitly.
     pub(crate) fn skip_past(&mut self, number: i64) {
         if self.end > 0 && number >= self.next {
             self.next = number + 1;

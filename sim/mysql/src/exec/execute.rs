@@ -1,4 +1,5 @@
-//! Running a statement over the rows, and the programs that it needs in between.
+//! Runs the executor against the storage engine, interleaved with the triggers and stored functions
+//! that the statement invokes.
 
 use std::sync::Arc;
 
@@ -17,16 +18,16 @@ use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::plan::TableUse;
 
-/// The tables that a statement uses, and how they are locked.
+/// The tables that a statement uses, with their metadata lock modes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct UsedTables<'t> {
     pub(crate) direct: &'t [(Arc<str>, MdlMode)],
-    /// Those of its triggers and functions.
+    /// The tables used by the statement's triggers and stored functions.
     pub(crate) via_programs: &'t [(Arc<str>, MdlMode)],
 }
 
 impl UsedTables<'_> {
-    /// The tables that triggers and functions change.
+    /// Returns the tables that triggers and stored functions modify.
     fn written(self) -> Vec<Arc<str>> {
         let locks = self.via_programs.iter();
         let written = locks.filter(|(_, mode)| *mode > MdlMode::SharedRead);
@@ -35,8 +36,8 @@ impl UsedTables<'_> {
 }
 
 impl MySql {
-    /// Runs something over the rows of the engine. Programs that it needs run in between: it stops where it
-    /// calls one, and is run again up to there.
+    /// Runs `body` with an executor over the storage engine. When `body` calls a stored program, it
+    /// stops, the program runs, and `body` is replayed from the journal up to that call.
     pub(crate) fn execute<T>(
         &mut self,
         session: SessionId,
@@ -87,7 +88,8 @@ impl MySql {
         }
     }
 
-    /// A trigger or function may not change a table that the statement around it uses.
+    /// Checks that a trigger or stored function does not modify a table that the invoking statement
+    /// uses (error 1442).
     pub(crate) fn check_tables_in_use(
         &self,
         planned: &PlannedStatement,

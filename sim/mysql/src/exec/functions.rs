@@ -1,4 +1,5 @@
-//! Functions and variables of the server.
+//! SQL functions and variables that depend on server or session state, such as `NOW()`,
+//! `GET_LOCK()` and `LAST_INSERT_ID()`.
 
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::uncommitted;
@@ -15,7 +16,7 @@ use rowlock_sql_mysql_sqlite::exec::storage::{Host, Stop};
 use rowlock_sql_mysql_sqlite::functions::temporal::truncate;
 use rowlock_sql_mysql_sqlite::plan::expr::HostFunction;
 
-/// The number by which a session is known to clients: `CONNECTION_ID()`.
+/// Returns the `CONNECTION_ID()` of a session.
 pub(crate) fn connection_id(session: rowlock_model::schedule::SessionId) -> i64 {
     server_ids::INNODB_PROCESS.start + i64::from(session.0)
 }
@@ -35,14 +36,15 @@ impl Handler<'_> {
         };
         match entry {
             JournalEntry::Value(value) => Ok(value),
-            other => panic!("the journal has {other:?} where a value is asked for"),
+            other => panic!("expected a value in the journal, found {other:?}"),
         }
     }
 
-    /// The name of a user lock as the server keeps it; `None` if the function answers NULL.
+    /// Validates and normalizes a user lock name. Returns `None` if the SQL function should return
+    /// NULL.
     fn lock_name(&mut self, value: &Value, function: &str) -> Result<Option<String>, Stop> {
         let flavor = self.store.flavor;
-        // Of a variable only the value says what it is.
+        // The type of a variable is known only from its value.
         let number = match value {
             Value::Int(_) => Some("bigint"),
             Value::Float(_) => Some("double"),
@@ -87,7 +89,7 @@ impl Handler<'_> {
         Ok(Some(name.to_lowercase()))
     }
 
-    /// The timeout of `GET_LOCK` in microseconds; `None` waits for ever.
+    /// Converts the `GET_LOCK` timeout to microseconds. `None` means no timeout.
     fn user_timeout(&mut self, value: &Value) -> Result<Option<i64>, Option<Value>> {
         let mariadb = self.store.flavor.is_mariadb();
         let seconds = match value {
@@ -201,7 +203,8 @@ impl Handler<'_> {
                 Value::Timestamp(truncate(self.journal.start_micros, fsp))
             }
             F::Sysdate => {
-                // A statement takes some time until it looks at the clock again; ours stands still meanwhile.
+                // On a real server time passes after the statement starts, but the simulated clock
+                // does not advance.
                 let now = self.store.now_micros().max(self.journal.start_micros + 1);
                 Value::Timestamp(truncate(now, fsp))
             }
@@ -304,8 +307,8 @@ impl Host for Handler<'_> {
     }
 
     fn user_variable(&mut self, name: &str) -> Value {
-        // Assignments inside the statement change it: a second run starts from the same values,
-        // because it answers from its journal.
+        // The statement's own assignments change the variable, so a replay must read the original
+        // values from the journal.
         let live = |handler: &mut Self| {
             let variables = &handler.store.session(handler.session).variables;
             Ok(variables.get(name).cloned().unwrap_or(Value::Null))

@@ -1,4 +1,5 @@
-//! The engine as the executor sees it: [`Storage`] over the store, with a journal.
+//! The storage engine interface for the executor: implements [`Storage`] on the store, and journals
+//! each call so that the statement can be replayed after a wait.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,28 +32,28 @@ use rowlock_sql_mysql_sqlite::plan::Upsert;
 use rowlock_sql_mysql_sqlite::plan::program::TriggerTiming;
 use rowlock_sql_mysql_sqlite::plan::query::{self, KeyOp, LockStrength};
 
-/// What the engine has to know of the statement that runs.
+/// The properties of the running statement that affect the storage engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StatementInfo {
-    /// Tables that it reads without a locking clause are locked in shared mode even at READ
-    /// COMMITTED: `DELETE`, updates of several tables, `SET`.
+    /// Whether tables read without a locking clause get shared locks even at READ COMMITTED. This
+    /// holds for `DELETE`, multi-table `UPDATE` and `SET`.
     pub locks_read_tables: bool,
-    /// `UPDATE` of a table by `IN (SELECT ..)` from the same one.
+    /// Whether this is an `UPDATE` with an `IN (SELECT ..)` on its own table.
     pub reads_target_table: bool,
-    /// It changes data.
+    /// Whether the statement modifies data.
     pub writes: bool,
-    /// It is a query.
+    /// Whether the statement is a query.
     pub is_query: bool,
-    /// It replaces or updates duplicates.
+    /// Whether the statement replaces or updates rows with duplicate keys.
     pub handles_duplicates: bool,
-    /// `INSERT IGNORE`, `UPDATE IGNORE`.
+    /// Whether this is `INSERT IGNORE` or `UPDATE IGNORE`.
     pub ignore: bool,
-    /// It is a plain query that is a transaction of its own.
+    /// Whether this is a plain query that runs as its own transaction.
     pub is_autocommit_query: bool,
 }
 
 impl StatementInfo {
-    /// Whether tables that are read without a locking clause are locked in shared mode.
+    /// Returns whether tables read without a locking clause get shared locks.
     pub fn takes_shared_locks(self, level: Isolation, in_change: bool, in_set: bool) -> bool {
         match level {
             Isolation::Serializable => !self.is_autocommit_query,
@@ -62,22 +63,23 @@ impl StatementInfo {
     }
 }
 
-/// One run of a statement.
+/// The storage engine handle for one execution pass of a statement.
 #[derive(Debug)]
 pub struct Handler<'a> {
-    /// The server.
+    /// The server state.
     pub store: &'a mut Store,
-    /// The statement in flight.
+    /// The journal of the running statement.
     pub journal: &'a mut StatementJournal,
-    /// Whose.
+    /// The session that runs the statement.
     pub session: SessionId,
-    /// The values of `?`.
+    /// The values of the `?` parameters.
     pub args: &'a [Value],
     /// See [`Facts`].
     pub info: StatementInfo,
-    /// What it waits for, if it ended with [`Stop::Wait`].
+    /// The reason for waiting, if the pass ended with [`Stop::Wait`].
     pub waiting: Option<WaitReason>,
-    /// The program that it cannot go on without, if it ended with [`Stop::Wait`].
+    /// The stored program that must run before the statement can continue, if the pass ended with
+    /// [`Stop::Wait`].
     pub invocation: Option<Invocation>,
 }
 
@@ -90,7 +92,7 @@ impl Handler<'_> {
         self.store.layout(table.id)
     }
 
-    /// The transaction takes part in InnoDB from now on.
+    /// Registers InnoDB in the session's transaction.
     fn join(&mut self) {
         let level = self.store.session(self.session).level;
         self.store.join(self.session, level);
@@ -152,7 +154,7 @@ impl Handler<'_> {
         errors::duplicate(self.store.flavor, &layout.table.name, index, &key)
     }
 
-    /// How the records of a scan are locked.
+    /// Returns the lock mode for the records of a scan, or `None` for a consistent read.
     fn lock_mode(&self, scan: &Scan<'_>) -> Option<Mode> {
         if scan.purpose != Purpose::Read {
             return Some(Mode::X);
@@ -177,7 +179,8 @@ impl Handler<'_> {
             }
             Some(caller) if level == Isolation::Serializable => !caller.is_autocommit_query,
             Some(_) if !in_change && !scan.read_context.in_set => false,
-            // What the statement around said when it locked the tables of its programs holds for them.
+            // Stored programs use the lock mode that the invoking statement chose when it locked
+            // their tables.
             Some(caller) if self.store.flavor.is_mariadb() => caller.takes_shared_locks,
             Some(caller) => caller.takes_shared_locks && own,
             None => own,
@@ -185,7 +188,7 @@ impl Handler<'_> {
         shared.then_some(Mode::S)
     }
 
-    /// How a scan is done through one index.
+    /// Builds the plan for scanning one index.
     pub(crate) fn scan_plan(
         &mut self,
         scan: &Scan<'_>,
@@ -200,7 +203,7 @@ impl Handler<'_> {
         let reverse = access.reverse;
         let reads = scan.purpose == Purpose::Read;
         let mut ranges = range::ranges(&layout, index, bounds, reverse);
-        // A query looks for the value first, then for NULL (`ref_or_null`).
+        // With `ref_or_null` access, a query looks up the value first and NULL second.
         let null_first = matches!(&ranges[..], [KeyRange::Exact(parts), _] if parts.last().is_some_and(KeyField::is_null));
         if reads && null_first && bounds.iter().any(is_value_or_null) {
             ranges.rotate_left(1);
@@ -253,7 +256,7 @@ impl Handler<'_> {
         self.join();
         let plan = self.scan_plan(scan, scan.access, &bounds(scan))?;
         let table = scan.table.id;
-        // Also who reads the newest rows cannot use an index that is younger than the snapshot of its transaction.
+        // Even a locking read cannot use an index that is newer than the transaction's snapshot.
         let is_older = |view| view < plan.layout.indexes[plan.index].created;
         if !plan.ranges.is_empty()
             && self.level() > Isolation::ReadUncommitted
@@ -262,7 +265,7 @@ impl Handler<'_> {
             return Err(errors::table_changed().into());
         }
         match plan.lock {
-            // Nothing is looked for: the table is not touched.
+            // With no ranges to scan, the table is not accessed.
             _ if plan.ranges.is_empty() => {}
             Some(Mode::S) => {
                 self.store
@@ -275,7 +278,8 @@ impl Handler<'_> {
             None if self.level() > Isolation::ReadUncommitted => {
                 self.store.open_view(self.session);
             }
-            // What READ UNCOMMITTED reads does not depend on its view, what it may touch does.
+            // At READ UNCOMMITTED the view does not affect reads, but it determines which records
+            // the transaction may lock.
             None if self.store.session_flavor(self.session).checks_snapshot() => {
                 self.store.open_view(self.session);
             }
@@ -331,7 +335,7 @@ impl Handler<'_> {
         }
     }
 
-    /// A row of a table without its hidden columns.
+    /// Builds a stored row without the hidden columns.
     pub(crate) fn stored_row(&self, width: usize, key: Key, row: &Row) -> StoredRow<Key> {
         let values = if row.len() > width {
             row[..width].into()
@@ -345,7 +349,7 @@ impl Handler<'_> {
         }
     }
 
-    /// The newest version of a row, hidden columns included.
+    /// Returns the newest version of a row, including hidden columns.
     fn newest(&mut self, layout: &TableLayout, key: &Key) -> Option<Row> {
         self.store.newest_row(layout, key)
     }
@@ -367,7 +371,7 @@ fn is_unique_equality(
     }
 }
 
-/// Whether a condition is `a = 1 OR a IS NULL`.
+/// Returns whether a condition has the form `a = 1 OR a IS NULL`.
 fn is_value_or_null(bound: &ColumnPredicate) -> bool {
     let [one, other] = &bound.arms[..] else {
         return false;
@@ -377,7 +381,7 @@ fn is_value_or_null(bound: &ColumnPredicate) -> bool {
         || (is(one, KeyOp::IsNull) && is(other, KeyOp::Eq))
 }
 
-/// The conditions of a scan with their values.
+/// Returns the index conditions of a scan with their evaluated values.
 fn bounds(scan: &Scan<'_>) -> Vec<ColumnPredicate> {
     let conditions = scan.access.conditions.iter().zip(&scan.bounds);
     let bound = |(at, values): (&usize, &Vec<Value>)| {
@@ -429,7 +433,7 @@ impl Storage for Handler<'_> {
         }
         match choice {
             JournalEntry::Choice(choice) => Ok(choice),
-            other => panic!("the journal has {other:?} where a choice is asked for"),
+            other => panic!("expected a plan choice in the journal, found {other:?}"),
         }
     }
 
@@ -437,7 +441,7 @@ impl Storage for Handler<'_> {
         if let Some(entry) = self.journal.replay() {
             match entry {
                 JournalEntry::Opened(number) => return Ok(number),
-                other => panic!("the journal has {other:?} where a scan is opened"),
+                other => panic!("expected an opened scan in the journal, found {other:?}"),
             }
         }
         let number = self.open_live(scan)?;
@@ -460,7 +464,7 @@ impl Storage for Handler<'_> {
                 row: self.stored_row(width, key, &row),
                 tentative,
             })),
-            other => panic!("the journal has {other:?} where a row is asked for"),
+            other => panic!("expected a scanned row in the journal, found {other:?}"),
         }
     }
 
@@ -489,7 +493,7 @@ impl Storage for Handler<'_> {
             JournalEntry::Row(row) => {
                 Ok(row.map(|(key, row, _)| self.stored_row(width, key, &row)))
             }
-            other => panic!("the journal has {other:?} where a row is confirmed"),
+            other => panic!("expected a confirmed row in the journal, found {other:?}"),
         }
     }
 
@@ -505,7 +509,7 @@ impl Storage for Handler<'_> {
         upserts: &[Upsert],
     ) -> Result<InsertOutcome<Key>, Stop> {
         let layout = self.layout(table);
-        // The number that the row gets is drawn once, whatever becomes of the row.
+        // The row's `AUTO_INCREMENT` value is generated once, whether or not the insert succeeds.
         let complete = match self.journal.replay() {
             Some(entry) => entry,
             None => {
@@ -521,7 +525,7 @@ impl Storage for Handler<'_> {
             }
         };
         let JournalEntry::Inserted(_, number, Some((_, full))) = complete else {
-            panic!("the journal has {complete:?} where a row is completed")
+            panic!("expected a row with generated values in the journal, found {complete:?}")
         };
         let fires = or == Some(ConflictAction::Replace) && self.has_delete_triggers(table);
         let entry = match fires {
@@ -530,7 +534,7 @@ impl Storage for Handler<'_> {
         };
         let width = table.columns.len();
         let JournalEntry::Inserted(kind, count, row) = entry else {
-            panic!("the journal has {entry:?} where a row is inserted")
+            panic!("expected an inserted row in the journal, found {entry:?}")
         };
         self.journal.auto_increment.last_was_inserted = kind < 2;
         if number != 0 && kind < 2 && !std::mem::replace(&mut self.journal.has_generated_id, true) {
@@ -582,7 +586,7 @@ impl Storage for Handler<'_> {
                 }
                 Ok(row.map(|(key, row, _)| self.stored_row(width, key, &row)))
             }
-            other => panic!("the journal has {other:?} where a row is updated"),
+            other => panic!("expected an updated row in the journal, found {other:?}"),
         }
     }
 
@@ -603,7 +607,7 @@ impl Storage for Handler<'_> {
         };
         match entry {
             JournalEntry::Flag(done) => Ok(done),
-            other => panic!("the journal has {other:?} where a row is deleted"),
+            other => panic!("expected a delete in the journal, found {other:?}"),
         }
     }
 
@@ -621,7 +625,7 @@ impl Storage for Handler<'_> {
         let width = table.columns.len();
         match entry {
             JournalEntry::Row(row) => row.map(|(key, row, _)| self.stored_row(width, key, &row)),
-            other => panic!("the journal has {other:?} where a row is read again"),
+            other => panic!("expected a reread row in the journal, found {other:?}"),
         }
     }
 
@@ -651,7 +655,7 @@ impl Storage for Handler<'_> {
         };
         match entry {
             JournalEntry::Rows(rows) => Ok(rows),
-            other => panic!("the journal has {other:?} where a view is read"),
+            other => panic!("expected the rows of a view in the journal, found {other:?}"),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Inserting a row as a statement asks for it: automatic numbers, and what happens to rows in the way.
+//! Row-level `INSERT` and `REPLACE` for the handler: `AUTO_INCREMENT` values and the handling of
+//! duplicate keys.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use rowlock_sql_mysql_sqlite::plan::program::{Event, TriggerTiming};
 use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
 
 impl Handler<'_> {
-    /// A new row with its hidden columns, and its automatic number filled in.
+    /// Adds the hidden columns to a new row and fills in its `AUTO_INCREMENT` value.
     pub(crate) fn fill_generated_values(
         &mut self,
         layout: &TableLayout,
@@ -61,7 +62,7 @@ impl Handler<'_> {
         Ok((values.into(), number))
     }
 
-    /// Inserts a row, or gives what became of it before.
+    /// Inserts a row, or returns the journaled outcome during a replay.
     pub(crate) fn insert_journaled(
         &mut self,
         layout: &Rc<TableLayout>,
@@ -78,7 +79,8 @@ impl Handler<'_> {
         Ok(entry)
     }
 
-    /// `REPLACE` of a table whose triggers see the rows that it deletes, one after the other.
+    /// Executes `REPLACE` on a table with delete triggers, firing them for each conflicting row in
+    /// turn.
     pub(crate) fn replace_with_triggers(
         &mut self,
         table: &Arc<Table>,
@@ -115,7 +117,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Whether a table has triggers for rows that are deleted.
+    /// Returns whether a table has delete triggers.
     pub(crate) fn has_delete_triggers(&self, table: &Table) -> bool {
         let fires = |before| {
             let event = Event::Delete;
@@ -140,7 +142,7 @@ impl Handler<'_> {
         };
         loop {
             let mut progress = std::mem::take(&mut self.journal.progress);
-            // Deleting the row in the way may wait as well.
+            // Deleting the conflicting row can block too.
             let result = if let Some(at) = progress.replacing.take() {
                 Err(WriteError::Duplicate(at, Key([].into())))
             } else {
@@ -201,8 +203,8 @@ impl Handler<'_> {
         }
     }
 
-    /// Whether `REPLACE` changes the row in the way in place: no later unique index could have another
-    /// duplicate, and nothing hangs on the row's deletion.
+    /// Returns whether `REPLACE` updates the conflicting row in place: no later unique index can
+    /// have another duplicate, and nothing depends on the row's deletion.
     fn replaces_in_place(&self, layout: &TableLayout, at: usize) -> bool {
         let last = layout.indexes.iter().rposition(|index| index.unique);
         last == Some(at)
@@ -214,7 +216,7 @@ impl Handler<'_> {
                     .is_empty())
     }
 
-    /// `REPLACE` in place: the row in the way gets the new values.
+    /// Executes `REPLACE` by updating the conflicting row with the new values.
     fn replace_in_place(
         &mut self,
         layout: &Rc<TableLayout>,
@@ -257,7 +259,7 @@ impl Handler<'_> {
         ))
     }
 
-    /// `REPLACE`: deletes the row that has the same key in an index.
+    /// Deletes the row that conflicts in index `at`, for `REPLACE`.
     fn delete_conflicting_row(
         &mut self,
         layout: &Rc<TableLayout>,
@@ -283,7 +285,7 @@ impl Handler<'_> {
         }
     }
 
-    /// The row that has the same declared key in an index.
+    /// Returns the row that has the same declared key as `row` in index `at`.
     fn find_conflicting_row(
         &mut self,
         layout: &TableLayout,
@@ -296,7 +298,8 @@ impl Handler<'_> {
         let first = Key(search_key.clone().into());
         let records = self.store.records(index.id);
         let mut in_index = records.iter_from(&first);
-        // The row of a delete that waited is marked already, its record in this index may be not.
+        // If a delete had to wait, the row is already delete-marked, but its record in this index
+        // may not be.
         let found = in_index.find(|(key, record)| {
             key.starts_with(&search_key) && (at == 0 || !record.newest.deleted)
         });
@@ -306,7 +309,7 @@ impl Handler<'_> {
         Some((key, record.newest.row.clone()))
     }
 
-    /// The duplicate is read as `SELECT .. FOR UPDATE` by its unique key would.
+    /// Locks the conflicting row as `SELECT .. FOR UPDATE` on its unique key would.
     fn lock_conflicting_row(
         &mut self,
         layout: &TableLayout,

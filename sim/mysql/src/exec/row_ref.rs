@@ -1,6 +1,6 @@
-//! What MariaDB's sort takes for the place of a row: the columns of the clustered key as they stand in a record of
-//! the server, or the row number. The bytes are compared as they are, so not in the order of the index: whole
-//! numbers begin with their lowest byte, texts with their length.
+//! The row reference that MariaDB's sort uses to break ties: the clustered key columns in the
+//! server's record format, or the hidden row ID. References are compared bytewise, which differs
+//! from index order: integers are little-endian and strings start with their length.
 
 use rowlock_model::Value;
 
@@ -9,7 +9,7 @@ use crate::storage::layout::TableLayout;
 use rowlock_sql_mysql_sqlite::exec::storage::StoredRow;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
-/// The place of a row.
+/// Returns the row reference of a row.
 pub(crate) fn encode_row_ref(layout: &TableLayout, row: &StoredRow<Key>) -> Vec<u8> {
     let mut bytes = Vec::new();
     if layout.hidden_key {
@@ -39,7 +39,7 @@ pub(crate) fn encode_row_ref(layout: &TableLayout, row: &StoredRow<Key>) -> Vec<
             (Value::Time(at) | Value::Timestamp(at) | Value::TimestampTz(at), _) => {
                 bytes.extend((at ^ i64::MIN).to_be_bytes());
             }
-            // Equal for the sort: they stay in the order in which they were found.
+            // Other types compare equal, so these rows stay in scan order.
             _ => {}
         }
     }

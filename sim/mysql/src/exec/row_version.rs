@@ -1,5 +1,5 @@
-//! From a record to the row that a scan shows: looked up and locked, as it was committed, or as a read view
-//! sees it.
+//! Resolves an index record to the row version that a scan returns: the locked row from the
+//! clustered index, the last committed version, or the version visible to a read view.
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Value};
@@ -13,7 +13,7 @@ use crate::storage::scan::{AcquiredLock, Cursor, ScanPlan, ScanStop, ScannedRow,
 use crate::storage::store::Store;
 
 impl Store {
-    /// A semi-consistent read of a record that somebody has locked.
+    /// Performs a semi-consistent read of a record that another transaction has locked.
     pub(crate) fn read_semi_consistent(
         &mut self,
         plan: &ScanPlan,
@@ -35,7 +35,8 @@ impl Store {
         })
     }
 
-    /// The row of a secondary record that is locked.
+    /// Returns the row of a locked secondary index record, locking it in the clustered index unless
+    /// the index is covering.
     pub(crate) fn look_up_row(
         &mut self,
         session: SessionId,
@@ -89,7 +90,7 @@ impl Store {
                 return Ok(None);
             }
             Err(lock_error) => {
-                // A record that was waited for stays locked.
+                // A record that the scan waited for stays locked.
                 cursor.pause_taken = PauseTaken::Position;
                 return Err(lock_error.into());
             }
@@ -111,8 +112,8 @@ impl Store {
         }))
     }
 
-    /// Looks at one place without locking: the version that the read view sees, or the newest one
-    /// at READ UNCOMMITTED.
+    /// Visits one position without locking. Reads the version visible to the read view, or the
+    /// newest version at READ UNCOMMITTED.
     pub(crate) fn read_consistent(
         &mut self,
         session: SessionId,
@@ -122,7 +123,7 @@ impl Store {
     ) -> VisitOutcome {
         let index = plan.index_layout();
         let dirty = self.trx(session).level == Isolation::ReadUncommitted;
-        // What a read view sees does not change any more, once it is there.
+        // The data visible to an existing read view cannot change, so the read needs no footprint.
         let is_view_fixed = !dirty && self.trx(session).keeps_view;
         if dirty {
             rowlock_engine::uncommitted::mark_observed();
@@ -166,7 +167,7 @@ impl Store {
         let Some(version) = visible.filter(|v| !v.deleted) else {
             return VisitOutcome::Next;
         };
-        // A secondary record that belongs to another version of the row is passed over.
+        // Skip a secondary index record that belongs to a different version of the row.
         if !plan.is_clustered() && plan.layout.key(index, &version.row) != *key {
             return VisitOutcome::Next;
         }

@@ -1,7 +1,7 @@
-//! Telling which rows a scan looks for and reads.
+//! Traces the rows that a scan searches for and reads.
 //!
-//! A locking scan has no snapshot: of each place in its index it sees what is committed when it comes there. So
-//! it is told in stretches, one for each step in which it gets on.
+//! A locking scan has no snapshot: at each index position it sees the data that is committed when
+//! it arrives. It is therefore traced in segments, one for each step in which it advances.
 
 use std::rc::Rc;
 
@@ -21,7 +21,7 @@ use crate::storage::scan::{CursorPosition, ScanPlan};
 use crate::storage::store::Store;
 
 impl ScanState {
-    /// Whether it would still come to a row with these values.
+    /// Returns whether the scan has yet to reach a row with these values.
     fn has_ahead(&self, row: &Row) -> bool {
         let ScanState { plan, cursor, .. } = self;
         let key = plan.layout.key(plan.index_layout(), row);
@@ -48,13 +48,15 @@ impl ScanState {
         (is_ahead && has(range)) || later.iter().any(has)
     }
 
-    /// The version that a row stands for which it has given.
+    /// Returns the full row version behind a row that the scan returned.
     fn row_image(&self, row: &StoredRow<Key>) -> &Row {
         let returned = self.returned_rows.iter().rfind(|found| found.key == row.id);
-        &returned.expect("what is read was given").row
+        &returned
+            .expect("every row that was read was returned by the scan")
+            .row
     }
 
-    /// All that [`has_ahead`](Self::has_ahead) follows from.
+    /// Encodes all state that [`has_ahead`](Self::has_ahead) depends on.
     fn position(&self) -> String {
         let ScanState { plan, cursor, .. } = self;
         let parts: Vec<String> = self.merge_scans.iter().map(ScanState::position).collect();
@@ -74,7 +76,7 @@ impl ScanState {
 }
 
 impl Handler<'_> {
-    /// Tells what a scan has done since it was told of last.
+    /// Traces the progress of a scan since it was last traced.
     pub(crate) fn trace_scan(
         &mut self,
         number: usize,
@@ -89,7 +91,7 @@ impl Handler<'_> {
         let table = plan.layout.table.id.0;
         let mut conditions = vec![condition];
         if plan.lock.is_some() && !plan.lookup && !plan.is_clustered() {
-            // It has read entries of the index, and no version of their rows.
+            // The scan read only index entries, not versions of their rows.
             let (layout, index) = (Rc::clone(&plan.layout), plan.index);
             let key = move |row: &Row| layout.key(&layout.indexes[index], row);
             let keys: Vec<Key> = read.iter().map(|row| key(to.row_image(row))).collect();
@@ -136,7 +138,7 @@ impl Handler<'_> {
 }
 
 impl Store {
-    /// A scan passes over the row of a record of an index, because somebody has locked it.
+    /// Traces that a scan skipped the row of an index record because it is locked.
     pub(crate) fn trace_skipped(
         &mut self,
         session: SessionId,
@@ -163,7 +165,7 @@ impl Store {
         }
     }
 
-    /// The newest version of a row is about to be taken back.
+    /// Traces that the newest version of a row is about to be rolled back.
     pub(crate) fn trace_undone(
         &mut self,
         session: SessionId,

@@ -1,4 +1,4 @@
-//! Changing and deleting a row as a statement asks for it.
+//! Row-level `UPDATE` and `DELETE` for the handler, including `IGNORE`.
 
 use std::rc::Rc;
 
@@ -15,7 +15,8 @@ use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, StoredRow};
 
 impl Handler<'_> {
-    /// The automatic number of the row written last is what the client is told, if none was drawn.
+    /// Records the `AUTO_INCREMENT` value of the last written row. The client receives it as the
+    /// insert ID if no value was generated.
     pub(crate) fn record_auto_increment(&mut self, table: &Table, row: Option<&Row>) {
         if let (Some(column), Some(row)) = (table.auto_increment(), row) {
             self.journal.last_written_id = row[column].as_int();
@@ -32,7 +33,7 @@ impl Handler<'_> {
         let mut progress = std::mem::take(&mut self.journal.progress);
         let clustered = layout.clustered().id;
         let old = self.store.records(clustered).get(&row.id).map(|record| {
-            // Half done already: what it was is behind what it is.
+            // If the update was partly applied before a wait, the old row is the previous version.
             let version = if progress.written {
                 record.older.first().unwrap_or(&record.newest)
             } else {

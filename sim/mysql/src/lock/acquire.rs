@@ -1,4 +1,5 @@
-//! Asking for record locks.
+//! Acquisition of record and table locks, including the conversion of implicit locks to explicit
+//! ones.
 
 use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
@@ -11,41 +12,41 @@ use crate::storage::records::Record;
 use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
-/// What to do when a lock is not to be had at once.
+/// The action to take when a lock cannot be granted immediately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockWaitPolicy {
-    /// Wait for it.
+    /// Wait for the lock.
     Wait,
-    /// Give up with an error (`NOWAIT`).
+    /// Fail with an error (`NOWAIT`).
     Fail,
-    /// Give up (`SKIP LOCKED`, semi-consistent reads).
+    /// Skip the record (`SKIP LOCKED` and semi-consistent reads).
     Skip,
 }
 
-/// A request was granted.
+/// The way in which a lock request was satisfied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockGrant {
-    /// What the transaction held already is enough.
+    /// The transaction already held a sufficient lock.
     AlreadyHeld,
-    /// A lock was added: READ COMMITTED may give it back.
+    /// A new lock was added, which READ COMMITTED may release early.
     New,
 }
 
-/// A request was not granted.
+/// The reason why a lock request was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockError {
-    /// It is queued, and the transaction waits.
+    /// The request is queued and the transaction must wait.
     Wait,
-    /// The lock is not to be had, and the caller did not want to wait.
+    /// The lock is not available and the caller chose not to wait.
     Busy,
-    /// Waiting would have closed a cycle, and this transaction was chosen; it is rolled back.
+    /// Waiting would deadlock. This transaction was chosen as the victim and has been rolled back.
     Deadlock,
 }
 
 impl Store {
-    /// Locks a table for row locks of that mode.
+    /// Adds a table lock, usually the intention lock that precedes row locks.
     pub fn lock_table(&mut self, session: SessionId, table: TableId, mode: TableMode) {
-        // Nobody else sees a temporary table.
+        // A temporary table is private to its session.
         if self.layout(table).table.temporary {
             return;
         }
@@ -56,12 +57,15 @@ impl Store {
         }
     }
 
-    /// Asks for a lock on a place of an index. A record written by a transaction that is not over is
-    /// locked by that one first.
+    /// Requests a lock on an index position. If an active transaction wrote the record, its
+    /// implicit lock is made explicit first.
     ///
     /// # Errors
     /// See [`Refused`].
-    #[expect(clippy::too_many_arguments, reason = "a request is all of this")]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "a lock request needs all of these"
+    )]
     pub fn lock_record(
         &mut self,
         session: SessionId,
@@ -76,7 +80,7 @@ impl Store {
         if layout.table.temporary {
             return Ok(LockGrant::AlreadyHeld);
         }
-        // Also for who asks for the gap before it only.
+        // The conversion happens even if only the gap is requested.
         let own = self.flavor.own_record_becomes_explicit();
         self.make_explicit(session, layout, index, pos, own);
         if kind == LockKind::Record && self.holds_implicitly(session, index, pos) && !own {
@@ -122,8 +126,8 @@ impl Store {
         )
     }
 
-    /// Whether an insert before `pos` may go on: it waits for the gap locks of others. No lock is left
-    /// if it need not wait.
+    /// Checks whether an insert before `pos` may proceed, waiting for the gap locks of other
+    /// transactions. Leaves no lock if there is no conflict.
     ///
     /// # Errors
     /// See [`Refused`].
@@ -142,8 +146,8 @@ impl Store {
         Ok(())
     }
 
-    /// Locks a record that is about to be changed: implicitly, by changing it, unless somebody is in
-    /// the way.
+    /// Locks a record that is about to be modified. If there is no conflict, the modification
+    /// itself acts as an implicit lock.
     ///
     /// # Errors
     /// See [`Refused`].
@@ -172,15 +176,16 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the session's transaction wrote the record and thereby holds it.
+    /// Returns whether the session's transaction wrote the record and so holds an implicit lock on
+    /// it.
     fn holds_implicitly(&mut self, session: SessionId, index: &IndexLayout, pos: &Pos) -> bool {
         let Pos::Record(key) = pos else { return false };
         let record = self.record(index.id, key);
         record.is_some_and(|r| r.holder() == Some(session))
     }
 
-    /// The transaction that wrote the record, if it is not over, gets the lock that it implies; `own`:
-    /// also if it is the session's.
+    /// Converts the implicit lock of the record's active writer to an explicit one. The session's
+    /// own implicit lock is converted only if `own` is set.
     fn make_explicit(
         &mut self,
         session: SessionId,
@@ -199,7 +204,7 @@ impl Store {
         self.hold_explicitly(holder, layout.table.id, index, pos);
     }
 
-    /// Gives a transaction an exclusive lock on a record that it holds implicitly.
+    /// Gives `holder` an explicit exclusive lock on a record that it holds implicitly.
     pub(crate) fn hold_explicitly(
         &mut self,
         holder: SessionId,
@@ -214,7 +219,8 @@ impl Store {
         }
     }
 
-    /// Whether a request conflicts with somebody's lock, or with a request that came before.
+    /// Returns whether a request conflicts with another transaction's granted lock or earlier
+    /// request.
     fn has_lock_conflict(
         &mut self,
         session: SessionId,
@@ -236,7 +242,10 @@ impl Store {
         queue.iter().any(blocks)
     }
 
-    #[expect(clippy::too_many_arguments, reason = "a request is all of this")]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "a lock request needs all of these"
+    )]
     fn enqueue(
         &mut self,
         session: SessionId,
@@ -265,8 +274,8 @@ impl Store {
         Err(self.resolve_deadlocks(session))
     }
 
-    /// Adds a lock to the end of a queue.
-    #[expect(clippy::too_many_arguments, reason = "a lock is all of this")]
+    /// Appends a lock to the queue of a position.
+    #[expect(clippy::too_many_arguments, reason = "a lock needs all of these")]
     pub(crate) fn add_lock(
         &mut self,
         owner: SessionId,
@@ -277,7 +286,7 @@ impl Store {
         kind: LockKind,
         waiting: bool,
     ) {
-        // The end has a gap only; all that covers it is written as next-key.
+        // The supremum has only a gap, and any lock on it is recorded as a next-key lock.
         let kind = match kind {
             LockKind::Record | LockKind::Gap if pos.is_supremum() => LockKind::NextKey,
             kind => kind,
@@ -296,7 +305,7 @@ impl Store {
     }
 }
 
-/// Whether `waiting` waits for a lock that `session` holds on the same place.
+/// Returns whether `waiting` is blocked by a lock that `session` holds in the same queue.
 pub(super) fn waits_for(
     waiting: &RecordLock,
     session: SessionId,

@@ -1,4 +1,4 @@
-//! Cycles of waits, and who dies of them.
+//! Deadlock detection for record locks: the wait-for graph, cycle search and victim selection.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::storage::object::name;
 use crate::storage::store::Store;
 
 impl Store {
-    /// The transactions that a waiting transaction waits for, in the order of the queue.
+    /// Returns the transactions that block a waiting transaction, in queue order.
     pub fn row_blockers(&self, session: SessionId) -> Vec<SessionId> {
         let Some(wait) = self.trx(session).wait.as_ref().filter(|w| !w.granted) else {
             return Vec::new();
@@ -36,7 +36,8 @@ impl Store {
         blockers
     }
 
-    /// The edges that the wait view of MariaDB shows: later requests of a queue are in it as well.
+    /// Returns the blockers as the server's lock wait view reports them. MariaDB also includes
+    /// later requests in the queue.
     pub fn reported_blockers(&self, session: SessionId) -> Vec<SessionId> {
         if self.flavor.grant_order() == GrantOrder::ContentionAware {
             return self.row_blockers(session);
@@ -56,7 +57,7 @@ impl Store {
         owners.into_iter().collect()
     }
 
-    /// How many transactions wait for this one, directly or through others.
+    /// Returns the number of transactions that wait for this one, directly or transitively.
     pub(crate) fn transitive_waiter_count(&self, session: SessionId) -> usize {
         let mut seen = BTreeSet::from([session]);
         let mut todo = vec![session];
@@ -71,7 +72,7 @@ impl Store {
         seen.len() - 1
     }
 
-    /// Says that the step depends on who waits for whom in a queue.
+    /// Records in the footprint that the step depends on the whole wait-for graph of record locks.
     pub(crate) fn reads_row_waits(&mut self) {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::SESSIONS);
@@ -88,7 +89,8 @@ impl Store {
         }
     }
 
-    /// Says that the step depends on for whom a session waits, and those for whom it does.
+    /// Records in the footprint that the step depends on the part of the wait-for graph that is
+    /// reachable from `session`.
     fn reads_reachable_waits(&mut self, session: SessionId) {
         if !self.world.footprint.is_on() {
             return;
@@ -103,13 +105,14 @@ impl Store {
         }
     }
 
-    /// What a transaction weighs: its changes, and its lock structures, of which there is one for each
-    /// table, and one for each index and kind of record lock.
+    /// Returns the transaction weight used to pick a deadlock victim: modified rows plus lock
+    /// structures. There is one structure per table lock, and one per index and kind of record
+    /// lock.
     pub fn weight(&self, session: SessionId) -> usize {
         self.trx(session).rows_modified() + self.lock_struct_count(session)
     }
 
-    /// The lock structures of a transaction.
+    /// Returns the number of lock structures of a transaction.
     pub fn lock_struct_count(&self, session: SessionId) -> usize {
         let trx = self.trx(session);
         let mut kinds = BTreeSet::new();
@@ -123,7 +126,7 @@ impl Store {
         trx.tables.len() + kinds.len()
     }
 
-    /// A cycle through `session`: who waits for the next one, beginning with it.
+    /// Returns a wait-for cycle that starts at `session`, in which each session waits for the next.
     fn find_row_wait_cycle(&self, session: SessionId) -> Option<Vec<SessionId>> {
         let mut path = vec![session];
         let mut exhausted = BTreeSet::new();
@@ -157,7 +160,8 @@ impl Store {
         false
     }
 
-    /// Of the lightest, the one that closed the cycle; else the first or the last of the chain.
+    /// Picks the lightest transaction in the cycle. On a tie, prefers the one that closed the
+    /// cycle, and otherwise the first or last in the chain.
     fn choose_victim(&self, cycle: &[SessionId]) -> SessionId {
         let weights: Vec<usize> = cycle.iter().map(|s| self.weight(*s)).collect();
         let least = weights.iter().min().copied().unwrap_or(0);
@@ -172,8 +176,9 @@ impl Store {
         cycle[at.unwrap_or(0)]
     }
 
-    /// A transaction begins to wait: as long as that closes a cycle, somebody dies. Whoever waited goes on
-    /// from its last finished step, even if the victim's locks were all that was in the way.
+    /// Called when a transaction starts to wait. Rolls back victims until the wait closes no cycle.
+    /// A surviving requester always goes through the resume path, even if only the victim's locks
+    /// blocked it.
     pub(super) fn resolve_deadlocks(&mut self, session: SessionId) -> LockError {
         self.reads_reachable_waits(session);
         while self.globals().detects_deadlocks

@@ -1,9 +1,9 @@
-//! `FLUSH TABLES WITH READ LOCK`: nobody changes anything, and nobody commits changes, until `UNLOCK
-//! TABLES`.
+//! The global read lock of `FLUSH TABLES WITH READ LOCK`, which blocks writes and commits of writes
+//! until `UNLOCK TABLES`.
 //!
-//! It is two metadata locks, one that every change needs while it runs and one that every commit of changes
-//! needs. While nobody asks for the first, changes do not either: who is in the way then is found among
-//! the statements that wait.
+//! It consists of two metadata locks: one that every write needs while it runs, and one that every
+//! commit of writes needs. Writes skip the first lock as long as no session has requested it. When
+//! one does, its blockers are found among the waiting statements.
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult};
@@ -17,15 +17,15 @@ use crate::storage::journal::StatementJournal;
 use crate::storage::object::name;
 use crate::storage::store::Store;
 
-/// The lock that changes need.
+/// The lock that writes need.
 pub(crate) const GLOBAL: &str = "GLOBAL\0";
 
-/// The lock that commits of changes need.
+/// The lock that commits of writes need.
 const COMMIT: &str = "COMMIT\0";
 
 impl Store {
-    /// The sessions whose statements run and are in the way of a lock of the whole server. On MariaDB
-    /// those that only read are not.
+    /// Returns the sessions whose running statements block a global read lock. On MariaDB,
+    /// read-only statements do not.
     pub(crate) fn global_read_lock_blockers(&self, session: SessionId) -> Vec<SessionId> {
         let reads_count = !self.flavor.is_mariadb();
         let runs = |other: &SessionId| {
@@ -38,7 +38,7 @@ impl Store {
         self.sessions().filter(runs).collect()
     }
 
-    /// Whether a session waits for tables that are in use.
+    /// Returns a session that is waiting to flush tables that are in use.
     fn flush_waiter(&self) -> Option<SessionId> {
         self.sessions().find(|session| {
             let pending = self.session(*session).pending.as_ref();
@@ -48,7 +48,7 @@ impl Store {
 }
 
 impl MySql {
-    /// `FLUSH TABLES WITH READ LOCK`, from its begin or from where it waited.
+    /// Starts or resumes `FLUSH TABLES WITH READ LOCK`.
     pub(crate) fn acquire_global_read_lock(
         &mut self,
         session: SessionId,
@@ -67,7 +67,7 @@ impl MySql {
         Ok(QueryResult::tag("FLUSH"))
     }
 
-    /// Ends such a lock.
+    /// Releases the session's global read lock, if it has one.
     pub(crate) fn release_global_read_lock(&mut self, session: SessionId) {
         if self.store.has_read_lock(session, GLOBAL) {
             self.store.unlock_metadata(session, COMMIT, true);
@@ -75,7 +75,8 @@ impl MySql {
         }
     }
 
-    /// Changes may come at any time until the statement ends, or, if `explicit`, until `UNLOCK TABLES`.
+    /// Takes the global lock that permits writes until the statement ends or, if `explicit`, until
+    /// `UNLOCK TABLES`.
     pub(crate) fn acquire_global_write_intention(
         &mut self,
         session: SessionId,
@@ -88,7 +89,7 @@ impl MySql {
         self.acquire_mdl(session, GLOBAL, MdlMode::SharedWrite, explicit)
     }
 
-    /// Before a statement uses tables: one that changes them waits until nobody keeps it from that.
+    /// Called before a statement uses tables. A writing statement waits for any global read lock.
     pub(crate) fn begin_table_use(
         &mut self,
         session: SessionId,
@@ -113,7 +114,7 @@ impl MySql {
         Ok(())
     }
 
-    /// After a statement that used tables.
+    /// Called after a statement that used tables.
     pub(crate) fn end_table_use(&mut self, session: SessionId, journal: &mut StatementJournal) {
         let used = std::mem::take(&mut journal.reads_tables);
         let changed = std::mem::take(&mut journal.changes_tables);
@@ -128,7 +129,7 @@ impl MySql {
         }
     }
 
-    /// Before a transaction is committed that has changed something.
+    /// Called before a commit. A transaction that has written waits for any global read lock.
     pub(crate) fn begin_commit(&mut self, session: SessionId) -> Result<(), Interrupt> {
         if self.store.trx(session).undo.is_empty() || !self.store.is_mdl_requested(COMMIT) {
             return Ok(());

@@ -1,8 +1,8 @@
-//! Metadata locks: they keep the schema of a table still while transactions use it.
+//! Metadata locks (MDL), which prevent schema changes to a table while transactions use it.
 //!
-//! Who reads or changes rows holds a shared lock until its transaction ends; a change of the schema needs
-//! an exclusive one. A request that waits for an exclusive lock lets nobody pass (MySQL manual,
-//! "Metadata Locking").
+//! A transaction that reads or modifies rows holds a shared lock until it ends, and DDL needs an
+//! exclusive lock. A waiting exclusive request blocks later requests (MySQL manual, "Metadata
+//! Locking").
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -14,29 +14,29 @@ use crate::storage::object::name;
 use crate::storage::store::Store;
 use rowlock_engine::world::Digest;
 
-/// The modes of metadata locks.
+/// The mode of a metadata lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum MdlMode {
-    /// Looks whether the table is there.
+    /// For checking whether the table exists.
     Shared,
-    /// Reads rows.
+    /// For reading rows.
     SharedRead,
-    /// Changes rows, or reads them `FOR UPDATE`.
+    /// For modifying rows or reading them `FOR UPDATE`.
     SharedWrite,
-    /// `ALTER TABLE` before it changes anything: only one at a time.
+    /// For `ALTER TABLE` before it changes anything. Only one session can hold it.
     SharedUpgradable,
     /// `LOCK TABLES .. READ`.
     SharedReadOnly,
-    /// `ALTER TABLE` while it copies the table.
+    /// For `ALTER TABLE` while it copies the table.
     SharedNoWrite,
     /// `LOCK TABLES .. WRITE`.
     SharedNoReadWrite,
-    /// Changes the schema.
+    /// For changing the schema.
     Exclusive,
 }
 
 impl MdlMode {
-    /// As `performance_schema.metadata_locks` writes it.
+    /// Returns the name used in `performance_schema.metadata_locks`.
     pub fn name(self) -> &'static str {
         match self {
             MdlMode::Shared => "SHARED",
@@ -65,8 +65,8 @@ impl MdlMode {
         }
     }
 
-    /// Whether a request for a table lets one for `other` go first, whichever came first (source: the priority
-    /// matrix of `MDL_lock`).
+    /// Returns whether a request in this mode yields to a waiting request for `other`, regardless
+    /// of arrival order. Follows the priority matrix of `MDL_lock` in the server source.
     fn yields_to(self, other: MdlMode) -> bool {
         use MdlMode::{Exclusive, SharedNoReadWrite, SharedRead, SharedReadOnly, SharedWrite};
         match other {
@@ -78,7 +78,7 @@ impl MdlMode {
         }
     }
 
-    /// Whether holding `self` makes a request for `other` superfluous.
+    /// Returns whether holding `self` makes a request for `other` unnecessary.
     fn covers(self, other: MdlMode) -> bool {
         match self {
             MdlMode::SharedReadOnly | MdlMode::SharedUpgradable => {
@@ -89,61 +89,61 @@ impl MdlMode {
     }
 }
 
-/// A metadata lock, held or asked for.
+/// A granted or waiting metadata lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct MdlLock {
-    /// Whose.
+    /// The session that holds or requested the lock.
     pub owner: SessionId,
-    /// How strong.
+    /// The lock mode.
     pub mode: MdlMode,
-    /// Of `LOCK TABLES`: stays until `UNLOCK TABLES`.
+    /// Whether the lock lasts until `UNLOCK TABLES` instead of the end of the transaction.
     pub explicit: bool,
-    /// Not granted yet.
+    /// Whether the request is still waiting.
     pub waiting: bool,
 }
 
 impl MdlLock {
-    /// Whether a session has at least this mode by it.
+    /// Returns whether this lock grants `session` at least `mode`.
     fn grants(&self, session: SessionId, mode: MdlMode) -> bool {
         self.owner == session && !self.waiting && self.mode.covers(mode)
     }
 }
 
-/// The metadata locks of all tables, each in the order in which they were asked for.
+/// All metadata locks, with one queue per object in request order.
 #[derive(Clone, Debug, Default)]
 pub struct MdlTable {
     queues: BTreeMap<Arc<str>, Vec<MdlLock>>,
 }
 
-/// The name of a lock of something that is no table.
+/// Returns the lock name for an object other than a table.
 pub(crate) fn object_lock_name(kind: &str, name: &str) -> Arc<str> {
     format!("{kind}\0{name}").into()
 }
 
-/// What kind of thing a lock is of, and its name.
+/// Splits a lock name into the object kind and the object name.
 pub(crate) fn kind_and_name(lock: &str) -> (&str, &str) {
     lock.split_once('\0').unwrap_or(("TABLE", lock))
 }
 
-/// A metadata lock is not to be had at once.
+/// The reason why a metadata lock was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MdlError {
-    /// It is queued, and the session waits.
+    /// The request is queued and the session must wait.
     Wait,
-    /// The caller did not want to wait.
+    /// The lock is not available and the caller chose not to wait.
     Busy,
-    /// Waiting would have closed a cycle, and this session was chosen.
+    /// Waiting would deadlock, and this session was chosen as the victim.
     Deadlock,
 }
 
 impl MdlTable {
-    /// All locks with the names of their tables.
+    /// Returns all locks with the names of their objects.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &MdlLock)> {
         let queues = self.queues.iter();
         queues.flat_map(|(name, queue)| queue.iter().map(move |lock| (name, lock)))
     }
 
-    /// Adds everything to `digest`. In which order locks were granted does not matter.
+    /// Adds all locks to `digest`, ignoring the order of granted locks.
     pub fn digest(&self, digest: &mut Digest) {
         for (name, queue) in &self.queues {
             name.hash(digest);
@@ -158,7 +158,7 @@ impl MdlTable {
         }
     }
 
-    /// Who stands in the way of a request.
+    /// Returns the sessions that block the request at queue index `at`.
     fn blockers(&self, table: &str, at: usize) -> Vec<SessionId> {
         let Some(queue) = self.queues.get(table) else {
             return Vec::new();
@@ -167,7 +167,7 @@ impl MdlTable {
             return Vec::new();
         };
         if queue.iter().any(|own| own.grants(lock.owner, lock.mode)) {
-            // It has as much already, only not for as long.
+            // The session already holds this mode, only for a shorter duration.
             return Vec::new();
         }
         let mut blockers = Vec::new();
@@ -195,10 +195,11 @@ impl MdlTable {
 }
 
 impl Store {
-    /// Asks for a metadata lock.
+    /// Requests a metadata lock.
     ///
     /// # Errors
-    /// Somebody holds a lock against it: the session waits, will not wait, or closed a cycle.
+    /// Fails if another session blocks the request: this session then waits, declines to wait, or
+    /// is a deadlock victim.
     pub fn lock_metadata(
         &mut self,
         session: SessionId,
@@ -240,18 +241,18 @@ impl Store {
         self.resolve_metadata_deadlocks(session)
     }
 
-    /// Whether a session waits for a metadata lock.
+    /// Returns whether a session is waiting for a metadata lock.
     pub fn waits_for_metadata(&self, session: SessionId) -> bool {
         self.metadata().waiting_request(session).is_some()
     }
 
-    /// For which table a session waits, and how.
+    /// Returns the object and mode of the metadata lock that a session is waiting for.
     pub fn metadata_wait(&self, session: SessionId) -> Option<(Arc<str>, MdlMode)> {
         let (name, at) = self.metadata().waiting_request(session)?;
         Some((Arc::clone(name), self.metadata().queues[name][at].mode))
     }
 
-    /// The request that a session waits with is withdrawn.
+    /// Cancels the session's waiting metadata lock request.
     pub fn withdraw_metadata(&mut self, session: SessionId) {
         let Some((table, _)) = self.metadata().waiting_request(session) else {
             return;
@@ -265,7 +266,8 @@ impl Store {
         self.grant_metadata(&table);
     }
 
-    /// Gives back what a session holds: all, or what is not of `LOCK TABLES`.
+    /// Releases the session's metadata locks. Those from `LOCK TABLES` are kept unless
+    /// `explicit_too` is set.
     pub fn release_metadata(&mut self, session: SessionId, explicit_too: bool) {
         let should_release = |l: &MdlLock| l.owner == session && (explicit_too || !l.explicit);
         let queues = &self.metadata().queues;
@@ -285,8 +287,9 @@ impl Store {
         }
     }
 
-    /// Names in the footprint that a session takes or gives back a lock; `alone`: it does not commute with
-    /// those of others, as shared locks do.
+    /// Records in the footprint that a session acquires or releases a lock. `is_conflicting` means
+    /// that the operation does not commute with those of other sessions, unlike operations on
+    /// shared locks.
     fn record_mdl_access(&mut self, session: SessionId, table: &str, is_conflicting: bool) {
         let footprint = &mut self.world.footprint;
         if !footprint.is_on() {
@@ -300,7 +303,7 @@ impl Store {
         }
     }
 
-    /// Gives back the lock of one thing: the explicit one or the other.
+    /// Releases the session's explicit or transactional lock on one object.
     pub fn unlock_metadata(&mut self, session: SessionId, name: &str, explicit: bool) {
         let Some((name, _)) = self.metadata().queues.get_key_value(name) else {
             return;
@@ -313,7 +316,7 @@ impl Store {
         self.grant_metadata(&name);
     }
 
-    /// Gives back the locks of tables that are not there any more.
+    /// Releases the session's locks on tables that no longer exist.
     pub fn release_dropped_table_locks(&mut self, session: SessionId) {
         let schema = self.schema();
         let is_missing = |name: &str| {
@@ -333,13 +336,13 @@ impl Store {
         }
     }
 
-    /// Whether a session holds something exclusively.
+    /// Returns whether a session holds an exclusive lock on an object.
     pub fn has_exclusive_mdl(&self, session: SessionId, name: &str) -> bool {
         let mut queue = self.metadata().queues.get(name).into_iter().flatten();
         queue.any(|l| l.grants(session, MdlMode::Exclusive))
     }
 
-    /// Whether somebody has locked something or wants to.
+    /// Returns whether any session holds or has requested a lock on an object.
     pub fn is_mdl_requested(&mut self, name: &str) -> bool {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::metadata(name));
@@ -347,7 +350,8 @@ impl Store {
         self.metadata().queues.contains_key(name)
     }
 
-    /// Whether a session keeps others from changing something until it says otherwise.
+    /// Returns whether a session holds an explicit read lock on an object, which blocks writers
+    /// until it is released.
     pub fn has_read_lock(&self, session: SessionId, name: &str) -> bool {
         let queue = self.metadata().queues.get(name);
         let is_read = |l: &MdlLock| l.mode == MdlMode::SharedReadOnly && l.explicit && !l.waiting;
@@ -383,7 +387,7 @@ impl Store {
         }
     }
 
-    /// Whom a session waits for with a metadata lock or a user lock.
+    /// Returns the sessions that block `session` on a metadata lock or a user lock.
     pub fn mdl_blockers(&self, session: SessionId) -> Vec<SessionId> {
         if let Some((table, at)) = self.metadata().waiting_request(session) {
             return self.metadata().blockers(table, at);
@@ -391,7 +395,8 @@ impl Store {
         self.user_locks().blocker(session).into_iter().collect()
     }
 
-    /// A cycle of waits for metadata and user locks through `session`. Waits for rows are not looked at.
+    /// Returns a cycle of metadata and user lock waits through `session`. Row lock waits are
+    /// ignored.
     pub(crate) fn find_mdl_cycle(&self, session: SessionId) -> Option<Vec<SessionId>> {
         let mut path = vec![session];
         self.search_mdl_waits(session, &mut path).then_some(path)
@@ -417,8 +422,8 @@ impl Store {
         false
     }
 
-    /// Who changes rows dies before who waits for a user lock, and that before who changes the
-    /// schema.
+    /// Breaks metadata lock deadlocks. The preferred victim is a session running DML, then one
+    /// waiting for a user lock, then one running DDL.
     fn resolve_metadata_deadlocks(&mut self, session: SessionId) -> Result<(), MdlError> {
         self.world.footprint.read(name::WAITS);
         while let Some(cycle) = self.find_mdl_cycle(session) {
@@ -435,7 +440,7 @@ impl Store {
             }
             self.record_wakeup(victim);
             if self.user_locks().awaited_lock(victim).is_some() {
-                // It loses the lock that it waits for, and nothing else.
+                // The victim loses only the lock that it is waiting for.
                 self.cancel_user_wait(victim);
                 self.fail_user_wait(victim);
                 continue;

@@ -1,8 +1,8 @@
-//! Locks on index records: what is locked, in which modes, and what conflicts.
+//! InnoDB record and table locks: modes, kinds and conflict rules.
 //!
-//! A lock covers a record, the gap before it, or both (*next-key*). Gaps are locked to keep others
-//! from inserting: a request for a gap never waits, an insert waits for the gaps of others. The
-//! supremum pseudo-record has a gap only.
+//! A record lock covers a record, the gap before it, or both (a *next-key* lock). Gap locks exist
+//! only to block inserts: a gap lock request never waits, but an insert waits for the gap locks of
+//! other transactions. The supremum pseudo-record has only a gap.
 
 mod acquire;
 mod deadlock;
@@ -35,33 +35,35 @@ pub enum Mode {
     X,
 }
 
-/// What a record lock covers.
+/// The part of the index that a record lock covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum LockKind {
     /// The record and the gap before it.
     NextKey,
-    /// The record.
+    /// The record only.
     Record,
-    /// The gap before the record.
+    /// Only the gap before the record.
     Gap,
-    /// An insert into the gap before the record. Waits for gap locks; blocks nobody.
+    /// An insert intention lock on the gap before the record. It waits for gap locks and blocks
+    /// nothing.
     InsertIntention,
 }
 
-/// A lock on a record, held or asked for.
+/// A granted or waiting lock on a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RecordLock {
-    /// Whose.
+    /// The session that holds or requested the lock.
     pub owner: SessionId,
-    /// How strong.
+    /// The lock mode.
     pub mode: Mode,
-    /// What it covers.
+    /// Whether the lock covers the record, the gap or both.
     pub kind: LockKind,
-    /// Not granted yet.
+    /// Whether the request is still waiting.
     pub waiting: bool,
 }
 
-/// Whether a request has to wait for a lock of somebody else on the same record.
+/// Returns whether a request must wait for another transaction's lock on the same record.
+/// Corresponds to InnoDB's `lock_rec_has_to_wait`.
 pub fn must_wait(mode: Mode, kind: LockKind, supremum: bool, other: &RecordLock) -> bool {
     if mode == Mode::S && other.mode == Mode::S {
         return false;
@@ -77,7 +79,7 @@ pub fn must_wait(mode: Mode, kind: LockKind, supremum: bool, other: &RecordLock)
 }
 
 impl RecordLock {
-    /// Whether this granted lock makes a request superfluous.
+    /// Returns whether this lock is granted and already satisfies the request.
     pub(super) fn covers(&self, mode: Mode, kind: LockKind, supremum: bool) -> bool {
         !self.waiting
             && self.kind != LockKind::InsertIntention
@@ -86,7 +88,7 @@ impl RecordLock {
     }
 }
 
-/// The record locks of one index: for each place, in the order in which they were asked for.
+/// The record locks of one index, with one queue per position in request order.
 #[derive(Clone, Debug)]
 pub struct RecordLocks {
     /// The index.
@@ -95,7 +97,7 @@ pub struct RecordLocks {
 }
 
 impl RecordLocks {
-    /// No locks.
+    /// Creates an empty lock table for an index.
     pub fn new(index: IndexId) -> RecordLocks {
         RecordLocks {
             index,
@@ -103,12 +105,12 @@ impl RecordLocks {
         }
     }
 
-    /// The locks on a place.
+    /// Returns the lock queue of a position.
     pub fn queue(&self, pos: &Pos) -> &[RecordLock] {
         self.queues.get(pos).map_or(&[], |queue| &queue[..])
     }
 
-    /// Adds everything to `digest`.
+    /// Adds all locks to `digest`.
     pub fn digest(&self, digest: &mut Digest) {
         digest.word(u64::from(self.index.0));
         for (pos, queue) in &self.queues {
@@ -119,14 +121,14 @@ impl RecordLocks {
     }
 }
 
-/// The modes of locks on whole tables.
+/// The mode of a table lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum TableMode {
-    /// Somebody locks rows in shared mode.
+    /// Intention shared (`IS`): the transaction takes shared row locks.
     IntentionShared,
-    /// Somebody locks rows exclusively.
+    /// Intention exclusive (`IX`): the transaction takes exclusive row locks.
     IntentionExclusive,
-    /// Somebody draws automatic numbers for a statement whose number of rows is not known.
+    /// Held while generating `AUTO_INCREMENT` values for a statement with an unknown row count.
     AutoInc,
     /// `LOCK TABLES .. READ`.
     Shared,
@@ -135,7 +137,7 @@ pub enum TableMode {
 }
 
 impl TableMode {
-    /// Whether who holds this need not ask for `other`.
+    /// Returns whether holding this mode makes a request for `other` unnecessary.
     pub fn covers(self, other: TableMode) -> bool {
         use TableMode as T;
         self == other
@@ -149,7 +151,7 @@ impl TableMode {
             )
     }
 
-    /// As the server writes it.
+    /// Returns the server's name for the mode.
     pub fn name(self) -> &'static str {
         match self {
             TableMode::IntentionShared => "IS",
@@ -161,16 +163,16 @@ impl TableMode {
     }
 }
 
-/// For which row a transaction waits.
+/// The record lock that a transaction is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RowWait {
     /// The table.
     pub table: TableId,
     /// The index.
     pub index: IndexId,
-    /// The place.
+    /// The position in the index.
     pub pos: Pos,
-    /// It need not wait any more.
+    /// Whether the wait is over.
     pub granted: bool,
 }
 
@@ -178,10 +180,12 @@ pub struct RowWait {
 mod tests {
     use super::*;
 
-    /// The table of `README.md`: requests by row, held locks by column.
+    /// Parses the conflict matrix in `README.md`. Rows are requests and columns are held locks.
     fn table() -> Vec<Vec<bool>> {
         let text = include_str!("../../README.md");
-        let from = text.find("| request \\ held").expect("the table is there");
+        let from = text
+            .find("| request \\ held")
+            .expect("the README contains the conflict matrix");
         let lines = text[from..]
             .lines()
             .take_while(|line| line.starts_with('|'));

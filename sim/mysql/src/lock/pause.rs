@@ -1,17 +1,18 @@
-//! Row granularity: a statement gives way between two record locks.
+//! Row granularity: preemption points between the record locks of one statement.
 //!
-//! A server takes the record locks of one statement one after the other, and others run between them. In
-//! row granularity the statement stops there, as if it waited, and goes on when it is told to. It does so
+//! A real server takes the record locks of a statement one at a time, and other sessions run in
+//! between. With row granularity, the statement pauses there as if it were waiting, until the
+//! explorer continues it. It pauses:
 //!
-//! * before each place that a locking scan looks at and whose lock its transaction does not hold yet, the
-//!   place behind the last record included (at READ COMMITTED nothing is locked there, but what others
-//!   inserted meanwhile is found),
-//! * between the record of a secondary index and its row in the clustered index,
-//! * before each row that is inserted.
+//! * before each position that a locking scan visits and its transaction has not locked yet,
+//!   including the position after the last record (READ COMMITTED locks nothing there, but finds
+//!   rows that others inserted during the pause),
+//! * between a secondary index record and its row in the clustered index,
+//! * before each row that it inserts.
 //!
-//! The scan stands *behind* what it looked at last: a record that is inserted between that and the place
-//! before which it pauses comes next. What follows from a row's lock (waiting for it, its records in other
-//! indexes, duplicates, foreign keys) is not divided further.
+//! A paused scan is positioned *after* the last record that it visited, so a record inserted
+//! between there and the pause position comes next. The work that follows a row's lock (waiting for
+//! it, other index records, duplicate and foreign key checks) is not subdivided.
 
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
@@ -27,28 +28,29 @@ use crate::storage::scan::{Cursor, CursorPosition, ScanPlan, ScanStop};
 use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 
-/// Past which pause a scan was let, until it has looked at what comes behind.
+/// The pause that a scan has already taken at its current position. It is reset once the scan moves
+/// on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum PauseTaken {
-    /// None: it pauses before the next place.
+    /// None: the scan pauses before the next position.
     #[default]
     Nothing,
-    /// That before the place at which it looks.
+    /// The pause before the current position.
     Position,
-    /// That before the row of the secondary record at which it looks as well.
+    /// Also the pause before the row of the current secondary index record.
     Row,
 }
 
 impl Store {
-    /// Whether statements pause before record locks.
+    /// Sets whether statements pause before record locks.
     pub(crate) fn set_pauses(&mut self, pauses: bool) {
         self.pauses = pauses;
     }
 
-    /// Stops a locking scan before the place that it would look at next, once.
+    /// Pauses a locking scan once before its next position.
     ///
     /// # Errors
-    /// [`ScanStop::Paused`]: it pauses. The next call goes on.
+    /// Returns [`ScanStop::Paused`] if the scan pauses. The next call continues.
     pub(crate) fn pause_before_position(
         &mut self,
         session: SessionId,
@@ -68,13 +70,13 @@ impl Store {
                 (Pos::Record(key), KeyRange::Exact(parts)) => key.starts_with(parts),
                 (Pos::Record(_), _) => true,
             };
-        // Who waited for a place stands on it.
+        // A scan that waited for a position is already on it.
         let waited = matches!(cursor.at, CursorPosition::On(_));
         let nothing = !takes_lock && cursor.first;
         if waited || nothing || self.holds_record_lock(session, index, pos, mode) {
             return Ok(());
         }
-        // That nothing lies before it has decided where the scan pauses.
+        // The pause position depends on there being no record before it.
         self.reads_newest(index.id, pos);
         cursor.pause_taken = PauseTaken::Position;
         Err(ScanStop::Paused(self.position_name(
@@ -84,10 +86,10 @@ impl Store {
         )))
     }
 
-    /// Stops a locking scan between a secondary record and its row, once.
+    /// Pauses a locking scan once between a secondary index record and its row.
     ///
     /// # Errors
-    /// [`ScanStop::Paused`]: it pauses. The next call goes on.
+    /// Returns [`ScanStop::Paused`] if the scan pauses. The next call continues.
     pub(crate) fn pause_before_row(
         &mut self,
         session: SessionId,
@@ -111,7 +113,7 @@ impl Store {
         )))
     }
 
-    /// Whether a transaction has a lock on a record already, explicit or by having written it.
+    /// Returns whether the transaction already holds an explicit or implicit lock on a record.
     fn holds_record_lock(
         &mut self,
         session: SessionId,
@@ -133,7 +135,7 @@ impl Store {
         wrote || self.locks(index.id, pos).iter().any(holds)
     }
 
-    /// A place of an index, for a person: `job.PRIMARY (2)`.
+    /// Formats an index position for display, such as `job.PRIMARY (2)`.
     fn position_name(&self, layout: &TableLayout, index: &IndexLayout, pos: &Pos) -> String {
         let (table, name) = (&layout.table.name, &index.name);
         let data = match pos {
@@ -145,10 +147,10 @@ impl Store {
 }
 
 impl Handler<'_> {
-    /// Stops the statement before it inserts a row, once.
+    /// Pauses the statement once before it inserts a row.
     ///
     /// # Errors
-    /// [`Stop::Wait`]: it pauses. The next run goes on from here.
+    /// Returns [`Stop::Wait`] if the statement pauses. The next pass continues from here.
     pub(crate) fn pause_before_insert(
         &mut self,
         layout: &TableLayout,

@@ -1,4 +1,5 @@
-//! Who is about to go on: sessions that waited and have what they waited for, or an error.
+//! Determines which waiting sessions are ready to resume, because their lock was granted or their
+//! wait failed.
 
 use rowlock_model::schedule::SessionId;
 
@@ -7,7 +8,7 @@ use crate::storage::object::name;
 use crate::storage::store::Store;
 
 impl Store {
-    /// Whether what a session waits for is to be had now.
+    /// Returns whether a waiting session can resume now.
     pub(crate) fn is_ready(&self, session: SessionId) -> bool {
         let Some(pending) = &self.session(session).pending else {
             return false;
@@ -29,20 +30,20 @@ impl Store {
         }
     }
 
-    /// Whether the timer of a session's wait goes off.
+    /// Returns whether the deadline of a session's wait has passed.
     pub(crate) fn is_deadline_passed(&self, session: SessionId) -> bool {
         let now = self.now_unrecorded();
         let pending = self.session(session).pending.as_ref();
         pending.is_some_and(|pending| pending.deadline_micros.is_some_and(|until| until <= now))
     }
 
-    /// Somebody has given a session that waits what it waits for, or has ended its wait.
+    /// Records in the footprint that a waiting session was granted its lock or had its wait ended.
     pub(crate) fn record_wakeup(&mut self, session: SessionId) {
         self.world.footprint.write(name::READY);
         self.world.footprint.write(name::session(session));
     }
 
-    /// A session that may have waited goes on, or ends.
+    /// Records in the footprint that a session resumes or ends, which may allow more purging.
     pub(crate) fn record_resume(&mut self, session: SessionId) {
         self.world.footprint.write(name::READY);
         self.world.footprint.read(name::session(session));

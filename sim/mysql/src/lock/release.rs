@@ -1,4 +1,5 @@
-//! Giving locks back: who is granted next, and what gap locks become of records that go or come.
+//! Lock release, granting of waiting requests, and gap lock inheritance when records are inserted
+//! or removed.
 
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
@@ -13,7 +14,8 @@ use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 impl Store {
-    /// Gives back all record and table locks of a transaction, in the reverse order of their first.
+    /// Releases all record and table locks of a transaction, visiting positions in the reverse of
+    /// the order in which they were first locked.
     pub fn release_locks(&mut self, session: SessionId) {
         let trx = self.trx_mut(session);
         trx.tables.clear();
@@ -27,7 +29,7 @@ impl Store {
         }
     }
 
-    /// Gives back one granted lock (READ COMMITTED: the row does not match).
+    /// Releases one granted lock, as READ COMMITTED does for a row that does not match.
     pub fn release_one(
         &mut self,
         session: SessionId,
@@ -46,7 +48,7 @@ impl Store {
         self.grant(index, pos);
     }
 
-    /// The transaction does not wait any more: its request is withdrawn.
+    /// Cancels the transaction's waiting lock request.
     pub fn withdraw_wait(&mut self, session: SessionId) {
         let Some(wait) = self.trx_mut(session).wait.take() else {
             return;
@@ -69,7 +71,7 @@ impl Store {
         }
     }
 
-    /// Grants what can be granted on a place after something was given back.
+    /// Grants every waiting request on a position that is no longer blocked.
     pub(crate) fn grant(&mut self, index: IndexId, pos: &Pos) {
         while let Some(at) = self.next_grant(index, pos) {
             let lock = &mut self.queue_mut(index, pos)[at];
@@ -88,7 +90,7 @@ impl Store {
         }
     }
 
-    /// The waiting request on a place that is granted next.
+    /// Returns the queue index of the next waiting request to grant on a position.
     fn next_grant(&mut self, index: IndexId, pos: &Pos) -> Option<usize> {
         let grant_order = self.flavor.grant_order();
         let passes = self.flavor.upgrade_passes_waiters();
@@ -118,7 +120,8 @@ impl Store {
         candidates.into_iter().find(|at| free(*at))
     }
 
-    /// A record was put in before `successor`: who has the gap locked has both halves locked.
+    /// Handles the insertion of a record before `successor`: a lock on the old gap now covers both
+    /// halves.
     pub fn split_gap(&mut self, table: TableId, index: &IndexLayout, new: &Pos, successor: &Pos) {
         let end = successor.is_supremum();
         let inherited = self.locks(index.id, successor).to_vec();
@@ -131,8 +134,8 @@ impl Store {
         }
     }
 
-    /// A record is taken out: what was locked of it is locked of the gap, now before `successor`. Who
-    /// waits for it waits no more.
+    /// Handles the removal of a record: its locks become gap locks on `successor`, and transactions
+    /// that waited for it are woken.
     pub fn merge_gap(
         &mut self,
         table: TableId,
@@ -143,7 +146,7 @@ impl Store {
     ) {
         let locks = self.locks(index.id, old).to_vec();
         for lock in &locks {
-            // At READ COMMITTED only the locks of duplicate checks are inherited.
+            // At READ COMMITTED, only locks from duplicate checks are inherited.
             self.world.footprint.read(name::held_locks(lock.owner));
             let trx = self.trx(lock.owner);
             let duplicate_check_mode = if trx.handles_duplicates {
@@ -172,7 +175,7 @@ impl Store {
     }
 
     fn inherit(&mut self, table: TableId, index: &IndexLayout, pos: &Pos, lock: &RecordLock) {
-        // Only the same lock is not added twice: a stronger one does not count.
+        // Skip only an identical lock. A stronger one does not prevent inheritance.
         let kind = if pos.is_supremum() {
             LockKind::NextKey
         } else {

@@ -1,4 +1,4 @@
-//! Record and table locks as the server lists them.
+//! Formats record and table locks as the server lists them.
 
 use std::fmt::Write as _;
 
@@ -10,27 +10,27 @@ use crate::storage::key::Pos;
 use crate::storage::layout::{IndexLayout, TableLayout};
 use crate::storage::store::Store;
 
-/// A lock as `performance_schema.data_locks` lists it.
+/// A lock as listed in `performance_schema.data_locks`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedLock {
-    /// Whose.
+    /// The session that holds or requested the lock.
     pub owner: SessionId,
-    /// The table.
+    /// The table name.
     pub table: String,
-    /// The index; `None` for a lock on the table.
+    /// The index name, or `None` for a table lock.
     pub index: Option<String>,
-    /// `X,REC_NOT_GAP` and the like.
+    /// The lock mode, such as `X,REC_NOT_GAP`.
     pub mode: String,
-    /// What is locked: `20, 20`, `supremum pseudo-record`.
+    /// The locked record, such as `20, 20` or `supremum pseudo-record`.
     pub data: Option<String>,
-    /// It is not granted yet.
+    /// Whether the request is still waiting.
     pub waiting: bool,
-    /// The record is marked as deleted.
+    /// Whether the record is delete-marked.
     pub deleted: bool,
 }
 
 impl ListedLock {
-    /// The lock in MySQL's notation: `l.PRIMARY X,REC_NOT_GAP {20}`.
+    /// Formats the lock in MySQL's notation, such as `l.PRIMARY X,REC_NOT_GAP {20}`.
     pub fn notation(&self, shows_delete_marks: bool) -> String {
         let mut text = self.table.clone();
         if let Some(index) = &self.index {
@@ -50,7 +50,7 @@ impl ListedLock {
     }
 }
 
-/// A record lock's mode in MySQL's notation. The place behind the last record has a gap only.
+/// Formats the mode of a record lock in MySQL's notation. The supremum has only a gap.
 pub fn mode_name(lock: &RecordLock, is_supremum: bool) -> String {
     let mode = match lock.mode {
         Mode::S => "S",
@@ -67,7 +67,8 @@ pub fn mode_name(lock: &RecordLock, is_supremum: bool) -> String {
 }
 
 impl Store {
-    /// All explicit locks of a session: its tables, then its records by index and place.
+    /// Returns all explicit locks of a session: table locks first, then record locks by index and
+    /// position.
     pub fn listed_locks(&self, session: SessionId) -> Vec<ListedLock> {
         let trx = self.trx(session);
         let mut list = Vec::new();
@@ -125,7 +126,7 @@ impl Store {
         } else {
             row.to_vec()
         };
-        // The last column of a table without a key is its row number.
+        // In a table without a key, the last column is the hidden row ID.
         let hidden = layout.hidden_key.then_some(layout.table.columns.len());
         let columns = index
             .columns
@@ -163,7 +164,7 @@ impl Store {
                 hex
             }
             Value::Timestamp(_) | Value::TimestampTz(_) | Value::Date(_) | Value::Time(_) => {
-                // The server shows the bytes in which it stores a point in time.
+                // The server prints the stored bytes of a temporal value.
                 crate::storage::time::stored_time(value)
             }
             other => format!("{other:?}"),

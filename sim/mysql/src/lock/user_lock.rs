@@ -1,4 +1,5 @@
-//! The locks of `GET_LOCK`: named, counted, of a session and not of a transaction.
+//! User-level locks (`GET_LOCK`): named, reentrant, and owned by a session instead of a
+//! transaction.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -18,40 +19,40 @@ struct UserLock {
     waiting: Vec<SessionId>,
 }
 
-/// All user locks that somebody holds.
+/// All user locks that are currently held.
 #[derive(Clone, Debug, Default)]
 pub struct UserLocks {
     locks: BTreeMap<Arc<str>, UserLock>,
 }
 
-/// A user lock is not to be had at once.
+/// The reason why a user lock was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UserLockError {
-    /// The session waits.
+    /// The session must wait.
     Wait,
-    /// Waiting would have closed a cycle.
+    /// Waiting would deadlock.
     Deadlock,
 }
 
 impl UserLocks {
-    /// Adds everything to `digest`.
+    /// Adds all locks to `digest`.
     pub fn digest(&self, digest: &mut Digest) {
         self.locks.hash(digest);
     }
 
-    /// For whom a session waits.
+    /// Returns the holder of the lock that a session is waiting for.
     pub fn blocker(&self, session: SessionId) -> Option<SessionId> {
         let waits = |lock: &&UserLock| lock.waiting.contains(&session);
         self.locks.values().find(waits).map(|lock| lock.holder)
     }
 
-    /// The lock that a session waits for.
+    /// Returns the name of the lock that a session is waiting for.
     pub fn awaited_lock(&self, session: SessionId) -> Option<&Arc<str>> {
         let waits = |(_, lock): &(&Arc<str>, &UserLock)| lock.waiting.contains(&session);
         self.locks.iter().find(waits).map(|(name, _)| name)
     }
 
-    /// All locks: name, who, how often, and whether it is granted.
+    /// Returns each holder and waiter as lock name, session and whether the lock is granted.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, SessionId, bool)> {
         self.locks.iter().flat_map(|(name, lock)| {
             let waiting = lock.waiting.iter().map(move |s| (name, *s, false));
@@ -61,10 +62,10 @@ impl UserLocks {
 }
 
 impl Store {
-    /// Takes a user lock, or one more time.
+    /// Acquires a user lock, or increments its count if the session already holds it.
     ///
     /// # Errors
-    /// See [`UserRefused`]; after a wait that was granted, the lock is held.
+    /// See [`UserRefused`]. After a successful wait, the session holds the lock.
     pub fn acquire_user_lock(
         &mut self,
         session: SessionId,
@@ -96,13 +97,14 @@ impl Store {
         Err(UserLockError::Wait)
     }
 
-    /// Who holds a user lock.
+    /// Returns the holder of a user lock.
     pub fn user_lock_holder(&mut self, lock: &str) -> Option<SessionId> {
         self.world.footprint.read(name::user_lock(lock));
         self.user_locks().locks.get(lock).map(|held| held.holder)
     }
 
-    /// Gives a user lock back, once. `None`: nobody holds it; `false`: somebody else does.
+    /// Releases a user lock once. Returns `None` if the lock is not held, and `Some(false)` if
+    /// another session holds it.
     pub fn release_user_lock(&mut self, session: SessionId, lock: &str) -> Option<bool> {
         let holder = self.user_lock_holder(lock)?;
         if holder != session {
@@ -118,7 +120,8 @@ impl Store {
         Some(true)
     }
 
-    /// Gives all user locks of a session back; how many, counted as often as they were taken.
+    /// Releases all user locks of a session and returns their number, counting repeated
+    /// acquisitions.
     pub fn release_user_locks(&mut self, session: SessionId) -> u32 {
         let locks = &self.user_locks().locks;
         let mine = locks.iter().filter(|(_, l)| l.holder == session);
@@ -146,14 +149,14 @@ impl Store {
         self.record_wakeup(next);
     }
 
-    /// A session waited for a user lock in vain: that would have closed a cycle.
+    /// Marks the session's user lock wait as failed by deadlock.
     pub(crate) fn fail_user_wait(&mut self, session: SessionId) {
         if let Some(pending) = &mut self.session_mut(session).pending {
             Rc::make_mut(pending).journal.innermost().user_deadlock = true;
         }
     }
 
-    /// A session does not wait for a user lock any more.
+    /// Cancels the session's wait for a user lock.
     pub fn cancel_user_wait(&mut self, session: SessionId) {
         if let Some(lock) = self.user_locks().awaited_lock(session).cloned() {
             self.world.footprint.write(name::user_lock(&lock));

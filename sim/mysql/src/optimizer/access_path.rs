@@ -1,15 +1,16 @@
-//! Which index a table is read through, and which part of it.
+//! Access path selection: chooses the index and the key ranges through which each table is read.
 //!
-//! The choice decides what is locked, so it has to be the server's. The servers weigh costs; for tables
-//! as small as those of a test their choices follow these rules, which `EXPLAIN` confirms:
+//! The access path determines which records are locked, so it must match the server's choice. The
+//! servers compare costs; for tables as small as those in a test, their choices follow these rules,
+//! which `EXPLAIN` confirms:
 //!
-//! 1. an equality on a whole unique index, else
-//! 2. the part of an index that equalities or a range bound with the fewest rows, else
-//! 3. for a query, the shortest secondary index that has all columns that are read, else
-//! 4. the whole clustered index.
+//! 1. an equality on all columns of a unique index, else
+//! 2. the index whose equality or range predicates match the fewest rows, else
+//! 3. for a query, the shortest covering secondary index, else
+//! 4. a full scan of the clustered index.
 //!
-//! Hints restrict the candidates. If rows are wanted in an order, the direction of the scan follows it
-//! where the index has that order, and a scan of the whole table takes the index that has it.
+//! Index hints restrict the candidates. With `ORDER BY`, the scan direction follows the requested
+//! order if the index provides it, and a full scan uses the index that provides it.
 
 use std::convert::Infallible;
 use std::hash::Hash;
@@ -28,25 +29,25 @@ use rowlock_sql_mysql_sqlite::plan::query::{
     From, HintKind, Join, KeyOp, RangeEntry, RangeKind, SortBy, SortKey,
 };
 
-/// A way to read a table.
+/// A candidate access path for a table.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
-    /// The index, by its position in the shape.
+    /// The position of the index in the table layout.
     pub(crate) index: usize,
     conditions: Vec<usize>,
-    /// How many leading columns are equal to something.
+    /// The number of leading index columns with an equality predicate.
     equalities: usize,
-    /// One row at most.
+    /// Whether the path returns at most one row.
     unique: bool,
-    /// By equalities only (`ref`).
+    /// Whether the path uses only equalities (`ref` access).
     by_equality: bool,
-    /// How many rows the index has in that part.
+    /// The number of index records in the scanned ranges.
     pub(crate) rows: usize,
-    /// What the way costs, if all its values are known.
+    /// The estimated cost, if all key values are known at planning time.
     cost: Option<u64>,
 }
 
-/// What kind of access a candidate is, for the order of joins.
+/// The access type of a table, which determines the join order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum AccessType {
     Constant,
@@ -57,7 +58,8 @@ enum AccessType {
     Scan,
 }
 
-/// Decides how a source is read; with the tables whose numbers of rows have decided it.
+/// Chooses the join order and access paths for a source. Also returns the tables whose row counts
+/// influenced the choice.
 pub fn choose(store: &Store, plan: &SourcePlan<'_>) -> (AccessPlan, Vec<TableId>) {
     let contents = planner_input_digest(store, plan);
     let Ok(chosen) = plan.source.path_cache.get_or_choose(plan, contents, || {
@@ -68,8 +70,8 @@ pub fn choose(store: &Store, plan: &SourcePlan<'_>) -> (AccessPlan, Vec<TableId>
     chosen
 }
 
-/// Stands for all that a choice sees of the database: the schema, and the keys in the indexes of the
-/// source's tables with whether they are deleted. An update of other columns changes none of it.
+/// Hashes all database state that planning depends on: the schema, and the index keys of the
+/// source's tables with their delete marks. Updating other columns does not change the hash.
 fn planner_input_digest(store: &Store, plan: &SourcePlan<'_>) -> u128 {
     let mut digest = Digest::new(0x6368_6f73);
     digest.word(store.schema().stamp);
@@ -83,7 +85,7 @@ fn planner_input_digest(store: &Store, plan: &SourcePlan<'_>) -> u128 {
                 digest.word(u64::from(record.newest.deleted));
                 key.hash(&mut digest);
             }
-            // No record begins like this.
+            // Terminator: no record's encoding starts with this word.
             digest.word(2);
         }
     }
@@ -99,13 +101,14 @@ fn choose_uncached(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<Table
     let mut sorted = plan.order.is_empty();
     while order.len() < range.len() {
         let ready = (0..range.len()).filter(|i| !order.contains(i) && after[*i] & !bound == 0);
-        // The loops of an outer join follow each other: one that is begun is finished first.
+        // The tables of an outer join are contiguous in the join order, so finish a started join
+        // first.
         let is_begun = |join: &&u64| **join & bound != 0 && **join & !bound != 0;
         let begun = outer_joins.iter().find(is_begun);
         let ready = ready.filter(|i| begun.is_none_or(|join| join & (1 << i) != 0));
         let options = ready.map(|i| (access_type(store, plan, i, bound), i));
         let Some((_, next)) = options.min() else {
-            // Cannot happen: the left side of a join never depends on its right side.
+            // Unreachable: the left side of a join never depends on its right side.
             order.extend(
                 (0..range.len())
                     .filter(|i| !order.contains(i))
@@ -115,7 +118,8 @@ fn choose_uncached(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<Table
         };
         let first = order.iter().all(|i| is_constant(store, plan, *i));
         if let RangeKind::Table(_) = range[next].kind {
-            // A nested loop keeps the order of its outermost table; tables of one row do not count.
+            // A nested loop join preserves the order of its outermost table, ignoring single-row
+            // tables.
             let constant = is_constant(store, plan, next);
             let wants_order = first && !sorted && !constant;
             let (path, in_order) = table_access(store, plan, next, bound, wants_order, counted);
@@ -138,7 +142,8 @@ fn is_constant(store: &Store, plan: &SourcePlan<'_>, entry: usize) -> bool {
     access_type(store, plan, entry, 0) == AccessType::Constant
 }
 
-/// For each entry the entries that must be joined before it; and the entries of each outer join, innermost first.
+/// Returns the bit set of entries that must be joined before each entry, and the bit set of entries
+/// in each outer join, innermost first.
 fn prerequisites(plan: &SourcePlan<'_>) -> (Vec<u64>, Vec<u64>) {
     let mut after: Vec<u64> = plan
         .source
@@ -150,7 +155,7 @@ fn prerequisites(plan: &SourcePlan<'_>) -> (Vec<u64>, Vec<u64>) {
     if let Some(from) = &plan.source.from {
         collect_join_dependencies(from, 0, &mut after, &mut outer_joins);
     }
-    // What one entry needs from outside of its outer join, all of that join need.
+    // If one entry depends on a table outside its outer join, every entry of that join does.
     for join in &outer_joins {
         let entries = (0..after.len()).filter(|i| join & (1 << i) != 0);
         let needs = entries.clone().fold(0, |all, i| all | after[i]) & !join;
@@ -214,7 +219,8 @@ fn access_type(store: &Store, plan: &SourcePlan<'_>, entry: usize, bound: u64) -
     }
 }
 
-/// The indexes that hints leave, by their positions in the shape, and whether one is forced.
+/// Returns the layout positions of the indexes that the hints allow, and whether `FORCE INDEX` is
+/// present.
 fn allowed_indexes(layout: &TableLayout, entry: &RangeEntry) -> (Vec<usize>, bool) {
     let position = |declared: &usize| {
         let of = |i: &IndexLayout| i.declared == Some(*declared);
@@ -238,7 +244,7 @@ fn allowed_indexes(layout: &TableLayout, entry: &RangeEntry) -> (Vec<usize>, boo
     (left, forced)
 }
 
-/// The indexes that conditions bound.
+/// Returns a candidate access path for each index that the predicates restrict.
 pub(crate) fn candidates(
     store: &Store,
     layout: &TableLayout,
@@ -266,7 +272,7 @@ pub(crate) fn candidates(
                 .filter(|b| b.column == *column && is_range_bound(b));
             let before = conditions.len();
             conditions.extend(ends.clone().map(|b| b.condition));
-            // Behind a list of values the next column bounds as well.
+            // After an `IN` list, the next index column can restrict the range too.
             if conditions.len() == before || !ends.clone().any(|b| b.op == KeyOp::In) {
                 break;
             }
@@ -279,7 +285,8 @@ pub(crate) fn candidates(
                     bounds.iter().any(|b| equal(&b))
                 })
         };
-        // A secondary index whose columns are fixed together with those of the clustered key has one row as well.
+        // A secondary index also yields a single row if its columns and those of the clustered key
+        // are all fixed.
         let unique = (of.unique && fixes(&of.columns[..of.declared_columns]))
             || (reads && index != 0 && !layout.hidden_key && fixes(&of.columns));
         if conditions.is_empty() {
@@ -340,7 +347,7 @@ fn is_range_bound(bound: &ColumnPredicate) -> bool {
     }
 }
 
-/// How many rows are expected, at least one for each range, and how many ranges there are.
+/// Returns the estimated row count (at least one per range) and the number of ranges.
 fn estimate_rows(
     store: &Store,
     layout: &TableLayout,
@@ -356,14 +363,14 @@ fn estimate_rows(
     (ranges.iter().map(rows_of).sum(), ranges.len())
 }
 
-/// How many records of an index are not deleted.
+/// Returns the number of index records that are not delete-marked.
 fn live_record_count(store: &Store, index: IndexId) -> usize {
     let records = store.records(index).iter();
     records.filter(|(_, record)| !record.newest.deleted).count()
 }
 
-/// Whether the best of these ways is the best however many rows there are: there is none, or it is one row by
-/// a whole unique key.
+/// Returns whether the best of these paths is independent of row counts: either there is no path,
+/// or it is a single-row lookup on a full unique key.
 fn is_independent_of_row_counts(paths: &[Candidate], reads: bool) -> bool {
     match paths {
         [] => true,
@@ -374,7 +381,8 @@ fn is_independent_of_row_counts(paths: &[Candidate], reads: bool) -> bool {
     }
 }
 
-/// How one table is read, and whether its rows come in the wanted order.
+/// Chooses the access path for one table, and returns whether it yields rows in the requested
+/// order.
 fn table_access(
     store: &Store,
     plan: &SourcePlan<'_>,
@@ -403,7 +411,8 @@ fn table_access(
     let whole = cost::table_scan_cost(server, all as u64, plan.limit);
     let is_worthwhile =
         |c: &&Candidate| forced || (reads && c.unique) || c.cost.is_none_or(|c| c < whole);
-    // Of several indexes that find as many rows the shorter one is read faster, where that is reckoned.
+    // Among indexes that match equally many rows, the shorter one is cheaper on servers that take
+    // index width into account.
     let width = |c: &Candidate| {
         let index = &layout.indexes[c.index];
         let counts = match server {
@@ -416,7 +425,7 @@ fn table_access(
     let best = paths.iter().filter(is_worthwhile).min_by_key(|c| {
         let tie_breaker = (width(c), c.index);
         let order = (c.rows, c.index != 0, c.equalities == 0, tie_breaker);
-        // Of several unique keys that are fixed, a query reads the row by the first one.
+        // If several unique keys are fixed, a query uses the first one.
         match c.unique && (reads || c.cost.is_none()) {
             true if c.cost.is_some() => (false, None, (0, false, false, (0, c.index))),
             unique => (!unique, c.cost, order),
@@ -432,14 +441,14 @@ fn table_access(
         scan_direction(entry, &layout.indexes[index], equalities, fixed, plan.order)
     };
     let ordered_scan = |index: &&usize| wants_order && in_order(**index, 0).is_some();
-    // MySQL: whether an index is read from end to end in its order, until there are enough rows.
+    // MySQL: whether to scan an index in order until enough rows are found.
     let mysql_orders = |index: usize, path: Option<&Candidate>| {
         let of = &layout.indexes[index];
         let repeated = 1_000 * all / distinct_key_count(store, of).max(1);
         let (read, matching) = match path {
             None if index == 0 || covers(index) => return true,
             None => (250, all),
-            // A little more than a page.
+            // Slightly more than the cost of one page.
             Some(path) if path.by_equality && covers(path.index) => (251, path.rows),
             Some(path) if path.by_equality => (250 * path.rows as u64, path.rows),
             Some(path) => (path.cost.unwrap_or(u64::MAX), path.rows),
@@ -488,14 +497,14 @@ fn table_access(
         let pushed = bounds.iter().filter(|b| {
             layout.indexes[path.index].columns.contains(&b.column) && b.values.is_some()
         });
-        // All records of an index that has all columns: it is read from end to end.
+        // Consider a full scan of a covering index instead.
         if let Some(index) = shortest_covering(layout, range, &allowed)
             && reads
             && !path.unique
         {
             let scan = cost::covering_scan_cost(server, index == 0, all as u64);
             let whole = wants_order.then(|| in_order(index, 0)).flatten();
-            // With `FORCE INDEX` MySQL does not look how many rows are in a range that is no equality.
+            // With `FORCE INDEX`, MySQL does not count the rows in a range other than an equality.
             let guesses = forced && server == Server::MySql97 && plan.order.is_empty();
             let cost = match guesses && is_range(&bounds, &path.conditions) {
                 true => path.cost.map(|cost| cost.min(360)),
@@ -530,15 +539,15 @@ fn table_access(
         };
         return (access, order.is_some() || path.unique);
     }
-    // The whole table: through the index that has the order if few rows are wanted or it is the clustered
-    // one, else through one that has all columns.
+    // Full scan: use the index that provides the order if few rows are requested or it is the
+    // clustered index. Otherwise use a covering index.
     if wants_order {
         for index in &allowed {
             let order = in_order(*index, 0);
             let few = plan.limit.is_some_and(|limit| limit <= 1)
                 || (plan.limit.is_some() && store.flavor.sorts_by_index_for_any_limit());
             let is_worthwhile = match server {
-                // A change reads an index for its order only up to a limit.
+                // `UPDATE` and `DELETE` use an index for ordering only if they have a `LIMIT`.
                 _ if forced => reads || plan.limit.is_some(),
                 Server::MySql97 => mysql_orders(*index, best),
                 _ => *index == 0 || covers(*index) || few,
@@ -556,7 +565,7 @@ fn table_access(
             }
         }
     }
-    // What MariaDB is going to sort it reads from the table.
+    // MariaDB reads from the table itself when it will sort the rows.
     let sorts = wants_order && store.flavor.is_mariadb();
     let covering = shortest_covering(layout, range, &allowed);
     let index = covering.filter(|_| reads && !sorts).unwrap_or(0);
@@ -571,7 +580,7 @@ fn table_access(
     (access, false)
 }
 
-/// Whether an order is one by columns that an index has from the clustered key.
+/// Returns whether the sort order uses columns that the index inherits from the clustered key.
 fn sorts_by_clustered_key(index: &IndexLayout, order: &[SortKey]) -> bool {
     order.iter().any(|key| {
         let SortBy::Expr(Expr::Column { column, .. }) = &key.by else {
@@ -581,7 +590,7 @@ fn sorts_by_clustered_key(index: &IndexLayout, order: &[SortKey]) -> bool {
     })
 }
 
-/// How many different keys an index has, as far as it was declared.
+/// Returns the number of distinct keys in an index, counting only its declared columns.
 fn distinct_key_count(store: &Store, index: &IndexLayout) -> usize {
     let records = store.records(index.id).iter();
     let mut keys: Vec<_> = records
@@ -592,20 +601,21 @@ fn distinct_key_count(store: &Store, index: &IndexLayout) -> usize {
     keys.len()
 }
 
-/// The index to read from end to end that has all columns that are read: a secondary one if there is any.
+/// Returns the covering index to use for a full scan, preferring a secondary index.
 fn shortest_covering(layout: &TableLayout, entry: &RangeEntry, allowed: &[usize]) -> Option<usize> {
     let covers = |i: &usize| is_covered(layout, &layout.indexes[*i], entry);
     let covering = allowed.iter().copied().filter(covers);
     covering.min_by_key(|i| (*i == 0, layout.indexes[*i].columns.len(), *i))
 }
 
-/// Whether the conditions of a way are one range with an open end.
+/// Returns whether all of the given conditions are inequalities (`<`, `<=`, `>`, `>=`).
 fn is_range(bounds: &[ColumnPredicate], conditions: &[usize]) -> bool {
     let mut of = bounds.iter().filter(|b| conditions.contains(&b.condition));
     of.all(|b| matches!(b.op, KeyOp::Lt | KeyOp::Le | KeyOp::Gt | KeyOp::Ge))
 }
 
-/// Whether the conditions of a way make one range: only then an index's order holds beyond the column.
+/// Returns whether the conditions of a path form a single range. Only then does the index order
+/// hold beyond the range column.
 fn is_single_range(layout: &TableLayout, path: &Candidate, bounds: &[ColumnPredicate]) -> bool {
     let index = &layout.indexes[path.index];
     let in_list = |b: &&ColumnPredicate| {
@@ -613,19 +623,19 @@ fn is_single_range(layout: &TableLayout, path: &Candidate, bounds: &[ColumnPredi
             && path.conditions.contains(&b.condition)
             && index.columns.get(path.equalities) == Some(&b.column)
     };
-    // Values of a list are read in order: fine for the order of that very column.
+    // The values of an `IN` list are read in order, which satisfies an ordering on that column.
     !bounds.iter().any(|b| in_list(&b)) || path.equalities == 0
 }
 
-/// Whether an index has all columns of an entry that are read.
+/// Returns whether the index contains every column that the statement reads from `entry`.
 pub(crate) fn is_covered(layout: &TableLayout, index: &IndexLayout, entry: &RangeEntry) -> bool {
     let _ = layout;
     let has = |column: usize| index.has_full_column(column);
     (0..64).all(|bit| entry.used_columns & 1 << bit == 0 || (bit < 63 && has(bit)))
 }
 
-/// Whether an index gives rows in the wanted order behind so many columns that are equal to something:
-/// `Some(true)` backwards.
+/// Returns `Some` if the index yields rows in the requested order when its first `equalities`
+/// columns are fixed. `Some(true)` means that it must be scanned backward.
 fn scan_direction(
     entry: usize,
     index: &IndexLayout,
@@ -654,7 +664,8 @@ fn scan_direction(
         if fixed(column) {
             continue;
         }
-        // After all key columns, rows are unique: only keys of what is joined to them matter.
+        // Rows are unique once all key columns are used, so only sort keys on joined tables still
+        // matter.
         let Some((at, next)) = columns.next() else {
             let is_alone = order.iter().all(|key| key.reads_only(entry));
             return is_alone.then_some(reverse.unwrap_or(false));

@@ -1,29 +1,29 @@
-//! What it costs to read a small table in one way or another, as the servers' optimisers reckon.
+//! Cost estimates for access paths on small tables, approximating each server's optimizer.
 //!
-//! The figures are thousandths of the unit of each server. They were found by asking `EXPLAIN` for tables of 3 to
-//! 12 rows: from which number of rows on is another way taken? The servers add pages and rows up. What matters
-//! here is which of two ways is cheaper.
+//! Costs are in thousandths of the server's own cost unit. They were calibrated with `EXPLAIN` on
+//! tables of 3 to 12 rows, by finding the row count at which the plan changes. The servers sum page
+//! and row costs; only the relative order of two paths matters here.
 
 use crate::flavor::Server;
 
-/// One way to read a part of a table.
+/// The properties of an index access path that determine its cost.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IndexPath {
-    /// Through the clustered index.
+    /// Whether the path uses the clustered index.
     pub(crate) clustered: bool,
-    /// Each range is one key of a unique index.
+    /// Whether each range is a single key of a unique index.
     pub(crate) points: bool,
-    /// Through an index that has all columns that are read.
+    /// Whether the index is covering.
     pub(crate) covering: bool,
-    /// A query by equalities only (`ref`).
+    /// Whether this is a query that uses only equalities (`ref` access).
     pub(crate) by_equality: bool,
-    /// How many rows are expected, at least one for each range.
+    /// The estimated row count, at least one per range.
     pub(crate) rows: u64,
-    /// How many ranges are read.
+    /// The number of ranges.
     pub(crate) ranges: u64,
 }
 
-/// What a way costs.
+/// Returns the cost of an index access path.
 pub(crate) fn index_path_cost(server: Server, path: IndexPath) -> u64 {
     let IndexPath { rows, ranges, .. } = path;
     let extra_ranges = ranges.saturating_sub(1);
@@ -45,7 +45,7 @@ pub(crate) fn index_path_cost(server: Server, path: IndexPath) -> u64 {
         }
         Server::MariaDb1011 => {
             let pages = match (path.by_equality, path.clustered, path.covering) {
-                // A page and a little more for each key.
+                // Each key costs slightly more than one page.
                 (_, true, _) if path.points => return 1_011 + 1_200 * rows + 100 * extra_ranges,
                 (_, true, _) if ranges == 1 => return 1_010 + 200 * rows,
                 (_, false, true) => return 910 + 200 * rows,
@@ -64,7 +64,8 @@ pub(crate) fn index_path_cost(server: Server, path: IndexPath) -> u64 {
     }
 }
 
-/// What reading the whole table costs. With a limit MariaDB 10.11 reckons more, to use an index.
+/// Returns the cost of a full table scan. With a `LIMIT`, MariaDB 10.11 inflates it to favor an
+/// index.
 pub(crate) fn table_scan_cost(server: Server, rows: u64, limit: Option<u64>) -> u64 {
     match server {
         Server::MariaDb1011 if limit.is_some_and(|limit| limit < rows) => 2_000 + 1_000 * rows,
@@ -74,7 +75,7 @@ pub(crate) fn table_scan_cost(server: Server, rows: u64, limit: Option<u64>) -> 
     }
 }
 
-/// What reading a whole index costs that has all columns that are read. MariaDB 11.8 prefers any range.
+/// Returns the cost of a full scan of a covering index. MariaDB 11.8 always prefers a range scan.
 pub(crate) fn covering_scan_cost(server: Server, clustered: bool, rows: u64) -> u64 {
     match server {
         Server::MySql97 if clustered => 300 + 100 * rows,
@@ -84,7 +85,8 @@ pub(crate) fn covering_scan_cost(server: Server, clustered: bool, rows: u64) -> 
     }
 }
 
-/// What it costs to read an index in its order until `wanted` rows were found, if `matching` of `all` rows match.
+/// Returns the cost of scanning an index in order until `limit` rows are found, if `matching` out
+/// of `all` rows match.
 pub(crate) fn ordered_scan_cost(server: Server, limit: u64, matching: u64, all: u64) -> u64 {
     let page = match server {
         Server::MySql97 | Server::MariaDb118 => 250,
@@ -93,8 +95,8 @@ pub(crate) fn ordered_scan_cost(server: Server, limit: u64, matching: u64, all: 
     page * limit * all.max(1) / matching.max(1)
 }
 
-/// What it costs to find rows through several indexes and to read them then, in a unit of its own: for each index
-/// whether it is the clustered one and how many rows it finds.
+/// Returns the cost of an index merge union, including fetching the rows, in a separate unit. For
+/// each index, `parts` gives whether it is clustered and how many rows it matches.
 fn index_merge_cost(server: Server, parts: &[(bool, u64)]) -> u64 {
     let all: u64 = parts.iter().map(|(_, rows)| rows).sum();
     let part = |(clustered, rows): &(bool, u64)| match server {
@@ -112,8 +114,8 @@ fn index_merge_cost(server: Server, parts: &[(bool, u64)]) -> u64 {
     parts + reading
 }
 
-/// Whether rows are found through several indexes: that is cheaper than the whole table, or than a whole index that
-/// has all columns, and finds fewer rows than there are.
+/// Returns whether the server chooses an index merge: it must match fewer rows than the table has
+/// and be cheaper than a full scan of the table or of a covering index.
 pub(crate) fn prefers_index_merge(
     server: Server,
     parts: &[(bool, u64)],
@@ -131,8 +133,9 @@ pub(crate) fn prefers_index_merge(
     parts.iter().map(|(_, rows)| rows).sum::<u64>() < all && index_merge_cost(server, parts) < whole
 }
 
-/// Whether MySQL reads an index in its order for the sake of a limit, instead of sorting: `read` is what the rows cost
-/// that are to be sorted, `matching` of `all`; `repeated` is how many rows have the same key, in thousandths.
+/// Returns whether MySQL scans an index in order to satisfy a `LIMIT` instead of sorting. `read` is
+/// the cost of reading the rows to sort, which are `matching` out of `all`. `repeated` is the
+/// number of rows per key, in thousandths.
 pub(crate) fn mysql_reads_in_order(
     read: u64,
     limit: u64,
@@ -145,6 +148,6 @@ pub(crate) fn mysql_reads_in_order(
     } else {
         limit * all / matching.max(1)
     };
-    // A sequence of equal keys touches no more pages than the table has.
+    // A run of equal keys touches no more pages than the table has.
     250 * 1_000 * entries < read.saturating_mul(repeated)
 }

@@ -1,8 +1,8 @@
-//! Conditions that exclude each other.
+//! Detection of `WHERE` clauses that no row can satisfy ("Impossible WHERE" in `EXPLAIN`).
 //!
-//! The servers find out before they touch a table that nothing can match: a column equal to two values, `NULL`
-//! in a column that takes none, a range of an indexed column with its ends the wrong way round. Then nothing
-//! is locked, not even the table.
+//! The servers detect some contradictions before accessing a table: a column equal to two different
+//! values, `NULL` in a `NOT NULL` column, or an empty range on an indexed column. In that case they
+//! take no locks, not even on the table.
 
 use super::range::{ColumnPredicate, key_field_for};
 use super::sargable::is_index_compatible;
@@ -12,7 +12,7 @@ use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::exec::storage::SourcePlan;
 use rowlock_sql_mysql_sqlite::plan::query::{KeyOp, RangeEntry, RangeKind};
 
-/// Whether no row can pass the conditions of `WHERE` with constants.
+/// Returns whether the `WHERE` predicates with constant operands are contradictory.
 pub(crate) fn is_impossible(store: &Store, plan: &SourcePlan<'_>) -> bool {
     let mut range = plan.source.range.iter().enumerate();
     range.any(|(number, entry)| {
@@ -27,7 +27,7 @@ pub(crate) fn is_impossible(store: &Store, plan: &SourcePlan<'_>) -> bool {
     })
 }
 
-/// The conditions on columns of an entry whose values are known.
+/// Returns the column predicates of an entry whose values are known at planning time.
 fn constant_bounds(
     plan: &SourcePlan<'_>,
     number: usize,
@@ -61,7 +61,7 @@ fn constant_bounds(
     bounds
 }
 
-/// Whether the conditions leave no value for a column.
+/// Returns whether the predicates exclude every value of a column.
 fn excludes_all_values(layout: &TableLayout, bounds: &[ColumnPredicate], column: usize) -> bool {
     let collation = layout.table.columns[column].collation;
     let part = |bound: &ColumnPredicate| {
@@ -85,7 +85,7 @@ fn excludes_all_values(layout: &TableLayout, bounds: &[ColumnPredicate], column:
     if of.iter().any(|b| null(b) && b.op != KeyOp::In) {
         return true;
     }
-    // The values that equalities leave.
+    // Test the values that the equalities allow.
     let equal = of.iter().find(|b| b.op == KeyOp::Eq);
     let listed = of.iter().find(|b| b.op == KeyOp::In && indexed);
     if let Some(of_values) = equal.or(listed) {
@@ -111,7 +111,7 @@ fn excludes_all_values(layout: &TableLayout, bounds: &[ColumnPredicate], column:
     })
 }
 
-/// Whether a value passes a condition.
+/// Returns whether a value satisfies a predicate.
 pub(crate) fn satisfies(
     layout: &TableLayout,
     bound: &ColumnPredicate,

@@ -1,7 +1,9 @@
-//! Rows that are found through several indexes, each for some arms of an `OR` (`index_merge` in `EXPLAIN`).
+//! Index merge access (`index_merge` in `EXPLAIN`), which finds the rows for the branches of an
+//! `OR` through different indexes.
 //!
-//! Each index is read to the end of its ranges and gives keys of rows; then the rows are read in the order of the
-//! clustered index, each once. So entries and gaps of all of these indexes are locked, and the rows alone.
+//! Each index is scanned to the end of its ranges to collect row keys. The rows are then read once
+//! each, in clustered index order. This locks records and gaps in all of these indexes, but only
+//! the records of the rows themselves.
 
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
@@ -18,7 +20,7 @@ use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, Purpose, Scan, SourcePlan, Stop};
 use rowlock_sql_mysql_sqlite::plan::query::{ArmCondition, KeyCondition, KeyOp, RangeKind};
 
-/// The way through several indexes to the rows of an entry, if the server takes it.
+/// Returns the index merge access path for an entry, if the server would choose it.
 pub(crate) fn index_merge_access(
     store: &Store,
     plan: &SourcePlan<'_>,
@@ -66,7 +68,7 @@ pub(crate) fn index_merge_access(
     unions.find_map(of_condition)
 }
 
-/// The comparisons of an arm, with their values.
+/// Returns the comparisons of one `OR` branch with their values.
 fn arm_bounds(condition: usize, arm: &[ArmCondition], values: &[Value]) -> Vec<ColumnPredicate> {
     let bound = |part: &ArmCondition| ColumnPredicate {
         condition,
@@ -79,7 +81,7 @@ fn arm_bounds(condition: usize, arm: &[ArmCondition], values: &[Value]) -> Vec<C
 }
 
 impl Handler<'_> {
-    /// The scans of the indexes through which the rows of a scan are found.
+    /// Builds the index scans that make up an index merge.
     pub(crate) fn index_merge_scans(&mut self, scan: &Scan<'_>) -> Result<Vec<ScanState>, Stop> {
         let mut parts = Vec::new();
         let [at] = scan.access.conditions[..] else {
@@ -103,10 +105,11 @@ impl Handler<'_> {
 }
 
 impl Store {
-    /// Reads the parts of a scan to their ends; then its ranges are the rows that they have found.
+    /// Runs the index scans of an index merge to completion, then sets the scan's ranges to the row
+    /// keys found.
     ///
     /// # Errors
-    /// As [`scan_next`](Store::scan_next): called again, it goes on where it waited.
+    /// Same as [`scan_next`](Store::scan_next). Calling it again resumes where it waited.
     pub(crate) fn collect_merged_keys(
         &mut self,
         session: SessionId,

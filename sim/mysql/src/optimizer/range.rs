@@ -1,4 +1,4 @@
-//! Parts of an index: ranges of its keys, made from conditions, and conditions as tests of keys.
+//! Builds index key ranges from predicates, and evaluates predicates against index keys.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,24 +13,25 @@ use rowlock_sql_mysql_sqlite::plan::query::KeyOp;
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 use rowlock_sql_mysql_sqlite::value::{as_datetime, as_float, parse_numeric_prefix};
 
-/// A part of an index.
+/// A range of index records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum KeyRange {
     /// All records.
     All,
-    /// Records whose keys begin with these fields.
+    /// Records whose keys start with these fields.
     Exact(Vec<KeyField>),
-    /// Records between two prefixes of keys; `true` includes those that begin with the prefix.
+    /// Records between two key prefixes. A flag of `true` includes the keys that start with that
+    /// prefix.
     Between {
-        /// The lower end.
+        /// The lower bound.
         low: Option<(Vec<KeyField>, bool)>,
-        /// The upper end.
+        /// The upper bound.
         high: Option<(Vec<KeyField>, bool)>,
     },
 }
 
 impl KeyRange {
-    /// Whether a key lies behind the range, in its direction.
+    /// Returns whether a key lies past the end of the range in the scan direction.
     pub(crate) fn is_past(&self, key: &Key, reverse: bool) -> bool {
         let bound = match self {
             KeyRange::All => return false,
@@ -53,7 +54,7 @@ impl KeyRange {
         }
     }
 
-    /// The lower end.
+    /// Returns the lower bound.
     pub(crate) fn low(&self) -> Option<(&[KeyField], bool)> {
         match self {
             KeyRange::All => None,
@@ -62,7 +63,7 @@ impl KeyRange {
         }
     }
 
-    /// The upper end.
+    /// Returns the upper bound.
     pub(crate) fn high(&self) -> Option<(&[KeyField], bool)> {
         match self {
             KeyRange::All => None,
@@ -73,7 +74,7 @@ impl KeyRange {
 }
 
 impl KeyRange {
-    /// Whether a key lies in the range.
+    /// Returns whether a key lies in the range.
     pub fn contains(&self, key: &Key) -> bool {
         if let KeyRange::Exact(parts) = self {
             return key.starts_with(parts);
@@ -89,23 +90,25 @@ impl KeyRange {
     }
 }
 
-/// A condition on a column with the values of its operands, if they are known.
+/// A predicate on a column, with its operand values if they are known.
 #[derive(Clone, Debug)]
 pub struct ColumnPredicate {
-    /// Its place among the entry's conditions.
+    /// The position of the predicate among the entry's conditions.
     pub condition: usize,
     /// The column.
     pub column: usize,
-    /// How it is compared.
+    /// The comparison operator.
     pub op: KeyOp,
-    /// What with.
+    /// The operand values.
     pub values: Option<Vec<Value>>,
-    /// Of [`KeyOp::Or`]: see [`KeyCondition::arms`](rowlock_sql_mysql_sqlite::plan::query::KeyCondition::arms).
+    /// The branches of a [`KeyOp::Or`]; see
+    /// [`KeyCondition::arms`](rowlock_loose::query::KeyCondition::arms).
     pub arms: Vec<Vec<(KeyOp, usize)>>,
 }
 
 impl ColumnPredicate {
-    /// What it is a choice of: the arms of [`KeyOp::Or`], below or above for [`KeyOp::Ne`].
+    /// Expands the predicate into a disjunction: the branches of [`KeyOp::Or`], or "less" and
+    /// "greater" for [`KeyOp::Ne`].
     fn alternatives(&self) -> Vec<Vec<ColumnPredicate>> {
         if self.op == KeyOp::Ne {
             let side = |op| vec![ColumnPredicate { op, ..self.clone() }];
@@ -123,7 +126,7 @@ impl ColumnPredicate {
         self.arms.iter().map(arm).collect()
     }
 
-    /// Whether one of its arms passes.
+    /// Returns whether all predicates of at least one branch pass.
     pub(crate) fn any_arm(&self, passes: impl Fn(&ColumnPredicate) -> bool) -> bool {
         self.alternatives()
             .iter()
@@ -131,21 +134,21 @@ impl ColumnPredicate {
     }
 }
 
-/// A condition on a column of an index.
+/// A predicate on an index column, evaluated against keys.
 #[derive(Clone, Debug)]
 pub struct KeyFilter {
-    /// Which field of the key.
+    /// The position of the field in the key.
     pub field: usize,
-    /// How it is compared.
+    /// The comparison operator.
     pub op: KeyOp,
-    /// What with.
+    /// The operands.
     pub parts: Vec<KeyField>,
     /// See [`Bound::arms`].
     pub arms: Vec<Vec<(KeyOp, usize)>>,
 }
 
 impl KeyFilter {
-    /// Whether a key passes.
+    /// Returns whether a key satisfies the predicate.
     pub(crate) fn passes(&self, key: &Key) -> bool {
         let field = key.0[self.field].ascending();
         if self.op == KeyOp::Or {
@@ -159,7 +162,7 @@ impl KeyFilter {
     }
 }
 
-/// Whether a field passes a comparison.
+/// Returns whether a field satisfies a comparison.
 fn compare_field(op: KeyOp, field: &KeyField, parts: &[KeyField]) -> bool {
     let first = parts.first();
     let compares = |accepts: fn(Ordering) -> bool| {
@@ -176,19 +179,19 @@ fn compare_field(op: KeyOp, field: &KeyField, parts: &[KeyField]) -> bool {
         KeyOp::Is => first == Some(field),
         KeyOp::IsNull => field.is_null(),
         KeyOp::IsNotNull => !field.is_null(),
-        // Tested on the row.
+        // These are evaluated on the row instead.
         KeyOp::Like | KeyOp::Or | KeyOp::Union => true,
     }
 }
 
-/// The text before the first wildcard of a pattern, if there is any.
+/// Returns the literal prefix before the first wildcard of a `LIKE` pattern, if there is one.
 pub(crate) fn like_prefix(pattern: &Value) -> Option<String> {
     let pattern = pattern.as_str()?;
     let end = pattern.find(['%', '_', '\\'])?;
     (end > 0).then(|| pattern[..end].to_owned())
 }
 
-/// The ranges of an index that conditions with known values bound, in the order of the scan.
+/// Returns the index ranges that predicates with known values select, in scan order.
 pub fn ranges(
     layout: &TableLayout,
     index: &IndexLayout,
@@ -199,7 +202,7 @@ pub fn ranges(
     let mut exact = true;
     let mut ends: BTreeMap<Vec<KeyField>, Vec<Endpoints>> = BTreeMap::new();
     for (at, column) in index.columns.iter().enumerate() {
-        // A whole unique key: what comes behind it does not narrow the range.
+        // A full unique key: further columns cannot narrow the range.
         let whole = index.unique && at == index.declared_columns;
         if whole && !prefixes.iter().flatten().any(KeyField::is_null) {
             break;
@@ -239,7 +242,7 @@ pub fn ranges(
             prefixes = longer.collect();
             continue;
         }
-        // From a value to the same value.
+        // A range from a value to the same value is an equality.
         if let Some((Some((low, true)), Some((high, true)))) =
             column_range(&[], of.clone(), false, field, &part)
             && low == high
@@ -290,22 +293,23 @@ pub fn ranges(
     ranges
 }
 
-/// How an index has a column.
+/// Describes how an index stores a column.
 #[derive(Clone, Copy, Debug)]
 struct IndexColumn {
-    /// In descending order.
+    /// Whether the column is in descending order.
     descending: bool,
-    /// Only its begin.
+    /// Whether only a prefix of the column is indexed.
     is_prefix: bool,
 }
 
-/// One end of a range: a prefix of keys, and whether those that begin with it are in the range.
+/// One endpoint of a range: a key prefix, and whether keys that start with it are included.
 type Endpoint = (Vec<KeyField>, bool);
 
-/// The lower and the upper end.
+/// The lower and upper endpoints of a range.
 type Endpoints = (Option<Endpoint>, Option<Endpoint>);
 
-/// The ranges of one column behind a prefix, ascending; those that meet are one.
+/// Returns the ascending ranges of the column that follows `prefix`, merging those that overlap or
+/// touch.
 fn column_ranges(
     prefix: &[KeyField],
     bounds: &[&ColumnPredicate],
@@ -328,7 +332,7 @@ fn column_ranges(
     let mut ranges: Vec<Endpoints> = Vec::new();
     for choice in &choices {
         let equal = |b: &&ColumnPredicate| b.op == KeyOp::Eq;
-        // An equality is a range with one value.
+        // An equality is a single-value range.
         let mut both = choice.clone();
         for bound in choice.iter().filter(equal) {
             for op in [KeyOp::Ge, KeyOp::Le] {
@@ -356,12 +360,12 @@ fn column_ranges(
     merged
 }
 
-/// Lower ends in their order: an inclusive one comes first.
+/// Returns the sort key of a lower endpoint. An inclusive endpoint sorts first.
 fn low_key((parts, inclusive): &Endpoint) -> (&[KeyField], bool) {
     (parts, !inclusive)
 }
 
-/// Whether the wrong end comes first.
+/// Returns whether no key lies between the endpoints.
 fn is_empty(low: &Option<Endpoint>, high: &Option<Endpoint>) -> bool {
     match (low, high) {
         (Some((low, from)), Some((high, to))) if low.len() == high.len() => {
@@ -371,7 +375,7 @@ fn is_empty(low: &Option<Endpoint>, high: &Option<Endpoint>) -> bool {
     }
 }
 
-/// Whether a range that begins at `low` meets one that ends at `high`.
+/// Returns whether a range that starts at `low` overlaps or touches one that ends at `high`.
 fn overlaps_or_touches(high: &Option<Endpoint>, low: &Option<Endpoint>) -> bool {
     match (high, low) {
         (Some((high, to)), Some((low, from))) => low < high || (low == high && (*to || *from)),
@@ -387,7 +391,7 @@ fn ends_later(one: &Option<Endpoint>, other: &Option<Endpoint>) -> bool {
     }
 }
 
-/// The range of one column behind a prefix; `None` if nothing is in it.
+/// Returns the range of the column that follows `prefix`, or `None` if it is empty.
 fn column_range<'b>(
     prefix: &[KeyField],
     bounds: impl Iterator<Item = &'b ColumnPredicate>,
@@ -434,7 +438,7 @@ fn column_range<'b>(
             _ => {}
         }
     }
-    // What a part of a column begins with says nothing of the rest of it.
+    // A column prefix says nothing about the rest of the value, so its endpoints are inclusive.
     let whole = |(end, inclusive): (KeyField, bool)| {
         let inclusive = inclusive || (field.is_prefix && !end.is_null());
         (end.with_direction(field.descending), inclusive)
@@ -449,7 +453,7 @@ fn column_range<'b>(
     Some((low.or_else(|| open.clone()), high.or(open)))
 }
 
-/// An end that is in the range goes on with the ends of the columns behind.
+/// Extends each inclusive endpoint with the bounds on the following index columns.
 fn extend_endpoints(
     layout: &TableLayout,
     index: &IndexLayout,
@@ -497,13 +501,13 @@ fn extend_endpoints(
             && let Some((_, inclusive)) = low
             && *inclusive
         {
-            // What is behind is open at this end.
+            // The following columns are unbounded at this end.
             break;
         }
     }
 }
 
-/// A value as a part of a key that has the column.
+/// Encodes a value as a key field of the given column.
 pub(crate) fn key_field_for(
     layout: &TableLayout,
     column: usize,
@@ -513,8 +517,8 @@ pub(crate) fn key_field_for(
     KeyField::from_value(&coerce_to_column(layout, column, value), collation)
 }
 
-/// A value as the column would have it, where that keeps its order: a text that is compared with a number or a
-/// point in time, a number of another kind.
+/// Converts a value to the column's type where that preserves order: a string compared with a
+/// number or timestamp, or a number of another type.
 fn coerce_to_column(layout: &TableLayout, column: usize, value: &Value) -> Value {
     if let Some(ordinal) = layout.enum_ordinal(column, value) {
         return Value::Int(ordinal);
@@ -537,7 +541,8 @@ fn coerce_to_column(layout: &TableLayout, column: usize, value: &Value) -> Value
     }
 }
 
-/// A number of the kind that a column holds; parts of keys are compared within one kind.
+/// Converts a number to the column's numeric representation, since key fields compare only within
+/// one kind.
 fn coerce_number(ty: &DeclaredType, number: Value) -> Value {
     let is_float = matches!(ty, DeclaredType::Float | DeclaredType::Double);
     match number {
@@ -550,7 +555,7 @@ fn coerce_number(ty: &DeclaredType, number: Value) -> Value {
     }
 }
 
-/// The conditions on columns of an index, as tests of its keys.
+/// Converts the predicates on the columns of an index to filters on its keys.
 pub fn filters(
     layout: &TableLayout,
     index: &IndexLayout,

@@ -1,4 +1,4 @@
-//! Which conditions can bound an index.
+//! Determines which predicates are sargable, that is, usable to restrict an index scan.
 
 use super::range::ColumnPredicate;
 use crate::storage::store::Store;
@@ -8,7 +8,8 @@ use rowlock_sql_mysql_sqlite::plan::expr::{Comparison, Expr};
 use rowlock_sql_mysql_sqlite::plan::query::{Body, KeyCondition, KeyOp, Query, RangeKind, SubPlan};
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
-/// The conditions of an entry that can bound an index once the entries in `bound` are read.
+/// Returns the predicates of an entry that can restrict an index once the entries in `bound` have
+/// been read.
 pub(crate) fn sargable_predicates(
     store: &Store,
     plan: &SourcePlan<'_>,
@@ -27,7 +28,7 @@ pub(crate) fn sargable_predicates(
         let Some(column) = condition.column else {
             continue;
         };
-        // The rows of a sub-select that is run once can be looked up one by one.
+        // The rows of a subquery that runs once can be looked up one by one.
         let known = condition
             .subquery
             .as_ref()
@@ -64,8 +65,8 @@ pub(crate) fn sargable_predicates(
     bounds
 }
 
-/// Whether a condition leaves (nearly) all rows: `IS NOT NULL` where nothing is NULL; for MariaDB also `<>` on a
-/// column that is unique.
+/// Returns whether a predicate matches all or nearly all rows: `IS NOT NULL` on a `NOT NULL` column
+/// or, on MariaDB, `<>` on a unique column.
 fn is_unselective(store: &Store, op: KeyOp, column: usize, table: &Table) -> bool {
     match op {
         KeyOp::IsNotNull => table.columns[column].not_null.is_some(),
@@ -76,19 +77,21 @@ fn is_unselective(store: &Store, op: KeyOp, column: usize, table: &Table) -> boo
     }
 }
 
-/// Whether a condition stems from `(a, b) = (1, 2)`: MariaDB takes that apart in queries only.
+/// Returns whether a predicate comes from a row comparison such as `(a, b) = (1, 2)`. MariaDB
+/// decomposes those only in queries.
 fn is_row_comparison(plan: &SourcePlan<'_>, condition: &KeyCondition) -> bool {
     let conjunct = condition.conjunct.and_then(|at| plan.source.filter.get(at));
     conjunct.is_some_and(|conjunct| matches!(conjunct.expr, Expr::CompareRows { .. }))
 }
 
-/// Whether a condition stems from an `EXISTS`: changes test it row by row.
+/// Returns whether a predicate comes from an `EXISTS`, which `UPDATE` and `DELETE` evaluate per
+/// row.
 fn is_exists(plan: &SourcePlan<'_>, condition: &KeyCondition) -> bool {
     let conjunct = condition.conjunct.and_then(|at| plan.source.filter.get(at));
     conjunct.is_some_and(|conjunct| matches!(conjunct.expr, Expr::Exists(_)))
 }
 
-/// Whether a query has a table in its `FROM`.
+/// Returns whether the `FROM` clause of a query contains the table.
 pub(crate) fn reads_table(query: &Query, table: TableId) -> bool {
     match &query.body {
         Body::Select(select) => select
@@ -100,7 +103,7 @@ pub(crate) fn reads_table(query: &Query, table: TableId) -> bool {
     }
 }
 
-/// Whether an operand is a sub-select over a derived table.
+/// Returns whether an operand is a subquery over a derived table.
 fn reads_derived(operand: &Expr) -> bool {
     let Expr::Subquery(plan) = operand else {
         return false;
@@ -116,7 +119,7 @@ fn reads_derived(operand: &Expr) -> bool {
     derived || !plan.query.with.is_empty()
 }
 
-/// Whether the index's order is the order of the comparison.
+/// Returns whether an index on a column of this type orders values as the comparison does.
 pub(crate) fn is_index_compatible(
     op: KeyOp,
     by: Comparison,

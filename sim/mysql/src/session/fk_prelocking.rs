@@ -1,9 +1,9 @@
-//! Metadata locks of tables that foreign keys connect with those of a statement: whoever changes a row may
-//! have to look at its parents, and to change its children.
+//! Foreign key prelocking: metadata locks on the tables related to a statement's tables, because
+//! modifying a row may read its parents and modify its children.
 //!
-//! Both servers lock the children of a table that is changed, those that a cascade changes for writing, with all
-//! that follows from there. MySQL locks parents too, and whoever alters a table has its children to himself.
-//! MariaDB leaves that to InnoDB, which locks whole tables for it.
+//! Both servers lock the children of a modified table. Children that a cascade modifies are locked
+//! for writing, recursively. MySQL also locks the parents, and locks the children of an altered
+//! table exclusively. MariaDB leaves that to InnoDB table locks.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::lock::mdl::MdlMode;
 use crate::storage::object::name;
 use crate::storage::store::Store;
 
-/// Tables with the events that they were looked at for, and the locks that follow.
+/// The table and event pairs visited so far, and the locks that they require.
 #[derive(Default)]
 struct ForeignKeyLocks {
     visited: Vec<(Arc<str>, Event)>,
@@ -35,7 +35,7 @@ impl ForeignKeyLocks {
 }
 
 impl Store {
-    /// The metadata locks that a statement takes because of foreign keys.
+    /// Returns the metadata locks that a statement takes because of foreign keys.
     pub(crate) fn foreign_key_locks(&self, plan: &Plan) -> Vec<(Arc<str>, MdlMode)> {
         let mut found = ForeignKeyLocks::default();
         let mut events = trigger_events(plan);
@@ -43,7 +43,7 @@ impl Store {
             && events.contains(&Event::Delete)
             && self.flavor.locks_parents()
         {
-            // A `REPLACE` may be an update.
+            // A `REPLACE` may act as an update.
             events.push(Event::Update);
         }
         for (table, used) in &plan.tables {
@@ -99,7 +99,7 @@ impl Store {
         }
     }
 
-    /// The children of the tables that are altered or get another name.
+    /// Returns the children of the tables that are altered or renamed.
     pub(crate) fn children_of_altered(&self, ddl: &Ddl) -> Vec<Arc<str>> {
         let altered: Vec<&Arc<str>> = match ddl {
             Ddl::CreateIndex { table, .. } | Ddl::AlterTable { table, .. } => vec![&table.name],
@@ -119,11 +119,12 @@ impl Store {
         children
     }
 
-    /// On MariaDB nothing but InnoDB's locks keeps a table from being altered while others look at it for a
-    /// foreign key, or change its children.
+    /// On MariaDB, only InnoDB table locks prevent altering a table while other transactions read
+    /// it for a foreign key check or modify its children. Checks that no such lock is held.
     ///
     /// # Errors
-    /// It would have to wait for such a lock, which is not modelled.
+    /// Returns an `unsupported` error if the statement would have to wait for such a lock, which is
+    /// not modeled.
     pub(crate) fn check_foreign_key_users(
         &mut self,
         session: SessionId,
@@ -134,7 +135,7 @@ impl Store {
             return Ok(());
         }
         for child in &children {
-            // Whoever begins or ends to use it.
+            // Conflicts with any step that starts or stops using the child.
             self.world.footprint.write(name::metadata(child));
         }
         let locked = self
@@ -154,7 +155,8 @@ impl Store {
             });
         match locked {
             true => {
-                let feature = "a change of a table while others use its foreign keys, on MariaDB";
+                let feature =
+                    "altering a table on MariaDB while other transactions use its foreign keys";
                 Err(DbError::unsupported(feature, None))
             }
             false => Ok(()),

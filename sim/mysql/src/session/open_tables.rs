@@ -1,7 +1,8 @@
-//! Opening tables: which metadata locks a statement asks for before it does anything, and what `LOCK TABLES` forbids.
+//! Opening tables: the metadata locks that a statement acquires before it runs, and the
+//! restrictions of `LOCK TABLES`.
 //!
-//! A statement that has waited here is planned again, for the schema may have changed, and asks again for all that it
-//! needs then. What it was granted it has.
+//! A statement that waited here is planned again, because the schema may have changed, and requests
+//! all locks of the new plan. It keeps the locks that it was already granted.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use crate::utility::algorithm::has_option;
 /// A metadata lock that a statement needs.
 type MdlRequest = (Arc<str>, MdlMode);
 
-/// The locks for such uses of tables.
+/// Returns the metadata locks for the given table uses.
 pub(crate) fn table_lock_requests(tables: &[(Arc<Table>, TableUse)]) -> Vec<MdlRequest> {
     let stored = tables.iter().filter(|(table, _)| !table.temporary);
     let locks = stored.map(|(table, used)| {
@@ -42,7 +43,7 @@ fn requests_in_mode(tables: impl IntoIterator<Item = Arc<str>>, mode: MdlMode) -
     tables.into_iter().map(|table| (table, mode)).collect()
 }
 
-/// The tables that the new foreign keys of a change refer to.
+/// Returns the tables that the new foreign keys of a DDL statement reference.
 pub(crate) fn new_parents(ddl: &Ddl) -> Vec<Arc<str>> {
     let added = |action: &Alter| match action {
         Alter::AddForeignKey(key) => Some(Arc::clone(&key.parent)),
@@ -59,7 +60,7 @@ pub(crate) fn new_parents(ddl: &Ddl) -> Vec<Arc<str>> {
     }
 }
 
-/// The names that a change gives to tables which others see.
+/// Returns the new names that a DDL statement gives to non-temporary tables.
 fn new_names(ddl: &Ddl) -> Vec<Arc<str>> {
     let given = |action: &Alter| match action {
         Alter::Rename(name) => Some(Arc::clone(name)),
@@ -75,7 +76,7 @@ fn new_names(ddl: &Ddl) -> Vec<Arc<str>> {
 }
 
 impl MySql {
-    /// The tables of a query or a change of rows, in the order of their first mention.
+    /// Locks the tables of a query or DML statement, in order of first mention.
     pub(crate) fn open_tables(
         &mut self,
         session: SessionId,
@@ -90,7 +91,7 @@ impl MySql {
         let waits = !(planned.nowait && self.store.flavor.nowait_covers_metadata());
         self.lock_each(session, &planned.locks, waits)?;
         self.lock_each(session, &planned.program_locks, waits)?;
-        // MySQL looks at no foreign keys where it does not check them.
+        // MySQL ignores foreign keys when `foreign_key_checks` is off.
         if self.store.session(session).settings.foreign_key_checks
             || !self.store.flavor.locks_parents()
         {
@@ -100,8 +101,8 @@ impl MySql {
         Ok(())
     }
 
-    /// The tables of a statement that is wrong for the present schema. The server finds that out only when it has
-    /// them, and its transaction keeps them.
+    /// Locks the tables of a statement that is invalid for the current schema. The server detects
+    /// the error only after opening them, and the transaction keeps the locks.
     pub(crate) fn open_tables_for_invalid(
         &mut self,
         session: SessionId,
@@ -114,7 +115,7 @@ impl MySql {
         if tree.ends_transaction() {
             self.begin_ddl(session, false, journal)?;
         }
-        // Where a table is missing, opening itself fails and leaves nothing.
+        // If a table is missing, opening itself fails and leaves no lock.
         if error.class == ErrorClass::Unsupported || &*error.code == "1146" {
             self.store.release_dropped_table_locks(session);
             return Ok(());
@@ -132,7 +133,7 @@ impl MySql {
             *mode = MdlMode::SharedUpgradable;
         }
         if !self.store.session(session).locked_tables.is_empty() {
-            // MySQL asks only before it runs a statement whether that may change rows.
+            // MySQL checks for write permission only just before it executes a statement.
             if alters || self.store.flavor.is_mariadb() {
                 self.check_locked_tables(session, &requests)?;
             }
@@ -149,7 +150,7 @@ impl MySql {
         self.lock_each(session, &requests, true)
     }
 
-    /// The tables of `ANALYZE TABLE`, which MariaDB counts as a change.
+    /// Locks the tables of `ANALYZE TABLE`, which MariaDB treats as a write.
     pub(crate) fn open_tables_for_analyze(
         &mut self,
         session: SessionId,
@@ -162,8 +163,8 @@ impl MySql {
         self.lock_each(session, &requests_in_mode(names, MdlMode::SharedRead), true)
     }
 
-    /// The tables of a change of the schema. Under a weak lock it looks whether there is something to do; only then does it
-    /// wait for those who use them.
+    /// Locks the tables of a DDL statement. It first checks under a weak lock whether there is any
+    /// work to do, and only then waits for the sessions that use the tables.
     pub(crate) fn open_tables_for_ddl(
         &mut self,
         session: SessionId,
@@ -197,7 +198,8 @@ impl MySql {
             (Ddl::CreateTable { .. }, [name])
                 if journal.resumed && !self.store.has_exclusive_mdl(session, name) =>
             {
-                // The table was dropped while it waited to look. Two who kept that lock would wait for each other.
+                // The table was dropped while the existence check waited. Two sessions that kept
+                // that lock would deadlock.
                 self.store.unlock_metadata(session, name, false);
             }
             (Ddl::AlterTable { .. } | Ddl::CreateIndex { .. } | Ddl::DropIndex { .. }, [name]) => {
@@ -217,14 +219,15 @@ impl MySql {
             )?;
         }
         if !is_noop_or_error {
-            // By name, so that two such statements do not wait for each other.
+            // Lock in name order, so that two such statements do not deadlock.
             tables.sort();
             if self.uses_copy_algorithm(session, ddl) && !has_option(ddl, "lock", "exclusive") {
                 if has_option(ddl, "algorithm", "inplace")
                     || has_option(ddl, "algorithm", "instant")
                     || has_option(ddl, "lock", "none")
                 {
-                    let feature = "an ALTER TABLE that has to copy its table and is told not to";
+                    let feature = "an ALTER TABLE that requires a table copy but whose ALGORITHM or LOCK \
+                     clause forbids it";
                     return Err(DbError::unsupported(feature, None).into());
                 }
                 let read_only_tables = tables.iter().cloned().chain(new_parents(ddl));
@@ -247,7 +250,7 @@ impl MySql {
         Ok(())
     }
 
-    /// Commits the open transaction when a statement begins, and not again when it goes on.
+    /// Commits the open transaction when the statement starts, but not again when it resumes.
     pub(crate) fn commit_once(
         &mut self,
         session: SessionId,
@@ -260,7 +263,8 @@ impl MySql {
         Ok(())
     }
 
-    /// A change of the schema is a transaction of its own, unless it makes or drops a temporary table.
+    /// Starts a DDL statement, which runs as its own transaction unless it creates or drops a
+    /// temporary table.
     fn begin_ddl(
         &mut self,
         session: SessionId,
@@ -282,7 +286,7 @@ impl MySql {
         Ok(())
     }
 
-    /// Whether a change fails or has nothing to do, by the names alone.
+    /// Returns whether the names alone show that a DDL statement will fail or do nothing.
     fn is_noop_or_error(&self, session: SessionId, ddl: &Ddl) -> bool {
         match ddl {
             Ddl::CreateTable { table, .. } => self.table_exists(session, table),
@@ -301,7 +305,7 @@ impl MySql {
         }
     }
 
-    /// The tables that a change is about and others see, by name.
+    /// Returns the names of the non-temporary objects that a DDL statement affects.
     fn ddl_target_names(&self, session: SessionId, ddl: &Ddl) -> Vec<Arc<str>> {
         match ddl {
             Ddl::CreateTable { table, .. } if table.temporary => Vec::new(),
@@ -364,7 +368,7 @@ impl MySql {
         }
     }
 
-    /// Asks for these locks in their order, until the end of the transaction.
+    /// Acquires these locks in order, for the rest of the transaction.
     pub(crate) fn lock_each(
         &mut self,
         session: SessionId,
@@ -380,7 +384,8 @@ impl MySql {
             .map_err(mdl_error_to_interrupt)
     }
 
-    /// Under `LOCK TABLES` a session uses no other tables, and changes only those that it has locked for that.
+    /// Checks that a session under `LOCK TABLES` uses only locked tables and modifies only those
+    /// locked for writing.
     fn check_locked_tables(
         &self,
         session: SessionId,
@@ -407,8 +412,8 @@ impl MySql {
         Ok(())
     }
 
-    /// Behind a change under `LOCK TABLES`: what is dropped is not locked any more, and on MySQL a lock goes with its
-    /// table to a new name.
+    /// Updates the `LOCK TABLES` state after DDL: dropped tables lose their lock, and on MySQL a
+    /// renamed table keeps its lock under the new name.
     pub(crate) fn update_locked_tables(
         &mut self,
         session: SessionId,
@@ -429,7 +434,7 @@ impl MySql {
         }
         locked.retain(|name, _| self.store.schema().table(name).is_some());
         if locked.is_empty() && !matches!(ddl, Ddl::DropTable { .. }) {
-            // MariaDB stays under `LOCK TABLES`, with no table left.
+            // MariaDB stays in `LOCK TABLES` mode even with no table left.
             self.store.release_dropped_table_locks(session);
             return Ok(());
         }
@@ -441,7 +446,7 @@ impl MySql {
         Ok(())
     }
 
-    /// What `LOCK TABLES` forbids a change of the schema that is about these tables.
+    /// Checks that `LOCK TABLES` allows a DDL statement on these tables.
     fn check_ddl_under_lock_tables(
         &self,
         session: SessionId,
@@ -458,7 +463,7 @@ impl MySql {
                 return Err(errors::tables_are_locked());
             }
             Ddl::Rename(_) if is_mariadb => return Err(errors::tables_are_locked()),
-            // Every second name is a new one.
+            // Every second name is a rename target.
             Ddl::Rename(_) => requests_in_mode(tables.step_by(2), MdlMode::Exclusive),
             Ddl::CreateTable { .. } if !is_mariadb => requests_in_mode(tables, MdlMode::Shared),
             Ddl::CreateProgram { .. } | Ddl::DropProgram { .. } => Vec::new(),

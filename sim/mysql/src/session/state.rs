@@ -1,4 +1,4 @@
-//! What a session is doing: its settings, its transaction as the server sees it, and the request in flight.
+//! Session state: settings, the SQL-level transaction and the pending request.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -12,23 +12,23 @@ use crate::storage::journal::StatementJournal;
 use rowlock_engine::database::{Request, Response};
 use rowlock_engine::world::Digest;
 
-/// What follows the end of a transaction (`completion_type`).
+/// The action that follows the end of a transaction (`completion_type`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Completion {
-    /// Nothing.
+    /// No action.
     #[default]
     NoChain,
-    /// Another transaction begins.
+    /// A new transaction begins.
     Chain,
-    /// The session ends.
+    /// The session disconnects.
     Release,
 }
 
 impl Completion {
-    /// All, by their numbers.
+    /// All values, in numeric order.
     pub const ALL: [Completion; 3] = [Completion::NoChain, Completion::Chain, Completion::Release];
 
-    /// As the variable spells it.
+    /// Returns the name used as the value of the variable.
     pub fn name(self) -> &'static str {
         match self {
             Completion::NoChain => "NO_CHAIN",
@@ -38,7 +38,7 @@ impl Completion {
     }
 }
 
-/// The settings of a session that decide about concurrency.
+/// The session settings that affect concurrency.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Settings {
     /// `autocommit`.
@@ -51,30 +51,31 @@ pub struct Settings {
     pub row_timeout_s: i64,
     /// `lock_wait_timeout`, in seconds.
     pub metadata_timeout_s: i64,
-    /// `max_execution_time` (MySQL) or `max_statement_time` (MariaDB), in milliseconds; 0 is none.
+    /// `max_execution_time` (MySQL) or `max_statement_time` (MariaDB), in milliseconds. 0 means no
+    /// limit.
     pub statement_timeout_ms: i64,
     /// `innodb_snapshot_isolation` (MariaDB).
     pub snapshot_isolation: bool,
-    /// `sql_mode` is strict.
+    /// Whether `sql_mode` is strict.
     pub strict: bool,
     /// `completion_type`.
     pub completion: Completion,
     /// `foreign_key_checks`.
     pub foreign_key_checks: bool,
-    /// `innodb_table_locks`: `LOCK TABLES` takes InnoDB's table locks as well.
+    /// `innodb_table_locks`: whether `LOCK TABLES` also takes InnoDB table locks.
     pub table_locks: bool,
-    /// `innodb_deadlock_detect`; of the server only.
+    /// `innodb_deadlock_detect` (global only).
     pub detects_deadlocks: bool,
-    /// `innodb_rollback_on_timeout`; of the server only.
+    /// `innodb_rollback_on_timeout` (global only).
     pub rolls_back_on_timeout: bool,
     /// `div_precision_increment`.
     pub division_digits: u8,
-    /// Other variables that were set.
+    /// Any other variables that have been set.
     pub others: BTreeMap<Arc<str>, Value>,
 }
 
 impl Settings {
-    /// Those of a new session.
+    /// Returns the default settings.
     pub fn new(flavor: Flavor, isolation: Isolation) -> Settings {
         Settings {
             autocommit: true,
@@ -96,150 +97,152 @@ impl Settings {
     }
 }
 
-/// Characteristics of the next transaction only (`SET TRANSACTION`).
+/// Characteristics that apply to the next transaction only (`SET TRANSACTION`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NextTransaction {
-    /// Its level.
+    /// The isolation level.
     pub isolation: Option<Isolation>,
-    /// Whether it may only read.
+    /// Whether the transaction is read-only.
     pub read_only: Option<bool>,
 }
 
 /// An open savepoint.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Savepoint {
-    /// Its name.
+    /// The savepoint name.
     pub name: Arc<str>,
-    /// How many changes were done before; `None` if InnoDB did not take part yet: going back ends
-    /// its transaction.
+    /// The length of the undo log at the savepoint. `None` if InnoDB had not joined yet, in which
+    /// case rolling back ends the InnoDB transaction.
     pub undo_len: Option<usize>,
 }
 
-/// What a request in flight waits for.
+/// The reason why a pending request has not completed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum WaitReason {
-    /// A row.
+    /// It waits for a row lock.
     Row,
-    /// A metadata lock.
+    /// It waits for a metadata lock.
     Metadata,
-    /// A lock of `GET_LOCK`.
+    /// It waits for a `GET_LOCK` lock.
     UserLock,
-    /// The clock (`SLEEP`).
+    /// It waits for the clock (`SLEEP`).
     Sleep,
-    /// Statements that use tables (`FLUSH TABLES WITH READ LOCK`).
+    /// It waits for statements that use tables (`FLUSH TABLES WITH READ LOCK`).
     Flush,
-    /// Nothing: in row granularity, it pauses before this record lock.
+    /// With row granularity, it is paused before the described record lock.
     Pause(String),
-    /// Nothing any more: ended by somebody, this is the answer.
+    /// It was aborted from outside, and this response is yet to be delivered.
     Aborted(Box<Response>),
 }
 
-/// The line that comes with an answer (`Rows matched: 1  Changed: 1  Warnings: 0`).
+/// The info message that accompanies a result, such as `Rows matched: 1  Changed: 1  Warnings: 0`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InfoMessage {
-    /// None.
+    /// No message.
     #[default]
     Empty,
-    /// Of an insert of several rows, or a change of a table.
+    /// The message of a multi-row insert or a table change.
     Records {
-        /// How many.
+        /// The number of records.
         records: u64,
-        /// How many warnings.
+        /// The number of warnings.
         warnings: usize,
     },
-    /// Of an update.
+    /// The message of an update.
     Rows {
-        /// Rows found.
+        /// The number of rows matched.
         matched: u64,
-        /// Rows changed.
+        /// The number of rows changed.
         changed: u64,
-        /// How many warnings.
+        /// The number of warnings.
         warnings: usize,
     },
-    /// There is one that is not modelled (which rows of several were duplicates).
+    /// The server sends a message that is not modeled, such as the number of duplicates among
+    /// several rows.
     NotModeled,
 }
 
-/// One line of `SHOW WARNINGS`.
+/// One row of `SHOW WARNINGS`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Diagnostic {
     /// `Note`, `Warning` or `Error`.
     pub level: &'static str,
-    /// Its number.
+    /// The error code.
     pub code: u16,
-    /// Its SQLSTATE.
+    /// The SQLSTATE.
     pub state: Arc<str>,
-    /// Its text.
+    /// The message text.
     pub message: Arc<str>,
 }
 
-/// A request that was begun and waits.
+/// A request that has started and is waiting.
 #[derive(Clone, Debug)]
 pub struct PendingRequest {
-    /// What was asked.
+    /// The request.
     pub request: Request,
-    /// For a script: which of its statements waits.
+    /// For a multi-statement request, the index of the waiting statement.
     pub statement: usize,
-    /// For a script: the replies of the statements before the one that waits.
+    /// For a multi-statement request, the results of the preceding statements.
     pub results: Vec<QueryResult>,
-    /// The statement that waits.
+    /// The journal of the waiting statement.
     pub journal: StatementJournal,
-    /// The text of that statement.
+    /// The SQL text of the waiting statement.
     pub text: Arc<str>,
-    /// What it waits for.
+    /// The reason for waiting.
     pub waiting: WaitReason,
-    /// When the wait ends by itself: microseconds since 1970.
+    /// The time at which the wait times out, in microseconds since the Unix epoch.
     pub deadline_micros: Option<i64>,
 }
 
-/// The state of one session that the executor keeps.
+/// The SQL-level state of one session.
 #[derive(Clone, Debug)]
 pub struct SessionState {
-    /// Its settings.
+    /// The session's settings.
     pub settings: Settings,
     /// See [`NextModes`].
     pub next: NextTransaction,
-    /// A transaction was begun and is not over.
+    /// Whether a transaction is open.
     pub in_transaction: bool,
-    /// The level of the transaction that is open, or that the statement is.
+    /// The isolation level of the open transaction, or of the current autocommit statement.
     pub level: Isolation,
-    /// That transaction may only read.
+    /// Whether that transaction is read-only.
     pub read_only: bool,
-    /// Its savepoints.
+    /// The savepoints of that transaction.
     pub savepoints: Vec<Savepoint>,
-    /// `LOCK TABLES` is in force: the tables, and whether for writing.
+    /// The tables locked by `LOCK TABLES`, with `true` for a write lock.
     pub locked_tables: BTreeMap<Arc<str>, bool>,
-    /// `@name`.
+    /// The user variables (`@name`).
     pub variables: Rc<BTreeMap<Arc<str>, Value>>,
     /// `LAST_INSERT_ID()`.
     pub last_insert_id: i64,
-    /// The automatic number that the last statement reported to the client; 0 if none. No part of the
-    /// state: nothing reads it later.
+    /// The insert ID that the last statement reported to the client, or 0. Not part of the
+    /// fingerprint, because no later statement reads it.
     pub reported_id: i64,
-    /// What the last statement told besides. No part of the state: nothing reads it later.
+    /// The info message of the last statement. Not part of the fingerprint, because no later
+    /// statement reads it.
     pub info_message: InfoMessage,
     /// `ROW_COUNT()`.
     pub row_count: i64,
     /// `FOUND_ROWS()`.
     pub found_rows: i64,
-    /// What the last statement had to say (`SHOW WARNINGS`).
+    /// The diagnostics area of the last statement (`SHOW WARNINGS`).
     pub diagnostics: Rc<[Diagnostic]>,
-    /// The database in use.
+    /// The current database.
     pub schema: Arc<str>,
-    /// The client wants matched rows counted, not changed ones (`CLIENT_FOUND_ROWS`).
+    /// Whether the client wants matched rows counted instead of changed rows (`CLIENT_FOUND_ROWS`).
     pub reports_found_rows: bool,
-    /// How often `UUID()` was called.
+    /// The number of calls to `UUID()`.
     pub uuid_count: u64,
-    /// `PREPARE name FROM ..`: the texts.
+    /// The SQL text of each statement prepared with `PREPARE`, by name.
     pub prepared: Rc<BTreeMap<Arc<str>, Arc<str>>>,
-    /// The request in flight.
+    /// The pending request.
     pub pending: Option<Rc<PendingRequest>>,
-    /// Why the session is gone.
+    /// If the session has been terminated, the error that further requests get.
     pub closed_error: Option<Box<DbError>>,
 }
 
 impl SessionState {
-    /// A session that was just opened.
+    /// Creates the state of a new session.
     pub fn new(settings: Settings, schema: Arc<str>) -> SessionState {
         SessionState {
             next: NextTransaction::default(),
@@ -265,7 +268,7 @@ impl SessionState {
         }
     }
 
-    /// The transaction status, as the server reports it after each message.
+    /// Returns the transaction status that the server reports after each message.
     pub fn status(&self) -> TransactionStatus {
         if self.in_transaction {
             TransactionStatus::InTransaction
@@ -274,8 +277,9 @@ impl SessionState {
         }
     }
 
-    /// Adds everything that decides the session's future to `digest`. What it was told besides its answers does
-    /// so only where some program asks for it.
+    /// Adds all state that affects the session's future behavior to `digest`. Row counts, the
+    /// insert ID and warnings are included only with `with_diagnostics`, that is, if some program
+    /// reads them.
     pub fn digest(&self, with_diagnostics: bool, digest: &mut Digest) {
         if let Some(error) = &self.closed_error {
             digest.word(1);

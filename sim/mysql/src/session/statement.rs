@@ -1,4 +1,5 @@
-//! One statement of one session, from its text to its reply: metadata locks, transactions, errors.
+//! The life cycle of one statement: planning, metadata locks, implicit transactions, execution and
+//! error handling.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -29,12 +30,12 @@ use rowlock_sql_mysql_sqlite::plan::query::{
 };
 use rowlock_sql_mysql_sqlite::plan::{Ddl, InsertSource, Plan, PlanKind};
 
-/// A statement that was parsed, with the last plan made of it.
+/// A parsed statement with its most recently cached plan.
 #[derive(Debug)]
 pub(crate) struct ParsedStatement {
-    /// The statement.
+    /// The syntax tree.
     pub(crate) tree: Tree,
-    /// Its text alone.
+    /// The SQL text of this statement alone.
     pub(crate) text: Arc<str>,
     plan: RefCell<Option<CachedPlan>>,
 }
@@ -43,39 +44,39 @@ pub(crate) struct ParsedStatement {
 struct CachedPlan {
     stamp: u64,
     schema: Arc<str>,
-    /// The session, if it has temporary tables.
+    /// The session that the plan belongs to, if it has temporary tables.
     owner: Option<SessionId>,
     kinds: Vec<std::mem::Discriminant<Value>>,
-    /// How exactly it divides.
+    /// The `div_precision_increment` that the plan was built with.
     division_digits: u8,
     planned: Result<Rc<PlannedStatement>, DbError>,
 }
 
-/// A plan with what its runs need.
+/// A plan with the derived information needed to execute it.
 #[derive(Debug)]
 pub(crate) struct PlannedStatement {
     pub(crate) plan: Plan,
     pub(crate) info: StatementInfo,
     pub(crate) columns: Arc<[Column]>,
     pub(crate) locks: Vec<(Arc<str>, MdlMode)>,
-    /// Those that its triggers and functions may need.
+    /// The metadata locks that the statement's triggers and functions may need.
     pub(crate) program_locks: Vec<(Arc<str>, MdlMode)>,
-    /// Those of tables that foreign keys connect with its own.
+    /// The metadata locks on tables related by foreign keys.
     pub(crate) foreign_key_locks: Vec<(Arc<str>, MdlMode)>,
-    /// A locking clause that does not wait.
+    /// Whether a locking clause has `NOWAIT`.
     pub(crate) nowait: bool,
-    /// `FOR UPDATE` somewhere.
+    /// Whether the statement contains `FOR UPDATE`.
     locks_exclusively: bool,
-    /// It is about tables, or about views of the server.
+    /// Whether the statement uses tables or system views.
     uses_tables: bool,
 }
 
-/// Why a statement did not end with a reply.
+/// The reason why a statement did not produce a result.
 #[derive(Debug)]
 pub(crate) enum Interrupt {
-    /// It waits.
+    /// The statement must wait.
     Wait(WaitReason),
-    /// It failed.
+    /// The statement failed.
     Error(Box<DbError>),
 }
 
@@ -95,7 +96,7 @@ impl ParsedStatement {
     }
 }
 
-/// Calls `see` for a query and all queries inside its `FROM`.
+/// Calls `visit` on a query and on all queries in its `FROM` and `WITH` clauses.
 fn visit_queries(query: &Query, visit: &mut impl FnMut(&Query)) {
     visit(query);
     let mut bodies = vec![&query.body];
@@ -123,7 +124,7 @@ fn visit_queries(query: &Query, visit: &mut impl FnMut(&Query)) {
 }
 
 impl PlannedStatement {
-    /// The tables that the query of a `CREATE TABLE` locks exclusively.
+    /// Returns the tables that the query of a `CREATE TABLE` locks `FOR UPDATE`.
     pub(crate) fn locked_for_update(&self) -> Vec<Arc<str>> {
         let mut names = Vec::new();
         if let PlanKind::Ddl(ddl) = &self.plan.kind
@@ -218,7 +219,7 @@ impl PlannedStatement {
     }
 }
 
-/// Metadata locks of tables and views, in the order in which a statement mentions them.
+/// Merges the metadata locks on tables and views in the order in which the statement mentions them.
 fn with_views(
     tables: Vec<(Arc<str>, MdlMode)>,
     views: &[(Arc<str>, usize)],
@@ -240,7 +241,7 @@ fn with_views(
 }
 
 impl MySql {
-    /// Where the names of a statement of a session are looked up.
+    /// Returns the name resolver for a session's statements.
     pub(crate) fn name_resolver(&self, session: SessionId) -> NameResolver<'_> {
         NameResolver {
             schema: self.store.schema(),
@@ -270,7 +271,7 @@ impl MySql {
             .next()
             .is_some();
         let owner = owns.then_some(session);
-        // The types of variables are declared, whatever they hold.
+        // Program variables have declared types, whatever their values.
         let typed_args = if locals.is_some() { &[] } else { args };
         let kinds: Vec<_> = typed_args.iter().map(std::mem::discriminant).collect();
         let division_digits = self.store.session(session).settings.division_digits;
@@ -309,7 +310,7 @@ impl MySql {
         planned
     }
 
-    /// Runs a statement, or goes on with it.
+    /// Starts or resumes a statement.
     pub(crate) fn run_statement(
         &mut self,
         session: SessionId,
@@ -358,14 +359,14 @@ impl MySql {
         self.finish_statement(session, journal, result)
     }
 
-    /// What a statement ends with whose wait was in vain.
+    /// Returns the error for a statement whose wait ended in a deadlock or a timeout.
     pub(crate) fn wait_error(
         &self,
         session: SessionId,
         journal: &mut StatementJournal,
     ) -> Option<DbError> {
         if journal.program.is_some() {
-            // It is the program's statement that waited.
+            // The statement that waited belongs to the running program.
             return None;
         }
         if self.store.trx(session).is_deadlock_victim {
@@ -421,7 +422,7 @@ impl MySql {
             journal.undo_start = Some(self.store.trx(session).undo.len());
         }
         let mut info = planned.info;
-        // MariaDB 10.11 makes it an update of two tables.
+        // MariaDB 10.11 turns this into a multi-table update.
         info.locks_read_tables |=
             info.reads_target_table && self.store.flavor.evaluates_subqueries_per_row();
         info.is_autocommit_query = is_autocommit && !info.writes;
@@ -438,7 +439,8 @@ impl MySql {
         Ok(self.build_result(session, planned, outcome, journal))
     }
 
-    /// `SELECT .. INTO @a, b`: one row, or none and a warning.
+    /// Executes the assignment of `SELECT .. INTO @a, b`, which takes one row, or warns if there is
+    /// none.
     fn select_into(
         &mut self,
         session: SessionId,
@@ -531,7 +533,8 @@ impl MySql {
         }
     }
 
-    /// After a statement: an error undoes what it must, and a transaction of its own ends.
+    /// Finishes a statement: rolls back as needed after an error, and ends an autocommit
+    /// transaction.
     pub(crate) fn finish_statement(
         &mut self,
         session: SessionId,
@@ -542,7 +545,7 @@ impl MySql {
             return result;
         }
         if journal.caller_context.is_some() {
-            // The statement around the trigger or function ends for all of them.
+            // The statement that invoked the trigger or function finishes on its behalf.
             if result.is_err() {
                 self.cancel_waits(session);
             }
@@ -571,14 +574,14 @@ impl MySql {
         result
     }
 
-    /// Whatever a session waits for, it does no more.
+    /// Cancels any lock wait of the session.
     fn cancel_waits(&mut self, session: SessionId) {
         self.store.withdraw_wait(session);
         self.store.withdraw_metadata(session);
         self.store.cancel_user_wait(session);
     }
 
-    /// Ends a statement from outside, and the programs in it.
+    /// Aborts a statement and its running programs from outside.
     pub(crate) fn abort_statement(
         &mut self,
         session: SessionId,
@@ -611,7 +614,7 @@ impl MySql {
         let timed_out = &*error.code == "1205"
             && journal.waits_for_row
             && self.store.globals().rolls_back_on_timeout;
-        // A deadlock has rolled the transaction back already, one of user locks has not.
+        // A deadlock has already rolled back the transaction, unless it involved only user locks.
         let ends = timed_out
             || doomed
             || &*error.code == "1020"
@@ -628,7 +631,7 @@ impl MySql {
     }
 }
 
-/// Warnings as notices.
+/// Converts the statement's warnings to notices.
 pub(crate) fn notices(journal: &StatementJournal) -> Arc<[Notice]> {
     let notice = |(code, message): &(u16, String)| Notice {
         severity: "WARNING".into(),

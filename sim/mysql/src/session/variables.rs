@@ -1,4 +1,4 @@
-//! System variables: what `SET` takes, what `@@name` and `SHOW VARIABLES` give.
+//! System variables: assignment with `SET`, and reading with `@@name` and `SHOW VARIABLES`.
 
 use std::sync::Arc;
 
@@ -12,48 +12,48 @@ use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::parse::ast::Scope;
 use rowlock_sql_mysql_sqlite::plan::query;
 
-/// What a variable holds.
+/// The value type of a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// `ON` or `OFF`; 1 or 0 in expressions.
+    /// `ON` or `OFF`, which read as 1 or 0 in expressions.
     Bool,
-    /// A whole number.
+    /// An integer.
     Number,
-    /// A text.
+    /// A string.
     Text,
 }
 
-/// Who has a value of a variable.
+/// The scope of a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum VariableScope {
-    /// The server; each session begins with its value.
+    /// Global and session. Each session starts with the global value.
     Both,
-    /// The server only.
+    /// Global only.
     Global,
-    /// Each session only.
+    /// Session only.
     Session,
 }
 
-/// What setting a variable comes to.
+/// The effect of setting a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
-    /// It decides about what is modelled: a field of [`Settings`].
+    /// The variable affects modeled behavior and is a field of [`Settings`].
     Field,
-    /// It is kept, and has no effect on what is modelled.
+    /// The value is stored but has no effect on modeled behavior.
     Stored,
-    /// Another value than the usual one would matter, and is not modelled.
+    /// Only the default is supported: another value would matter but is not modeled.
     DefaultOnly,
-    /// The server does not let it be set.
+    /// The server does not allow setting it.
     ReadOnly,
 }
 
-/// A variable that is known.
+/// The definition of a modeled system variable.
 struct VariableDef {
     name: &'static str,
     kind: Kind,
     scope: VariableScope,
     effect: Effect,
-    /// Its value on a server as it is delivered: MySQL, MariaDB; `None` where it does not exist.
+    /// The default value on MySQL and on MariaDB, or `None` where the variable does not exist.
     usual: [Option<&'static str>; 2],
 }
 
@@ -82,7 +82,7 @@ const SQL_MODE_MYSQL: &str = "ONLY_FULL_GROUP_BY,STRICT_TRANS_TABLES,NO_ZERO_IN_
 const SQL_MODE_MARIADB: &str = "STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,\
                                 NO_AUTO_CREATE_USER,NO_ENGINE_SUBSTITUTION";
 
-/// The variables that are known.
+/// The modeled system variables.
 #[rustfmt::skip]
 const VARIABLES: &[VariableDef] = {
     use Effect::{Field, DefaultOnly, Stored, ReadOnly};
@@ -172,11 +172,11 @@ const VARIABLES: &[VariableDef] = {
     ]
 };
 
-/// The variables that the servers have, one a line. Behind those that not all of them have stands which do: `m` is
-/// MySQL 9.7, `0` MariaDB 10.11, `8` MariaDB 11.8.
+/// All variables of the real servers, one per line. A name that only some servers have is followed
+/// by their codes: `m` for MySQL 9.7, `0` for MariaDB 10.11 and `8` for MariaDB 11.8.
 const NAMES: &str = include_str!("variables.txt");
 
-/// What is said of a variable that is not [known](Known).
+/// Returns the error for a variable that is not [modeled](Known).
 fn unmodeled_variable_error(flavor: Flavor, name: &str) -> DbError {
     let mark = match flavor.server {
         Server::MySql97 => 'm',
@@ -204,7 +204,7 @@ impl VariableDef {
         self.usual[usize::from(flavor.is_mariadb())]
     }
 
-    /// A text as a value of this kind.
+    /// Parses a string as a value of this variable's type.
     fn value(&self, text: &str) -> Value {
         match self.kind {
             Kind::Text => Value::text(text),
@@ -213,7 +213,7 @@ impl VariableDef {
         }
     }
 
-    /// A value as `SHOW VARIABLES` spells it.
+    /// Formats a value as `SHOW VARIABLES` does.
     fn format_value(&self, value: &Value) -> String {
         match (self.kind, value) {
             (Kind::Bool, Value::Int(0)) => "OFF".to_owned(),
@@ -223,7 +223,8 @@ impl VariableDef {
     }
 }
 
-/// How the value of a variable is described: numbers are from 0, but for those that stand for words.
+/// Returns the result type of a variable. Numbers are unsigned, except those that represent named
+/// values.
 pub(crate) fn kind(name: &str) -> query::Kind {
     let known = VARIABLES.iter().find(|known| known.name == name);
     match known.map(|known| (known.kind, name)) {
@@ -234,7 +235,7 @@ pub(crate) fn kind(name: &str) -> query::Kind {
     }
 }
 
-/// The spelling of a level in the value of a variable.
+/// Returns the name of an isolation level as used in variable values.
 fn level_name(level: Isolation) -> &'static str {
     match level {
         Isolation::ReadUncommitted => "READ-UNCOMMITTED",
@@ -244,10 +245,10 @@ fn level_name(level: Isolation) -> &'static str {
     }
 }
 
-/// The value of a variable; `global` asks for the server's.
+/// Returns the session value of a variable, or its global value if `global` is set.
 ///
 /// # Errors
-/// There is no such variable, or nobody has the value that is asked for.
+/// Fails if the variable does not exist or has no value in the requested scope.
 pub(crate) fn get(
     store: &Store,
     session: SessionId,
@@ -310,7 +311,7 @@ fn value_from_settings(settings: &Settings, known: &VariableDef, flavor: Flavor)
     }
 }
 
-/// All variables by name, as `SHOW VARIABLES` lists them.
+/// Returns the name and value of all variables, as `SHOW VARIABLES` lists them.
 pub(crate) fn list(store: &Store, session: SessionId, global: bool) -> Vec<(&'static str, String)> {
     let exists = |known: &&VariableDef| {
         find(store.flavor, known.name).is_some()
@@ -351,7 +352,7 @@ fn parse_bool(name: &str, value: &Value) -> Result<bool, DbError> {
     }
 }
 
-/// A number between bounds. One outside is moved to the bound, with a warning.
+/// Clamps a number to a range, adding a warning if it was out of range.
 fn clamp_with_warning(
     name: &str,
     value: &Value,
@@ -368,7 +369,7 @@ fn clamp_with_warning(
     Ok(clamped)
 }
 
-/// Parses a level in the value of a variable.
+/// Parses an isolation level from a variable value.
 fn parse_isolation(name: &str, value: &Value) -> Result<Isolation, DbError> {
     if let Value::Int(ordinal) = value {
         let found = usize::try_from(*ordinal).ok();
@@ -382,12 +383,12 @@ fn parse_isolation(name: &str, value: &Value) -> Result<Isolation, DbError> {
     found.ok_or_else(|| errors::wrong_value(name, text))
 }
 
-/// Sets a variable. `autocommit` of the session is the caller's matter beyond the setting itself. `value`
-/// is `None` for `DEFAULT`. Gives warnings.
+/// Sets a variable and returns any warnings. `value` is `None` for `DEFAULT`. The caller handles
+/// the side effects of changing the session's `autocommit`.
 ///
 /// # Errors
-/// The variable does not exist, or does not take the value; `unsupported` for variables that would
-/// matter and are not modelled.
+/// Fails if the variable does not exist or does not accept the value. Returns an `unsupported`
+/// error for a variable that affects behavior but is not modeled.
 pub(crate) fn set(
     store: &mut Store,
     session: SessionId,
@@ -432,17 +433,17 @@ pub(crate) fn set(
     Ok(warnings)
 }
 
-/// An option that a server was started with (`--innodb_lock_wait_timeout=2`).
+/// Applies a server startup option such as `--innodb_lock_wait_timeout=2`.
 ///
 /// # Errors
-/// `unsupported` for options that would matter and are not modelled.
+/// Returns an `unsupported` error for an option that affects behavior but is not modeled.
 pub(crate) fn apply_startup_option(store: &mut Store, option: &str) -> Result<(), DbError> {
     let unsupported = || DbError::unsupported(format!("the server option {option}"), None);
     let text = option.trim_start_matches('-');
     let text = text.strip_prefix("loose-").unwrap_or(text);
     let (name, value) = text.split_once('=').unwrap_or((text, "1"));
     let name = name.replace('-', "_");
-    // About replication, which nothing here takes part in.
+    // These options concern only replication, which is not simulated.
     if matches!(&*name, "gtid_mode" | "enforce_gtid_consistency") {
         return Ok(());
     }
@@ -500,7 +501,8 @@ fn apply_setting(
         }
         "sql_mode" => {
             let text = value.as_str().unwrap_or_default().to_ascii_uppercase();
-            // Texts are read before the session is known.
+            // SQL is parsed independently of the session, so modes that change the syntax are
+            // unsupported.
             for mode in ["ANSI", "PIPES_AS_CONCAT", "NO_BACKSLASH_ESCAPES"] {
                 if text.split(',').any(|word| word.trim().starts_with(mode)) {
                     return Err(DbError::unsupported(format!("the SQL mode {mode}"), None));

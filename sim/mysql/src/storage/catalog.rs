@@ -1,4 +1,4 @@
-//! The schema: tables as stored, by name and by number.
+//! The schema: table layouts, views and stored programs, and name resolution against them.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -16,27 +16,28 @@ use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, TableId, View};
 use rowlock_sql_mysql_sqlite::plan::program::{Locals, Program, ProgramKind, TriggerTiming};
 use rowlock_sql_mysql_sqlite::plan::query::Kind;
 
-/// The schema of the one database.
+/// The schema of the server's only user database.
 #[derive(Clone, Debug, Default)]
 pub struct Schema {
     names: BTreeMap<Arc<str>, TableId>,
     layouts: BTreeMap<TableId, Rc<TableLayout>>,
     views: BTreeMap<Arc<str>, Arc<View>>,
-    /// Temporary tables, by their sessions and names.
+    /// Temporary tables, keyed by session and name.
     temporaries: BTreeMap<(SessionId, Arc<str>), TableId>,
-    /// Procedures, functions and triggers. Triggers of one table and event fire in this order.
+    /// Stored procedures, functions and triggers. Triggers for the same table and event fire in
+    /// this order.
     programs: Vec<Rc<StoredProgram>>,
-    /// Names this version of the schema; plans are made for one.
+    /// Identifies this version of the schema. A plan is valid for one version only.
     pub stamp: u64,
 }
 
 impl Schema {
-    /// The table called `name`.
+    /// Returns the table called `name`.
     pub fn table(&self, name: &str) -> Option<&Rc<TableLayout>> {
         self.layouts.get(self.names.get(name)?)
     }
 
-    /// The temporary table of a session called `name`.
+    /// Returns the session's temporary table called `name`.
     pub fn temporary(&self, session: SessionId, name: &str) -> Option<&Rc<TableLayout>> {
         let own = self
             .temporary_tables(session)
@@ -44,7 +45,7 @@ impl Schema {
         self.layouts.get(&own?.1)
     }
 
-    /// The temporary tables of a session.
+    /// Returns the session's temporary tables.
     pub fn temporary_tables(
         &self,
         session: SessionId,
@@ -56,7 +57,7 @@ impl Schema {
         own.map(|((_, name), id)| (name, *id))
     }
 
-    /// Puts a temporary table of a session in.
+    /// Adds a temporary table for a session.
     pub fn put_temporary(&mut self, session: SessionId, layout: TableLayout, stamp: u64) {
         let (name, id) = (Arc::clone(&layout.table.name), layout.table.id);
         self.temporaries.insert((session, name), id);
@@ -64,22 +65,22 @@ impl Schema {
         self.stamp = stamp;
     }
 
-    /// How a table is stored.
+    /// Returns the storage layout of a table.
     pub fn layout(&self, table: TableId) -> Option<&Rc<TableLayout>> {
         self.layouts.get(&table)
     }
 
-    /// All tables, by number.
+    /// Returns all tables, ordered by ID.
     pub fn layouts(&self) -> impl Iterator<Item = &Rc<TableLayout>> {
         self.layouts.values()
     }
 
-    /// All tables, by name.
+    /// Returns all non-temporary tables, ordered by name.
     pub fn tables_by_name(&self) -> impl Iterator<Item = &Rc<TableLayout>> {
         self.names.values().filter_map(|id| self.layouts.get(id))
     }
 
-    /// The names of tables and views, in order.
+    /// Returns the sorted names of all tables and views.
     pub fn relation_names(&self) -> Vec<Arc<str>> {
         let mut names: Vec<Arc<str>> = self
             .names
@@ -91,7 +92,7 @@ impl Schema {
         names
     }
 
-    /// Puts a table in, in place of the one with its number.
+    /// Adds a table, replacing any table with the same ID.
     pub fn put(&mut self, layout: TableLayout, stamp: u64) {
         let id = layout.table.id;
         let old = self.names.iter().find(|(_, other)| **other == id);
@@ -106,7 +107,7 @@ impl Schema {
         self.stamp = stamp;
     }
 
-    /// Takes a table out.
+    /// Removes a table.
     pub fn remove(&mut self, table: TableId, stamp: u64) {
         self.names.retain(|_, other| *other != table);
         self.temporaries.retain(|_, other| *other != table);
@@ -114,12 +115,12 @@ impl Schema {
         self.stamp = stamp;
     }
 
-    /// The stored view called `name`.
+    /// Returns the view called `name`.
     pub fn view(&self, name: &str) -> Option<&Arc<View>> {
         self.views.get(name)
     }
 
-    /// Puts a view in, or takes it out.
+    /// Adds or replaces a view, or removes it if `query` is `None`.
     pub fn put_view(&mut self, name: &Arc<str>, query: Option<Arc<View>>, stamp: u64) {
         match query {
             Some(query) => self.views.insert(Arc::clone(name), query),
@@ -128,12 +129,12 @@ impl Schema {
         self.stamp = stamp;
     }
 
-    /// All programs.
+    /// Returns all stored programs.
     pub fn programs(&self) -> impl Iterator<Item = &Rc<StoredProgram>> {
         self.programs.iter()
     }
 
-    /// The program called `name`. Names of triggers depend on case.
+    /// Returns the stored program called `name`. Only trigger names are case-sensitive.
     pub fn program(&self, kind: ProgramKind, name: &str) -> Option<&Rc<StoredProgram>> {
         self.programs.iter().find(|stored| {
             let own = &stored.program.name;
@@ -145,7 +146,7 @@ impl Schema {
         })
     }
 
-    /// The triggers of a table for a change, in the order in which they fire.
+    /// Returns the triggers of a table for one timing and event, in firing order.
     pub fn triggers(&self, table: &str, firing: TriggerTiming) -> Vec<Rc<StoredProgram>> {
         let fires = |stored: &&Rc<StoredProgram>| {
             stored.program.timing() == Some(firing)
@@ -154,14 +155,14 @@ impl Schema {
         self.programs.iter().filter(fires).cloned().collect()
     }
 
-    /// Puts a program in, before the one at `place` or behind all.
+    /// Inserts a stored program at `position`, or at the end if that is `None`.
     pub fn put_program(&mut self, stored: Rc<StoredProgram>, position: Option<usize>, stamp: u64) {
         let position = position.unwrap_or(self.programs.len());
         self.programs.insert(position, stored);
         self.stamp = stamp;
     }
 
-    /// Takes a program out.
+    /// Removes a stored program.
     pub fn remove_program(&mut self, kind: ProgramKind, name: &str, stamp: u64) {
         let removed = self.program(kind, name).cloned();
         self.programs.retain(|stored| {
@@ -172,7 +173,7 @@ impl Schema {
         self.stamp = stamp;
     }
 
-    /// Takes the triggers of a table out.
+    /// Removes all triggers of a table.
     pub fn remove_triggers(&mut self, table: &str) {
         self.programs
             .retain(|stored| stored.program.table.as_deref() != Some(table));
@@ -188,7 +189,8 @@ impl Schema {
         }
     }
 
-    /// Tables with foreign keys to a table, and which of them.
+    /// Returns each table that references `parent`, with the position of the foreign key in that
+    /// table.
     pub fn child_tables(&self, parent: &str) -> Vec<(Rc<TableLayout>, usize)> {
         let mut children = Vec::new();
         for layout in self.tables_by_name() {
@@ -201,12 +203,14 @@ impl Schema {
         children
     }
 
-    /// Whether the digest has sessions in it: those that own temporary tables.
+    /// Returns whether the digest includes session IDs, which it does for owners of temporary
+    /// tables.
     pub fn mentions_sessions(&self) -> bool {
         !self.temporaries.is_empty()
     }
 
-    /// Adds everything to `digest`. `rank` gives for a commit number how many read views do not see it.
+    /// Adds the whole schema to `digest`. `rank` maps a commit number to the number of read views
+    /// that do not see that commit.
     pub fn digest(&self, rank: impl Fn(u64) -> u64, digest: &mut Digest) {
         let owned = self.temporaries.iter().map(|((owner, name), id)| {
             owner.hash(digest);
@@ -234,20 +238,20 @@ impl Schema {
     }
 }
 
-/// Where the names of a statement are looked up.
+/// Resolves the names in a statement on behalf of one session.
 #[derive(Debug)]
 pub struct NameResolver<'s> {
     /// The schema.
     pub schema: &'s Schema,
-    /// The server, for its own views.
+    /// The server flavor, which determines the system views.
     pub flavor: Flavor,
-    /// The database that has tables.
+    /// The name of the database that contains the user tables.
     pub user_database: &'s str,
-    /// The database in use.
+    /// The session's current database.
     pub database: &'s str,
-    /// Whose temporary tables there are.
+    /// The session whose temporary tables are visible.
     pub session: SessionId,
-    /// What the statements of the program that runs see besides.
+    /// The local names of the running stored program, if any.
     pub locals: Option<&'s Locals>,
     /// See [`Catalog::division_digits`].
     pub division_digits: u8,

@@ -1,5 +1,6 @@
-//! Foreign keys: a child locks its parent in shared mode; a parent that goes looks for its children
-//! and takes them along, or stays (MySQL manual, "FOREIGN KEY Constraints").
+//! Foreign key checks and cascades. Writing a child row takes a shared lock on its parent. Deleting
+//! or updating a parent row scans for children, and either cascades to them or fails (MySQL manual,
+//! "FOREIGN KEY Constraints").
 
 use std::fmt::Write as _;
 use std::rc::Rc;
@@ -14,7 +15,7 @@ use super::write::{CascadedWrite, ForeignKeyError, WriteError, WriteProgress};
 use crate::lock::{LockKind, LockWaitPolicy, Mode, TableMode};
 use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, ReferentialAction};
 
-/// The index whose first columns are these, in this order.
+/// Returns the first index whose leading columns are `columns`, with its position.
 fn supporting_index<'s>(
     layout: &'s TableLayout,
     columns: &[usize],
@@ -23,7 +24,7 @@ fn supporting_index<'s>(
     layout.indexes.iter().enumerate().find(fits)
 }
 
-/// The columns of the parent that a foreign key is about.
+/// Returns the parent columns that a foreign key references.
 fn parent_columns(parent: &TableLayout, key: &ForeignKey) -> Vec<usize> {
     if key.parent_columns.is_empty() {
         let clustered = parent.clustered();
@@ -35,7 +36,7 @@ fn parent_columns(parent: &TableLayout, key: &ForeignKey) -> Vec<usize> {
         .collect()
 }
 
-/// The values of a key as the first fields of an index; `None` if one is NULL.
+/// Encodes foreign key values as an index key prefix, or returns `None` if any is NULL.
 fn key_prefix(index: &IndexLayout, values: &[Value]) -> Option<Vec<KeyField>> {
     let part = |(at, value): (usize, &Value)| {
         let part = index.ascending_field(at, value);
@@ -83,7 +84,8 @@ impl Store {
         })
     }
 
-    /// Whether a row has its parent by a key that is being added. Nobody changes the parents meanwhile.
+    /// Returns whether a row satisfies a foreign key that is being added. The parent table cannot
+    /// change concurrently.
     pub(crate) fn has_parent(&self, key: &ForeignKey, row: &Row) -> bool {
         let Some(parent) = self.schema().table(&key.parent).cloned() else {
             return false;
@@ -98,8 +100,8 @@ impl Store {
         })
     }
 
-    /// Before a row is written, where that is when foreign keys are checked: those of all indexes whose
-    /// record changes.
+    /// On servers that check foreign keys before writing the row, checks all foreign keys whose
+    /// columns change.
     pub(crate) fn check_parents_first(
         &mut self,
         session: SessionId,
@@ -116,8 +118,8 @@ impl Store {
         Ok(())
     }
 
-    /// Before a row's record goes into index `at`, where that is when foreign keys are checked: those that
-    /// this index is for.
+    /// On servers that check foreign keys per index, checks those that index `at` supports before
+    /// its record is inserted.
     pub(crate) fn check_parents_for_index(
         &mut self,
         session: SessionId,
@@ -131,7 +133,8 @@ impl Store {
         self.check_parents(session, layout, at, None, row)
     }
 
-    /// The parents of a row, as far as index `at` is for them; not those that it had before.
+    /// Checks and locks the parent rows for the foreign keys that index `at` supports, skipping
+    /// keys that are unchanged from `old`.
     fn check_parents(
         &mut self,
         session: SessionId,
@@ -171,7 +174,7 @@ impl Store {
         Ok(())
     }
 
-    /// Locks the parent in shared mode; `false` if there is none.
+    /// Locks the parent record in shared mode. Returns `false` if there is none.
     fn lock_parent(
         &mut self,
         session: SessionId,
@@ -225,7 +228,8 @@ impl Store {
         }
     }
 
-    /// The index of a table to which its children refer; where they refer to several, that of the first.
+    /// Returns the position of the index that child tables reference. If they reference different
+    /// indexes, the first child decides.
     pub(crate) fn referenced_index(&self, layout: &TableLayout) -> usize {
         let children = self.schema().child_tables(&layout.table.name);
         let first = children.first().and_then(|(child, at)| {
@@ -235,7 +239,7 @@ impl Store {
         first.map_or(0, |(index, _)| index)
     }
 
-    /// After a row was marked as deleted, or changed: its children.
+    /// Applies referential actions to the children of a row that was just delete-marked or updated.
     pub(crate) fn check_children(
         &mut self,
         session: SessionId,
@@ -271,7 +275,7 @@ impl Store {
         Ok(())
     }
 
-    /// A child whose change had to wait is changed to its end.
+    /// Completes a cascaded change to a child row that was interrupted by a lock wait.
     fn finish_child(
         &mut self,
         session: SessionId,
@@ -422,7 +426,8 @@ impl Store {
         self.finish_child(session, progress)
     }
 
-    /// A child row with other values in the columns of its foreign key: NULL if there are none.
+    /// Returns a child row with its foreign key columns set to `values`, or to NULL if that is
+    /// `None`.
     fn with_foreign_key_values(
         &self,
         key: &ForeignKey,

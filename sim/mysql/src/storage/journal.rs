@@ -1,10 +1,10 @@
-//! A statement in flight: what it was answered already, so that running it again goes on where it
-//! stopped.
+//! The statement journal, which records the results of storage calls so that a statement can resume
+//! after a wait.
 //!
-//! A statement that has to wait ends with [`Stop::Wait`]. When the wait is over, the executor runs it again
-//! from its start; every call of [`Storage`](rowlock_sql_mysql_sqlite::exec::storage::Storage) that was answered before is
-//! answered from here, and the first one that was not goes on from its position. There is no snapshot
-//! of the statement: what it meets from there on is the newest state.
+//! A statement that must wait stops with [`Stop::Wait`]. When the wait ends, the executor runs it
+//! again from the start. Calls to [`Storage`](rowlock_loose::storage::Storage) that already
+//! completed are replayed from the journal, and the first incomplete call continues from its saved
+//! position. The statement has no snapshot: from there on it sees the latest state.
 
 use std::hash::Hash;
 use std::rc::Rc;
@@ -21,44 +21,46 @@ use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::exec::storage::{AccessPlan, Stop};
 use rowlock_sql_mysql_sqlite::plan::program::{Locals, ProgramKind};
 
-/// One answer that the executor was given.
+/// The recorded result of one storage call.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JournalEntry {
-    /// How a source is read.
+    /// The join order and access paths chosen for a source.
     Choice(AccessPlan),
-    /// A scan was begun: its number.
+    /// The index of a newly opened scan.
     Opened(usize),
-    /// A row, with its key; `true` if it is tentative. `None`: the scan is over, or the row is gone.
+    /// A row with its key, and `true` if it is tentative. `None` means that the scan has ended or
+    /// the row no longer exists.
     Row(Option<(Key, Row, bool)>),
-    /// Something was done, or not.
+    /// Whether an operation took effect.
     Flag(bool),
-    /// A row was inserted: what became of it, and a number that goes with that.
+    /// The outcome of an insert: a result code, a number whose meaning depends on the code, and the
+    /// row.
     Inserted(u8, u64, Option<(Key, Row)>),
-    /// A value.
+    /// A scalar value.
     Value(Value),
-    /// Rows of a view.
+    /// The rows of a system view.
     Rows(Vec<Row>),
 }
 
 /// A scan in progress.
 #[derive(Clone, Debug)]
 pub struct ScanState {
-    /// How it is done.
+    /// The scan plan.
     pub plan: ScanPlan,
-    /// Where it stands.
+    /// The current position.
     pub cursor: Cursor,
-    /// Scans of other indexes that find the rows of this one first (`merge.rs`).
+    /// For an index merge, the scans of other indexes that run first to find the rows.
     pub merge_scans: Vec<ScanState>,
-    /// The keys that those have found.
+    /// The row keys that those scans have found.
     pub merged_keys: Vec<Key>,
-    /// How it stood when it was traced last; between two steps, as it stands now.
+    /// The state of the scan when it was last traced. Between steps, this equals the current state.
     pub traced: Option<Rc<ScanState>>,
-    /// If it is traced: the rows that it has given, hidden keys included.
+    /// The rows returned so far, including hidden keys. Only recorded while tracing.
     pub returned_rows: Vec<ScannedRow>,
 }
 
 impl ScanState {
-    /// A scan that begins.
+    /// Creates a scan positioned at its start.
     pub fn new(plan: ScanPlan) -> ScanState {
         ScanState {
             plan,
@@ -79,89 +81,93 @@ impl ScanState {
     }
 }
 
-/// The journal of a statement, and how far the present run has got in it.
+/// The journal and execution state of one statement, with the replay position of the current pass.
 #[derive(Clone, Debug)]
 pub struct StatementJournal {
     entries: Vec<JournalEntry>,
     replay_position: usize,
-    /// The scans that were begun.
+    /// The scans opened so far.
     pub scans: Vec<ScanState>,
-    /// How far the write that waits has got.
+    /// The progress of the write that is waiting.
     pub progress: WriteProgress,
-    /// When the statement began: microseconds since 1970.
+    /// The start time of the statement, in microseconds since the Unix epoch.
     pub start_micros: i64,
-    /// The transaction's changes when it began; an error undoes those after.
+    /// The length of the undo log at the start of the statement. An error rolls back to this point.
     pub undo_start: Option<usize>,
-    /// It has the metadata locks of its tables.
+    /// Whether the statement holds the metadata locks on its tables.
     pub has_tables: bool,
-    /// It is a `LOCK TABLES`, which keeps none of its locks if it fails.
+    /// Whether this is `LOCK TABLES`, which keeps none of its locks if it fails.
     pub locks_tables: bool,
-    /// `LAST_INSERT_ID` as the statement has set it.
+    /// The `LAST_INSERT_ID` value that the statement has set.
     pub insert_id: Option<i64>,
-    /// That is the automatic number of a row that it has inserted, which counts before any `LAST_INSERT_ID(n)`.
+    /// Whether `insert_id` is a generated `AUTO_INCREMENT` value, which takes precedence over
+    /// `LAST_INSERT_ID(n)`.
     pub has_generated_id: bool,
-    /// The automatic numbers that it has reserved.
+    /// The `AUTO_INCREMENT` values that the statement has reserved.
     pub auto_increment: AutoIncReservation,
-    /// The automatic column of the row written last. It follows from the journal.
+    /// The `AUTO_INCREMENT` column value of the last written row. It can be derived from the
+    /// journal.
     pub last_written_id: Option<i64>,
-    /// Warnings, code and message.
+    /// The code and message of each warning.
     pub warnings: Vec<(u16, String)>,
-    /// The statement is run again.
+    /// Whether this pass resumes the statement.
     pub resumed: bool,
-    /// The timer of its wait went off.
+    /// Whether the wait timed out.
     pub timed_out: bool,
-    /// What it waits for is to be had now; set when it goes on.
+    /// Whether the wait has ended. Set when the statement resumes.
     pub granted: bool,
-    /// What it waited for last was a row or metadata lock: the timer of such a wait ends the
+    /// Whether the last wait was for a row or metadata lock. A timeout of such a wait fails the
     /// statement.
     pub waits_for_lock: bool,
-    /// What it waited for last was a row.
+    /// Whether the last wait was for a row lock.
     pub waits_for_row: bool,
-    /// The statement is about tables: it forgets the warnings of the one before.
+    /// Whether the statement uses tables, and so clears the warnings of the previous statement.
     pub uses_tables: bool,
-    /// Its text.
+    /// The SQL text.
     pub text: Arc<str>,
-    /// `KILL QUERY` met it while it waited for a user lock (MariaDB).
+    /// Whether `KILL QUERY` interrupted a wait for a user lock (MariaDB).
     pub interrupted: bool,
-    /// It failed because of a deadlock of user locks, which undoes nothing.
+    /// Whether the statement failed with a user lock deadlock, which rolls back nothing.
     pub user_deadlock: bool,
-    /// In row granularity: it was let past the pause before the row that it inserts.
+    /// With row granularity, whether the pause before the current insert has been taken.
     pub insert_pause_taken: bool,
-    /// How many rows the present row of a `REPLACE` has deleted; it may wait after each.
+    /// The number of rows that the current row of a `REPLACE` has deleted. It may wait after each.
     pub replaced: u64,
-    /// The end of the wait that begins now, if it is not the usual one.
+    /// The deadline of the wait that is starting, if it overrides the default timeout.
     pub deadline_micros: Option<i64>,
-    /// A statement that ends the transaction before it has done so.
+    /// Whether the statement has performed its initial implicit commit.
     pub has_committed_implicitly: bool,
-    /// It uses tables at present.
+    /// Whether the statement is currently using tables.
     pub reads_tables: bool,
-    /// It changes them, or locks rows exclusively.
+    /// Whether it modifies those tables or locks rows exclusively.
     pub changes_tables: bool,
-    /// The program that it runs: of a `CALL`, or one that it cannot go on without.
+    /// The running stored program: the target of a `CALL`, or a trigger or function that the
+    /// statement invoked.
     pub program: Option<Box<Activation>>,
-    /// What such a program gave: the value of a function, the new row of a trigger.
+    /// The result of that program: the return value of a function or the `NEW` row of a trigger.
     pub returned: Option<Vec<Value>>,
-    /// It belongs to a trigger or function: the statement around that.
+    /// For a statement in a trigger or function, the context of the invoking statement.
     pub caller_context: Option<Rc<CallerContext>>,
-    /// It belongs to a program: the types of what it sees besides tables.
+    /// For a statement in a stored program, the types of the local names in scope.
     pub locals: Option<Rc<Locals>>,
-    /// The programs around it.
+    /// The call stack of enclosing programs.
     pub callers: Vec<(ProgramKind, Arc<str>)>,
-    /// It belongs to a handler: the error that this has.
+    /// For a statement in a condition handler, the error being handled.
     pub handled_error: Option<DbError>,
-    /// Rows that its triggers and functions affected.
+    /// The number of rows that the statement's triggers and functions affected.
     pub affected_by_programs: u64,
-    /// Through which programs its error came (MariaDB).
+    /// The stack trace notes for the programs that the error passed through (MariaDB).
     pub stack_trace: Vec<String>,
-    /// What a `CALL` answered before its own reply.
+    /// The result sets that a `CALL` produced before its final result.
     pub results: Vec<QueryResult>,
-    /// Variables of the program around that it gives a value.
+    /// The values that the statement assigns to variables of the enclosing program.
     pub assigned: Vec<(usize, Value)>,
-    /// It is an `EXECUTE`: the text that runs, and the values of its parameters.
+    /// For `EXECUTE`, the SQL text being run and its parameter values.
     pub dynamic: Option<(Arc<str>, Rc<[Value]>)>,
 }
 
-/// The text of a statement that was not looked at yet. One for all: runs are made often.
+/// Returns an empty placeholder for the statement text. It is shared, because journals are created
+/// often.
 fn empty_text() -> Arc<str> {
     thread_local! {
         static EMPTY: Arc<str> = "".into();
@@ -170,13 +176,14 @@ fn empty_text() -> Arc<str> {
 }
 
 impl StatementJournal {
-    /// It has its tables; if it was granted something, it was one of them.
+    /// Records that the tables are open. Any lock that was just granted was one of their metadata
+    /// locks.
     pub(crate) fn mark_tables_open(&mut self) {
         self.has_tables = true;
         self.granted = false;
     }
 
-    /// The journal of a statement that begins.
+    /// Creates an empty journal for a new statement.
     pub fn new(start_micros: i64) -> StatementJournal {
         StatementJournal {
             entries: Vec::new(),
@@ -221,26 +228,26 @@ impl StatementJournal {
         }
     }
 
-    /// The statement that waits: of the innermost program.
+    /// Returns the journal of the statement that is actually waiting, in the innermost program.
     pub fn innermost(&mut self) -> &mut StatementJournal {
-        // Twice, because the borrow checker does not see that the first is over.
+        // Check twice, because the borrow checker cannot see that the first borrow has ended.
         if self.program.is_none() {
             return self;
         }
         match &mut self.program {
             Some(program) => program.journal.innermost(),
-            None => unreachable!("it was looked at"),
+            None => unreachable!("checked above"),
         }
     }
 
-    /// Before the statement is run again because a program that it needs has run.
+    /// Rewinds the journal for a replay after an invoked program has completed.
     pub fn rewind_after_program(&mut self) {
         self.replay_position = 0;
         self.resumed = true;
         self.granted = false;
     }
 
-    /// Before the statement is run again because its wait is over.
+    /// Rewinds the journal for a replay after a wait has ended.
     pub fn rewind(&mut self) {
         self.resumed = true;
         if let Some(program) = &mut self.program {
@@ -252,23 +259,23 @@ impl StatementJournal {
         self.deadline_micros = None;
     }
 
-    /// The recorded answer to the present call, if it was made before.
+    /// Returns the recorded result of the current call, if an earlier pass made it.
     pub fn replay(&mut self) -> Option<JournalEntry> {
         let entry = self.entries.get(self.replay_position)?;
         self.replay_position += 1;
         Some(entry.clone())
     }
 
-    /// Whether the next call will be answered from the journal.
+    /// Returns whether the next call will be replayed from the journal.
     pub fn is_replaying(&self) -> bool {
         self.replay_position < self.entries.len()
     }
 
-    /// Records the answer to the present call.
+    /// Records the result of the current call.
     pub fn record(&mut self, entry: JournalEntry) {
         assert!(
             !self.is_replaying(),
-            "the run differs from its journal: {entry:?} at {}",
+            "replay diverged from the journal: {entry:?} at {}",
             self.replay_position
         );
         self.entries.push(entry);
@@ -279,10 +286,10 @@ impl StatementJournal {
         self.progress = WriteProgress::default();
     }
 
-    /// Answers from the journal, or asks `live` and records its answer.
+    /// Replays the next result from the journal, or calls `live` and records its result.
     ///
     /// # Errors
-    /// Those of `live`.
+    /// Returns any error from `live`.
     pub fn replay_or_record(
         &mut self,
         live: impl FnOnce(&mut StatementJournal) -> Result<JournalEntry, Stop>,
@@ -295,7 +302,7 @@ impl StatementJournal {
         Ok(entry)
     }
 
-    /// Adds it to the digest of a session whose statement waits.
+    /// Adds the journal to the digest of a session whose statement is waiting.
     pub fn digest(&self, digest: &mut Digest) {
         digest.word(self.entries.len() as u64);
         for entry in &self.entries {

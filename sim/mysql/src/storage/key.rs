@@ -1,4 +1,4 @@
-//! Keys of index records: values turned into something with the index's order.
+//! Index keys: column values encoded so that they sort in index order.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -9,28 +9,28 @@ use rust_decimal::prelude::ToPrimitive;
 
 use rowlock_sql_mysql_sqlite::types::{Collation, CollationOrder};
 
-/// One field of a key. Fields of one column are of one kind, `NULL` aside, so their order is the
-/// column's; `NULL` comes first.
+/// One field of an index key. Apart from `NULL`, which sorts first, all fields of a column have the
+/// same kind, so they sort in column order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum KeyField {
     /// `NULL`.
     Null,
-    /// A whole number.
+    /// An integer.
     Int(i64),
-    /// A number that is no 64-bit integer.
+    /// A number that is not a 64-bit integer.
     Decimal(Decimal),
-    /// A floating-point number, its bits turned so that they have its order.
+    /// A floating-point number, with its bits transformed to sort numerically.
     Float(u64),
-    /// The sort key of a text.
+    /// The collation sort key of a string.
     Text(Rc<[u8]>),
-    /// A point in time, a day, a time of day.
+    /// A timestamp, date or time of day.
     Time(i64),
-    /// One of the others, of a column that the index has in descending order.
+    /// A field of a descending index column, which sorts in reverse.
     Descending(Rc<KeyField>),
 }
 
 impl KeyField {
-    /// The key field of a value of a column with this collation.
+    /// Encodes a value of a column with the given collation.
     pub fn from_value(value: &Value, collation: Collation) -> KeyField {
         match value {
             Value::Null | Value::Array(_) => KeyField::Null,
@@ -60,12 +60,12 @@ impl KeyField {
         }
     }
 
-    /// Whether it is `NULL`.
+    /// Returns whether the field is `NULL`.
     pub fn is_null(&self) -> bool {
         matches!(self.ascending(), KeyField::Null)
     }
 
-    /// The field as it is in an ascending column.
+    /// Returns the field without its `Descending` wrapper.
     pub fn ascending(&self) -> &KeyField {
         match self {
             KeyField::Descending(part) => part,
@@ -73,7 +73,7 @@ impl KeyField {
         }
     }
 
-    /// The field as it is in a column of this direction.
+    /// Wraps the field in `Descending` if `descending` is set.
     #[must_use]
     pub fn with_direction(self, descending: bool) -> KeyField {
         match descending {
@@ -115,8 +115,8 @@ impl PartialOrd for KeyField {
     }
 }
 
-/// Bytes whose order is the collation's. The `_ci` collations fold case and the accents of Latin
-/// letters; `general_ci` and `utf8mb4_bin` pad with spaces.
+/// Returns bytes that sort in the order of the collation. The `_ci` collations fold case and the
+/// accents of Latin letters; `general_ci` and `utf8mb4_bin` pad with spaces.
 pub fn sort_key(text: &str, collation: Collation) -> Vec<u8> {
     let fold = |text: &str| -> Vec<u8> {
         let lower = text.chars().flat_map(char::to_lowercase).map(base_letter);
@@ -135,7 +135,7 @@ pub fn sort_key(text: &str, collation: Collation) -> Vec<u8> {
     }
 }
 
-/// The letter without its accent.
+/// Returns the letter without its accent.
 fn base_letter(c: char) -> char {
     match c {
         'à'..='å' => 'a',
@@ -150,33 +150,33 @@ fn base_letter(c: char) -> char {
     }
 }
 
-/// The key of an index record: all fields that make it unique.
+/// The key of an index record, including all fields needed to make it unique.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Key(pub Rc<[KeyField]>);
 
 impl Key {
-    /// Whether the key begins with these fields.
+    /// Returns whether the key starts with these fields.
     pub fn starts_with(&self, prefix: &[KeyField]) -> bool {
         self.0.len() >= prefix.len() && self.0[..prefix.len()] == *prefix
     }
 
-    /// Compares the first fields of the key with `prefix`; equal if they agree.
+    /// Compares the leading fields of the key with `prefix`.
     pub fn cmp_prefix(&self, prefix: &[KeyField]) -> Ordering {
         self.0[..prefix.len().min(self.0.len())].cmp(prefix)
     }
 }
 
-/// A place in an index that can be locked: a record, or the end.
+/// A lockable position in an index: a record or the supremum.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Pos {
-    /// A record, whether it is there (still, yet) or not.
+    /// The record with this key, whether or not it currently exists.
     Record(Key),
-    /// The supremum pseudo-record: what lies behind the last record.
+    /// The supremum pseudo-record, which follows the last record.
     Supremum,
 }
 
 impl Pos {
-    /// Whether it is the end.
+    /// Returns whether this is the supremum.
     pub fn is_supremum(&self) -> bool {
         matches!(self, Pos::Supremum)
     }

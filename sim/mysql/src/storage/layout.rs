@@ -1,4 +1,4 @@
-//! A table as InnoDB stores it: its clustered index and its secondary indexes.
+//! The physical layout of an InnoDB table: its clustered index and its secondary indexes.
 
 use std::hash::{Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -10,63 +10,64 @@ use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::{Index, Table};
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
-/// Names an index for as long as it exists.
+/// Identifies an index for as long as it exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct IndexId(pub u32);
 
-/// An index as stored.
+/// The physical layout of an index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct IndexLayout {
-    /// Its number.
+    /// The index ID.
     pub id: IndexId,
-    /// Its name (`PRIMARY`, `GEN_CLUST_INDEX` for a hidden one).
+    /// The index name, such as `PRIMARY`, or `GEN_CLUST_INDEX` for a hidden clustered index.
     pub name: Arc<str>,
-    /// Its position in [`Table::indexes`]; `None` for a hidden clustered index.
+    /// The position in [`Table::indexes`], or `None` for a hidden clustered index.
     pub declared: Option<usize>,
-    /// The columns of a record's key: those declared, then for a secondary index those of the
-    /// clustered one that are not among them. The hidden row number is the column after the last.
+    /// The key columns: the declared ones, followed in a secondary index by the clustered key
+    /// columns not among them. The hidden row ID counts as the column after the table's last.
     pub columns: Vec<usize>,
-    /// How many of them were declared.
+    /// The number of declared key columns.
     pub declared_columns: usize,
-    /// How texts of each key column are compared.
+    /// The collation of each key column.
     pub collations: Vec<Collation>,
-    /// Which key columns are in descending order.
+    /// Whether each key column is in descending order.
     pub descending: Vec<bool>,
-    /// Of which key columns only so many characters or bytes are there.
+    /// The prefix length of each key column, in characters or bytes, if only a prefix is indexed.
     pub prefixes: Vec<Option<u32>>,
-    /// No two rows agree in all declared columns, unless one of them is NULL.
+    /// Whether no two rows may be equal in all declared columns, unless one of them is NULL.
     pub unique: bool,
-    /// Snapshots with a smaller commit number cannot use it.
+    /// The commit number at creation. Older snapshots cannot use the index.
     pub created: u64,
 }
 
-/// A table as stored. Rows have one value a column, and the row number behind them if the clustered
-/// index is a hidden one.
+/// The physical layout of a table. A row has one value per column, followed by the row ID if the
+/// clustered index is hidden.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableLayout {
-    /// The table.
+    /// The table definition.
     pub table: Arc<Table>,
-    /// Its indexes; the first is the clustered one.
+    /// The indexes, starting with the clustered index.
     pub indexes: Vec<IndexLayout>,
-    /// The clustered index is a hidden one over row numbers.
+    /// Whether the clustered index is a hidden index on row IDs.
     pub hidden_key: bool,
-    /// A hash of all that its definition says, its number left out.
+    /// A hash of the table definition, excluding the table ID.
     pub definition_hash: u64,
 }
 
-/// A hash of what tells the table from another of the same name: two sessions may each give a column
-/// another default.
+/// Hashes everything that distinguishes a table from another of the same name. For example, two
+/// sessions may each give a column a different default.
 fn definition_hash(table: &Table) -> u64 {
     let mut digest = Digest::new(0);
     let parts = (&table.columns, &table.indexes, &table.foreign_keys);
-    // The expressions of defaults and checks have no hash of their own; tables are defined seldom.
+    // Default and check expressions do not implement `Hash`. Formatting is acceptable because DDL
+    // is rare.
     format!("{parts:?} {:?}", table.checks).hash(&mut digest);
     digest.finish()
 }
 
 impl TableLayout {
-    /// How `table` is stored. `id` numbers indexes; those of `old` that are still the same keep theirs.
-    /// `created` is the present commit number.
+    /// Computes the layout of `table`. `id` allocates index IDs, except for indexes that are
+    /// unchanged from `old`. `created` is the current commit number.
     pub fn new(
         table: &Arc<Table>,
         old: Option<&TableLayout>,
@@ -157,23 +158,23 @@ impl TableLayout {
         }
     }
 
-    /// The clustered index.
+    /// Returns the clustered index.
     pub fn clustered(&self) -> &IndexLayout {
         &self.indexes[0]
     }
 
-    /// The secondary indexes.
+    /// Returns the secondary indexes.
     pub fn secondary(&self) -> &[IndexLayout] {
         &self.indexes[1..]
     }
 
-    /// The stored index behind a declared one; `None` stands for the clustered index.
+    /// Returns the layout of a declared index. `None` selects the clustered index.
     pub fn index_for(&self, declared: Option<usize>) -> &IndexLayout {
         let found = self.indexes.iter().find(|i| i.declared == declared);
         found.unwrap_or(&self.indexes[0])
     }
 
-    /// The key of a row in an index.
+    /// Returns the key of a row in an index.
     pub fn key(&self, index: &IndexLayout, row: &[Value]) -> Key {
         let part = |(at, column): (usize, &usize)| {
             let part = match self.enum_ordinal(*column, &row[*column]) {
@@ -185,8 +186,8 @@ impl TableLayout {
         Key(index.columns.iter().enumerate().map(part).collect())
     }
 
-    /// The place of a text among the labels of an `ENUM` column, by which its index is ordered; 0 if it is
-    /// none of them.
+    /// Returns the ordinal of a string in an `ENUM` column, by which its index is ordered, or 0 if
+    /// it is not a label.
     pub fn enum_ordinal(&self, column: usize, value: &Value) -> Option<i64> {
         let DeclaredType::Enum(labels) = &self.table.columns.get(column)?.ty else {
             return None;
@@ -196,7 +197,7 @@ impl TableLayout {
         Some(ordinal.map_or(0, |at| at as i64 + 1))
     }
 
-    /// The values that an index record shows.
+    /// Returns the values that an index record stores for a row.
     pub fn index_values(&self, index: &IndexLayout, row: &[Value]) -> Vec<Value> {
         let fields = index.columns.iter().zip(&index.prefixes);
         fields
@@ -204,13 +205,13 @@ impl TableLayout {
             .collect()
     }
 
-    /// Whether `index` is the clustered one.
+    /// Returns whether `index` is the clustered index.
     pub fn is_clustered(&self, index: &IndexLayout) -> bool {
         index.id == self.indexes[0].id
     }
 }
 
-/// As much of a value as an index has of it.
+/// Truncates a value to the prefix length of an index column.
 fn truncate_to_prefix(value: &Value, prefix: Option<u32>) -> Value {
     let Some(length) = prefix.map(|length| length as usize) else {
         return value.clone();
@@ -226,7 +227,7 @@ fn truncate_to_prefix(value: &Value, prefix: Option<u32>) -> Value {
 }
 
 impl IndexLayout {
-    /// A value as the field at this place of a key, as it would be in an ascending column.
+    /// Encodes a value as key field `at`, ignoring the column's direction.
     pub fn ascending_field(&self, at: usize, value: &Value) -> KeyField {
         KeyField::from_value(
             &truncate_to_prefix(value, self.prefixes[at]),
@@ -234,25 +235,25 @@ impl IndexLayout {
         )
     }
 
-    /// Whether the index has a column as a whole.
+    /// Returns whether the index contains the full value of a column.
     pub fn has_full_column(&self, column: usize) -> bool {
         let mut fields = self.columns.iter().zip(&self.prefixes);
         fields.any(|(own, prefix)| *own == column && prefix.is_none())
     }
 
-    /// Whether only a part of some column is in the index.
+    /// Returns whether any column is indexed by prefix only.
     pub fn has_prefix(&self) -> bool {
         self.prefixes.iter().any(Option::is_some)
     }
 
-    /// The declared fields of a key.
+    /// Returns the declared fields of a key.
     pub fn declared_fields<'k>(&self, key: &'k Key) -> &'k [KeyField] {
         &key.0[..self.declared_columns]
     }
 }
 
-/// The declared index that is the clustered one: the primary key, or the first unique index without
-/// nullable columns (MySQL manual, "Clustered and Secondary Indexes").
+/// Returns the position of the declared index that is clustered: the primary key, or else the first
+/// unique index without nullable columns (MySQL manual, "Clustered and Secondary Indexes").
 pub(crate) fn clustered_index_position(table: &Table) -> Option<usize> {
     let never_null = |index: &Index| {
         let mut columns = index.keys.iter().map(|key| key.column());

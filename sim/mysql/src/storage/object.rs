@@ -1,4 +1,5 @@
-//! The kinds of objects of which the world of an InnoDB server consists.
+//! The objects that make up the server's `World`, and the names that identify shared state in
+//! footprints.
 
 use std::hash::Hash;
 use std::rc::Rc;
@@ -17,33 +18,33 @@ use crate::txn::trx::Trx;
 use rowlock_engine::world::{self, Digest, World};
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
-/// A record.
+/// Identifies an index record by table, index and key.
 pub(crate) type RecordRef = (TableId, IndexId, RecordKey);
 
-/// What belongs to the server as a whole.
+/// Server-wide state.
 #[derive(Clone, Debug)]
 pub struct Server {
-    /// Its clock: microseconds since 1970.
+    /// The server clock, in microseconds since the Unix epoch.
     pub now_micros: i64,
-    /// Records of which the present step has left something behind that a purge may take away.
+    /// Records on which the current step left garbage that a purge may remove.
     pub history: Vec<RecordRef>,
-    /// Those that were looked at already: somebody still needs what is left behind. Both follow from
-    /// the records.
+    /// Records whose garbage an earlier purge had to keep. Both lists can be derived from the
+    /// records.
     pub garbage: Vec<RecordRef>,
-    /// What new sessions begin with, and what belongs to the server only.
+    /// The global variables: defaults for new sessions and server-only settings.
     pub globals: Rc<Settings>,
-    /// Where `RAND()` stands, if it has been given numbers.
+    /// The state of `RAND()`, if it was seeded.
     pub random: Option<(u64, u64)>,
 }
 
-/// One object.
+/// An object in the server's `World`.
 #[derive(Clone, Debug)]
 pub enum Object {
     /// See [`Server`].
     Server(Server),
     /// The schema.
     Schema(Schema),
-    /// A session, as the executor sees it.
+    /// The SQL-level state of a session.
     Session(SessionId, Box<SessionState>),
     /// A session's transaction.
     Trx(Trx),
@@ -55,11 +56,11 @@ pub enum Object {
     Metadata(MdlTable),
     /// The locks of `GET_LOCK`.
     UserLocks(UserLocks),
-    /// The next automatic number of a table, and its next hidden row number.
+    /// The next `AUTO_INCREMENT` value and the next hidden row ID of a table.
     AutoIncrement(TableId, i64, i64),
 }
 
-/// What names an object.
+/// The key that identifies an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Key {
     /// An [`Object::Session`].
@@ -74,22 +75,22 @@ pub enum Key {
     AutoIncrement(TableId),
 }
 
-/// Numbers that are handed out in order. They never enter the fingerprint.
+/// Monotonic counters. They are never part of the fingerprint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// The last commit number.
     pub commit: u64,
-    /// The last table's number.
+    /// The last table ID assigned.
     pub table: u32,
-    /// The last index's number.
+    /// The last index ID assigned.
     pub index: u32,
-    /// Grows with every commit that wrote something, with changes of the schema, and with the clock.
+    /// Increases with every commit that wrote data, every schema change and every clock advance.
     pub committed: u64,
-    /// The last wait's number: waits are ordered by their beginning.
+    /// The sequence number of the last wait, which orders waits by their start.
     pub wait: u64,
 }
 
-/// How many read views do not see commit number `number`.
+/// Returns the number of read views that do not see commit `number`.
 fn unseen_view_count(world: &World<Object>, number: u64) -> u64 {
     let views = world.objects().filter_map(|(_, object)| match object {
         Object::Trx(trx) => trx.view,
@@ -104,7 +105,7 @@ impl world::Object for Object {
 
     #[inline]
     fn dense_index(key: &Key) -> Option<usize> {
-        /// Tables and indexes beyond this many are looked up by hash.
+        /// Tables and indexes with IDs from this one up are looked up by hash.
         const MAX_DENSE_ID: u32 = 1 << 12;
         const FIRST_SLOT: usize = 2 << 8;
         let (id, kind) = match key {
@@ -179,7 +180,7 @@ impl world::Object for Object {
     }
 }
 
-/// Names for footprints.
+/// The names that identify shared state in footprints.
 pub(crate) mod name {
     use std::hash::{Hash, Hasher};
 
@@ -187,36 +188,36 @@ pub(crate) mod name {
     use crate::storage::key::Pos;
     use rowlock_engine::world::Digest;
 
-    /// The kind is the last byte, for [`kind`].
+    /// Hashes a name, storing its kind in the low byte for [`kind`].
     fn of(kind: u64, identity: impl Hash) -> u64 {
         let mut digest = Digest::new(kind);
         identity.hash(&mut digest);
         digest.finish() & !0xff | kind
     }
 
-    /// What kind of object has this name, for a person.
+    /// Returns a human-readable description of the kind of object with this name.
     pub(crate) fn kind(name: u64) -> String {
         let kind = match name & 0xff {
             _ if name == CLOCK => "the clock",
             _ if name == SCHEMA => "the schema",
-            _ if name == WAITS => "who waits for whom",
-            _ if name == GLOBALS => "the variables of the server",
+            _ if name == WAITS => "the wait-for graph",
+            _ if name == GLOBALS => "the global variables",
             _ if name == SESSIONS => "the list of sessions",
-            _ if name == GARBAGE => "what a purge has left",
-            _ if name == READY => "who is about to go on",
-            _ if name == VIEWS => "the server's views",
+            _ if name == GARBAGE => "the purge backlog",
+            _ if name == READY => "the set of sessions ready to resume",
+            _ if name == VIEWS => "the system views",
             _ if (COMMITS..ROW_WAITS).contains(&name) => "the commits of a session",
-            _ if (ROW_WAITS..ROW_DISTRIBUTIONS).contains(&name) => "for which row a session waits",
-            _ if (ROW_DISTRIBUTIONS..0x400).contains(&name) => "how many rows a table has",
+            _ if (ROW_WAITS..ROW_DISTRIBUTIONS).contains(&name) => "the row lock wait of a session",
+            _ if (ROW_DISTRIBUTIONS..0x400).contains(&name) => "the row count of a table",
             11 => "a record",
             12 => "the committed state of a record",
             13 => "a gap",
-            14 => "the locks on a place",
+            14 => "the lock queue of a record",
             15 => "a session",
             16 => "the metadata locks of a table",
-            17 => "a metadata lock of its own",
+            17 => "a session's shared metadata lock",
             18 => "a user lock",
-            19 => "the automatic numbers of a table",
+            19 => "the AUTO_INCREMENT counter of a table",
             20 => "the list of a transaction's locks",
             _ => "an object",
         };
@@ -227,36 +228,37 @@ pub(crate) mod name {
     pub(crate) const CLOCK: u64 = 2;
     /// The schema.
     pub(crate) const SCHEMA: u64 = 3;
-    /// Who waits for a metadata or user lock: written by whoever starts or ends such a wait, read by who
-    /// looks for a cycle.
+    /// The wait-for graph of metadata and user locks. Written by steps that start or end such a
+    /// wait, and read by deadlock detection.
     pub(crate) const WAITS: u64 = 4;
-    /// The variables of the server.
+    /// The global variables.
     pub(crate) const GLOBALS: u64 = 5;
-    /// Which sessions there are.
+    /// The set of sessions.
     pub(crate) const SESSIONS: u64 = 6;
-    /// What a purge had to leave: written by who leaves something, read by who ends a reason for that.
+    /// The garbage that a purge had to keep. Written by steps that leave garbage, and read by steps
+    /// that end a reason for keeping it.
     pub(crate) const GARBAGE: u64 = 7;
-    /// Who is about to go on: nothing is purged meanwhile.
+    /// The set of sessions that are ready to resume. Nothing is purged while it is non-empty.
     pub(crate) const READY: u64 = 8;
-    /// What the server's views show, once somebody looks at them: written by every step.
+    /// The contents of the system views. Once any statement reads them, every step writes this.
     pub(crate) const VIEWS: u64 = 9;
 
     const COMMITS: u64 = 0x100;
     const ROW_WAITS: u64 = 0x200;
     const ROW_DISTRIBUTIONS: u64 = 0x300;
 
-    /// When a session commits changes: read by a read view that outlives its step. Commits of several
-    /// sessions do not conflict with each other.
+    /// The commits of a session that changed data. Read by a read view that outlives its step.
+    /// Commits of different sessions do not conflict with each other.
     pub(crate) fn commits(session: SessionId) -> u64 {
         COMMITS + u64::from(session.0)
     }
 
-    /// For which row a session waits, if for any.
+    /// The row lock that a session is waiting for, if any.
     pub(crate) fn row_wait(session: SessionId) -> u64 {
         ROW_WAITS + u64::from(session.0)
     }
 
-    /// A record as its writers see it.
+    /// The newest state of a record, as writers see it.
     pub(crate) fn record(index: IndexId, key: &RecordKey) -> u64 {
         of(11, (index, key))
     }
@@ -266,17 +268,17 @@ pub(crate) mod name {
         of(12, (index, key))
     }
 
-    /// What lies between a record (or the end) and the one before it.
+    /// The gap before a record or the supremum.
     pub(crate) fn gap(index: IndexId, pos: &Pos) -> u64 {
         of(13, (index, pos))
     }
 
-    /// The locks on a record, or on the end.
+    /// The lock queue of a record or the supremum.
     pub(crate) fn locks(index: IndexId, pos: &Pos) -> u64 {
         of(14, (index, pos))
     }
 
-    /// A session, as others see it.
+    /// The state of a session that other sessions can observe.
     pub(crate) fn session(session: SessionId) -> u64 {
         of(15, session)
     }
@@ -286,28 +288,29 @@ pub(crate) mod name {
         of(16, table)
     }
 
-    /// One session's shared metadata lock of a table: these do not conflict with each other.
+    /// One session's shared metadata lock on a table. These do not conflict with each other.
     pub(crate) fn own_metadata(session: SessionId, table: &str) -> u64 {
         of(17, (session, table))
     }
 
-    /// A lock of `GET_LOCK`.
+    /// A `GET_LOCK` lock.
     pub(crate) fn user_lock(lock: &str) -> u64 {
         of(18, lock)
     }
 
-    /// The automatic numbers of a table.
+    /// The `AUTO_INCREMENT` counter of a table.
     pub(crate) fn auto_increment(table: TableId) -> u64 {
         of(19, table)
     }
 
-    /// How many rows lie where in the indexes of a table: what a way to them costs. Whoever adds a row changes
-    /// it; that is no contention. Tables may share a name.
+    /// The distribution of rows in the indexes of a table, which determines access path costs.
+    /// Every insert writes it, but this does not count as contention. Different tables may share a
+    /// name.
     pub(crate) fn row_distribution(table: TableId) -> u64 {
         ROW_DISTRIBUTIONS + u64::from(table.0) % 0x100
     }
 
-    /// Where a session's transaction has record locks, in which order.
+    /// The ordered list of positions on which a session's transaction has record locks.
     pub(crate) fn held_locks(session: SessionId) -> u64 {
         of(20, session)
     }

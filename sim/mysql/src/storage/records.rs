@@ -1,4 +1,4 @@
-//! The records of an index, their versions, and who sees which.
+//! Index records, their version chains and MVCC visibility.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -12,55 +12,55 @@ use super::layout::IndexId;
 use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
-/// Who wrote a version.
+/// The transaction that wrote a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writer {
-    /// A transaction that is not over: it has the record locked without a lock (*implicitly*).
+    /// An active transaction, which holds an *implicit* lock on the record.
     Active(SessionId),
-    /// A committed one, by its commit number.
+    /// A committed transaction, identified by its commit number.
     Committed(u64),
 }
 
-/// One version of a row, or the state of a secondary record.
+/// One version of a row, or the state of a secondary index record.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Version {
-    /// Its values: all columns of a row, or the fields of a secondary record.
+    /// All columns of the row, or the fields of a secondary index record.
     pub row: Row,
-    /// It is marked as deleted: the record is still there, the row is not.
+    /// Whether the version is delete-marked: the record still exists but the row does not.
     pub deleted: bool,
-    /// Whose it is.
+    /// The transaction that wrote this version.
     pub writer: Writer,
 }
 
-/// A record. Only records of a clustered index have older versions.
+/// An index record. Only clustered index records have older versions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Record {
     /// The newest version.
     pub newest: Version,
-    /// What it was before, newest first, as far as somebody may still want to see it.
+    /// The older versions that a transaction may still need, newest first.
     pub older: Vec<Version>,
-    /// Of a secondary record: the key of its row in the clustered index.
+    /// For a secondary index record, the clustered key of its row.
     pub row_key: Option<Key>,
 }
 
 impl Record {
-    /// Its versions, newest first.
+    /// Returns all versions, newest first.
     pub fn versions(&self) -> impl Iterator<Item = &Version> {
         std::iter::once(&self.newest).chain(&self.older)
     }
 
-    /// The version that a read view of `session` at commit number `view` sees.
+    /// Returns the version visible to a read view of `session` at commit number `view`.
     pub fn visible_version(&self, session: SessionId, view: u64) -> Option<&Version> {
         self.versions().find(|v| v.writer.is_visible(session, view))
     }
 
-    /// The newest committed version.
+    /// Returns the newest committed version.
     pub fn committed(&self) -> Option<&Version> {
         let committed = |v: &&Version| matches!(v.writer, Writer::Committed(_));
         self.versions().find(committed)
     }
 
-    /// The transaction that holds the record implicitly.
+    /// Returns the session that holds an implicit lock on the record.
     pub fn holder(&self) -> Option<SessionId> {
         match self.newest.writer {
             Writer::Active(session) => Some(session),
@@ -70,7 +70,8 @@ impl Record {
 }
 
 impl Writer {
-    /// Whether a read view of `session` at commit number `view` sees what this writer wrote.
+    /// Returns whether this writer's changes are visible to a read view of `session` at commit
+    /// number `view`.
     pub fn is_visible(self, session: SessionId, view: u64) -> bool {
         match self {
             Writer::Active(writer) => writer == session,
@@ -84,13 +85,13 @@ impl Writer {
 pub struct Records {
     /// The index.
     pub index: IndexId,
-    /// Its table.
+    /// The table that the index belongs to.
     pub table: TableId,
     map: BTreeMap<Key, Record>,
 }
 
 impl Records {
-    /// An empty index.
+    /// Creates an empty index.
     pub fn new(index: IndexId, table: TableId) -> Records {
         Records {
             index,
@@ -99,44 +100,44 @@ impl Records {
         }
     }
 
-    /// The record with this key.
+    /// Returns the record with this key.
     pub fn get(&self, key: &Key) -> Option<&Record> {
         self.map.get(key)
     }
 
-    /// The record with this key, to be changed.
+    /// Returns a mutable reference to the record with this key.
     pub fn get_mut(&mut self, key: &Key) -> Option<&mut Record> {
         self.map.get_mut(key)
     }
 
-    /// Puts a record in, in place of one with the same key.
+    /// Inserts a record, replacing any with the same key.
     pub fn insert(&mut self, key: Key, record: Record) {
         self.map.insert(key, record);
     }
 
-    /// Takes a record out.
+    /// Removes a record.
     pub fn remove(&mut self, key: &Key) {
         self.map.remove(key);
     }
 
-    /// The first record in this part of the index.
+    /// Returns the first record within the lower bound `from`.
     pub fn first(&self, from: Bound<&Key>) -> Option<(&Key, &Record)> {
         self.map.range::<Key, _>((from, Bound::Unbounded)).next()
     }
 
-    /// The records from `key` on.
+    /// Returns the records with keys greater than or equal to `key`.
     pub fn iter_from(&self, key: &Key) -> impl Iterator<Item = (&Key, &Record)> {
         self.map
             .range::<Key, _>((Bound::Included(key), Bound::Unbounded))
     }
 
-    /// The last record in this part of the index.
+    /// Returns the last record within the upper bound `to`.
     pub fn last(&self, to: Bound<&Key>) -> Option<(&Key, &Record)> {
         let mut range = self.map.range::<Key, _>((Bound::Unbounded, to));
         range.next_back()
     }
 
-    /// The place behind `key`, whether a record has that key or not.
+    /// Returns the position after `key`, whether or not a record has that key.
     pub fn successor(&self, key: &Key) -> Pos {
         match self.first(Bound::Excluded(key)) {
             Some((next, _)) => Pos::Record(next.clone()),
@@ -144,13 +145,13 @@ impl Records {
         }
     }
 
-    /// All records in order.
+    /// Returns all records in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&Key, &Record)> {
         self.map.iter()
     }
 
-    /// Adds everything to `digest`. `rank` gives for a commit number how many read views do not
-    /// see it: nobody can tell more of its age.
+    /// Adds all records to `digest`. `rank` maps a commit number to the number of read views that
+    /// do not see it, which is all that can be observed about its age.
     pub fn digest(&self, rank: impl Fn(u64) -> u64, digest: &mut Digest) {
         digest.word(u64::from(self.index.0));
         for (key, record) in &self.map {

@@ -1,8 +1,8 @@
-//! Scans: which records are looked at, in which order, and what is locked of them.
+//! Index scans: which records a scan visits, in which order, and which locks it takes on them.
 //!
-//! A scan goes through one index, range by range. Each record is locked first, then judged: is it past
-//! the end, deleted, does its row exist. So it is the path that decides what is locked, not the
-//! result (README, "What a scan locks").
+//! A scan reads one index, range by range. It locks each record first, and only then checks whether
+//! the record is past the end, is delete-marked or has a row. The access path therefore determines
+//! the locks, not the result (see the README section on the locks that a scan takes).
 
 use std::cmp::Ordering;
 use std::hash::Hash;
@@ -21,20 +21,20 @@ use crate::lock::{LockError, LockGrant, LockKind, LockWaitPolicy, Mode};
 use crate::optimizer::range::{KeyFilter, KeyRange};
 use rowlock_engine::world::Digest;
 
-/// Where a scan stands in its range.
+/// The position of a scan within its current range.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CursorPosition {
-    /// Before its first record.
+    /// Before the first record.
     Start,
-    /// At a place that is to be looked at (again).
+    /// On a position that is yet to be visited or must be revisited.
     On(Pos),
-    /// Behind a place, in the direction of the scan.
+    /// After a position, in the scan direction.
     After(Pos),
-    /// Behind its last record.
+    /// After the last record.
     End,
 }
 
-/// A lock that the last candidate brought, which READ COMMITTED may give back.
+/// A lock acquired for the last candidate row, which READ COMMITTED may release.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AcquiredLock {
     pub(crate) index: IndexId,
@@ -43,37 +43,39 @@ pub struct AcquiredLock {
     pub(crate) span: LockKind,
 }
 
-/// How a scan is to be done.
+/// The plan for scanning one index.
 #[derive(Clone, Debug)]
 pub struct ScanPlan {
-    /// The table.
+    /// The table layout.
     pub layout: Rc<TableLayout>,
-    /// The index, by its position in the shape.
+    /// The position of the index in the table layout.
     pub index: usize,
-    /// The ranges, in the order in which they are read.
+    /// The ranges, in scan order.
     pub ranges: Vec<KeyRange>,
-    /// Backwards.
+    /// Whether to scan backward.
     pub reverse: bool,
-    /// The order needs more than the columns of the index.
+    /// Whether the requested order uses columns beyond the declared columns of the index.
     pub sorts_by_clustered_key: bool,
-    /// How records are locked; `None` is a consistent read.
+    /// The record lock mode, or `None` for a consistent read.
     pub lock: Option<Mode>,
-    /// If a record is busy.
+    /// The action to take if a record is locked.
     pub wait_policy: LockWaitPolicy,
-    /// How long to wait, if the statement says so (`WAIT n`).
+    /// The lock wait timeout in seconds, if the statement sets one (`WAIT n`).
     pub wait_seconds: Option<u32>,
-    /// The row is looked up in the clustered index.
+    /// Whether the row is looked up in the clustered index.
     pub lookup: bool,
-    /// The server's conditions on the columns of a secondary index are tested before the row is looked
-    /// up: the record past the end is locked, its row is not.
+    /// Whether predicates on the columns of a secondary index are checked before the row lookup
+    /// (index condition pushdown). The record past the end is then locked, but its row is not.
     pub pushes_down_conditions: bool,
-    /// It is read as ranges even if they are equalities: for changes, and if there are several.
+    /// Whether equalities are read as ranges, which is the case for writes and for multiple ranges.
     pub is_range_access: bool,
-    /// Those conditions, beside the range.
+    /// The pushed-down predicates, in addition to the range.
     pub filters: Vec<KeyFilter>,
-    /// A semi-consistent read: a locked record is shown as it was committed.
+    /// Whether this is a semi-consistent read, which returns the last committed version of a locked
+    /// record.
     pub semi_consistent: bool,
-    /// The one row is read before the conditions are looked at: it stays locked.
+    /// Whether this is `const` access: the single row is read before the predicates are evaluated,
+    /// so it stays locked.
     pub constant: bool,
 }
 
@@ -82,36 +84,37 @@ pub struct ScanPlan {
 pub struct Cursor {
     pub(crate) range: usize,
     pub(crate) at: CursorPosition,
-    /// No record of the range was looked at yet.
+    /// Whether no record of the range has been visited yet.
     pub(crate) first: bool,
     pub(crate) acquired: Vec<AcquiredLock>,
-    /// The end of the range was met exactly: nothing behind it can be in the range.
+    /// Whether the end key of the range was found exactly, so that no later record can be in the
+    /// range.
     found_end_key: bool,
-    /// The candidate shown last is to be locked, waiting if need be.
+    /// Whether the last candidate must now be locked, waiting if necessary.
     pub(crate) must_lock: bool,
-    /// Past which pause it was let, in row granularity.
+    /// The pause already taken at this position, with row granularity.
     pub(crate) pause_taken: PauseTaken,
 }
 
-/// A row that a scan found.
+/// A row returned by a scan.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScannedRow {
-    /// Its key in the clustered index.
+    /// The key in the clustered index.
     pub key: Key,
-    /// Its values, hidden ones included.
+    /// The values, including hidden columns.
     pub row: Row,
-    /// It is not locked: see [`Plan::semi_consistent`].
+    /// Whether the row is not locked yet; see [`Plan::semi_consistent`].
     pub tentative: bool,
 }
 
-/// Why a scan did not go on.
+/// The reason why a scan stopped without a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScanStop {
-    /// Somebody has something locked.
+    /// A lock request was not granted.
     Lock(LockError),
-    /// Snapshot isolation: a record is newer than the read view.
+    /// Under snapshot isolation, a record is newer than the read view.
     RecordChanged,
-    /// It pauses before this place.
+    /// The scan pauses before the described position.
     Paused(String),
 }
 
@@ -121,7 +124,7 @@ impl From<LockError> for ScanStop {
     }
 }
 
-/// What became of one place.
+/// The outcome of visiting one position.
 pub(crate) enum VisitOutcome {
     Row(ScannedRow),
     Next,
@@ -151,8 +154,8 @@ impl ScanPlan {
         self.index == 0
     }
 
-    /// Whether a range is read backwards. One that can have one record only is just looked up, and so are
-    /// equalities on all columns among several ranges.
+    /// Returns whether a range is read backward. A range with at most one record is simply looked
+    /// up, as are equalities on all columns among several ranges.
     pub(crate) fn is_reverse(&self, range: &KeyRange) -> bool {
         let whole = match range {
             KeyRange::Exact(parts) => parts.len() >= self.index_layout().declared_columns,
@@ -163,7 +166,7 @@ impl ScanPlan {
             && !(self.is_range_access && whole && !self.sorts_by_clustered_key)
     }
 
-    /// Whether the range can have one record only.
+    /// Returns whether the range contains at most one record.
     fn is_unique(&self, range: &KeyRange) -> bool {
         let index = self.index_layout();
         match range {
@@ -178,11 +181,11 @@ impl ScanPlan {
 }
 
 impl Store {
-    /// The next row of a scan.
+    /// Returns the next row of a scan.
     ///
     /// # Errors
-    /// See [`ScanStop`]. After [`Refused::Wait`] the same call goes on where it waited: with the record
-    /// if it is still there, else with the next one.
+    /// See [`ScanStop`]. After [`Refused::Wait`], the same call resumes where it waited: at the
+    /// record if it still exists, or else at the next one.
     pub fn scan_next(
         &mut self,
         session: SessionId,
@@ -205,7 +208,8 @@ impl Store {
             }
             let pos = self.next_position(plan, range, cursor);
             if plan.lock.is_some() && plan.is_reverse(range) && self.world.footprint.is_on() {
-                // It comes through the gap of the place behind, which an earlier step may have looked at.
+                // The scan passes through the gap of the following position, which an earlier step
+                // may have visited.
                 let following = self.position_after(plan, pos.as_ref());
                 self.reads_newest(plan.index_layout().id, &following);
             }
@@ -237,7 +241,7 @@ impl Store {
                 VisitOutcome::Next => {
                     cursor.at = CursorPosition::After(pos);
                     if must_lock {
-                        // The candidate that was to be confirmed is gone.
+                        // The candidate to be confirmed no longer exists.
                         return Ok(None);
                     }
                 }
@@ -251,10 +255,10 @@ impl Store {
         }
     }
 
-    /// The tentative candidate passed: it is to be locked, and read as it is then.
+    /// Locks a tentative candidate that satisfied the predicate, and rereads it.
     ///
     /// # Errors
-    /// As [`scan_next`](Self::scan_next).
+    /// Same as [`scan_next`](Self::scan_next).
     pub fn scan_confirm(
         &mut self,
         session: SessionId,
@@ -272,7 +276,8 @@ impl Store {
             CursorPosition::Start | CursorPosition::End => None,
         };
         let found = self.scan_next(session, plan, cursor)?;
-        // The record may have gone while it was waited for: what comes then is looked at as a new one.
+        // The record may have been removed during the wait. The next record is then a new
+        // candidate.
         let same = |found: &ScannedRow| match &candidate {
             Some(Pos::Record(key)) => *key == found.key,
             _ => false,
@@ -288,7 +293,7 @@ impl Store {
         }
     }
 
-    /// The candidate did not pass: READ COMMITTED gives back what it brought.
+    /// Rejects the last candidate. READ COMMITTED releases the locks acquired for it.
     pub fn scan_reject(&mut self, session: SessionId, plan: &ScanPlan, cursor: &mut Cursor) {
         if !plan.constant {
             self.release_unmatched(session, plan, cursor);
@@ -311,7 +316,7 @@ impl Store {
         }
     }
 
-    /// Whether the end of a range of the clustered index is met exactly.
+    /// Returns whether `pos` is exactly the end key of a clustered index range.
     fn is_range_end_key(
         &self,
         session: SessionId,
@@ -335,7 +340,7 @@ impl Store {
         self.trx(session).level > Isolation::ReadCommitted
     }
 
-    /// The place that is to be looked at next; `None` at the end of the range.
+    /// Returns the next position to visit, or `None` at the end of the range.
     fn next_position(&self, plan: &ScanPlan, range: &KeyRange, cursor: &Cursor) -> Option<Pos> {
         let index = plan.index_layout();
         let records = self.records(index.id);
@@ -362,7 +367,7 @@ impl Store {
         }
         match &cursor.at {
             CursorPosition::Start => match range.high() {
-                // A scan that begins at the end locks the end.
+                // A scan that starts at the end of the index locks the supremum.
                 None => Some(Pos::Supremum),
                 Some((parts, inclusive)) => {
                     let last = records
@@ -384,7 +389,8 @@ impl Store {
         }
     }
 
-    /// The place from which a scan backwards comes to this one, or to its end.
+    /// Returns the position from which a backward scan reaches `pos`, or reaches its end if `pos`
+    /// is `None`.
     fn position_after(&self, plan: &ScanPlan, pos: Option<&Pos>) -> Pos {
         let records = self.records(plan.index_layout().id);
         match pos {
@@ -397,8 +403,8 @@ impl Store {
         }
     }
 
-    /// A scan backwards from a key locks the gap behind its first record, or in front of all records if
-    /// it has none.
+    /// At the start of a backward scan from a key, locks the gap after its first record, or the gap
+    /// before all records if it has none.
     fn lock_start_of_reverse(
         &mut self,
         session: SessionId,
@@ -428,7 +434,7 @@ impl Store {
         Ok(())
     }
 
-    /// Looks at one place: locks it, and says what is there.
+    /// Visits one position: locks it and reports its contents.
     fn visit_position(
         &mut self,
         session: SessionId,
@@ -563,7 +569,7 @@ impl Store {
         Ok(VisitOutcome::Row(found))
     }
 
-    /// What of a record is locked.
+    /// Returns the kind of lock to take on a record.
     fn scan_lock_kind(
         &self,
         session: SessionId,
@@ -577,8 +583,8 @@ impl Store {
         }
         let is_single_row = plan.is_unique(range);
         if plan.is_clustered() {
-            // The record that a range begins with exactly: nothing can be inserted before it that
-            // would be in the range.
+            // If the record is exactly the start of the range, nothing inserted before it can be in
+            // the range.
             let start = match range.low() {
                 Some((parts, true)) => parts == &key.0[..],
                 _ => false,
@@ -602,7 +608,7 @@ impl Store {
 }
 
 impl Cursor {
-    /// Adds it to a digest.
+    /// Adds the cursor to a digest.
     pub fn digest(&self, digest: &mut Digest) {
         self.hash(digest);
     }

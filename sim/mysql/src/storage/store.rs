@@ -1,4 +1,4 @@
-//! The state of the server behind its access layer.
+//! The store: typed access to all server state, with undo and footprint tracking.
 
 use std::rc::Rc;
 
@@ -21,36 +21,39 @@ use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::world::{Renaming, Slot, World};
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
-/// All state of one server. Everything that reads or writes it goes through here, so that undo, footprints
-/// and the fingerprint see it.
+/// All state of one server. Every read and write goes through the store, so that undo, footprints
+/// and the fingerprint account for it.
 #[derive(Clone, Debug)]
 pub struct Store {
-    /// Which server.
+    /// The simulated server flavor.
     pub flavor: Flavor,
-    /// The name of the one database.
+    /// The name of the user database.
     pub database: std::sync::Arc<str>,
     pub(crate) world: World<Object>,
     server: Slot,
     schema: Slot,
     metadata: Slot,
     user_locks: Slot,
-    /// Whether statements pause before record locks; no part of the state.
+    /// Whether statements pause before record locks. Not part of the state.
     pub(crate) pauses: bool,
-    /// The present step has ended a reason to keep what a purge left; no part of the state.
+    /// Whether the current step ended a reason to keep garbage from an earlier purge. Not part of
+    /// the state.
     pub(crate) frees_garbage: bool,
-    /// Somebody may look at the server's own views: every step changes what they show.
+    /// Whether any program may read the system views, in which case every step counts as writing
+    /// them.
     pub(crate) views_observed: bool,
     pub(crate) draws: RandomUsage,
 }
 
-/// The object in a slot is of another kind than its key says: our mistake.
+/// Panics because a slot holds an object of a different kind than its key implies, which is a
+/// simulator bug.
 #[cold]
 fn wrong_object_kind(object: &Object) -> ! {
-    panic!("an object of another kind was expected: {object:?}")
+    panic!("unexpected object kind: {object:?}")
 }
 
 impl Store {
-    /// An empty server whose clock shows `now_micros`.
+    /// Creates an empty server with its clock set to `now_micros`.
     pub fn new(flavor: Flavor, database: &str, now_micros: i64) -> Store {
         let mut world = World::new();
         let server = world.create(
@@ -81,7 +84,8 @@ impl Store {
         }
     }
 
-    /// Some program sees what sessions were told besides their answers: from now on it belongs to the state.
+    /// Includes session diagnostics in the fingerprint from now on, because some program reads
+    /// them.
     pub(crate) fn track_diagnostics(&mut self) {
         self.world.set_exact(self.server);
     }
@@ -99,14 +103,14 @@ impl Store {
         id
     }
 
-    /// How many sessions were opened.
+    /// Returns the number of sessions ever opened.
     pub fn session_count(&self) -> usize {
         (0..=u8::MAX)
             .take_while(|id| self.world.find(Key::Session(SessionId(*id))).is_some())
             .count()
     }
 
-    /// All sessions, ascending.
+    /// Returns all session IDs in ascending order.
     pub fn sessions(&self) -> impl Iterator<Item = SessionId> + use<> {
         (0..self.session_count()).map(|id| SessionId(id as u8))
     }
@@ -118,7 +122,7 @@ impl Store {
         }
     }
 
-    /// A session.
+    /// Returns the state of a session.
     pub fn session(&self, id: SessionId) -> &SessionState {
         match self.world.read(self.slot(Key::Session(id))) {
             Object::Session(_, state) => state,
@@ -126,7 +130,7 @@ impl Store {
         }
     }
 
-    /// A session, to be changed.
+    /// Returns the state of a session for modification.
     pub fn session_mut(&mut self, id: SessionId) -> &mut SessionState {
         let slot = self.slot(Key::Session(id));
         match self.world.write(slot) {
@@ -135,7 +139,7 @@ impl Store {
         }
     }
 
-    /// A session's transaction.
+    /// Returns a session's transaction.
     pub fn trx(&self, id: SessionId) -> &Trx {
         match self.world.read(self.slot(Key::Trx(id))) {
             Object::Trx(trx) => trx,
@@ -143,7 +147,7 @@ impl Store {
         }
     }
 
-    /// A session's transaction, to be changed.
+    /// Returns a session's transaction for modification.
     pub fn trx_mut(&mut self, id: SessionId) -> &mut Trx {
         let slot = self.slot(Key::Trx(id));
         match self.world.write(slot) {
@@ -152,7 +156,7 @@ impl Store {
         }
     }
 
-    /// The digest of a session and its transaction under other numbers.
+    /// Returns the digest of a session and its transaction with session IDs renamed.
     pub(crate) fn session_digest(&mut self, session: SessionId, renaming: &Renaming) -> u128 {
         self.fingerprint();
         let (state, trx) = (
@@ -163,7 +167,8 @@ impl Store {
         state.wrapping_add(self.world.digest_renamed(trx, renaming))
     }
 
-    /// The server as a session has it: `innodb_snapshot_isolation` is a setting of the session.
+    /// Returns the flavor in effect for a session, since `innodb_snapshot_isolation` is a session
+    /// setting.
     pub fn session_flavor(&self, session: SessionId) -> Flavor {
         let on = self.session(session).settings.snapshot_isolation;
         self.flavor.with_snapshot_isolation(on)
@@ -171,37 +176,38 @@ impl Store {
 
     // --- the server
 
-    /// The clock, for what a client can see of it.
+    /// Returns the current time and records the read in the footprint. Use this when a client can
+    /// observe the value.
     pub fn now_micros(&mut self) -> i64 {
         self.world.footprint.read(name::CLOCK);
         self.now_unrecorded()
     }
 
-    /// The clock.
+    /// Returns the current time without recording the read.
     pub fn now_unrecorded(&self) -> i64 {
         self.server().now_micros
     }
 
-    /// Moves the clock.
+    /// Sets the clock.
     pub fn set_now_micros(&mut self, now_micros: i64) {
         self.world.footprint.write(name::CLOCK);
         self.server_mut().now_micros = now_micros;
         self.world.counters_mut().committed += 1;
     }
 
-    /// The variables of the server.
+    /// Returns the global variables.
     pub fn globals(&self) -> &Settings {
         &self.server().globals
     }
 
-    /// The variables of the server, to be changed.
+    /// Returns the global variables for modification.
     pub fn globals_mut(&mut self) -> &mut Settings {
         self.world.footprint.write(name::GLOBALS);
         self.world.counters_mut().committed += 1;
         Rc::make_mut(&mut self.server_mut().globals)
     }
 
-    /// Says that the step depends on the variables of the server.
+    /// Records in the footprint that the step reads the global variables.
     pub fn reads_globals(&mut self) {
         self.world.footprint.read(name::GLOBALS);
     }
@@ -220,7 +226,7 @@ impl Store {
         }
     }
 
-    /// The schema.
+    /// Returns the schema.
     pub fn schema(&self) -> &Schema {
         match self.world.read(self.schema) {
             Object::Schema(schema) => schema,
@@ -228,7 +234,7 @@ impl Store {
         }
     }
 
-    /// The schema, to be changed.
+    /// Returns the schema for modification.
     pub fn schema_mut(&mut self) -> &mut Schema {
         self.world.footprint.write(name::SCHEMA);
         self.world.counters_mut().committed += 1;
@@ -238,19 +244,20 @@ impl Store {
         }
     }
 
-    /// Says that the step depends on the schema.
+    /// Records in the footprint that the step reads the schema.
     pub fn reads_schema(&mut self) {
         self.world.footprint.read(name::SCHEMA);
     }
 
-    /// How a table is stored.
+    /// Returns the storage layout of a table.
     ///
     /// # Panics
-    /// If there is no such table: statements hold metadata locks of what they use.
+    /// Panics if the table does not exist. Statements hold metadata locks on the tables that they
+    /// use.
     pub fn layout(&self, table: TableId) -> Rc<TableLayout> {
         match self.schema().layout(table) {
             Some(layout) => Rc::clone(layout),
-            None => panic!("{table:?} was dropped under a statement that uses it"),
+            None => panic!("{table:?} was dropped while a statement was using it"),
         }
     }
 
@@ -284,7 +291,7 @@ impl Store {
 
     // --- indexes
 
-    /// Makes an index: no records, no locks.
+    /// Creates an index with no records and no locks.
     pub fn create_index(&mut self, table: TableId, index: IndexId) {
         let records = Object::Records(Records::new(index, table));
         self.world.create(Some(Key::Records(index)), records);
@@ -292,7 +299,7 @@ impl Store {
         self.world.create(Some(Key::Locks(index)), locks);
     }
 
-    /// Takes an index away.
+    /// Drops an index.
     pub fn drop_index(&mut self, index: IndexId) {
         for key in [Key::Records(index), Key::Locks(index)] {
             let slot = self.slot(key);
@@ -300,7 +307,8 @@ impl Store {
         }
     }
 
-    /// The records of an index. Whoever looks at one says so by [`reads`](Self::reads) and the like.
+    /// Returns the records of an index. The caller must record its reads with
+    /// [`reads`](Self::reads) or a related method.
     pub fn records(&self, index: IndexId) -> &Records {
         match self.world.read(self.slot(Key::Records(index))) {
             Object::Records(records) => records,
@@ -316,7 +324,8 @@ impl Store {
         }
     }
 
-    /// The record with this key, as its writers see it.
+    /// Returns the record with this key, and records a read of both its newest and its committed
+    /// state.
     pub fn record(&mut self, index: IndexId, key: &RecordKey) -> Option<&Record> {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::record(index, key));
@@ -325,7 +334,7 @@ impl Store {
         self.records(index).get(key)
     }
 
-    /// Says that the step saw the committed state of a place and what lies before it.
+    /// Records a read of the committed state of a position and of the gap before it.
     pub fn reads_committed(&mut self, index: IndexId, pos: &Pos) {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::gap(index, pos));
@@ -335,7 +344,7 @@ impl Store {
         }
     }
 
-    /// Says that the step saw a place and what lies before it, uncommitted changes included.
+    /// Records a read of a position and of the gap before it, including uncommitted changes.
     pub fn reads_newest(&mut self, index: IndexId, pos: &Pos) {
         self.reads_committed(index, pos);
         if self.world.footprint.is_on()
@@ -345,11 +354,11 @@ impl Store {
         }
     }
 
-    /// The record with this key, to be changed. What others see as committed changes with it only
-    /// if `commit` says so.
+    /// Returns the record with this key for modification. The write affects its committed state
+    /// only if `commit` is set.
     ///
     /// # Panics
-    /// If there is none.
+    /// Panics if the record does not exist.
     pub fn record_mut(&mut self, index: IndexId, key: &RecordKey, commit: bool) -> &mut Record {
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::record(index, key));
@@ -359,7 +368,7 @@ impl Store {
         }
         match self.records_mut(index).get_mut(key) {
             Some(record) => record,
-            None => panic!("a record that is to be changed is gone: {key:?}"),
+            None => panic!("the record to modify does not exist: {key:?}"),
         }
     }
 
@@ -373,7 +382,7 @@ impl Store {
         }
     }
 
-    /// Says that a table has another number of rows in some part of an index.
+    /// Records in the footprint that the number of rows in some part of the index changes.
     pub(crate) fn writes_row_distribution(&mut self, index: IndexId) {
         if self.world.footprint.is_on() {
             let table = self.records(index).table;
@@ -381,14 +390,14 @@ impl Store {
         }
     }
 
-    /// Puts a record in; locks on the gap are not looked after here.
+    /// Inserts a record. The caller must handle the locks on the gap.
     pub(crate) fn put_record(&mut self, index: IndexId, key: RecordKey, record: Record) {
         self.writes_structure(index, &key);
         self.writes_row_distribution(index);
         self.records_mut(index).insert(key, record);
     }
 
-    /// Takes a record out; locks on it are not looked after here.
+    /// Removes a record. The caller must handle the locks on it.
     pub(crate) fn remove_record(&mut self, index: IndexId, key: &RecordKey) {
         self.writes_structure(index, key);
         if self
@@ -401,7 +410,7 @@ impl Store {
         self.records_mut(index).remove(key);
     }
 
-    /// The locks on a place.
+    /// Returns the lock queue of a position.
     pub fn locks(&mut self, index: IndexId, pos: &Pos) -> &[RecordLock] {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::locks(index, pos));
@@ -409,7 +418,7 @@ impl Store {
         self.record_locks(index).queue(pos)
     }
 
-    /// The record locks of an index.
+    /// Returns the record locks of an index.
     pub fn record_locks(&self, index: IndexId) -> &RecordLocks {
         match self.world.read(self.slot(Key::Locks(index))) {
             Object::Locks(locks) => locks,
@@ -417,7 +426,7 @@ impl Store {
         }
     }
 
-    /// The locks on a place, to be changed.
+    /// Returns the lock queue of a position for modification.
     pub(crate) fn queue_mut(&mut self, index: IndexId, pos: &Pos) -> &mut Vec<RecordLock> {
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::locks(index, pos));
@@ -429,7 +438,7 @@ impl Store {
         }
     }
 
-    /// Forgets a place without locks.
+    /// Removes the lock queue of a position if it is empty.
     pub(crate) fn remove_queue_if_empty(&mut self, index: IndexId, pos: &Pos) {
         if self.record_locks(index).queue(pos).is_empty() {
             let slot = self.slot(Key::Locks(index));
@@ -440,7 +449,7 @@ impl Store {
         }
     }
 
-    /// The next value of `RAND()`, by the servers' generator.
+    /// Returns the next value of `RAND()`, using the server's generator.
     pub(crate) fn next_random(&mut self) -> f64 {
         const MOST: u64 = 0x3fff_ffff;
         self.world.footprint.write(name::GLOBALS);
@@ -451,27 +460,27 @@ impl Store {
         first as f64 / MOST as f64
     }
 
-    /// Gives `@name` a value.
+    /// Sets the user variable `@name`.
     pub fn set_user_variable(&mut self, session: SessionId, name: &str, value: Value) {
         let variables = &mut self.session_mut(session).variables;
         Rc::make_mut(variables).insert(name.to_lowercase().into(), value);
     }
 
-    // --- numbers
+    // --- AUTO_INCREMENT and row IDs
 
-    /// Makes the counters of a table.
+    /// Creates the `AUTO_INCREMENT` and row ID counters of a table.
     pub fn create_table_counters(&mut self, table: TableId, next: i64) {
         let numbers = Object::AutoIncrement(table, next, 1);
         self.world.create(Some(Key::AutoIncrement(table)), numbers);
     }
 
-    /// Takes the counters of a table away.
+    /// Drops the `AUTO_INCREMENT` and row ID counters of a table.
     pub fn drop_table_counters(&mut self, table: TableId) {
         let slot = self.slot(Key::AutoIncrement(table));
         self.world.remove(slot);
     }
 
-    /// The next automatic number of a table.
+    /// Returns the next `AUTO_INCREMENT` value of a table.
     pub fn next_auto_increment(&mut self, table: TableId) -> i64 {
         self.world.footprint.read(name::auto_increment(table));
         match self.world.read(self.slot(Key::AutoIncrement(table))) {
@@ -480,7 +489,7 @@ impl Store {
         }
     }
 
-    /// Sets the next automatic number of a table.
+    /// Sets the next `AUTO_INCREMENT` value of a table.
     pub fn set_next_auto_increment(&mut self, table: TableId, value: i64) {
         self.world.footprint.write(name::auto_increment(table));
         let slot = self.slot(Key::AutoIncrement(table));
@@ -490,7 +499,7 @@ impl Store {
         }
     }
 
-    /// Draws a hidden row number.
+    /// Allocates a hidden row ID.
     pub fn allocate_row_id(&mut self, table: TableId) -> i64 {
         self.world.footprint.write(name::auto_increment(table));
         let slot = self.slot(Key::AutoIncrement(table));
@@ -543,8 +552,8 @@ impl Store {
         self.world.counters().committed
     }
 
-    /// What counts the age of versions has changed: the digests of records and transactions change
-    /// with it.
+    /// Invalidates the digests of records, transactions and the schema after the set of read views
+    /// changes, since version ages are relative to it.
     pub(crate) fn views_changed(&mut self) {
         self.world.touch_where(|object, _| {
             matches!(

@@ -1,11 +1,11 @@
-//! Points in time as InnoDB stores them.
+//! InnoDB's storage format for temporal values.
 
 use rowlock_model::Value;
 
 use rowlock_sql_mysql_sqlite::functions::temporal::datetime_text;
 use rowlock_sql_mysql_sqlite::value::mysql_text;
 
-/// The bytes in which InnoDB stores a point in time, as lock lists show them (MySQL manual, "Date and
+/// Formats the stored bytes of a temporal value as lock listings show them (MySQL manual, "Date and
 /// Time Data Type Representation").
 pub(crate) fn stored_time(value: &Value) -> String {
     let (Value::Timestamp(at) | Value::TimestampTz(at)) = value else {

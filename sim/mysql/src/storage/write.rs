@@ -1,8 +1,9 @@
-//! Inserting, changing and deleting rows: the clustered index first, then each secondary one.
+//! Physical row writes. Inserts, updates and deletes modify the clustered index first, then each
+//! secondary index.
 //!
-//! A row that is written needs no lock of its own: that its newest version is not committed is the lock
-//! (see [`super::records::Writer`]). Each step may wait; what was done before it stays done, and the
-//! step is tried again.
+//! A written row needs no explicit lock: its uncommitted newest version acts as an implicit one
+//! (see [`super::records::Writer`]). Each step of a write may wait. Completed steps stay in effect,
+//! and the step that waited is retried.
 
 use std::ops::Bound;
 
@@ -18,25 +19,26 @@ use crate::txn::trx::Undo;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
-/// Why a row was not written.
+/// The reason why a row was not written.
 #[derive(Clone, Debug, PartialEq)]
 pub enum WriteError {
-    /// Somebody has something locked.
+    /// A lock request was not granted.
     Lock(LockError),
-    /// A unique index has an equal row: the index's position in the shape, and the key of that row.
+    /// A unique index already has an equal key. Holds the position of the index in the layout and
+    /// the key of the conflicting row.
     Duplicate(usize, Key),
-    /// Snapshot isolation: a record in the way is newer than the read view.
+    /// Under snapshot isolation, a conflicting record is newer than the read view.
     RecordChanged,
-    /// A foreign key refuses: its message and whether this row is the child.
+    /// A foreign key constraint failed.
     ForeignKey(ForeignKeyError),
 }
 
-/// A foreign key refuses a row.
+/// A foreign key violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignKeyError {
-    /// The row is a child without a parent; otherwise a parent with children.
+    /// `true` for a child row without a parent, `false` for a parent row that has children.
     pub is_child: bool,
-    /// The constraint, as the server shows it behind its message.
+    /// The constraint description that the server appends to the error message.
     pub constraint: String,
 }
 
@@ -46,38 +48,39 @@ impl From<LockError> for WriteError {
     }
 }
 
-/// How far writing a row has got.
+/// The progress of a row write, kept across waits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct WriteProgress {
-    /// The transaction's changes when it began.
+    /// The length of the undo log at the start of the write.
     pub undo_start: Option<usize>,
-    /// How many steps are done.
+    /// The number of completed steps.
     pub steps_done: usize,
-    /// The row itself is changed already.
+    /// Whether the row itself has been modified.
     pub written: bool,
-    /// A row of another table that is being changed inside the present step.
+    /// The cascaded write that is in progress within the current step.
     pub child: Option<Box<CascadedWrite>>,
-    /// It follows a change of its parent, which is not looked for.
+    /// Whether this write cascades from a parent, in which case the parent check is skipped.
     pub cascaded: bool,
-    /// `REPLACE` is deleting the row that is in the way in this index.
+    /// The index in which `REPLACE` found the conflicting row that it is deleting.
     pub replacing: Option<usize>,
 }
 
-/// A child row that is changed because its parent is.
+/// A write to a child row, cascaded from its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CascadedWrite {
-    /// Its table.
+    /// The child table.
     pub table: TableId,
-    /// What it was.
+    /// The old row.
     pub old: Row,
-    /// What it will be; `None` if it is deleted.
+    /// The new row, or `None` for a delete.
     pub new: Option<Row>,
-    /// How far that has got.
+    /// The progress of the write.
     pub progress: WriteProgress,
 }
 
 impl Store {
-    /// Whether snapshot isolation forbids to touch a record.
+    /// Returns whether snapshot isolation forbids locking or modifying a record because it is newer
+    /// than the read view.
     pub fn is_changed_since_view(&self, session: SessionId, record: &Record) -> bool {
         let trx = self.trx(session);
         let checks = self.session_flavor(session).checks_snapshot();
@@ -93,7 +96,7 @@ impl Store {
         }
     }
 
-    /// What a failed write did is undone; a wait keeps it.
+    /// Rolls back a failed write. A write that is only waiting keeps its changes.
     fn finish_write(
         &mut self,
         session: SessionId,
@@ -110,7 +113,7 @@ impl Store {
         result
     }
 
-    /// Inserts a row. `check` is the lock that duplicates are checked with.
+    /// Inserts a row. `check` is the lock mode for duplicate key checks.
     ///
     /// # Errors
     /// See [`Obstacle`].
@@ -184,7 +187,7 @@ impl Store {
                 LockKind::Record,
                 LockWaitPolicy::Wait,
             )?;
-            // Nothing waited, so it is still there.
+            // The lock was granted without waiting, so the record still exists.
             if let Some(record) = self.records(index.id).get(&key) {
                 if self.is_changed_since_view(session, record) {
                     return Err(WriteError::RecordChanged);
@@ -315,9 +318,9 @@ impl Store {
         });
     }
 
-    /// Looks for an equal record in a unique secondary index. If there are any, marked as deleted or not,
-    /// they are locked one after the other, and so is the record behind them, each with its gap, at
-    /// every level.
+    /// Checks a unique secondary index for duplicates. If it has equal records, delete-marked or
+    /// not, locks each of them and the following record with next-key locks, at every isolation
+    /// level.
     fn check_unique(
         &mut self,
         session: SessionId,
@@ -340,7 +343,7 @@ impl Store {
             return Ok(());
         }
         loop {
-            // What is behind the equal records: a plain INSERT on MySQL locks the gap only.
+            // On the record after the equal ones, a plain INSERT on MySQL locks only the gap.
             let kind =
                 if !equal(&pos) && check == Mode::S && self.flavor.duplicate_check_locks_gap_only()
                 {
@@ -378,7 +381,7 @@ impl Store {
         }
     }
 
-    /// Gives the row with this key new values.
+    /// Updates a row from `old` to `new`.
     ///
     /// # Errors
     /// See [`Obstacle`].
@@ -395,8 +398,8 @@ impl Store {
         if progress.steps_done == 0 && !progress.cascaded {
             result = self.check_parents_first(session, layout, Some(old), new);
         }
-        // Two steps an index: the old record, the new one. The children come first, or between the two of the
-        // index that they refer to.
+        // Each index takes two steps, one for the old record and one for the new. Child rows are
+        // handled first, or between the two steps of the index that they reference.
         let steps = 2 * layout.indexes.len() + 1;
         let children = match self.flavor.checks_foreign_keys_first() {
             true => 0,
@@ -409,7 +412,8 @@ impl Store {
             } else if at.is_multiple_of(2) {
                 self.update_old_record(session, layout, at / 2, old, new)
             } else {
-                // Who changes with its parent is not asked for it: that comes into being.
+                // A cascaded update skips the parent check, because the new parent is still being
+                // written.
                 let checks = !progress.cascaded;
                 self.insert_new_record(session, layout, at / 2, (old, new), checks)
             };
@@ -466,12 +470,12 @@ impl Store {
             if checks_parents {
                 self.check_parents_for_index(session, layout, at, new)?;
             }
-            // `REPLACE` and `ON DUPLICATE KEY UPDATE` check for duplicates exclusively.
+            // `REPLACE` and `ON DUPLICATE KEY UPDATE` check for duplicates with exclusive locks.
             let duplicates = self.trx(session).handles_duplicates;
             let check = if duplicates { Mode::X } else { Mode::S };
             return self.insert_step(session, layout, at, new, check);
         }
-        // Equal keys may still look different (`a` and `A`).
+        // Keys that compare equal may still store different values, such as `a` and `A`.
         if at > 0 && layout.index_values(index, old) != layout.index_values(index, new) {
             self.lock_for_change(session, layout, index, &Pos::Record(key.clone()))?;
             let record = self.record_mut(index.id, &key, false);
@@ -500,8 +504,8 @@ impl Store {
         Ok(())
     }
 
-    /// Deletes a row: its records are marked, and stay until nobody needs them. `by` is the row that
-    /// takes its place, if it is a `REPLACE` that deletes.
+    /// Deletes a row by delete-marking its records, which remain until they are purged. `by` is the
+    /// replacement row if the delete is part of a `REPLACE`.
     ///
     /// # Errors
     /// See [`Obstacle`].
@@ -517,7 +521,8 @@ impl Store {
         let mut result = Ok(());
         let steps = layout.indexes.len() + 1;
         while progress.steps_done < steps && result.is_ok() {
-            // The children come before the row, or between it and its secondary records.
+            // Child rows are handled before the row, or between the row and its secondary index
+            // records.
             let first = self.flavor.checks_foreign_keys_first();
             let children = usize::from(!first);
             result = match progress.steps_done {
@@ -556,13 +561,13 @@ impl Store {
         Ok(())
     }
 
-    /// The newest version of a row that is not deleted.
+    /// Returns the newest version of a row, unless it is delete-marked.
     pub fn newest_row(&mut self, layout: &TableLayout, key: &Key) -> Option<Row> {
         let record = self.record(layout.clustered().id, key)?;
         (!record.newest.deleted).then(|| record.newest.row.clone())
     }
 
-    /// The text of a key in the message of a duplicate: its declared fields, joined by `-`.
+    /// Formats a key for a duplicate key error: its declared fields, joined by `-`.
     pub fn key_text(&self, layout: &TableLayout, at: usize, row: &[Value]) -> String {
         let index = &layout.indexes[at];
         let shown = layout.index_values(index, row);

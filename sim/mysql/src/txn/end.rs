@@ -1,4 +1,4 @@
-//! The end of transactions: commit, rollback, savepoints, and the purge behind them.
+//! Commit, rollback and rollback to a savepoint, read view lifetime, and the purge of old versions.
 
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
@@ -13,7 +13,7 @@ use rowlock_engine::trace::TraceEvent;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 impl Store {
-    /// A transaction that reads or locks something of InnoDB takes part from then on.
+    /// Registers InnoDB in the session's transaction, which happens on its first read or lock.
     pub fn join(&mut self, session: SessionId, level: Isolation) {
         if !self.trx(session).joined {
             let trx = self.trx_mut(session);
@@ -22,7 +22,7 @@ impl Store {
         }
     }
 
-    /// Opens the transaction's read view if none is open.
+    /// Opens the transaction's read view if it has none, and returns it.
     pub fn open_view(&mut self, session: SessionId) -> u64 {
         if let Some(view) = self.trx(session).view {
             return view;
@@ -33,8 +33,8 @@ impl Store {
         view
     }
 
-    /// A step of a session is over. If its read view stays, it matters which one it is: who commits
-    /// before, and who after.
+    /// Called at the end of a step. If the read view outlives the step, the step depends on the
+    /// commits of all other sessions, because their order decides which changes it sees.
     pub fn keep_view(&mut self, session: SessionId) {
         let trx = self.trx(session);
         if trx.view.is_none() || trx.keeps_view {
@@ -61,7 +61,7 @@ impl Store {
         }
     }
 
-    /// Commits: changes become visible, locks go.
+    /// Commits the transaction: makes its changes visible and releases its locks.
     pub fn commit(&mut self, session: SessionId) {
         let undo = std::mem::take(&mut self.trx_mut(session).undo);
         if undo.is_empty() {
@@ -88,8 +88,8 @@ impl Store {
         self.finish_transaction(session);
     }
 
-    /// A record that the transaction wrote has a committed newest version from now on. Versions in
-    /// between were seen by nobody who looks at committed ones.
+    /// Marks the newest version of a record that the transaction wrote as committed. Its
+    /// intermediate versions are dropped, since no reader of committed data saw them.
     fn mark_committed(&mut self, session: SessionId, change: &Undo, number: u64) {
         let (_, index, key) = change.record_ref();
         if self.records(index).get(key).and_then(|r| r.holder()) != Some(session) {
@@ -100,13 +100,13 @@ impl Store {
         record.older.retain(|v| v.writer != Writer::Active(session));
     }
 
-    /// Undoes everything and gives all locks back.
+    /// Rolls back the transaction and releases all its locks.
     pub fn rollback(&mut self, session: SessionId) {
         self.world.trace.push(session, TraceEvent::RolledBack);
         self.rollback_engine(session);
     }
 
-    /// The same within InnoDB alone: the transaction of the session may go on.
+    /// Rolls back only the InnoDB transaction. The session's transaction may continue.
     pub fn rollback_engine(&mut self, session: SessionId) {
         self.undo_changes(session, 0, false);
         self.finish_transaction(session);
@@ -120,7 +120,7 @@ impl Store {
         trx.handles_duplicates = false;
     }
 
-    /// Undoes what the transaction did after its first `keep` changes; locks stay.
+    /// Undoes all but the first `keep` changes of the transaction. Locks are retained.
     pub fn rollback_to(&mut self, session: SessionId, keep: usize) {
         self.undo_changes(session, keep, true);
     }
@@ -200,8 +200,9 @@ impl Store {
         self.remove_from_index(&layout, index, key, keeps.then_some(session));
     }
 
-    /// Takes a record out of its index; what was locked of it is locked of the gap from now on. `undone` is
-    /// the transaction that undoes its insert and keeps its lock at every level.
+    /// Removes a record from its index, turning the locks on it into gap locks on its successor.
+    /// `undone` is the transaction that is rolling back the insert and keeps its lock at every
+    /// isolation level.
     fn remove_from_index(
         &mut self,
         layout: &TableLayout,
@@ -215,12 +216,13 @@ impl Store {
         self.remove_record(index.id, key);
     }
 
-    /// Takes records away that nobody can see and nobody waits for, and versions that nobody can
-    /// see. The server does this in the background, mostly within milliseconds: here it is done between
-    /// steps, as soon as nobody is about to go on (`busy`) and might be on the way to such a record.
+    /// Removes delete-marked records that no transaction can see or waits for, and versions that no
+    /// transaction can see. A real server purges in the background, usually within milliseconds.
+    /// The simulator purges between steps, once no session is about to resume (`busy`) and might
+    /// reach such a record.
     ///
-    /// What must stay is looked at again when a reason for that ends: then the step depends on who leaves
-    /// something, and who leaves something on such steps.
+    /// Records that must be kept are revisited when a reason to keep them ends. A step that does so
+    /// is dependent on the steps that leave garbage, and vice versa.
     pub fn purge(&mut self, busy: impl FnOnce(&Store) -> bool) {
         let frees = std::mem::take(&mut self.frees_garbage);
         if frees {
@@ -240,7 +242,8 @@ impl Store {
         record_refs.sort();
         record_refs.dedup();
         if busy {
-            // The list must follow from the records, whenever they were written.
+            // The list must be a function of the records alone, regardless of when they were
+            // written.
             record_refs.retain(|record_ref| self.has_garbage(record_ref));
         } else {
             let oldest = self.sessions().filter_map(|s| self.trx(s).view).min();
@@ -252,7 +255,7 @@ impl Store {
         }
     }
 
-    /// Whether there is something of a record that a purge may take away some day.
+    /// Returns whether a record has a delete mark or old versions that a later purge may remove.
     fn has_garbage(&mut self, (table, index, key): &RecordRef) -> bool {
         let layout = self.schema().layout(*table);
         layout.is_some_and(|layout| layout.indexes.iter().any(|i| i.id == *index))
@@ -261,7 +264,8 @@ impl Store {
                 .is_some_and(|r| r.newest.deleted || !r.older.is_empty())
     }
 
-    /// Whether nothing is left behind of a record, or its writer will see to it.
+    /// Purges one record. Returns `true` if no garbage remains, or if its writer will queue it
+    /// again.
     fn purge_record(&mut self, (table, index, key): &RecordRef, oldest: Option<u64>) -> bool {
         let Some(layout) = self.schema().layout(*table).cloned() else {
             return true;
@@ -275,14 +279,14 @@ impl Store {
         }
     }
 
-    /// Whether nobody waits for a lock on a record.
+    /// Returns whether no transaction is waiting for a lock on the record.
     fn has_no_waiters(&mut self, index: IndexId, key: &Key) -> bool {
         let locks = self.locks(index, &Pos::Record(key.clone()));
         if locks.iter().any(|l| l.waiting) {
             return false;
         }
         let pos = Pos::Record(key.clone());
-        // Who was granted it just now has not gone on yet.
+        // A transaction that was just granted the lock has not resumed yet.
         !self.sessions().any(|s| {
             let wait = self.trx(s).wait.as_ref();
             wait.is_some_and(|w| w.index == index && w.pos == pos)
@@ -303,12 +307,12 @@ impl Store {
             Writer::Active(_) => false,
             Writer::Committed(number) => oldest.is_none_or(|oldest| number <= oldest),
         };
-        // The first version that everybody sees hides all behind it.
+        // The newest version that is visible to all read views hides all older ones.
         let kept = record.versions().position(old);
         let surplus = kept.is_some_and(|kept| kept < record.older.len());
         let is_purgeable = kept == Some(0) && record.newest.deleted;
         let committed = |v: &Version| matches!(v.writer, Writer::Committed(_));
-        // What is not committed does not count: its writer brings the record here again.
+        // Ignore uncommitted versions: their writer will queue the record again.
         let mut committed_versions = record.versions().filter(|v| committed(v));
         let clean = committed_versions.next().is_none_or(|v| !v.deleted)
             && committed_versions.next().is_none();

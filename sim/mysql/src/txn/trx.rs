@@ -1,4 +1,4 @@
-//! Transactions: what they did, what they hold, and how that is undone.
+//! InnoDB transactions: their read view, locks and undo log.
 
 use std::hash::Hash;
 
@@ -12,11 +12,11 @@ use crate::storage::records::Record;
 use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
-/// One physical change that can be undone.
+/// An undo log entry for one physical change.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Undo {
-    /// A row got a new newest version. Undone by taking it away; a record without versions goes.
-    /// Counts as one change in the transaction's weight.
+    /// A row got a new version. Undoing it removes that version, and the record too if no version
+    /// remains. Counts as one change in the transaction's weight.
     Row {
         /// The table.
         table: TableId,
@@ -25,7 +25,7 @@ pub enum Undo {
         /// The row's key.
         key: Key,
     },
-    /// A secondary record was inserted, marked or unmarked.
+    /// A secondary index record was inserted, delete-marked or unmarked.
     Entry {
         /// The table.
         table: TableId,
@@ -33,13 +33,13 @@ pub enum Undo {
         index: IndexId,
         /// The record's key.
         key: Key,
-        /// What it was before.
+        /// The previous state of the record, or `None` if it was inserted.
         before: Option<Box<Record>>,
     },
 }
 
 impl Undo {
-    /// Which record it is about.
+    /// Returns the table, index and key of the affected record.
     pub fn record_ref(&self) -> (TableId, IndexId, &Key) {
         match self {
             Undo::Row { table, index, key } => (*table, *index, key),
@@ -50,35 +50,37 @@ impl Undo {
     }
 }
 
-/// The transaction of a session, as InnoDB knows it.
+/// The InnoDB transaction of a session.
 #[derive(Clone, Debug)]
 pub struct Trx {
-    /// Whose.
+    /// The owning session.
     pub session: SessionId,
-    /// InnoDB takes part: something was read or locked since the transaction began.
+    /// Whether InnoDB has joined, that is, the transaction has read or locked something.
     pub joined: bool,
-    /// Its isolation level.
+    /// The isolation level.
     pub level: Isolation,
-    /// The commit number that its read view sees.
+    /// The last commit number that the read view sees, if one is open.
     pub view: Option<u64>,
-    /// That read view was there before the present step: whatever was committed since does not matter.
+    /// Whether the read view predates the current step, so that later commits cannot affect it.
     pub keeps_view: bool,
-    /// What it did, oldest first.
+    /// The undo log, oldest first.
     pub undo: Vec<Undo>,
-    /// Where it has record locks, in the order of their first.
+    /// The positions with record locks, in the order in which they were first locked.
     pub locks: Vec<(TableId, IndexId, Pos)>,
-    /// Which tables it has locked, in order.
+    /// The table locks, in acquisition order.
     pub tables: Vec<(TableId, TableMode)>,
-    /// For which row it waits.
+    /// The record lock that the transaction is waiting for.
     pub wait: Option<RowWait>,
-    /// The statement that runs replaces or updates duplicates (`REPLACE`, `ON DUPLICATE KEY UPDATE`).
+    /// Whether the running statement replaces or updates duplicates (`REPLACE`,
+    /// `ON DUPLICATE KEY UPDATE`).
     pub handles_duplicates: bool,
-    /// It was chosen to die of a deadlock while it waited, and is rolled back already.
+    /// Whether the transaction was chosen as a deadlock victim while waiting, and has already been
+    /// rolled back.
     pub is_deadlock_victim: bool,
 }
 
 impl Trx {
-    /// A session's transaction before it begins.
+    /// Creates the transaction state of a session before it begins.
     pub fn new(session: SessionId) -> Trx {
         Trx {
             session,
@@ -95,13 +97,14 @@ impl Trx {
         }
     }
 
-    /// How many rows it has changed; several changes of one row count each.
+    /// Returns the number of row changes. Repeated changes to one row count separately.
     pub fn rows_modified(&self) -> usize {
         let rows = |undo: &&Undo| matches!(undo, Undo::Row { .. });
         self.undo.iter().filter(rows).count()
     }
 
-    /// Adds everything to `digest`. `rank` gives for a commit number how many read views do not see it.
+    /// Adds the transaction to `digest`. `rank` maps a commit number to the number of read views
+    /// that do not see that commit.
     pub fn digest(&self, rank: impl Fn(u64) -> u64, digest: &mut Digest) {
         self.session.hash(digest);
         self.joined.hash(digest);
@@ -117,7 +120,8 @@ impl Trx {
             }
         }
         digest.word(self.undo.len() as u64);
-        // The places of its locks follow from the lock lists; their order decides who is granted first.
+        // The locked positions follow from the lock queues, but their order determines which waiter
+        // is granted first.
         self.locks.hash(digest);
         self.tables.hash(digest);
         self.wait.hash(digest);

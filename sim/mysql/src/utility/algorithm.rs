@@ -1,5 +1,6 @@
-//! How `ALTER TABLE` goes about its work (manuals, "Online DDL Operations"). That decides who may go on meanwhile, and
-//! whether older snapshots can still read the table.
+//! Chooses the algorithm for `ALTER TABLE` (see "Online DDL Operations" in the manuals). The
+//! algorithm determines which statements can run concurrently and whether older snapshots can still
+//! read the table.
 
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::{Column, Table};
@@ -8,36 +9,39 @@ use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use crate::database::MySql;
 
-/// What is done with the rows; of several actions, the last in this order.
+/// The effect of `ALTER TABLE` on existing rows. With several actions, the greatest variant
+/// applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Algorithm {
-    /// They stay, with their older versions.
+    /// The rows and their older versions stay in place.
     Keep,
-    /// InnoDB builds the table anew, or makes it look so: older snapshots get 1412.
+    /// InnoDB rebuilds the table, or behaves as if it did: older snapshots get error 1412.
     Rebuild,
-    /// The same, but the server copies them, counts them, and shuts writers out from the start.
+    /// Like `Rebuild`, but the server copies the rows, reports their count, and blocks writers from
+    /// the start.
     Copy,
 }
 
-/// The longest `VARCHAR` of four bytes a character whose length is stored in one byte.
+/// The longest `VARCHAR`, at four bytes per character, whose length prefix is one byte.
 const SHORT_MAX: u32 = 63;
 
-/// The longest one whose values have such a length in a longer column too, which MariaDB makes use of.
+/// The longest `VARCHAR` whose values keep a one-byte length prefix in a longer column too. MariaDB
+/// takes advantage of this.
 const ALWAYS_SHORT_MAX: u32 = 31;
 
-/// Whether an `ALTER TABLE` has an option with this value: `LOCK = NONE`.
+/// Returns whether an `ALTER TABLE` sets `option` to the given value, as in `LOCK = NONE`.
 pub(crate) fn has_option(ddl: &Ddl, option: &str, expected: &str) -> bool {
     let matches_option = |action: &Alter| matches!(action, Alter::Option(name, value) if name.eq_ignore_ascii_case(option) && value.eq_ignore_ascii_case(expected));
     matches!(ddl, Ddl::AlterTable { actions, .. } if actions.iter().any(matches_option))
 }
 
 impl MySql {
-    /// Whether a change copies its table.
+    /// Returns whether the DDL statement uses the copy algorithm.
     pub(crate) fn uses_copy_algorithm(&self, session: SessionId, ddl: &Ddl) -> bool {
         matches!(ddl, Ddl::AlterTable { table, actions } if self.algorithm(session, table, actions) == Algorithm::Copy)
     }
 
-    /// How these actions are carried out together.
+    /// Returns the algorithm for running all of `actions` in one statement.
     pub(crate) fn algorithm(
         &self,
         session: SessionId,
@@ -98,7 +102,8 @@ impl MySql {
         }
     }
 
-    /// Whether the values of a column are values of another as they are stored.
+    /// Returns whether values stored for column `old` are valid for column `new` without
+    /// conversion.
     fn is_storage_compatible(&self, old: &Column, new: &Column) -> bool {
         let fits = match (&old.ty, &new.ty) {
             (DeclaredType::Varchar(old), DeclaredType::Varchar(new)) => {

@@ -1,4 +1,4 @@
-//! `ALTER TABLE`.
+//! Execution of `ALTER TABLE`.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::plan::Alter;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
-/// Where the values of a column of the changed table come from.
+/// The source of the values for a column of the altered table.
 #[derive(Clone, PartialEq)]
 enum ColumnSource {
     Column(usize),
     Default(Value),
 }
 
-/// The indexes of a table, with the places that their columns have behind a change.
+/// Returns the old layout with its index columns remapped to their positions in the altered table.
 fn remap_index_columns(old: &TableLayout, sources: &[ColumnSource]) -> TableLayout {
     let mut layout = old.clone();
     for column in layout
@@ -36,7 +36,7 @@ fn remap_index_columns(old: &TableLayout, sources: &[ColumnSource]) -> TableLayo
         let position = sources
             .iter()
             .position(|source| *source == ColumnSource::Column(*column));
-        // A hidden key is behind the others.
+        // The hidden row ID comes after all other columns.
         *column = position.unwrap_or(sources.len());
     }
     layout
@@ -94,7 +94,7 @@ impl MySql {
                     }
                 }
                 Alter::RenameIndex(at, name) => {
-                    // It stays the same index, also for older snapshots.
+                    // Renaming keeps the identity of the index, also for older snapshots.
                     let mut renamed = TableLayout::clone(&old);
                     for index in &mut renamed.indexes {
                         if index.name == new.indexes[*at].name {
@@ -183,7 +183,7 @@ impl MySql {
             return Ok(());
         }
         if rebuilt {
-            // A copy of the table: snapshots older than it cannot read it.
+            // The table is replaced by a copy, which older snapshots cannot read.
             self.remove_table(&old);
             new.id = self.next_table_id();
             let id = new.id;
@@ -210,7 +210,8 @@ impl MySql {
         Ok(())
     }
 
-    /// Gives every version of every row the new columns. Other indexes have only their own.
+    /// Rewrites every row version in the clustered index to the new column list. Secondary indexes
+    /// hold only their own columns.
     fn move_columns(&mut self, old: &TableLayout, sources: &[ColumnSource]) {
         let width = old.table.columns.len();
         if sources
@@ -237,7 +238,7 @@ impl MySql {
         }
     }
 
-    /// Rows that are there already have taken the first hidden row numbers.
+    /// Skips the hidden row IDs that the existing rows use.
     fn skip_row_ids(&mut self, layout: &TableLayout, count: usize) {
         if layout.hidden_key {
             for _ in 0..count {
@@ -246,14 +247,14 @@ impl MySql {
         }
     }
 
-    /// The value that existing rows get in a new column.
+    /// Returns the value that existing rows get in a new column.
     pub(crate) fn new_column_value(
         &mut self,
         session: SessionId,
         column: &rowlock_sql_mysql_sqlite::catalog::Column,
     ) -> Result<Value, DbError> {
         let Some(default) = &column.default else {
-            // Without a default, rows that exist get NULL, or the zero of the type.
+            // Without a default, existing rows get NULL or the zero value of the type.
             return Ok(match (&column.not_null, &column.ty) {
                 (None, _) => Value::Null,
                 (Some(_), DeclaredType::Int { .. }) => Value::Int(0),
@@ -278,9 +279,10 @@ impl MySql {
         match Executor::new(&mut handler, dialect).value(default) {
             Ok(value) => coerce_for_storage(column, value, true, 1, dialect),
             Err(rowlock_sql_mysql_sqlite::exec::storage::Stop::Error(error)) => Err(*error),
-            Err(rowlock_sql_mysql_sqlite::exec::storage::Stop::Wait) => {
-                Err(DbError::unsupported("a default that waits", None))
-            }
+            Err(rowlock_sql_mysql_sqlite::exec::storage::Stop::Wait) => Err(DbError::unsupported(
+                "a default expression that blocks",
+                None,
+            )),
         }
     }
 }

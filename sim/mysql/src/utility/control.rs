@@ -1,4 +1,5 @@
-//! Statements about the session and its transaction.
+//! Transaction control and session statements: `BEGIN`, `COMMIT`, savepoints, `SET`, `LOCK TABLES`,
+//! `KILL` and others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use rowlock_sql_mysql_sqlite::parse::ast::{
 use rowlock_sql_mysql_sqlite::{BoundScalar, bind_scalar};
 
 impl MySql {
-    /// Runs a control statement.
+    /// Executes a control statement.
     pub(crate) fn control(
         &mut self,
         session: SessionId,
@@ -156,12 +157,12 @@ impl MySql {
             }
             Control::Deallocate(name) => Ok(self.deallocate(session, name)?),
             Control::Explain(_) => Err(unsupported("EXPLAIN")),
-            Control::Flush(..) => Err(unsupported("this FLUSH")),
-            Control::Pragma { .. } | Control::Vacuum => Err(unsupported("a statement of SQLite")),
+            Control::Flush(..) => Err(unsupported("this form of FLUSH")),
+            Control::Pragma { .. } | Control::Vacuum => Err(unsupported("a SQLite-only statement")),
         }
     }
 
-    /// Begins a transaction; one that is open is committed.
+    /// Begins a transaction, implicitly committing any open one.
     pub(crate) fn begin(&mut self, session: SessionId, snapshot: bool, read_only: Option<bool>) {
         self.commit_implicitly(session);
         self.unlock_tables(session);
@@ -174,14 +175,14 @@ impl MySql {
         if snapshot {
             let level = state.level;
             self.store.join(session, level);
-            // Below REPEATABLE READ the server ignores it.
+            // The server ignores `WITH CONSISTENT SNAPSHOT` below REPEATABLE READ.
             if level >= Isolation::RepeatableRead {
                 self.store.open_view(session);
             }
         }
     }
 
-    /// Commits the open transaction, as many statements do before they begin.
+    /// Commits the open transaction, as many statements do before they run.
     pub(crate) fn commit_implicitly(&mut self, session: SessionId) {
         self.end(session, true, false);
         self.store
@@ -190,7 +191,8 @@ impl MySql {
             .push(session, TraceEvent::ImplicitCommit);
     }
 
-    /// The same, once nobody keeps it from that (manual, "Statements That Cause an Implicit Commit").
+    /// Commits implicitly, first waiting for any lock that blocks commits (see "Statements That
+    /// Cause an Implicit Commit" in the manual).
     pub(crate) fn commit_before_statement(&mut self, session: SessionId) -> Result<(), Interrupt> {
         self.begin_commit(session)?;
         self.commit_implicitly(session);
@@ -215,12 +217,13 @@ impl MySql {
             state.level = level;
             state.read_only = read_only;
         } else if !state.settings.autocommit {
-            // The next statement begins one.
+            // The next statement starts a new transaction.
             state.read_only = false;
         }
     }
 
-    /// `COMMIT` and `ROLLBACK`: what they do not say, `completion_type` says.
+    /// Executes `COMMIT` or `ROLLBACK`. `completion_type` supplies the defaults for `CHAIN` and
+    /// `RELEASE`.
     fn complete(
         &mut self,
         session: SessionId,
@@ -238,7 +241,7 @@ impl MySql {
         }
     }
 
-    /// `ANALYZE TABLE`: statistics are not kept, the answer is the server's.
+    /// Returns the server's result set for `ANALYZE TABLE`. The simulator keeps no statistics.
     fn analyze(&self, names: &[ast::TableName]) -> QueryResult {
         let mut rows = Vec::new();
         for name in names {
@@ -261,7 +264,7 @@ impl MySql {
         reply
     }
 
-    /// `USE`. One database has tables; the others have views of the server.
+    /// Executes `USE`. Only one database has tables; the others contain system views.
     fn change_database(
         &mut self,
         session: SessionId,
@@ -312,7 +315,8 @@ impl MySql {
         self.store.session_mut(session).savepoints.truncate(at + 1);
         match changes {
             Some(changes) => self.store.rollback_to(session, changes),
-            // InnoDB joined afterwards: its transaction ends, with its locks and its read view.
+            // InnoDB joined the transaction after the savepoint, so its transaction ends, releasing
+            // its locks and read view.
             None => self.store.rollback_engine(session),
         }
         Ok(())
@@ -390,7 +394,7 @@ impl MySql {
         value: Option<&Value>,
         journal: &mut StatementJournal,
     ) -> Result<(), DbError> {
-        // `@@transaction_isolation = ..` without a scope is for the next transaction.
+        // Without a scope, `@@transaction_isolation = ..` applies only to the next transaction.
         let for_next_transaction = scope == Scope::Next;
         let characteristic = match name {
             "transaction_isolation" | "tx_isolation" => Some(true),
@@ -421,7 +425,8 @@ impl MySql {
         Ok(())
     }
 
-    /// The value of a setting: a bare word is a text, `DEFAULT` is none.
+    /// Evaluates the value assigned to a system variable. A bare word is a string, and `DEFAULT`
+    /// yields `None`.
     fn eval_setting(
         &mut self,
         session: SessionId,
@@ -441,7 +446,8 @@ impl MySql {
         }
     }
 
-    /// Reads of a control statement end as those of a statement do.
+    /// Finishes a control statement that evaluated expressions, committing its reads as for any
+    /// other statement.
     pub(crate) fn finish_expressions(&mut self, session: SessionId, journal: &StatementJournal) {
         if journal.caller_context.is_some() {
             return;
@@ -455,7 +461,7 @@ impl MySql {
         }
     }
 
-    /// The value of an expression of a program.
+    /// Evaluates an expression of a stored program.
     pub(crate) fn eval_program_expression(
         &mut self,
         session: SessionId,
@@ -464,21 +470,21 @@ impl MySql {
         journal: &mut StatementJournal,
     ) -> Result<Value, Interrupt> {
         let ast::Statement::Control(Control::Do(nodes)) = &parsed.tree.tree else {
-            panic!("an expression is kept as a DO")
+            panic!("an expression is stored as a DO statement")
         };
         if !journal.resumed {
             journal.text = Arc::clone(&parsed.text);
         }
         if let Some(error) = self.wait_error(session, journal) {
             let ended = self.finish_statement(session, journal, Err(error.into()));
-            return Err(ended.expect_err("an error stays one"));
+            return Err(ended.expect_err("finishing a failed statement returns an error"));
         }
         let value = self.eval_scalar(session, &nodes[0], parsed, args, journal)?;
         self.finish_expressions(session, journal);
         Ok(value)
     }
 
-    /// The value of an expression.
+    /// Evaluates a scalar expression, acquiring metadata locks on the tables that it uses.
     pub(crate) fn eval_scalar(
         &mut self,
         session: SessionId,
@@ -527,7 +533,7 @@ impl MySql {
                 let result = Err(interrupt);
                 match self.finish_statement(session, journal, result) {
                     Err(interrupt) => Err(interrupt),
-                    Ok(_) => unreachable!("an error stays one"),
+                    Ok(_) => unreachable!("finishing a failed statement returns an error"),
                 }
             }
         }
@@ -557,7 +563,8 @@ impl MySql {
             }
             *requested.entry(Arc::clone(name)).or_default() |= lock.write;
         }
-        // The tables of triggers are locked as well; MariaDB does so for itself only.
+        // Tables used by triggers are locked too. MariaDB takes only ordinary statement lock modes
+        // on them.
         let mut modes: BTreeMap<Arc<str>, MdlMode> = BTreeMap::new();
         for name in requested
             .iter()
@@ -583,7 +590,8 @@ impl MySql {
             };
             (Arc::clone(name), mode)
         };
-        // MariaDB takes those for writing by name, then the others as they are written; MySQL all by name.
+        // MariaDB takes write locks in name order, then read locks in statement order. MySQL takes
+        // all locks in name order.
         let read = locks
             .iter()
             .map(|lock| &lock.name.name.name)
@@ -591,7 +599,7 @@ impl MySql {
         let written = requested.iter().filter(|(_, write)| **write);
         let mut locks: Vec<_> = written.map(|(name, _)| asked(name, true)).collect();
         if is_mariadb {
-            // It opens tables as a reader before it shuts writers out.
+            // MariaDB opens the tables for reading before it blocks writers.
             locks.extend(
                 read.clone()
                     .map(|name| (Arc::clone(name), MdlMode::SharedRead)),
@@ -622,8 +630,8 @@ impl MySql {
         Ok(QueryResult::tag("LOCK TABLES"))
     }
 
-    /// Outside of autocommit, InnoDB locks the tables of `LOCK TABLES` itself, until the transaction ends.
-    /// Nobody can be in the way: the metadata locks come first.
+    /// Takes the InnoDB table locks that `LOCK TABLES` holds until the end of the transaction when
+    /// autocommit is off. This never blocks, because the metadata locks are acquired first.
     fn lock_in_engine(&mut self, session: SessionId, requested: &BTreeMap<Arc<str>, bool>) {
         self.open_transaction(session);
         let level = self.store.session(session).level;
@@ -648,7 +656,7 @@ impl MySql {
         }
     }
 
-    /// 1146.
+    /// Returns error 1146 (`ER_NO_SUCH_TABLE`).
     pub(crate) fn no_such_table(&self, name: &str) -> DbError {
         let database = &self.store.database;
         errors::mysql(
@@ -674,7 +682,7 @@ impl MySql {
             return Err(errors::mysql(1094, "HY000", message).into());
         };
         if victim == session {
-            return Err(DbError::unsupported("KILL of the own session", None).into());
+            return Err(DbError::unsupported("KILL of the current session", None).into());
         }
         if query_only {
             self.interrupt(victim);

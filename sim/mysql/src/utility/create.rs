@@ -1,4 +1,5 @@
-//! `CREATE TABLE .. SELECT`, and temporary tables: each is seen by one session, without locks.
+//! `CREATE TABLE .. SELECT` and temporary tables. A temporary table is visible to one session only
+//! and needs no locks.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Storage};
 use rowlock_sql_mysql_sqlite::plan::query::{OutputColumn, Query};
 
 impl MySql {
-    /// `CREATE TABLE .. SELECT`. The rows are read as those of `INSERT .. SELECT` are; a table that others
-    /// see is there once they are all in it.
+    /// Executes `CREATE TABLE .. SELECT`. The source is read as for `INSERT .. SELECT`, and a
+    /// non-temporary table becomes visible only once it contains all rows.
     pub(crate) fn create_table_as_select(
         &mut self,
         session: SessionId,
@@ -101,7 +102,7 @@ impl MySql {
         }
     }
 
-    /// Stores an empty temporary table.
+    /// Creates an empty temporary table.
     pub(crate) fn put_temporary(
         &mut self,
         session: SessionId,
@@ -109,7 +110,7 @@ impl MySql {
     ) -> Result<(), DbError> {
         if !table.foreign_keys.is_empty() {
             return Err(DbError::unsupported(
-                "foreign keys of a temporary table",
+                "foreign keys on a temporary table",
                 None,
             ));
         }
@@ -130,7 +131,8 @@ impl MySql {
         Ok(())
     }
 
-    /// Puts rows into a table that nobody else sees. They are undone with the transaction.
+    /// Inserts rows into a table that no other session can see. The inserts roll back with the
+    /// transaction.
     fn populate_new_table(
         &mut self,
         session: SessionId,
@@ -162,7 +164,7 @@ impl MySql {
         Ok(())
     }
 
-    /// The end of a session takes its temporary tables with it.
+    /// Drops the temporary tables of a session that is ending.
     pub(crate) fn drop_temporaries(&mut self, session: SessionId) {
         let own = self.store.schema().temporary_tables(session);
         let own: Vec<TableId> = own.map(|(_, id)| id).collect();
@@ -172,7 +174,7 @@ impl MySql {
         }
     }
 
-    /// Takes a temporary table away, and what transactions know of it.
+    /// Drops a temporary table and removes its entries from the transaction's undo log.
     pub(crate) fn remove_temporary(&mut self, session: SessionId, layout: &Rc<TableLayout>) {
         let id = layout.table.id;
         let removed: Vec<usize> = self

@@ -1,5 +1,5 @@
-//! Changes of the schema. Each commits the open transaction before it begins and is a transaction of
-//! its own.
+//! DDL statements. Each one implicitly commits the open transaction and runs as its own
+//! transaction.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ impl MySql {
         let before = self.store.mark();
         if let Err(error) = self.change_schema(session, ddl, &mut journal.warnings) {
             if !matches!(ddl, Ddl::DropTable { .. }) {
-                // It may have taken the old table away before a row did not fit into the new one.
+                // The old table may already be gone when a row fails to fit the new one.
                 self.store.undo_to(before);
             }
             return Err(error.into());
@@ -87,8 +87,9 @@ impl MySql {
         })
     }
 
-    /// The transaction that is open, or the one that would begin now, may do more than read. What
-    /// `SET TRANSACTION` said of the next one does not count for a statement that is one by itself.
+    /// Checks that the open transaction, or one that would start now, is not read-only.
+    /// `SET TRANSACTION` characteristics for the next transaction do not apply to a statement that
+    /// is its own transaction.
     pub(crate) fn check_writable(&self, session: SessionId) -> Result<(), DbError> {
         let state = self.store.session(session);
         let read_only = match state.in_transaction {
@@ -101,7 +102,7 @@ impl MySql {
         }
     }
 
-    /// The tables that new foreign keys refer to must be there, if they are checked.
+    /// Checks that the parent tables of new foreign keys exist, if `foreign_key_checks` is on.
     fn check_parents(&self, session: SessionId, ddl: &Ddl) -> Result<(), DbError> {
         let child = match ddl {
             Ddl::CreateTable { table, .. }
@@ -141,7 +142,8 @@ impl MySql {
         })
     }
 
-    /// How many rows a change has copied: all or none. A temporary table is always made anew.
+    /// Returns the number of rows that a DDL statement copied, which is all or none. A temporary
+    /// table is always copied.
     fn copied_rows(&self, session: SessionId, ddl: &Ddl) -> u64 {
         let table = match ddl {
             Ddl::AlterTable { table, actions } => {
@@ -149,7 +151,7 @@ impl MySql {
                     Alter::Rename(name) => Some(name),
                     _ => None,
                 });
-                // MariaDB copies nothing to rename it.
+                // MariaDB renames a table without copying it.
                 if renamed.is_some() && actions.len() == 1 && self.store.flavor.is_mariadb() {
                     return 0;
                 }
@@ -180,7 +182,10 @@ impl MySql {
     ) -> Result<(), DbError> {
         let schema = &self.store.session(session).schema;
         if *schema != self.store.database {
-            return Err(DbError::unsupported(format!("a change of {schema}"), None));
+            return Err(DbError::unsupported(
+                format!("DDL in the database {schema}"),
+                None,
+            ));
         }
         match ddl {
             Ddl::CreateTable {
@@ -262,12 +267,12 @@ impl MySql {
             }
             Ddl::Rename(pairs) => {
                 for (table, name) in pairs {
-                    // MySQL does not see temporary tables here.
+                    // MySQL's `RENAME TABLE` ignores temporary tables.
                     if table.temporary && !self.store.flavor.is_mariadb() {
                         return match self.store.schema().table(&table.name) {
                             None => Err(self.no_such_table(&table.name)),
                             Some(_) => Err(DbError::unsupported(
-                                "RENAME TABLE of a table that a temporary one hides",
+                                "RENAME TABLE of a table shadowed by a temporary table",
                                 None,
                             )),
                         };
@@ -312,7 +317,7 @@ impl MySql {
                 if_exists,
             } => self.drop_program(*kind, name, *if_exists, warnings),
             Ddl::CreateTrigger { .. } | Ddl::DropTrigger { .. } | Ddl::Redefine { .. } => {
-                Err(DbError::unsupported("a change of SQLite", None))
+                Err(DbError::unsupported("a SQLite-only DDL statement", None))
             }
             Ddl::DropView { name, if_exists } => {
                 if self.store.schema().view(name).is_none() {
@@ -448,14 +453,14 @@ impl MySql {
         self.store.schema_mut().remove(layout.table.id, stamp);
     }
 
-    /// Stores a table, with its rows if it had some.
+    /// Adds a table to the schema and builds its new indexes from `rows`.
     pub(crate) fn put_table(
         &mut self,
         table: &Arc<Table>,
         old: Option<&TableLayout>,
         rows: Vec<(Row, u64)>,
     ) -> Result<(), DbError> {
-        // A snapshot that exists already is older than the index.
+        // Any existing snapshot is older than the index.
         let created = self.store.world.counters().commit + 1;
         let mut fresh: Vec<IndexId> = Vec::new();
         let count = table.indexes.len() + 1;
@@ -467,7 +472,8 @@ impl MySql {
             id
         });
         for id in &fresh {
-            // Only now: a commit that leaves nothing would tell read views apart that see the same.
+            // Advance the counter only if an index is created. A commit with no effect would
+            // distinguish read views that see the same data.
             self.store.world.counters_mut().commit = created;
             self.store.create_index(table.id, *id);
         }
@@ -530,8 +536,8 @@ impl MySql {
         Ok(())
     }
 
-    /// The committed rows of a table with their commit numbers. Nobody changes them: the table is
-    /// locked exclusively.
+    /// Returns the committed rows of a table with their commit numbers. They cannot change, because
+    /// the table is locked exclusively.
     pub(crate) fn committed_rows(&self, layout: &TableLayout) -> Vec<(Row, u64)> {
         let records = self.store.records(layout.clustered().id);
         let rows = records.iter().filter(|(_, r)| !r.newest.deleted);
@@ -546,7 +552,8 @@ impl MySql {
     }
 }
 
-/// A foreign key without an index gets one, named like it or like its column.
+/// Adds an index for each foreign key that lacks one, named after the constraint or its first
+/// column.
 pub(crate) fn add_foreign_key_indexes(table: &mut Table) {
     for key in table.foreign_keys.clone() {
         let covered = table.indexes.iter().any(|index| {
@@ -583,7 +590,7 @@ pub(crate) fn add_foreign_key_indexes(table: &mut Table) {
     }
 }
 
-/// The answer to `OPTIMIZE TABLE`, which InnoDB carries out by building the table anew.
+/// Returns the result set of `OPTIMIZE TABLE`, which InnoDB implements as a table rebuild.
 fn optimize_result(database: &str, table: &str) -> QueryResult {
     let row = |kind: &str, text: &str| {
         vec![
@@ -600,7 +607,7 @@ fn optimize_result(database: &str, table: &str) -> QueryResult {
     )
 }
 
-/// 1050.
+/// Returns error 1050 (`ER_TABLE_EXISTS_ERROR`).
 pub(crate) fn table_exists_error(name: &str) -> DbError {
     errors::mysql(1050, "42S01", format!("Table '{name}' already exists"))
 }

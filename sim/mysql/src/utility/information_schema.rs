@@ -1,7 +1,7 @@
-//! The tables of `information_schema` that describe the schema: what migrations and mappers read.
+//! The `information_schema` tables that describe the schema, as read by migration tools and ORMs.
 //!
-//! They have the rows of the one database. A query that does not say which database it means would see those of
-//! the server as well, and is refused.
+//! They contain rows for the user database only. A query that does not filter by database would
+//! also see the system databases on a real server, so it is rejected.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ const NUMBER: DeclaredType = DeclaredType::Int {
     unsigned: true,
 };
 
-/// One of these tables.
+/// The definition of an `information_schema` table.
 struct TableDefinition {
     name: &'static str,
     columns: &'static [(&'static str, DeclaredType)],
-    /// Columns that the server has besides; what is in them is not kept.
+    /// Columns that exist on a real server but are not modeled.
     unmodeled_columns: &'static [&'static str],
-    /// The column that names the database.
+    /// The position of the column that holds the database name.
     database_column: usize,
 }
 
@@ -175,7 +175,7 @@ const ALL: [TableDefinition; 6] = [
     },
 ];
 
-/// The table called so; `name` is in lower case.
+/// Returns the table called `name`, which must be lowercase.
 pub(crate) fn find(flavor: Flavor, name: &str) -> Option<VirtualTable> {
     let found = ALL.iter().find(|definition| definition.name == name)?;
     let column = |(name, ty): &(&str, DeclaredType)| ((*name).into(), ty.clone());
@@ -188,7 +188,8 @@ pub(crate) fn find(flavor: Flavor, name: &str) -> Option<VirtualTable> {
     })
 }
 
-/// The rows of one of them, by its whole name; `None` if it is none of them.
+/// Returns the rows of a table given its qualified name, or `None` if it is not one of these
+/// tables.
 pub(crate) fn rows(store: &Store, session: SessionId, name: &str) -> Option<Vec<Vec<Value>>> {
     let name = name.strip_prefix("information_schema.")?;
     ALL.iter().find(|definition| definition.name == name)?;
@@ -280,7 +281,7 @@ fn columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
             of_text(column.collation.charset()),
             of_text(column.collation.name()),
             text(describe_key(table, at)),
-            // Not known of some integers that a query made, and NULL then.
+            // NULL for some integer columns derived from a query, whose exact type is unknown.
             type_text(store.flavor, column).map_or(Value::Null, text),
             describe_extra(store.flavor, column).map_or(Value::Null, text),
             text(column.comment.as_deref().unwrap_or("")),
@@ -289,7 +290,7 @@ fn columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     table.columns.iter().enumerate().map(row).collect()
 }
 
-/// What is told of a type.
+/// The attributes of a type that `information_schema.columns` reports.
 struct TypeAttributes {
     name: String,
     characters: Value,
@@ -353,7 +354,8 @@ impl TypeAttributes {
     }
 }
 
-/// The indexes of a table in the order in which the server lists them: the primary key, unique ones, others.
+/// Returns the indexes of a table in the server's listing order: primary key, unique indexes,
+/// others.
 fn indexes_in_listing_order(table: &Table) -> Vec<&Index> {
     let mut indexes: Vec<&Index> = table.indexes.iter().collect();
     indexes.sort_by_key(|index| (!index.primary, !index.unique));
@@ -453,7 +455,7 @@ fn constraints(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     });
     let foreign = table.foreign_keys.iter();
     let foreign = foreign.map(|key| row(Value::Text(key.name.clone()), "FOREIGN KEY"));
-    // MariaDB calls the condition of a column like the column.
+    // MariaDB names a column's `CHECK` constraint after the column.
     let own = format!("{}.", table.name);
     let checks = table.checks.iter().map(|check| {
         let name = check.name.as_deref().unwrap_or_default();
@@ -467,7 +469,7 @@ fn constraints(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
 fn references(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     let rule = |rule: ReferentialAction| {
         text(match rule {
-            // MariaDB takes the two for one.
+            // MariaDB treats `NO ACTION` as `RESTRICT`.
             ReferentialAction::NoAction if store.flavor.is_mariadb() => "RESTRICT",
             ReferentialAction::NoAction => "NO ACTION",
             ReferentialAction::Restrict => "RESTRICT",

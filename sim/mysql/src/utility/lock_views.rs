@@ -1,6 +1,6 @@
-//! Views of the server: who holds and waits for what.
+//! The `performance_schema` and `information_schema` views of locks, transactions and sessions.
 //!
-//! Numbers of transactions and threads are those of their sessions: they tell sessions apart, as on the
+//! Transaction and thread IDs are derived from session IDs. They distinguish sessions as on a real
 //! server, and are the same in every run.
 
 use std::sync::Arc;
@@ -102,14 +102,15 @@ const INNODB_TRX: Columns = &[
     ("trx_schedule_weight", NUMBER),
 ];
 
-/// The last columns are MySQL's only.
+/// The `innodb_trx` columns that only MySQL has.
 const NOT_IN_MARIADB: &[&str] = &[
     "trx_adaptive_hash_latched",
     "trx_adaptive_hash_timeout",
     "trx_schedule_weight",
 ];
 
-/// `DESCRIBE information_schema.innodb_trx`: types on MySQL and MariaDB, and whether NULL may be.
+/// The data for `DESCRIBE information_schema.innodb_trx`: the type on MySQL, the type on MariaDB,
+/// and nullability.
 const INNODB_TRX_TYPES: &[(&str, &str, bool)] = {
     const BIG: &str = "bigint unsigned";
     const BIG_MARIADB: &str = "bigint(21) unsigned";
@@ -184,7 +185,7 @@ const SCHEMATA: Columns = &[
     ("DEFAULT_ENCRYPTION", TEXT),
 ];
 
-/// The columns of the view called so, if the server has it.
+/// Returns the columns of a system view, if this server has it.
 fn columns(flavor: Flavor, schema: &str, name: &str) -> Option<Columns> {
     let mysql = !flavor.is_mariadb();
     match (schema, name) {
@@ -201,7 +202,7 @@ fn columns(flavor: Flavor, schema: &str, name: &str) -> Option<Columns> {
     }
 }
 
-/// The view called so.
+/// Returns the system view with this schema and name.
 pub fn find(flavor: Flavor, schema: &str, name: &str) -> Option<Arc<VirtualTable>> {
     let schema = schema.to_ascii_lowercase();
     let name = name.to_ascii_lowercase();
@@ -222,7 +223,7 @@ pub fn find(flavor: Flavor, schema: &str, name: &str) -> Option<Arc<VirtualTable
     }))
 }
 
-/// Whether a view is read from the tables of the data dictionary.
+/// Returns whether a view is backed by the data dictionary tables.
 pub fn is_dictionary(name: &str) -> bool {
     const ALL: [&str; 7] = [
         "schemata",
@@ -253,19 +254,19 @@ fn optional(value: Option<String>) -> Value {
     value.map_or(Value::Null, Value::text)
 }
 
-/// Who looks at a view, and with which statement.
+/// The session and statement that read a system view.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'r> {
     /// The session.
     pub session: SessionId,
-    /// Its statement.
+    /// The SQL text of the statement.
     pub text: &'r Arc<str>,
 }
 
-/// The rows of `DESCRIBE` for a view.
+/// Returns the `DESCRIBE` rows for a system view.
 ///
 /// # Errors
-/// `unsupported` for views whose types are not kept as the server spells them.
+/// Returns an `unsupported` error for a view whose exact server column types are not recorded.
 pub(crate) fn describe_rows(
     flavor: Flavor,
     view: &VirtualTable,
@@ -296,18 +297,23 @@ pub(crate) fn describe_rows(
     Ok(rows)
 }
 
-/// All rows of a view.
+/// Returns all rows of a system view.
 ///
 /// # Errors
-/// `unsupported`.
+/// Returns an `unsupported` error if the view is not modeled.
 pub fn rows(
     store: &mut Store,
     table: &VirtualTable,
     reader: Reader<'_>,
 ) -> Result<Vec<Row>, DbError> {
     uncommitted::mark_observed();
-    // Whoever may come here has been noticed by its text: every step writes what is seen here.
-    debug_assert!(store.views_observed, "{} is looked at", table.name);
+    // Any statement that gets here was detected from its SQL text, so every step already counts as
+    // writing these views.
+    debug_assert!(
+        store.views_observed,
+        "{} was read without being detected in the SQL text",
+        table.name
+    );
     let rows = match &*table.name {
         "performance_schema.data_locks" => data_locks(store),
         "performance_schema.data_lock_waits" => lock_waits(store, true),
@@ -425,7 +431,7 @@ fn level_text(level: Isolation) -> String {
     level.name().to_ascii_uppercase()
 }
 
-/// The statement of a session that runs one, or waits in one.
+/// Returns the SQL text of the statement that a session is running or waiting in.
 fn current_statement(store: &Store, session: SessionId, reader: Reader<'_>) -> Option<Arc<str>> {
     if session == reader.session {
         return Some(Arc::clone(reader.text));
@@ -435,7 +441,7 @@ fn current_statement(store: &Store, session: SessionId, reader: Reader<'_>) -> O
     runs.then(|| Arc::clone(&pending.text))
 }
 
-/// What a transaction that waits is doing (`trx_operation_state`).
+/// Returns the `trx_operation_state` of a waiting transaction.
 fn operation_state(statement: Option<&Arc<str>>) -> &'static str {
     let word = statement.and_then(|text| text.split_whitespace().next());
     match word.map(str::to_ascii_lowercase).as_deref() {
@@ -480,7 +486,7 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
             number(if waits { 1 } else { 0 }),
             number(trx.tables.len()),
             number(store.lock_struct_count(session)),
-            // How much memory the lists of locks take is the server's matter.
+            // Lock memory usage is internal to the server, so report a fixed value.
             Value::Int(1_128),
             number(locks.iter().filter(|l| l.index.is_some()).count()),
             number(trx.rows_modified()),
@@ -498,7 +504,7 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
         row.push(Value::Int(i64::from(store.session(session).read_only)));
         row.push(Value::Int(i64::from(is_autocommit)));
         if !store.flavor.is_mariadb() {
-            // How many wait for it, and itself, while it waits.
+            // The schedule weight of a waiting transaction: its waiters plus itself.
             row.push(match waits {
                 true => Value::Int(store.transitive_waiter_count(session) as i64 + 1),
                 false => Value::Null,
@@ -512,7 +518,7 @@ fn unique_checks(settings: &crate::session::state::Settings) -> bool {
     settings.others.get("unique_checks") != Some(&Value::Int(0))
 }
 
-/// MariaDB lists the locks that somebody waits for, and the requests that wait.
+/// Returns the rows of MariaDB's `innodb_locks`: waiting requests and the locks that block them.
 fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
     let mut rows = Vec::new();
     let mut listed: Vec<(SessionId, Pos)> = Vec::new();
@@ -555,7 +561,7 @@ fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
     rows
 }
 
-/// The rows of `information_schema.processlist` and of `SHOW PROCESSLIST`.
+/// Returns the rows of `information_schema.processlist` and `SHOW PROCESSLIST`.
 pub(crate) fn processes(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
     let mut rows = Vec::new();
     for session in store.sessions() {
@@ -590,7 +596,7 @@ pub(crate) fn processes(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
     rows
 }
 
-/// What a statement that waits for a metadata lock is said to be doing.
+/// Returns the process list state of a statement that waits for a metadata lock.
 fn metadata_stage(store: &Store, session: SessionId) -> &'static str {
     let wait = store.metadata_wait(session);
     match wait.as_ref().map(|(name, _)| kind_and_name(name).0) {
@@ -603,7 +609,7 @@ fn metadata_stage(store: &Store, session: SessionId) -> &'static str {
     }
 }
 
-/// What a statement that waits for a row is said to be doing.
+/// Returns the process list state of a statement that waits for a row lock.
 fn row_stage(flavor: Flavor, statement: Option<&str>) -> &'static str {
     let word = statement.and_then(|text| text.split_whitespace().next());
     match word.map(str::to_ascii_lowercase).as_deref() {

@@ -1,4 +1,5 @@
-//! `PREPARE`, `EXECUTE` and `DEALLOCATE PREPARE` as texts, and `EXECUTE IMMEDIATE` of MariaDB.
+//! SQL-level prepared statements: `PREPARE`, `EXECUTE`, `DEALLOCATE PREPARE` and MariaDB's
+//! `EXECUTE IMMEDIATE`.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use rowlock_sql_mysql_sqlite::errors::syntax;
 use rowlock_sql_mysql_sqlite::parse::ast::{self, Control, Node, Statement};
 
 impl MySql {
-    /// `PREPARE name FROM text`. What was prepared under that name before is gone, even if this fails.
+    /// Executes `PREPARE name FROM text`. Any previous statement with that name is deallocated,
+    /// even if this one fails.
     pub(crate) fn prepare_text(
         &mut self,
         session: SessionId,
@@ -36,7 +38,7 @@ impl MySql {
                 | Statement::Delete(_)
         );
         if is_data {
-            // Its names are looked up now.
+            // Names are resolved at prepare time.
             let unknown = vec![Value::Null; statement.tree.params];
             self.plan_statement(session, &statement, &unknown, None)?;
         }
@@ -50,7 +52,7 @@ impl MySql {
         Ok(QueryResult::tag("PREPARE"))
     }
 
-    /// `EXECUTE name USING ..`, from its begin or from where it waited.
+    /// Starts or resumes `EXECUTE name USING ..`.
     pub(crate) fn execute_prepared(
         &mut self,
         session: SessionId,
@@ -65,7 +67,7 @@ impl MySql {
         self.run_text(session, &text, using, (parsed, args), journal)
     }
 
-    /// `EXECUTE IMMEDIATE text USING ..`.
+    /// Executes `EXECUTE IMMEDIATE text USING ..`.
     pub(crate) fn execute_immediately(
         &mut self,
         session: SessionId,
@@ -81,7 +83,7 @@ impl MySql {
         self.run_text(session, &text, using, (parsed, args), journal)
     }
 
-    /// `DEALLOCATE PREPARE name`.
+    /// Executes `DEALLOCATE PREPARE name`.
     pub(crate) fn deallocate(
         &mut self,
         session: SessionId,
@@ -104,7 +106,7 @@ impl MySql {
         journal: &mut StatementJournal,
     ) -> Result<QueryResult, Interrupt> {
         let statement = self.dynamic_statement(text)?;
-        // The statement may change the variables that it was given, and wait afterwards.
+        // Evaluate the arguments once: the statement may modify those variables and then wait.
         let values = match &journal.dynamic {
             Some((_, values)) => Rc::clone(values),
             None => {
@@ -120,14 +122,14 @@ impl MySql {
         if values.len() != statement.tree.params {
             return Err(errors::mysql(1210, "HY000", "Incorrect arguments to EXECUTE").into());
         }
-        // It sees no variables of a program around it.
+        // A prepared statement cannot see the local variables of the enclosing program.
         let locals = journal.locals.take();
         let result = self.run_statement(session, &statement, &values, journal);
         journal.locals = locals;
         result
     }
 
-    /// The text of a statement that is made at run time.
+    /// Evaluates the SQL text of a dynamic statement.
     fn dynamic_text(
         &mut self,
         session: SessionId,
@@ -141,16 +143,15 @@ impl MySql {
             other => errors::display_value(&other),
         };
         if may_observe_sessions(&text.to_ascii_lowercase()) && !self.store.views_observed {
-            // It would have had to be known before the first statement.
-            let what =
-                "a text made at run time that looks at views of the server or at other sessions";
+            // This must be known before the first statement runs.
+            let what = "dynamic SQL that reads system views or refers to other sessions";
             return Err(DbError::unsupported(what, Some(from.at)).into());
         }
         self.record_observed_state(&text);
         Ok(text.into())
     }
 
-    /// The value of an expression that does not wait.
+    /// Evaluates an expression that must not block.
     fn eval_nonblocking(
         &mut self,
         session: SessionId,
@@ -159,20 +160,20 @@ impl MySql {
         args: &[Value],
         journal: &StatementJournal,
     ) -> Result<Value, Interrupt> {
-        // A journal of its own: that of the statement begins behind it.
+        // Use a separate journal, because the statement's own journal starts after this.
         let mut own = StatementJournal::new(journal.start_micros);
         own.locals.clone_from(&journal.locals);
         own.caller_context.clone_from(&journal.caller_context);
         own.callers.clone_from(&journal.callers);
         match self.eval_scalar(session, node, parsed, args, &mut own) {
             Err(Interrupt::Wait(_)) => {
-                Err(DbError::unsupported("an argument that waits", Some(node.at)).into())
+                Err(DbError::unsupported("an argument that blocks", Some(node.at)).into())
             }
             other => other,
         }
     }
 
-    /// The only statement of a text.
+    /// Parses dynamic SQL, which must contain exactly one preparable statement.
     fn dynamic_statement(&mut self, text: &str) -> Result<Rc<ParsedStatement>, DbError> {
         let dialect = self.store.flavor.dialect();
         let script = self.parse_script(text);
@@ -199,7 +200,8 @@ impl MySql {
     }
 }
 
-/// An error of a text inside of a text: its place says nothing of the text around.
+/// Strips the position from an error in dynamic SQL, since it does not refer to the enclosing
+/// statement.
 fn without_position(error: &DbError) -> DbError {
     DbError {
         position: None,
@@ -212,8 +214,8 @@ fn unknown_statement_error(name: &str, what: &str) -> DbError {
     errors::mysql(1243, "HY000", message)
 }
 
-/// Whether a statement can be prepared (MySQL manual, "SQL Syntax Permitted in Prepared Statements"; MariaDB
-/// takes nearly all).
+/// Returns whether a statement can be prepared (MySQL manual, "SQL Syntax Permitted in Prepared
+/// Statements"). MariaDB accepts almost all statements.
 fn is_preparable(statement: &Statement, is_mariadb: bool) -> bool {
     match statement {
         Statement::Control(control) => match control {

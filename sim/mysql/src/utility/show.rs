@@ -1,4 +1,4 @@
-//! `SHOW` and `DESCRIBE`.
+//! Execution of `SHOW` and `DESCRIBE`.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use rowlock_sql_mysql_sqlite::parse::ast::{Show, ShowFilter, TableName};
 use rowlock_sql_mysql_sqlite::plan::expr::{Expr, HostFunction};
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
-/// A reply with texts and numbers.
+/// Builds a result set whose columns are all reported as `varchar`.
 pub(crate) fn text_result(columns: &[&str], rows: Vec<Vec<Value>>) -> QueryResult {
     let column = |name: &&str| Column {
         name: (*name).into(),
@@ -30,7 +30,7 @@ pub(crate) fn text_result(columns: &[&str], rows: Vec<Vec<Value>>) -> QueryResul
     }
 }
 
-/// The rows that a filter leaves.
+/// Applies the `LIKE` or `WHERE` filter of a `SHOW` statement to its result.
 fn apply_filter(
     flavor: Flavor,
     mut result: QueryResult,
@@ -120,7 +120,7 @@ impl MySql {
                     .map_or(current, |schema| &schema.name)
                     .clone();
                 if schema != self.store.database {
-                    return Err(DbError::unsupported("the tables of this database", None).into());
+                    return Err(DbError::unsupported("SHOW TABLES for this database", None).into());
                 }
                 let mut names = Vec::new();
                 if self.store.flavor.lists_temporary_tables() {
@@ -161,7 +161,7 @@ impl MySql {
                 text_result(&["Database", "Create Database"], vec![row])
             }
             Show::CreateDatabase(name) => {
-                let feature = "SHOW CREATE DATABASE of this one";
+                let feature = "SHOW CREATE DATABASE for this database";
                 return Err(DbError::unsupported(feature, Some(name.at)).into());
             }
             Show::Databases(_) => {
@@ -170,7 +170,8 @@ impl MySql {
         })
     }
 
-    /// A pattern that may mean variables that are not known is refused: a row would be missing.
+    /// Executes `SHOW VARIABLES`. Rejects a pattern that could match unmodeled variables, because
+    /// their rows would be missing.
     fn show_variables(
         &mut self,
         session: SessionId,
@@ -181,12 +182,13 @@ impl MySql {
         self.store.reads_globals();
         let list = crate::session::variables::list(&self.store, session, global);
         let exact = like.map(|pattern| pattern.trim_end_matches('%').to_lowercase());
-        // Variables of servers that are built for debugging.
+        // These variables exist only in debug builds of the server.
         if matches!(exact.as_deref(), Some("debug" | "debug_sync")) {
             return Ok(text_result(&["Variable_name", "Value"], Vec::new()));
         }
         if !list.iter().any(|(name, _)| exact.as_deref() == Some(name)) {
-            let feature = "SHOW VARIABLES of more than one known variable";
+            let feature =
+                "SHOW VARIABLES with a pattern that does not name a single modeled variable";
             return Err(DbError::unsupported(feature, Some(parsed.tree.offset)));
         }
         let rows = list
@@ -298,7 +300,7 @@ impl MySql {
     }
 }
 
-/// The column `Key` of `DESCRIBE`.
+/// Returns the `Key` column of `DESCRIBE`.
 pub(crate) fn describe_key(table: &Table, column: usize) -> &'static str {
     let leads = |index: &&Index| index.keys.first().and_then(|k| k.column()) == Some(column);
     let in_primary = table.primary().is_some_and(|at| {
@@ -320,7 +322,7 @@ pub(crate) fn describe_key(table: &Table, column: usize) -> &'static str {
     ""
 }
 
-/// Whether the server tells a collation of columns of this type.
+/// Returns whether the server reports a collation for columns of this type.
 fn has_collation(flavor: Flavor, ty: &DeclaredType) -> bool {
     match ty {
         DeclaredType::Char(_)
@@ -332,7 +334,7 @@ fn has_collation(flavor: Flavor, ty: &DeclaredType) -> bool {
     }
 }
 
-/// The default of a column as a text, without quotes; `None` if it has none.
+/// Returns the default of a column as unquoted text, or `None` if it has none.
 fn default_text(flavor: Flavor, column: &catalog::Column) -> Result<Option<String>, DbError> {
     let value = match &column.default {
         None | Some(Expr::Const(Value::Null)) => return Ok(None),
@@ -346,7 +348,7 @@ fn default_text(flavor: Flavor, column: &catalog::Column) -> Result<Option<Strin
         text.len() == seconds + fraction
     };
     Ok(Some(match &column.ty {
-        // Numbers are shown with all their digits.
+        // Decimals are shown with their full scale.
         DeclaredType::Decimal { scale, .. } => {
             let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
             let scale = usize::from(*scale);
@@ -378,7 +380,7 @@ fn default_text(flavor: Flavor, column: &catalog::Column) -> Result<Option<Strin
     }))
 }
 
-/// The column `Extra` of `DESCRIBE`.
+/// Returns the `Extra` column of `DESCRIBE`.
 pub(crate) fn describe_extra(flavor: Flavor, column: &catalog::Column) -> Result<String, DbError> {
     let mut words = Vec::new();
     if column.generated.is_some() {
@@ -402,10 +404,11 @@ pub(crate) fn describe_extra(flavor: Flavor, column: &catalog::Column) -> Result
     Ok(words.join(" "))
 }
 
-/// The type of a column as `SHOW CREATE TABLE` spells it.
+/// Formats the type of a column as `SHOW CREATE TABLE` does.
 ///
 /// # Errors
-/// `unsupported` where the text depends on what is not kept (display widths of what a query made).
+/// Returns an `unsupported` error if the text depends on information that is not tracked, such as
+/// the display width of a column derived from a query.
 pub(crate) fn type_text(flavor: Flavor, column: &catalog::Column) -> Result<String, DbError> {
     let ty = &column.ty;
     let sized = |name: &str, n: u32| Ok(format!("{name}({n})"));
@@ -440,7 +443,7 @@ pub(crate) fn type_text(flavor: Flavor, column: &catalog::Column) -> Result<Stri
             } else {
                 format!(" {end}")
             };
-            // MySQL shows that of a boolean only.
+            // MySQL shows the display width only for booleans.
             match flavor.is_mariadb() || width == 1 && !unsigned {
                 true => Ok(format!("{name}({width}){end}")),
                 false => Ok(format!("{name}{end}")),
@@ -491,7 +494,7 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// What `SHOW CREATE TABLE` tells.
+/// Returns the output of `SHOW CREATE TABLE`.
 fn create_table_text(flavor: Flavor, table: &Table, next: i64) -> Result<String, DbError> {
     if !table.checks.is_empty() {
         return Err(DbError::unsupported("CHECK constraints in SHOW", None));
@@ -552,7 +555,8 @@ fn create_table_text(flavor: Flavor, table: &Table, next: i64) -> Result<String,
     Ok(text)
 }
 
-/// The character set of a collation, its name, and whether it is the usual one of its set.
+/// Returns the character set and name of a collation, and whether it is the default for that
+/// character set.
 fn collation_info(collation: Collation) -> (&'static str, &'static str, bool) {
     let (charset, name) = (collation.charset(), collation.name());
     let default = Collation::default_for_charset(charset, rowlock_model::Dialect::MySql);
@@ -613,7 +617,7 @@ fn column_text(flavor: Flavor, table: &Table, column: &catalog::Column) -> Resul
     Ok(text)
 }
 
-/// `CURRENT_TIMESTAMP(6)`.
+/// Formats a current-time default such as `CURRENT_TIMESTAMP(6)`.
 fn current_timestamp_text(flavor: Flavor, expr: &Expr) -> Result<String, DbError> {
     let Expr::Host {
         function: HostFunction::Now,

@@ -1,4 +1,4 @@
-//! Which way to the rows of one table is taken, and how an index is walked in its order.
+//! Chooses the access path for a single table and executes ordered index scans.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -20,23 +20,23 @@ use rowlock_sql_postgres::plan::expr::{Compare, Expr};
 use rowlock_sql_postgres::plan::query::{From, KeyCondition, KeyOp, RangeKind, Source};
 use rowlock_sql_postgres::plan::types::Type;
 
-/// What it costs to leave each value of a sub-select in once.
+/// The estimated cost of deduplicating the values of a subquery.
 const DEDUP_COST: f64 = 0.02;
 
-/// Entries of an index: the rank and the version of each.
+/// Index entries, as pairs of rank and tuple version.
 type IndexEntries = SmallVec<[(usize, VersionId); 8]>;
 
-/// What is done with a sub-select that locks rows.
+/// The execution strategy for an `IN` subquery that locks rows.
 pub(super) enum SemiJoinStrategy {
-    /// It is run for each row that is found in this way.
+    /// The subquery is rerun for each outer row that this access path returns.
     RerunPerRow(BestPath),
-    /// It is run once, and its values are looked up.
+    /// The subquery runs once and its values are looked up in an index.
     IndexLookup,
-    /// It is run once, and its values are joined.
+    /// The subquery runs once and its values are joined.
     Join,
 }
 
-/// The table that is read alone, with its place in the range table.
+/// Returns the table and its range table index if the source reads a single table.
 fn single_table(source: &Source) -> Option<(&Table, usize)> {
     let Some(From::Entry(entry)) = source.from else {
         return None;
@@ -48,7 +48,7 @@ fn single_table(source: &Source) -> Option<(&Table, usize)> {
 }
 
 impl Store {
-    /// How many pages a table has.
+    /// Returns the number of pages in a table.
     pub(super) fn table_page_count(&self, rel: RelId) -> usize {
         let filled = &self.heap(rel).filled;
         match filled.items {
@@ -57,7 +57,8 @@ impl Store {
         }
     }
 
-    /// The way to the rows of a table that is read alone, in an order of so many keys if that is wanted.
+    /// Chooses the access path for a single-table source. `order` is the number of requested sort
+    /// keys.
     pub(crate) fn choose_access_path(
         &self,
         source: &Source,
@@ -76,11 +77,11 @@ impl Store {
         paths.sizes(table, self.table_page_count(table.id), index_pages)
     }
 
-    /// What is done with a sub-select that locks rows and whose values a column must be among.
+    /// Chooses the strategy for `column IN (subquery)` when the subquery locks rows.
     ///
-    /// It is run again for each row where one row is expected to pass the other conditions, and finding it
-    /// costs no more than looking the values up. In a unique column a lookup counts twice: the planner
-    /// reckons with values that are not there.
+    /// The subquery is rerun for each row if one row is expected to pass the other conditions and
+    /// finding it costs no more than looking up the values. For a unique column the lookup cost
+    /// counts twice, because the planner allows for values without a match.
     pub(super) fn semi_join_strategy(&self, source: &Source) -> SemiJoinStrategy {
         let (Some(rerun), Some((table, _))) = (&source.rescan, single_table(source)) else {
             return SemiJoinStrategy::Join;
@@ -105,7 +106,8 @@ impl Store {
         }
     }
 
-    /// How many pages an index has: the first one, leaves, and what is above several leaves.
+    /// Returns the number of pages in an index: the metapage, the leaves, and a root above them if
+    /// there are several.
     fn index_page_count(&self, rel: RelId) -> usize {
         let index = self.index(rel);
         if !index.has_root {
@@ -119,7 +121,7 @@ impl Store {
 }
 
 impl Exec<'_> {
-    /// Binds `entry` to every visible row of a table by a way that was chosen.
+    /// Binds `entry` to each visible row of a table, using the given access path.
     pub(super) fn scan_with_path(
         &mut self,
         table: &Table,
@@ -149,8 +151,8 @@ impl Exec<'_> {
         self.table_rows(table, None, keys, around, bound, entry, sink)
     }
 
-    /// Gives the rows of a table that passes a sub-select which is run again for each of them; `None` if
-    /// it is not.
+    /// Scans a table and reruns the `IN` subquery for each row. Returns `None` if the planner
+    /// chooses another strategy.
     pub(super) fn rerun_rows(
         &mut self,
         source: &Source,
@@ -190,7 +192,8 @@ impl Exec<'_> {
         Ok(Some(flow))
     }
 
-    /// Runs the sub-select of `value IN (SELECT ..)` until it gives the value.
+    /// Runs the subquery of `value IN (SELECT ..)` until it returns the value. Returns whether it
+    /// did.
     fn rerun_subquery_contains(
         &mut self,
         condition: &Expr,
@@ -198,7 +201,7 @@ impl Exec<'_> {
         around: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         let Expr::AnyOfRows { left, plan, .. } = condition else {
-            unreachable!("a rerun has a sub-select")
+            unreachable!("a rerun condition is always an IN subquery")
         };
         let (value, by) = &left[0];
         let value = self.evaluate(value, bound, around)?;
@@ -212,8 +215,9 @@ impl Exec<'_> {
         Ok(found)
     }
 
-    /// Walks through an index: each row is fetched when the one before was done with. SERIALIZABLE:
-    /// pages of the index and rows are noted as they are come to.
+    /// Scans an index in key order, fetching each row only after the previous one has been
+    /// processed. At SERIALIZABLE, index pages and tuples are reported to SSI as the scan reaches
+    /// them.
     #[allow(clippy::too_many_arguments)]
     fn ordered_index_scan(
         &mut self,
@@ -232,7 +236,7 @@ impl Exec<'_> {
                 _ => self.evaluate(&condition.operand, bound, around)?,
             };
             if operand.is_null() && condition.op != KeyOp::IsNull {
-                // Nothing can match: the server does not even look.
+                // Nothing can match, so the server does not read the index.
                 return Ok(Flow::Continue);
             }
             operands.push(operand);
@@ -250,8 +254,8 @@ impl Exec<'_> {
         );
         let mut leaf = self.store.leaf_of(index.id, start);
         self.record_leaf_read(index.id, start)?;
-        // Rows that are not seen are noted with the next one that is: there are as many notes as rows,
-        // whoever adds entries meanwhile.
+        // Invisible tuples are reported with the next visible one. This keeps one record per
+        // visible row, even if other sessions add index entries in the meantime.
         let mut unreported = Vec::new();
         for (rank, version) in found {
             let here = self.store.leaf_of(index.id, rank);
@@ -280,8 +284,8 @@ impl Exec<'_> {
         Ok(self.store.ssi_search(self.run, index, &searched)?)
     }
 
-    /// The entries of an index that fulfil the conditions, with their ranks, in the order of the walk:
-    /// that of the keys, and of equal keys that of the places in the table.
+    /// Collects the index entries that satisfy the conditions, with their ranks. They are in scan
+    /// order: by key, then by heap position.
     fn collect_index_entries(
         &mut self,
         index: &Index,
@@ -291,7 +295,7 @@ impl Exec<'_> {
         found: &mut IndexEntries,
     ) {
         let is_enum = |key: &IndexKey| matches!(key.ty, Type::Enum(_));
-        // Of each key, if one of them is an enumeration.
+        // The enum type of each key column. Empty if no key column is an enum.
         let labels: Vec<Option<Arc<EnumType>>> = match index.keys.iter().any(is_enum) {
             false => Vec::new(),
             true => index
@@ -333,7 +337,7 @@ impl Exec<'_> {
         let store = &*self.store;
         let walked = store.index(index.id);
         if labels.iter().any(Option::is_some) {
-            // Keys are stored by their labels; their order is that of the enumeration.
+            // Enum keys are stored as labels but sort in declaration order.
             let rank = |at: usize| {
                 let keys = walked.entries[at].key.iter().zip(&labels).zip(&index.keys);
                 keys.map(|((key, labels), of)| {
@@ -360,7 +364,7 @@ impl Exec<'_> {
         }
     }
 
-    /// Where a search that finds nothing ends up.
+    /// Returns the rank at which a search without matches ends.
     fn search_position(&self, index: &Index, keys: &[KeyCondition], operands: &[Value]) -> usize {
         let leading = keys.iter().zip(operands).enumerate();
         let prefix: Vec<Value> = leading
@@ -371,7 +375,8 @@ impl Exec<'_> {
     }
 }
 
-/// A key with its place in its enumeration, and how the index orders it.
+/// A key value for sorting: its enum position, the value, and the column's `DESC` and `NULLS FIRST`
+/// flags.
 type IndexSortKey = (Option<usize>, Value, bool, bool);
 
 fn compare_index_sort_keys(a: &[IndexSortKey], b: &[IndexSortKey]) -> Ordering {
@@ -394,7 +399,7 @@ fn compare_index_sort_keys(a: &[IndexSortKey], b: &[IndexSortKey]) -> Ordering {
     Ordering::Equal
 }
 
-/// Whether a key fulfils a condition. `labels`: of an enumeration.
+/// Returns whether a key satisfies a condition. `labels` is given for enum columns.
 fn key_matches(key: &Value, op: KeyOp, operand: &Value, labels: Option<&EnumType>) -> bool {
     let compare = || match labels {
         Some(labels) => label_position(labels, key).cmp(&label_position(labels, operand)),

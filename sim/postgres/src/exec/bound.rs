@@ -1,4 +1,5 @@
-//! The rows that a query block has bound so far, and the scopes made of them.
+//! The current rows of a query block's range-table entries, and the expression scopes built from
+//! them.
 
 use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
@@ -6,20 +7,20 @@ use smallvec::SmallVec;
 use crate::VersionId;
 use rowlock_sql_postgres::plan::expr::{Expr, Scope};
 
-/// What one range-table entry is bound to.
+/// The current row of one range-table entry.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BoundRow {
-    /// The row; `None` if the entry is not bound, or left out by an outer join.
+    /// The row, or `None` if the entry has no current row or an outer join null-extended it.
     pub(super) row: Option<Row>,
     /// The row version, for a stored table.
     pub(super) version: Option<VersionId>,
 }
 
-/// The rows of one combination, on their own: mostly one, which needs no memory elsewhere.
+/// One combination of rows, owned. The common case of few entries needs no allocation.
 pub(super) type BoundRows = SmallVec<[BoundRow; 2]>;
 
 impl BoundRow {
-    /// A row that is not stored.
+    /// Wraps a computed row, which has no stored version.
     pub(super) fn computed(row: Row) -> BoundRow {
         BoundRow {
             row: Some(row),
@@ -27,7 +28,7 @@ impl BoundRow {
         }
     }
 
-    /// A version of a stored row.
+    /// Wraps a version of a stored row.
     pub(super) fn stored(row: Row, version: VersionId) -> BoundRow {
         BoundRow {
             row: Some(row),
@@ -40,17 +41,17 @@ impl BoundRow {
     }
 }
 
-/// What lies around a query block: the statement's parameters and the levels outwards.
+/// The environment of a query block: the statement's parameters and the enclosing query levels.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OuterScope<'a> {
     /// The statement's parameters.
     pub(super) params: &'a [Value],
-    /// The level around the block.
+    /// The enclosing query level.
     pub(super) outer: Option<&'a Scope<'a>>,
 }
 
 impl<'a> OuterScope<'a> {
-    /// How many levels there are.
+    /// Returns the number of enclosing levels.
     pub(super) fn depth(&self) -> usize {
         let mut depth = 0;
         let mut scope = self.outer;
@@ -61,7 +62,7 @@ impl<'a> OuterScope<'a> {
         depth
     }
 
-    /// This level without any row.
+    /// Returns a scope for this level that has no rows.
     pub(super) fn scope(&self) -> Scope<'a> {
         Scope {
             rows: &[],
@@ -72,7 +73,7 @@ impl<'a> OuterScope<'a> {
         }
     }
 
-    /// As seen from inside `scope`.
+    /// Returns the environment of a block nested in `scope`.
     pub(super) fn nested_in(scope: &'a Scope<'a>) -> OuterScope<'a> {
         OuterScope {
             params: scope.params,
@@ -80,7 +81,8 @@ impl<'a> OuterScope<'a> {
         }
     }
 
-    /// A value that needs no scope and no computing: a constant, a parameter, a column of a bound row.
+    /// Borrows a value that needs no evaluation: a constant, a parameter or a column of a current
+    /// row.
     #[inline(always)]
     pub(super) fn borrow_value(&self, expr: &'a Expr, bound: &'a [BoundRow]) -> Option<&'a Value> {
         match expr {
@@ -101,7 +103,7 @@ impl<'a> OuterScope<'a> {
         self.with_group_scope(bound, &[], &[], f)
     }
 
-    /// Calls `f` with the scope of the rows in `bound`, of a group and of window values.
+    /// Calls `f` with the scope of the rows in `bound`, a group and window values.
     #[inline]
     pub(super) fn with_group_scope<R>(
         &self,

@@ -1,4 +1,5 @@
-//! What a search has asked for, kept so that it can be asked later of rows that it has not seen.
+//! Captures the predicate of a scan, so that it can be evaluated later on rows that the scan did
+//! not see.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,52 +14,52 @@ use super::{Exec, walk};
 use rowlock_sql_postgres::plan::expr::{self, Expr, Host, HostFunction, Scope, SystemColumn};
 use rowlock_sql_postgres::plan::query::{Conjunct, Query, RangeKind, Select, Source, SubPlan};
 
-/// The search of one entry, for one combination of rows of others.
+/// The scan of one entry for one combination of rows of the other entries.
 pub(super) struct ScanState {
     pub(super) entry: usize,
-    /// Which entries are bound, a bit each.
+    /// The entries that have a current row, as a bit set.
     pub(super) bound_entries: u64,
     pub(super) bound: Vec<BoundRow>,
 }
 
-/// A query that has not taken all rows of its source.
+/// The cutoff of a query that stopped before consuming all rows of its source.
 #[derive(Clone, Debug)]
 pub(super) struct Cutoff {
-    /// What it sorts by, in the places that `order` names.
+    /// The sort expressions, at the positions that `order` refers to.
     pub(super) keys: Vec<Expr>,
     pub(super) order: RowComparator,
-    /// The last row that it has taken, if only those before it matter.
+    /// The last row consumed, if only the rows before it matter.
     pub(super) last: Option<Row>,
 }
 
-/// A [`Scope`] without those around it.
+/// An owned copy of one [`Scope`], without the enclosing ones.
 #[derive(Debug)]
 struct Level {
     rows: Vec<Row>,
     group: Vec<Value>,
 }
 
-/// A search with all that its expressions may read.
+/// A scan predicate together with everything that its expressions may read.
 #[derive(Debug)]
 struct CapturedPredicate {
     entry: usize,
-    /// What a row must pass.
+    /// The conditions that a row must satisfy.
     tests: Vec<Expr>,
-    /// What else it is looked at for: later joins.
+    /// The other conditions that read the row, such as those of later joins.
     others: Vec<Expr>,
-    /// `LATERAL` may look at any of its columns.
+    /// Whether a `LATERAL` entry may read any column of the row.
     is_lateral: bool,
     cut: Option<Cutoff>,
-    /// Outermost first; the last one is that of the search.
+    /// The query levels, outermost first. The last is the scan's own.
     levels: Vec<Level>,
     params: Vec<Value>,
-    /// Values of functions, and of sub-selects, that have one for the whole statement.
+    /// The values of functions and subqueries that are constant for the whole statement.
     calls: Vec<(HostFunction, Value)>,
     init_plan_results: Vec<Option<Arc<[Row]>>>,
 }
 
 fn not_evaluable() -> DbError {
-    DbError::unsupported("more than the row here", None)
+    DbError::unsupported("an expression that depends on more than the row", None)
 }
 
 impl Host for &CapturedPredicate {
@@ -107,7 +108,7 @@ impl CapturedPredicate {
                     .collect()
             };
             match of(row).zip(last.as_ref().and_then(of)) {
-                // Among rows that sort the same, any is a right answer.
+                // Among rows that tie in the sort order, any is a valid result.
                 Some((row, last)) if order.compare(&row, &last).is_ge() => return None,
                 Some(_) => {}
                 None => open.extend(keys),
@@ -121,7 +122,8 @@ impl CapturedPredicate {
         Some(own.filter_map(|(_, at)| row.get(at).cloned()).collect())
     }
 
-    /// The value of an expression for a row, if that decides it. `outer` has the levels before `depth`.
+    /// Evaluates an expression for a row. Returns `None` if the row does not determine it. `outer`
+    /// holds the levels before `depth`.
     fn value(&self, e: &Expr, row: &Row, depth: usize, outer: Option<&Scope<'_>>) -> Option<Value> {
         let level = &self.levels[depth];
         let is_own = depth + 1 == self.levels.len();
@@ -143,13 +145,13 @@ impl CapturedPredicate {
     }
 }
 
-/// What stands in some expressions.
+/// The columns and functions that a set of expressions references.
 #[derive(Default)]
 struct References {
-    /// Entries and columns. Inside of sub-selects, those of any level around.
+    /// The entries and columns. Inside subqueries, this includes those of any enclosing level.
     columns: Vec<(usize, usize)>,
     functions: Vec<HostFunction>,
-    /// How many sub-selects are open.
+    /// The current subquery nesting depth.
     depth: u32,
 }
 
@@ -163,7 +165,7 @@ impl References {
     }
 }
 
-/// The entries and columns that the order of a query follows from.
+/// Returns the entries and columns that a query's sort order depends on.
 pub(super) fn sort_columns(query: &Query, select: &Select) -> Vec<(usize, usize)> {
     References::collect(query.sort.iter().map(|key| &select.targets[key.target])).columns
 }
@@ -193,7 +195,7 @@ impl walk::Visitor for References {
 }
 
 impl Exec<'_> {
-    /// What a search has asked for, of each stored table that its entry stands for.
+    /// Returns the predicate of a scan for each stored table that its entry represents.
     pub(super) fn conditions(
         &mut self,
         source: &Source,
@@ -218,7 +220,7 @@ impl Exec<'_> {
                     .collect()
             }
             (None, RangeKind::Table(table)) => vec![(table.id.0, condition(None))],
-            (None, _) => unreachable!("only stored tables are searched"),
+            (None, _) => unreachable!("only stored tables are scanned"),
         }
     }
 
@@ -248,7 +250,7 @@ impl Exec<'_> {
                 HostFunction::StatementTimestamp => self.context.statement_micros,
                 _ => return None,
             };
-            // The search depends on the clock, also if no row was there to be compared with it.
+            // The scan depends on the clock even if there was no row to compare with it.
             self.store.now_micros();
             Some((function, Value::TimestampTz(micros)))
         };
@@ -268,7 +270,8 @@ impl Exec<'_> {
     }
 }
 
-/// The conditions that a row of the search must pass to make any difference, and the others that look at it.
+/// Returns the conditions that a scanned row must satisfy to affect the result, and the other
+/// conditions that read it.
 fn scan_conditions(source: &Source, search: &ScanState) -> (Vec<Expr>, Vec<Expr>) {
     let here = 1u64 << search.entry;
     let (mut tests, mut others) = source.split_conditions(search.entry);

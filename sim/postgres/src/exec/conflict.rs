@@ -1,9 +1,10 @@
-//! `INSERT ... ON CONFLICT`.
+//! Executes `INSERT ... ON CONFLICT`.
 //!
-//! The arbiter indexes are probed first, without storing anything. A free key leads to a speculative
-//! insertion, which is taken back if somebody was faster; a taken one to the row that has it, in its
-//! newest version: `DO UPDATE` in READ COMMITTED acts on a row that its snapshot cannot see. There is
-//! no recheck: if the row is gone or changed once it could be locked, everything starts over.
+//! The arbiter indexes are probed first, without storing anything. If the key is free, the row is
+//! inserted speculatively, and the insertion is aborted if a concurrent one won. If the key is
+//! taken, the action applies to the newest version of the conflicting row, so `DO UPDATE` in READ
+//! COMMITTED can act on a row that its snapshot cannot see. There is no EvalPlanQual recheck: if
+//! the row was deleted or updated by the time it is locked, the whole process restarts.
 
 use rowlock_model::Row;
 
@@ -18,18 +19,18 @@ use rowlock_sql_postgres::plan::catalog::{Index, Table};
 use rowlock_sql_postgres::plan::expr;
 use rowlock_sql_postgres::plan::write::{ConflictAction, OnConflict};
 
-/// What came of a speculative insertion.
+/// The outcome of a speculative insertion.
 enum SpeculativeInsert {
-    /// The row is there.
+    /// The row was inserted.
     Inserted(VersionId),
     /// Another row has the key.
     Conflict,
-    /// An `EXCLUDE` constraint forbids it.
+    /// An `EXCLUDE` constraint rejects the row.
     Excluded,
 }
 
 impl Exec<'_> {
-    /// Inserts a row or does what the conflict clause says. Returns the version that was written.
+    /// Inserts a row or performs the conflict action. Returns the version that was written, if any.
     pub(super) fn insert_on_conflict(
         &mut self,
         root: &Table,
@@ -52,7 +53,7 @@ impl Exec<'_> {
         loop {
             match self.find_conflicting_row(table, &arbiters, row, outer)? {
                 None => {
-                    // Without a target, `DO NOTHING` is about every constraint.
+                    // Without a conflict target, `DO NOTHING` applies to every constraint.
                     let lenient = conflict.arbiters.is_empty();
                     match self.insert_speculatively(table, &arbiters, row, lenient, outer)? {
                         SpeculativeInsert::Inserted(version) => return Ok(Some(version)),
@@ -113,7 +114,8 @@ impl Exec<'_> {
         }
     }
 
-    /// The positions of a partition's indexes that belong to those of the partitioned table.
+    /// Maps arbiter indexes of a partitioned table to the positions of the corresponding indexes of
+    /// a partition.
     fn partition_arbiters(&self, root: &Table, table: &Table, arbiters: &[usize]) -> Vec<usize> {
         if root.id == table.id {
             return arbiters.to_vec();
@@ -137,8 +139,8 @@ impl Exec<'_> {
             .collect()
     }
 
-    /// The live row that has the key of `row` in one of the indexes, if there is one. Waits for
-    /// transactions that decide it.
+    /// Returns the live row, if any, that has the key of `row` in one of the arbiter indexes. Waits
+    /// for transactions whose outcome determines this.
     fn find_conflicting_row(
         &mut self,
         table: &Table,
@@ -152,7 +154,8 @@ impl Exec<'_> {
                 continue;
             };
             if index.keys.iter().any(|k| walk::calls_routine(&k.expr)) {
-                // The server computes the key of the row that it finds, too, and says so.
+                // The server also computes the key of the row that it finds, which is observable
+                // through function calls.
                 while let Some((found, depends)) = self.store.peek_unique(self.run, index.id, &key)
                 {
                     let existing = Row::clone(self.store.row(found));
@@ -160,7 +163,7 @@ impl Exec<'_> {
                     if !depends {
                         return Ok(Some(found));
                     }
-                    // Waits, and looks again.
+                    // Wait, then check again.
                     self.store.probe_unique(self.run, index.id, &key)?;
                 }
                 continue;
@@ -173,7 +176,8 @@ impl Exec<'_> {
         Ok(None)
     }
 
-    /// Stores the row, unless another one took an arbiter's key meanwhile.
+    /// Inserts the row speculatively, unless another row has taken an arbiter's key in the
+    /// meantime.
     fn insert_speculatively(
         &mut self,
         table: &Table,
@@ -205,7 +209,7 @@ impl Exec<'_> {
         Ok(SpeculativeInsert::Inserted(version))
     }
 
-    /// Locks the row that has the key; `false` if it changed meanwhile.
+    /// Locks the conflicting row. Returns `false` if it changed in the meantime.
     fn lock_existing(
         &mut self,
         table: &Table,
@@ -234,12 +238,14 @@ impl Exec<'_> {
                 Err(errors::concurrent_delete().into())
             }
             LockOutcome::Updated | LockOutcome::LockedNewer(_) | LockOutcome::Deleted => Ok(false),
-            LockOutcome::WouldBlock => unreachable!("a lock that waits does not give up"),
+            LockOutcome::WouldBlock => {
+                unreachable!("a blocking lock request never returns WouldBlock")
+            }
         }
     }
 
-    /// REPEATABLE READ: a row that decides the outcome must be in the snapshot, or be the
-    /// transaction's own.
+    /// In REPEATABLE READ and SERIALIZABLE, checks that the conflicting row is visible in the
+    /// snapshot or was written by this transaction.
     fn check_conflict_visible(&mut self, existing: VersionId) -> Result<(), Stop> {
         if !self.uses_transaction_snapshot()
             || self.store.visible(self.session, &self.snapshot, existing)

@@ -1,4 +1,4 @@
-//! What every new row must satisfy before it is stored, and its index entries.
+//! Checks the constraints that a new row must satisfy, and inserts its index entries.
 
 use rowlock_engine::clock;
 use rowlock_model::{Row, Value};
@@ -46,7 +46,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Checks `NOT NULL`, by column, then `CHECK`, by name.
+    /// Checks `NOT NULL` constraints in column order, then `CHECK` constraints in name order.
     fn check_row(&mut self, table: &Table, row: &Row, outer: OuterScope<'_>) -> Result<(), Stop> {
         for (column, value) in table.columns.iter().zip(row.iter()) {
             if column.not_null && value.is_null() && !column.dropped {
@@ -66,7 +66,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// An expression over one row at entry 0.
+    /// Evaluates an expression over one row at entry 0.
     pub(super) fn eval_on_row(
         &mut self,
         e: &expr::Expr,
@@ -85,7 +85,7 @@ impl Exec<'_> {
         outer.with_scope(&bound, |scope| Ok(expr::eval(e, scope, self)?.into_owned()))
     }
 
-    /// The key of a row in an index; `None` if a partial index leaves it out.
+    /// Computes the key of a row in an index. Returns `None` if a partial index excludes the row.
     pub(super) fn index_key(
         &mut self,
         index: &Index,
@@ -109,9 +109,11 @@ impl Exec<'_> {
         Ok(Some(values.into()))
     }
 
-    /// Adds a new version to every index of its table; `chain` is the version before it, if no indexed
-    /// column changed. Returns the first index (by position) among
-    /// `lenient` in which the key is taken; any other taken key is an error.
+    /// Adds a new version to every index of its table. `chain` is the previous version if no
+    /// indexed column changed (a HOT update).
+    ///
+    /// Returns the position of the first index in `lenient` that already contains the key. A
+    /// duplicate key in any other index is an error.
     pub(super) fn insert_index_entries(
         &mut self,
         table: &Table,
@@ -123,7 +125,7 @@ impl Exec<'_> {
     ) -> Result<Option<usize>, Stop> {
         for (i, index) in table.indexes.iter().enumerate() {
             let calls = || index.keys.iter().any(|k| walk::calls_routine(&k.expr));
-            // The server computes no key for a version that joins a chain.
+            // The server computes no index keys for a HOT update.
             let key = match chain.and_then(|old| self.store.key_of(index.id, old)) {
                 Some(key) => Some(key),
                 None if chain.is_some() && calls() => None,
@@ -159,7 +161,8 @@ impl Exec<'_> {
     }
 }
 
-/// The lock that an update takes: full strength if the value of a key column differs.
+/// Returns the row lock that an update takes: `FOR UPDATE` if a key column changes, and
+/// `FOR NO KEY UPDATE` otherwise.
 pub(super) fn update_strength(table: &Table, old: &[Value], new: &[Value]) -> RowLock {
     let key_changes = old
         .iter()
@@ -173,7 +176,7 @@ pub(super) fn update_strength(table: &Table, old: &[Value], new: &[Value]) -> Ro
     }
 }
 
-/// Whether an update changes a column that any index reads, in its keys or its predicate.
+/// Returns whether an update changes a column that any index reads in its keys or its predicate.
 pub(super) fn changes_index(table: &Table, old: &[Value], new: &[Value]) -> bool {
     let changed = |column: usize| old[column] != new[column];
     let excludes = |exclusion: &Exclusion| {
@@ -199,7 +202,7 @@ pub(super) fn changes_index(table: &Table, old: &[Value], new: &[Value]) -> bool
     })
 }
 
-/// The failing row as a DETAIL shows it: values longer than 64 bytes are cut.
+/// Formats a failing row for an error's DETAIL. Values longer than 64 bytes are truncated.
 pub(super) fn failing_row(table: &Table, row: &[Value]) -> String {
     let mut shown = Vec::with_capacity(row.len());
     for (column, value) in table.columns.iter().zip(row) {
@@ -223,7 +226,7 @@ pub(super) fn failing_row(table: &Table, row: &[Value]) -> String {
     shown.join(", ")
 }
 
-/// A key as the DETAIL of 23505 shows it: the columns and the values.
+/// Formats the columns and values of a key for the DETAIL of 23505.
 pub(super) fn format_key(table: &Table, index: &Index, key: &[Value]) -> (String, String) {
     let columns: Vec<String> = index
         .keys
@@ -242,7 +245,7 @@ pub(super) fn format_key(table: &Table, index: &Index, key: &[Value]) -> (String
     (columns.join(", "), values.join(", "))
 }
 
-/// A value as the server prints it.
+/// Formats a value as the server prints it.
 pub(super) fn output_text(value: &Value, ty: Type) -> String {
     match (value, ty) {
         (Value::Null, _) => "null".to_owned(),

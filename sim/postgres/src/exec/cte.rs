@@ -1,8 +1,8 @@
-//! Common table expressions that are computed once.
+//! Evaluates materialized common table expressions.
 //!
-//! The reader pulls: a CTE yields a row when its first reader asks for one, so that what it locks or
-//! writes happens in step with what the reader does with it. With more than one reader it is computed
-//! to its end when first read. Data-modifying ones run to their end even if nobody reads them.
+//! Evaluation is pull-based: a CTE produces a row when its first reader asks for one, so its locks
+//! and writes are interleaved with the reader's work. A CTE with more than one reader runs to
+//! completion when first read. A data-modifying CTE runs to completion even if it is never read.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,22 +15,23 @@ use super::select::RowSink;
 use super::{Exec, Flow, Stop};
 use rowlock_sql_postgres::plan::query::{Cte, CteBody, CteId};
 
-/// How far a common table expression is.
+/// The evaluation state of a common table expression.
 #[derive(Clone, Debug, Default)]
 pub(super) enum CteState {
-    /// The query that holds it is not running.
+    /// The query that defines it is not running.
     #[default]
     Closed,
-    /// Not read yet. The number of levels around the query that holds it.
+    /// Not read yet. Holds the number of levels that enclose the defining query.
     Unread(usize),
-    /// Its rows.
+    /// Fully evaluated, with its rows.
     Rows(Rc<[Row]>),
-    /// It went to its only reader; if the reader stopped early, the rest was not computed.
+    /// Streamed to its only reader. If the reader stopped early, the remaining rows were not
+    /// computed.
     Consumed,
 }
 
 impl Exec<'_> {
-    /// A query begins: what its `WITH` names is not read yet.
+    /// Marks the CTEs of a query that is starting as unread.
     pub(super) fn open_ctes(&mut self, with: &[Cte], outer: OuterScope<'_>) {
         for cte in with {
             let index = cte.id.0 as usize;
@@ -41,7 +42,7 @@ impl Exec<'_> {
         }
     }
 
-    /// Runs the data-modifying expressions of `with` that nobody has read, the last one first.
+    /// Runs the data-modifying CTEs of `with` that have not been read, in reverse order.
     pub(super) fn finish_ctes(&mut self, with: &[Cte], outer: OuterScope<'_>) -> Result<(), Stop> {
         for cte in with.iter().rev() {
             if matches!(cte.body, CteBody::Write(_))
@@ -57,7 +58,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Gives the rows of a common table expression to a reader at `around`.
+    /// Passes the rows of a common table expression to `sink`, a reader in the scope `outer`.
     pub(super) fn cte_rows(
         &mut self,
         id: CteId,
@@ -77,11 +78,11 @@ impl Exec<'_> {
             }
             CteState::Unread(depth) => *depth,
             CteState::Closed | CteState::Consumed => {
-                unreachable!("a common table expression is read out of place: {id:?}")
+                unreachable!("a common table expression is read while it is unavailable: {id:?}")
             }
         };
         let cte = Arc::clone(&self.info.ctes[index]);
-        // The reader may stand deeper than the query that holds the expression.
+        // The reader may be nested more deeply than the defining query.
         let mut defining = outer;
         for _ in depth..outer.depth() {
             defining.outer = defining.outer.and_then(|scope| scope.outer);
@@ -102,7 +103,7 @@ impl Exec<'_> {
             self.ctes[index] = CteState::Rows(rows.into());
             return self.cte_rows(id, outer, sink);
         }
-        // The only reader may read again (an inner side of a join): its rows are kept.
+        // The only reader may rescan (as the inner side of a join), so keep the rows.
         let writes = matches!(cte.body, CteBody::Write(_));
         let mut rows = Vec::new();
         let mut reader_done = false;
@@ -138,7 +139,9 @@ impl Exec<'_> {
         match &cte.body {
             CteBody::Query(query) => self.query(query, outer, sink),
             CteBody::Write(write) => self.write(write, outer, sink).map(|_| Flow::Continue),
-            CteBody::Recursive { .. } => unreachable!("computed by its own rule"),
+            CteBody::Recursive { .. } => {
+                unreachable!("recursive CTEs are evaluated by recursive_rows")
+            }
         }
     }
 

@@ -1,7 +1,7 @@
-//! Changes of the schema.
+//! Executes DDL statements.
 //!
-//! All locks are taken before ([`locks`]), so nothing here waits, and everything is done exactly
-//! once. Entries of the catalogue are replaced whole; see [`crate::storage::catalog`].
+//! All table locks are acquired beforehand ([`locks`]), so the changes themselves do not wait and
+//! are made exactly once. Catalog entries are replaced as a whole; see [`super::super::catalog`].
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,21 +28,23 @@ use rowlock_sql_postgres::plan::query::Query;
 use rowlock_sql_postgres::plan::routine::{Argument, ArgumentType};
 use rowlock_sql_postgres::plan::types::{EnumId, Type};
 
-/// Whether the server would read a table from end to end rather than look one row up in an index: that
-/// costs it a little over 8, a page 1, and a row that is read and compared 0.0125 (manual, "Planner
-/// Cost Constants"; a row is taken to need 8 bytes a column and 28 beside them).
+/// Returns whether the server would prefer a sequential scan to an index lookup of one row. The
+/// lookup costs a little over 8. The scan costs 1 per page and 0.0125 per row read and compared
+/// (manual, "Planner Cost Constants"). A row is assumed to take 8 bytes per column plus 28 bytes of
+/// overhead.
 fn is_small(rows: usize, columns: usize) -> bool {
     let pages = rows.div_ceil(8_168 / (28 + 8 * columns.min(100)));
     pages as f64 + rows as f64 * 0.0125 < 8.2
 }
 
-/// Outside any row.
+/// The scope for expressions that have no parameters and no outer levels.
 const EMPTY_SCOPE: OuterScope<'static> = OuterScope {
     params: &[],
     outer: None,
 };
 
-/// The tables that a change of the schema locks before anything else, and how.
+/// Returns the tables that a DDL statement locks before it does anything else, with their lock
+/// modes.
 pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
     match ddl {
         Ddl::CreateTable {
@@ -79,7 +81,7 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
             },
         )],
         Ddl::AlterTable { table, actions } => {
-            // The strongest that any of the actions needs (manual, `ALTER TABLE`).
+            // Take the strongest mode that any of the actions needs (manual, `ALTER TABLE`).
             let needs = |action: &AlterTable| match action {
                 AlterTable::Validate { .. }
                 | AlterTable::Attach { .. }
@@ -134,7 +136,7 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
                 locks.extend(all.iter().map(|t| (t.id, LockMode::AccessExclusive)));
             }
             for table in tables {
-                // A foreign key goes from both of its tables.
+                // Dropping a foreign key locks both of its tables.
                 let parents = table.foreign_keys.iter().map(|key| key.parent);
                 let children = schema.references(table.id).map(|(child, _)| child.id);
                 locks.extend(
@@ -179,7 +181,8 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
     }
 }
 
-/// Whether the server writes the whole table anew for an action (manual, `ALTER TABLE`, "Notes").
+/// Returns whether an action makes the server rewrite the whole table (manual, `ALTER TABLE`,
+/// "Notes").
 fn requires_rewrite(action: &AlterTable) -> bool {
     match action {
         AlterTable::SetType { rewrites, .. } => *rewrites,
@@ -188,7 +191,7 @@ fn requires_rewrite(action: &AlterTable) -> bool {
     }
 }
 
-/// Whether a new column has a value of its own in each row.
+/// Returns whether a new column's value must be computed separately for each row.
 fn has_per_row_value(column: &Column) -> bool {
     column.generated.is_some()
         || column
@@ -197,7 +200,8 @@ fn has_per_row_value(column: &Column) -> bool {
             .is_some_and(super::walk::is_volatile)
 }
 
-/// The default partition of a table: what belongs to it changes with every other partition.
+/// Returns the lock on a table's default partition, whose constraint changes whenever another
+/// partition is added or removed.
 fn default_partition(schema: &Schema, parent: RelId) -> Option<(RelId, LockMode)> {
     let mut partitions = schema.tables.values();
     let found = partitions
@@ -205,7 +209,7 @@ fn default_partition(schema: &Schema, parent: RelId) -> Option<(RelId, LockMode)
     Some((found.id, LockMode::AccessExclusive))
 }
 
-/// A table that a new foreign key refers to, with its partitions.
+/// Returns the locks on the table that a new foreign key references, and on its partitions.
 fn referenced_table_locks(schema: &Schema, parent: &Arc<Table>) -> Vec<(RelId, LockMode)> {
     let all = descendants(schema, parent);
     let kept = all
@@ -214,7 +218,7 @@ fn referenced_table_locks(schema: &Schema, parent: &Arc<Table>) -> Vec<(RelId, L
     kept.map(|t| (t.id, LockMode::ShareRowExclusive)).collect()
 }
 
-/// The number of a type in the server's catalogue, for messages.
+/// Returns the OID of a type in the server's catalog, for error messages.
 fn type_oid(ty: Type) -> Option<u32> {
     Some(match ty {
         Type::Bool => 16,
@@ -238,11 +242,11 @@ fn type_oid(ty: Type) -> Option<u32> {
     })
 }
 
-/// The number of the schema `public`.
+/// The OID of the schema `public`.
 const PUBLIC_OID: u32 = 2_200;
 
 impl Exec<'_> {
-    /// Carries a change of the schema out.
+    /// Executes a DDL statement.
     pub(super) fn ddl(&mut self, ddl: &Ddl) -> Result<ExecResult, Stop> {
         self.check_not_in_use(ddl)?;
         match ddl {
@@ -319,9 +323,11 @@ impl Exec<'_> {
                 if_not_exists,
             } => {
                 if self.store.session(self.session).block != BlockState::Idle {
-                    return Err(
-                        DbError::unsupported("a new label in a transaction block", None).into(),
-                    );
+                    return Err(DbError::unsupported(
+                        "adding an enum label in a transaction block",
+                        None,
+                    )
+                    .into());
                 }
                 if of.labels.contains(label) {
                     let message = format!("enum label \"{label}\" already exists");
@@ -414,10 +420,10 @@ impl Exec<'_> {
         Ok(ExecResult::default())
     }
 
-    /// 55006: a table stays as it is while a cursor of the session reads it, or a check of its rows is deferred
-    /// (source: `CheckTableNotInUse`).
+    /// Returns 55006 if a cursor of the session is reading the table or a check of its rows is
+    /// deferred (`CheckTableNotInUse`).
     fn check_not_in_use(&self, ddl: &Ddl) -> Result<(), DbError> {
-        // These are statements of their own for the server.
+        // The server treats these as separate statement types.
         let is_separate_statement = |action: &AlterTable| {
             matches!(
                 action,
@@ -452,14 +458,15 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// A notice for each object that `IF EXISTS` has not found: its kind and name.
+    /// Raises a notice for each object that `IF EXISTS` did not find. Each entry gives the kind and
+    /// the name.
     fn report_missing(&mut self, missing: &[Arc<str>]) {
         for object in missing {
             self.notice("NOTICE", format!("{object} does not exist, skipping"));
         }
     }
 
-    /// 42710 for the name of a type that there is.
+    /// Returns 42710 if a type with this name already exists.
     fn check_type_name_free(&mut self, schema: &str, name: &str) -> Result<(), Stop> {
         let taken = self
             .run
@@ -470,7 +477,7 @@ impl Exec<'_> {
         }
     }
 
-    /// Lists a lock on something that nobody else can reach, for `pg_locks`.
+    /// Records a lock on an object that no other session can see, so that it appears in `pg_locks`.
     fn record_private_lock(&mut self, tag: Tag, mode: LockMode) {
         self.store.record_lock_for_views(self.session, tag, mode);
     }
@@ -479,7 +486,7 @@ impl Exec<'_> {
         self.store.catalog_mut().new_id()
     }
 
-    /// Makes an edit, and sees it.
+    /// Applies a catalog edit and makes it visible to the running statement.
     pub(super) fn edit(&mut self, edit: Edit) {
         let levels = self.store.xact(self.session).levels.len();
         let level = levels.saturating_sub(1) as u8;
@@ -488,12 +495,12 @@ impl Exec<'_> {
         self.reload_schema();
     }
 
-    /// The schema has changed while the statement runs.
+    /// Reloads the schema after it has changed during the statement.
     pub(super) fn reload_schema(&mut self) {
         self.schema = self.visible_schema().0;
     }
 
-    /// The schema by the search path in force, and what names its content.
+    /// Returns the schema under the current search path, and a stamp that identifies its content.
     pub(super) fn visible_schema(&mut self) -> (Rc<Schema>, u64) {
         let (schema, stamp) = self.store.schema_of(self.session);
         match &self.search_path {
@@ -502,9 +509,9 @@ impl Exec<'_> {
         }
     }
 
-    /// A new object enters its name into an index of the server's catalogue. That waits for whoever
-    /// has made the same name and not ended, and fails if it came to stay: unlike
-    /// [`exists_already`](Self::exists_already), also with `IF NOT EXISTS`.
+    /// Inserts a new object's name into a unique index of the server's catalog. Waits for any open
+    /// transaction that has created the same name, and fails if that transaction commits. Unlike
+    /// [`check_relation_exists`](Self::check_relation_exists), it fails even with `IF NOT EXISTS`.
     pub(super) fn reserve_name(&mut self, name: NewName<'_>) -> Result<(), Stop> {
         if !self.store.await_name(self.run, &name)? {
             return Ok(());
@@ -515,14 +522,14 @@ impl Exec<'_> {
                 .get(schema)
                 .map_or(PUBLIC_OID, |id| id.0)
         };
-        // The unique indexes of the server's catalogue.
+        // The unique indexes of the server's catalog.
         let (index, columns, values) = match name {
             NewName::Relation(schema, name) => (
                 "pg_class_relname_nsp_index",
                 "relname, relnamespace",
                 format!("{name}, {}", number(schema)),
             ),
-            // Also the row type of a table, which is made before the table.
+            // This includes a table's row type, which is created before the table.
             NewName::Type(schema, name) => (
                 "pg_type_typname_nsp_index",
                 "typname, typnamespace",
@@ -551,8 +558,8 @@ impl Exec<'_> {
         Err(errors::unique(index, columns, &values).into())
     }
 
-    /// The first part of `CREATE INDEX CONCURRENTLY`, which is committed before the others and stays if
-    /// they fail; and its waits.
+    /// Runs the first phase of `CREATE INDEX CONCURRENTLY` and its waits. The first phase commits
+    /// separately and persists if the later ones fail.
     fn begin_concurrent_index(&mut self, table: RelId, index: &Index) -> Result<(), Stop> {
         let mut begun = Table::clone(&self.table(table));
         self.run.once(|| {
@@ -562,7 +569,7 @@ impl Exec<'_> {
             Ok(Entry::Done)
         })?;
         self.reload_schema();
-        // Once to build it, once to add what was written meanwhile.
+        // Wait once before the build and once before adding the rows written in the meantime.
         for _ in 0..2 {
             self.store
                 .wait_for_older_transactions(self.run, table, false)?;
@@ -573,17 +580,19 @@ impl Exec<'_> {
         self.store
             .wait_for_older_transactions(self.run, table, true)?;
         if self.store.has_blocked_writer(table) {
-            let description = "the end of CREATE INDEX CONCURRENTLY while a statement has written some of its rows";
+            let description = "finishing CREATE INDEX CONCURRENTLY while another statement has written only \
+             some of its rows";
             return Err(DbError::unsupported(description, None).into());
         }
-        // The server would have refused the row, not the index.
+        // The server would have rejected the row, not the index.
         let description =
             "a duplicate key that is written while CREATE UNIQUE INDEX CONCURRENTLY waits";
         let unique = self.check_unique(&self.table(table), index);
         unique.map_err(|_| DbError::unsupported(description, None).into())
     }
 
-    /// 42P07, or the notice of `IF NOT EXISTS`.
+    /// Returns whether a relation with this name exists. If it does, raises 42P07 or, if `lenient`,
+    /// the `IF NOT EXISTS` notice.
     fn check_relation_exists(
         &mut self,
         schema: &str,
@@ -620,8 +629,8 @@ impl Exec<'_> {
         id
     }
 
-    /// Where an object is that is to be made in a schema: the one for temporary tables is made when it is
-    /// first needed.
+    /// Returns the actual schema for a new object. The session's temporary schema is created on
+    /// first use.
     fn resolve_creation_schema(&mut self, schema: &Arc<str>) -> Arc<str> {
         if **schema != *TEMPORARY {
             return Arc::clone(schema);
@@ -702,7 +711,7 @@ impl Exec<'_> {
                 return Err(DbError::postgres("42809", message).into());
             }
             if !keeps {
-                let description = "CREATE OR REPLACE VIEW with other columns";
+                let description = "CREATE OR REPLACE VIEW with different columns";
                 return Err(DbError::unsupported(description, None).into());
             }
             self.edit(Edit::Table(Arc::new(Table {
@@ -716,18 +725,21 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// What a view shows cannot go away, nor be called otherwise in the text that is kept of it.
+    /// Rejects dropping or renaming parts of a table that a view references, because the view is
+    /// stored as text.
     fn check_no_dependent_view(&self, table: &Table, description: &str) -> Result<(), Stop> {
         let mut views = self.schema.tables.values().filter_map(|t| t.view.as_ref());
         match views.any(|view| view.uses.contains(&table.id)) {
-            true => {
-                Err(DbError::unsupported(format!("{description} that a view shows"), None).into())
-            }
+            true => Err(DbError::unsupported(
+                format!("{description} that a view references"),
+                None,
+            )
+            .into()),
             false => Ok(()),
         }
     }
 
-    /// Builds an index over the rows that there are, and adds it to `table`.
+    /// Builds an index over the existing rows and adds it to `table`.
     pub(super) fn add_index(&mut self, table: &mut Table, new: &Index) -> Result<(), Stop> {
         let mut index = new.clone();
         index.id = self.new_id();
@@ -772,7 +784,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// 23505 if an index is to be unique and the rows that there are have one of its keys twice.
+    /// Returns 23505 if the index is unique and the existing rows contain a duplicate key.
     fn check_unique(&mut self, table: &Table, index: &Index) -> Result<(), Stop> {
         if !index.unique {
             return Ok(());
@@ -807,7 +819,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// The rows of a table that are there now, newest versions.
+    /// Returns the newest versions of a table's live rows.
     pub(super) fn live_rows(&mut self, table: RelId) -> Vec<(VersionId, Row)> {
         let items = self.store.scan(table);
         let mut rows = Vec::new();
@@ -843,7 +855,7 @@ impl Exec<'_> {
         | AlterTable::RenameColumn { .. }
         | AlterTable::RenameTable { .. } = action
         {
-            self.check_no_dependent_view(&table, "this change of a table")?;
+            self.check_no_dependent_view(&table, "this change to a table")?;
         }
         match action {
             AlterTable::AddColumn {
@@ -981,13 +993,13 @@ impl Exec<'_> {
         table.columns.push(column.clone());
         let table = Arc::new(table);
         self.edit(Edit::Table(Arc::clone(&table)));
-        // One value for each version that there is, in physical order.
+        // Compute one value per existing row version, in physical order.
         let items = self.store.scan(table.id);
         let mut values = Vec::with_capacity(items.len());
         for &version in items.iter() {
             let row = Row::clone(self.store.row(version));
             let value = match (&column.generated, &column.default) {
-                // The table is written anew, without this one.
+                // The table rewrite discards this dead version.
                 _ if has_per_row_value(column) && !self.store.live(Some(self.session), version) => {
                     Value::Null
                 }
@@ -1034,7 +1046,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Gives every row a new value in a column.
+    /// Replaces the value of a column in every row.
     fn set_type(
         &mut self,
         table: &mut Table,
@@ -1049,7 +1061,7 @@ impl Exec<'_> {
             let mut new = row.to_vec();
             new[column] = match !rewrites || self.store.live(Some(self.session), version) {
                 true => self.eval_on_row(value, &row, EMPTY_SCOPE)?,
-                // Nobody reads it again.
+                // The rewrite discards this version, so it is never read again.
                 false => Value::Null,
             };
             rows.push(new.into());
@@ -1059,8 +1071,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// The rows of a table become rows of this transaction: for older snapshots the table is empty (manual, "Caveats" of
-    /// MVCC).
+    /// Rewrites a table. Its rows become rows of this transaction, so the table appears empty to
+    /// older snapshots (manual, MVCC "Caveats").
     fn rewrite_table(&mut self, table: RelId) -> Result<(), Stop> {
         let table = self.table(table);
         let rows = self.live_rows(table.id);
@@ -1088,7 +1100,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Every row that is there must obey.
+    /// Checks that every existing row satisfies a check constraint.
     fn validate_check(&mut self, table: &Table, check: &Check) -> Result<(), Stop> {
         for (_, row) in self.live_rows(table.id) {
             let bound = [BoundRow::computed(row)];
@@ -1109,7 +1121,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Every row that is there must have its parent.
+    /// Checks that every existing row satisfies a foreign key.
     pub(super) fn validate_foreign_key(
         &mut self,
         table: &Table,
@@ -1205,7 +1217,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Foreign keys of other tables than `except` that refer to `parent`.
+    /// Returns the foreign keys that reference `parent`, excluding those of the tables in `except`.
     fn referencing_keys(
         &self,
         parent: RelId,
@@ -1239,7 +1251,7 @@ impl Exec<'_> {
                 continue;
             };
             if cascade {
-                let description = "DROP .. CASCADE of what a view shows";
+                let description = "DROP .. CASCADE of a relation that a view references";
                 return Err(DbError::unsupported(description, None).into());
             }
             let description = if table.view.is_some() {
@@ -1362,7 +1374,7 @@ impl Exec<'_> {
             }
             self.store.ssi_truncate(self.session, table.id)?;
             self.store.truncate(self.session, &self.snapshot, table.id);
-            // It builds the indexes anew.
+            // TRUNCATE rebuilds the indexes.
             self.record_private_lock(Tag::Relation(table.id), LockMode::Share);
             self.record_private_lock(Tag::Indexes(table.id), LockMode::AccessExclusive);
             if restart_identity {
@@ -1393,7 +1405,7 @@ fn index_shape(table: RelId, index: &Index) -> IndexSpec {
     }
 }
 
-/// A foreign key with the ids of what it refers to.
+/// Builds the catalog entry of a foreign key, with the IDs of the referenced table and index.
 pub(super) fn resolve_foreign_key(table: &Table, key: &NewForeignKey) -> ForeignKey {
     let (parent, indexes) = match &key.parent {
         Some(parent) if parent.id != table.id => (parent.id, &parent.indexes),

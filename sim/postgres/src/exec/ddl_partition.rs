@@ -1,4 +1,4 @@
-//! Changes of the schema that concern descendants: partitions that come and go.
+//! DDL on table hierarchies: attaching, detaching and dropping partitions.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use rowlock_sql_postgres::plan::partition::Bound;
 use rowlock_sql_postgres::plan::{column_map, descendants};
 
 impl Exec<'_> {
-    /// `ATTACH PARTITION`.
+    /// Executes `ATTACH PARTITION`.
     pub(super) fn attach(
         &mut self,
         parent: &Table,
@@ -75,14 +75,14 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// `DETACH PARTITION`.
+    /// Executes `DETACH PARTITION`.
     pub(super) fn detach(&mut self, partition: RelId) -> Result<(), Stop> {
         let mut table = Table::clone(&self.table(partition));
         if let Some(parent) = table.parents.first()
             && self.schema.references(*parent).next().is_some()
         {
             return Err(DbError::unsupported(
-                "DETACH PARTITION of a table that foreign keys refer to",
+                "DETACH PARTITION of a table that foreign keys reference",
                 None,
             )
             .into());
@@ -99,7 +99,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// 23514 if the default partition has rows that belong to a new partition.
+    /// Returns 23514 if the default partition has rows that belong to a new partition.
     pub(super) fn check_default_partition(&mut self, new: &Table) -> Result<(), Stop> {
         let (Some(bound), Some(parent)) = (&new.partition, new.parents.first()) else {
             return Ok(());
@@ -133,8 +133,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Tables to drop with their descendants: partitions go with their table, heirs only with
-    /// `CASCADE`.
+    /// Expands the tables to drop with their descendants. Partitions are always dropped with their
+    /// table; inheritance children require `CASCADE`.
     pub(super) fn with_descendants(
         &self,
         named: &[Arc<Table>],

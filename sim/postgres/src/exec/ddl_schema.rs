@@ -1,4 +1,4 @@
-//! `CREATE SCHEMA` and `DROP SCHEMA`.
+//! Executes `CREATE SCHEMA` and `DROP SCHEMA`.
 
 use std::sync::Arc;
 
@@ -11,13 +11,14 @@ use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
 use rowlock_sql_postgres::plan::qualified;
 use rowlock_sql_postgres::plan::routine::Routine;
 
-/// What is in some schemas, in order of creation.
+/// The objects in a set of schemas, in creation order.
 struct SchemaContents {
     tables: Vec<Arc<Table>>,
     sequences: Vec<RelId>,
     routines: Vec<Arc<Routine>>,
     enums: Vec<rowlock_sql_postgres::plan::types::EnumId>,
-    /// All of it as messages name it, with the foreign keys of other tables that refer to it.
+    /// The descriptions of all objects as they appear in messages, including the foreign keys of
+    /// other tables that reference them.
     descriptions: Vec<String>,
 }
 
@@ -78,7 +79,7 @@ impl SchemaContents {
     }
 }
 
-/// The relations that go away with schemas, which are locked before anything else.
+/// Returns the locks on the relations that are dropped with the schemas. They are acquired first.
 pub(super) fn locks(names: &[Arc<str>], schema: &Schema) -> Vec<(RelId, LockMode)> {
     let contents = SchemaContents::collect(schema, names);
     let tables = contents.tables.iter().map(|table| table.id);
@@ -146,7 +147,7 @@ impl Exec<'_> {
                 self.notice("NOTICE", message);
             }
         }
-        // What goes away with a table has been told already.
+        // The cascaded drops have already been reported, so discard their notices.
         let notice_count = self.notices.len();
         self.drop_routines(&contents.routines, true)?;
         self.drop_tables(&contents.tables, true)?;

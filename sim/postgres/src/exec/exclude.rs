@@ -1,5 +1,6 @@
-//! `EXCLUDE` constraints: a new row is stored first and then compared with all others, as the server does
-//! once the entry is in its index. Whoever comes second waits for the first to end.
+//! Enforces `EXCLUDE` constraints. A new row is stored first and then compared with all others, as
+//! the server does once the index entry exists. The later of two conflicting transactions waits for
+//! the earlier one to end.
 
 use rowlock_model::{DbError, Row, Value};
 
@@ -11,7 +12,8 @@ use rowlock_sql_postgres::plan::catalog::{Exclusion, Table};
 use rowlock_sql_postgres::plan::expr;
 
 impl Exec<'_> {
-    /// Checks a new version. With `lenient`, gives whether it is excluded; else that is an error.
+    /// Checks a new row version. If `lenient`, returns whether it violates a constraint. Otherwise
+    /// a violation is an error.
     pub(super) fn check_exclusions(
         &mut self,
         table: &Table,
@@ -46,7 +48,7 @@ impl Exec<'_> {
         Ok(false)
     }
 
-    /// Whether the rows that are there obey a new constraint.
+    /// Checks that the existing rows satisfy a new constraint.
     pub(super) fn check_existing_exclusion(
         &mut self,
         table: &Table,
@@ -79,7 +81,7 @@ impl Exec<'_> {
         Ok(holds == Some(true))
     }
 
-    /// Columns and values of a row, as the DETAIL shows them.
+    /// Formats the columns and values of a row for an error's DETAIL.
     fn format_exclusion_key(
         &mut self,
         exclusion: &Exclusion,

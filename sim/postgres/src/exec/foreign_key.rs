@@ -1,16 +1,16 @@
-//! Foreign keys: checks and actions at the end of a statement.
+//! Foreign key checks and referential actions, which run at the end of a statement.
 //!
-//! What PostgreSQL does with triggers is done here for every queued row change, in the order of the
-//! changes; for one change the actions of the referenced side come before the checks of the
-//! referencing side, each by constraint in order of creation.
+//! PostgreSQL implements these with triggers. The simulator processes each queued row change in
+//! order. For one change, the actions of the referenced side run before the checks of the
+//! referencing side, each in order of constraint creation.
 //!
-//! * The **referencing** side looks the parent up under a new snapshot (REPEATABLE READ: the
+//! * The **referencing** side looks up the parent under a new snapshot (in REPEATABLE READ, the
 //!   transaction's) and locks it `FOR KEY SHARE`.
-//! * The **referenced** side looks for children under the newest snapshot. In REPEATABLE READ an action
-//!   that reaches a row which the transaction cannot see is a serialization failure.
+//! * The **referenced** side looks for children under the latest snapshot. In REPEATABLE READ, an
+//!   action that reaches a row that the transaction cannot see is a serialization failure.
 //!
-//! Each check or action is a nested statement with its own command id; what an action writes is
-//! checked in turn, after all that is queued already.
+//! Each check or action is a nested statement with its own command ID. The writes of an action are
+//! checked in turn, after everything that is already queued.
 
 use std::hash::Hash;
 use std::rc::Rc;
@@ -37,7 +37,7 @@ use rowlock_sql_postgres::plan::catalog::{
 use rowlock_sql_postgres::plan::write::Assignment;
 use rowlock_sql_postgres::plan::{column_map, descendants};
 
-/// A change of a row that foreign keys may have to look at.
+/// A row change that foreign keys may have to check.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RowEvent {
     /// A new row.
@@ -46,12 +46,12 @@ pub(crate) enum RowEvent {
     Update(Row, Row),
     /// A deleted row.
     Delete(Row),
-    /// A new key of a deferrable unique constraint that may not be the only one.
+    /// A new key of a deferrable unique constraint that may be a duplicate.
     Key(Rc<[Value]>),
 }
 
 impl RowEvent {
-    /// The event of a partition's row as one of the table above it.
+    /// Converts an event on a partition's row to the columns of an ancestor table.
     fn for_ancestor(&self, map: Option<&[usize]>) -> RowEvent {
         let seen = |row: &Row| to_ancestor_row(map, row);
         match self {
@@ -78,25 +78,25 @@ impl RowEvent {
 pub(super) struct QueuedEvent {
     table: RelId,
     event: RowEvent,
-    /// The new version; of a deleted row, the old one.
+    /// The new row version, or the old one for a deleted row.
     version: VersionId,
-    /// The old version was made by the same transaction.
+    /// Whether the same transaction created the old version.
     same_transaction: bool,
-    /// The unique constraint, of a key.
+    /// For a key event, the name of the unique constraint.
     unique: Option<Arc<str>>,
-    /// The row was deleted here because it is in another partition now.
+    /// Whether the row was deleted because it moved to another partition.
     moved: bool,
-    /// A trigger that fires instead of looking at foreign keys.
+    /// A trigger to fire instead of checking foreign keys.
     trigger: Option<Box<QueuedTrigger>>,
 }
 
 impl Exec<'_> {
-    /// Queues a row change, if a foreign key concerns its table.
+    /// Queues a row change if its table is involved in a foreign key.
     pub(super) fn queue(&mut self, table: &Table, event: RowEvent, version: VersionId) {
         self.queue_event(table, event, version, false);
     }
 
-    /// Queues a deletion; `moved`: the row is in another partition now.
+    /// Queues a deletion. `moved` means that the row moved to another partition.
     pub(super) fn queue_delete(
         &mut self,
         table: &Table,
@@ -111,8 +111,8 @@ impl Exec<'_> {
         }
     }
 
-    /// Queues an update; `own`: the old version was made by the same transaction, so that its own
-    /// check may not have run on what the row is now.
+    /// Queues an update. `own` means that the same transaction created the old version, whose check
+    /// may therefore not have covered the current row.
     pub(super) fn queue_update(
         &mut self,
         table: &Table,
@@ -180,7 +180,7 @@ impl Exec<'_> {
         });
     }
 
-    /// Takes a trigger for a statement out of the queue.
+    /// Removes a statement-level trigger from the queue.
     pub(super) fn unqueue_trigger(
         &mut self,
         table: &Table,
@@ -218,7 +218,7 @@ impl Exec<'_> {
         self.fire_for_statement(table, trigger, *action)
     }
 
-    /// Runs what is queued: called at the end of the statement, and of every nested one.
+    /// Processes the queue. Called at the end of every statement, including nested ones.
     pub(super) fn fire_events(&mut self) -> Result<(), Stop> {
         while !self.events.is_empty() {
             for queued in std::mem::take(&mut self.events) {
@@ -271,7 +271,7 @@ impl Exec<'_> {
             return Ok(());
         };
         if !matches!(queued.event, RowEvent::Insert(_)) {
-            // Keys may refer to a partition or to a table above it.
+            // A foreign key may reference the partition or one of its ancestors.
             let mut referenced = vec![Arc::clone(table)];
             if !queued.moved {
                 referenced.extend(self.ancestors(queued.table));
@@ -315,7 +315,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Whether the check of a constraint waits for the end of the transaction.
+    /// Returns whether the check of a constraint is deferred to the end of the transaction.
     fn is_deferred(&self, name: &str, deferrable: bool, deferred: bool) -> bool {
         if !deferrable {
             return false;
@@ -328,7 +328,7 @@ impl Exec<'_> {
             .unwrap_or(deferred)
     }
 
-    /// The later check of a deferrable unique constraint.
+    /// Rechecks a key of a deferrable unique constraint.
     fn recheck_key(&mut self, table: &Table, index: &Index, key: &Rc<[Value]>) -> Result<(), Stop> {
         let check = self.store.recheck_unique(self.run, index.id, key)?;
         if let UniqueCheck::Conflict(_) = check {
@@ -345,8 +345,7 @@ impl Exec<'_> {
         queued: &QueuedEvent,
     ) -> Result<(), Stop> {
         if self.runs_deferred {
-            let subject =
-                "what a trigger writes at the end of a transaction, if it is checked then";
+            let subject = "a deferred check of a row that a deferred trigger writes";
             return Err(DbError::unsupported(subject, None).into());
         }
         if self.run.replay().is_some() {
@@ -430,7 +429,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// A new child row must have its parent.
+    /// Checks that a new child row has a parent.
     fn check_child(
         &mut self,
         table: &Table,
@@ -446,7 +445,7 @@ impl Exec<'_> {
         if nulls > 0 {
             return Ok(());
         }
-        // A row that is gone again needs no parent.
+        // A row that has since been deleted needs no parent.
         let live = self
             .run
             .once_value(|| Ok(Value::Bool(self.store.live(Some(self.session), version))))?;
@@ -465,7 +464,7 @@ impl Exec<'_> {
         )
     }
 
-    /// Locks the parent row with these key values `FOR KEY SHARE`; whether there is one.
+    /// Locks the parent row with these key values `FOR KEY SHARE`. Returns whether it exists.
     fn lock_parent(
         &mut self,
         parent: &Arc<Table>,
@@ -477,7 +476,7 @@ impl Exec<'_> {
         for (leaf, _) in leaves.iter().filter(|(leaf, _)| leaf.table.id != parent.id) {
             self.lock_with_indexes(leaf.table.id, LockMode::RowShare)?;
         }
-        // Rows of a partitioned table are looked for under the newest snapshot.
+        // A partitioned table is searched under the latest snapshot.
         self.nested(parent.partitioned.is_some(), |exec| {
             for (leaf, columns) in &leaves {
                 let Some(index) = exec.partition_index(&leaf.table, key.parent_index) else {
@@ -500,8 +499,8 @@ impl Exec<'_> {
         })
     }
 
-    /// The stored tables in which rows of a table with these values can be, and where the columns are
-    /// in each.
+    /// Returns the stored tables that can hold rows with these values, and the column positions in
+    /// each.
     fn candidate_leaves(
         &mut self,
         table: &Arc<Table>,
@@ -534,7 +533,7 @@ impl Exec<'_> {
         Ok(leaves)
     }
 
-    /// The index of a table that is, or belongs to, an index of a table above it.
+    /// Returns the index of `table` that is the index `id` or is attached to it as a partition.
     fn partition_index(&self, table: &Arc<Table>, id: RelId) -> Option<Index> {
         let chain = self.ancestors(table.id);
         let belongs = |index: &&Index| {
@@ -554,7 +553,8 @@ impl Exec<'_> {
         table.indexes.iter().find(belongs).cloned()
     }
 
-    /// Locks the visible rows among `candidates` that have the values; whether there is one.
+    /// Locks a visible row among `candidates` that has the given values. Returns whether there is
+    /// one.
     fn lock_matching(
         &mut self,
         candidates: &[VersionId],
@@ -595,7 +595,7 @@ impl Exec<'_> {
             .all(|(c, v)| super::order::equal(&row[*c], v))
     }
 
-    /// A parent row was deleted, or its key may have changed.
+    /// Runs the referential action for a parent row that was deleted or whose key may have changed.
     fn parent_changed(
         &mut self,
         queued: &QueuedEvent,
@@ -660,8 +660,8 @@ impl Exec<'_> {
         }
     }
 
-    /// NO ACTION: refuses unless another parent row has taken the key over. `changed` is the table in
-    /// which the row was stored.
+    /// NO ACTION: fails if children remain, unless another parent row now has the key. `changed` is
+    /// the table that stored the row.
     fn no_action(
         &mut self,
         child: &Arc<Table>,
@@ -677,7 +677,7 @@ impl Exec<'_> {
         self.restrict(child, key, &values, changed)
     }
 
-    /// 23503 if there is a child with these values.
+    /// Returns 23503 if a child row has these values.
     fn restrict(
         &mut self,
         child: &Arc<Table>,
@@ -701,7 +701,7 @@ impl Exec<'_> {
         let parent = self.table(key.parent);
         let columns = format_columns(&parent, &key.parent_columns);
         let shown = format_values(&parent, &key.parent_columns, values);
-        // A key that refers to a partitioned table has a part for each of its partitions.
+        // A foreign key that references a partitioned table has one constraint per partition.
         let parts = descendants(&*self.schema, &parent);
         let (table, name) = match parts.iter().position(|t| t.id == changed) {
             Some(n) if n > 0 => (
@@ -716,7 +716,7 @@ impl Exec<'_> {
         )
     }
 
-    /// The tables in which children can be, locked.
+    /// Locks and returns the tables that can hold child rows.
     fn lock_child_leaves(
         &mut self,
         child: &Arc<Table>,
@@ -732,7 +732,7 @@ impl Exec<'_> {
         Ok(leaves)
     }
 
-    /// Where children with these values can be.
+    /// Returns the row versions that may be children with these values.
     fn candidate_children(
         &mut self,
         child: &Table,
@@ -832,7 +832,7 @@ impl Exec<'_> {
         let mut keys = keys.filter_map(|k| k.column);
         if keys.any(|k| set.iter().any(|(column, _)| *column == k)) {
             return Err(DbError::unsupported(
-                "a foreign key's action that sets a partition key",
+                "a foreign key action that sets a partition key",
                 None,
             )
             .into());
@@ -903,7 +903,7 @@ impl Exec<'_> {
         }
     }
 
-    /// Whether a version is a child that an action reaches.
+    /// Returns whether a row version is a child that a referential action applies to.
     fn is_child(
         &mut self,
         version: VersionId,
@@ -924,7 +924,7 @@ impl Exec<'_> {
         Ok(true)
     }
 
-    /// The snapshot of a REPEATABLE READ transaction, as of the present command.
+    /// Returns the snapshot of a REPEATABLE READ transaction, at the current command ID.
     fn transaction_snapshot(&mut self) -> Option<Snapshot> {
         let snapshot = self.store.session(self.session).transaction?.snapshot?;
         Some(Snapshot {
@@ -933,8 +933,8 @@ impl Exec<'_> {
         })
     }
 
-    /// Runs a nested statement under its own snapshot: in REPEATABLE READ that of the transaction,
-    /// unless `newest` is wanted.
+    /// Runs a nested statement under its own snapshot. In REPEATABLE READ this is the transaction's
+    /// snapshot, unless `newest` is set.
     pub(super) fn nested<R>(
         &mut self,
         newest: bool,
@@ -978,7 +978,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Locks all indexes of a table, as its planning does.
+    /// Locks all indexes of a table, as planning a statement on it does.
     pub(super) fn lock_indexes(&mut self, table: RelId, mode: LockMode) {
         self.store
             .record_lock_for_views(self.session, Tag::Indexes(table), mode);
@@ -991,7 +991,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Whether a version was made by the session's own transaction.
+    /// Returns whether the session's own transaction created a row version.
     pub(super) fn is_own_version(&self, version: VersionId) -> bool {
         is_created_by(self.session, &self.store.version(version).creation)
     }
@@ -1021,11 +1021,12 @@ fn format_values(table: &Table, columns: &[usize], values: &[Value]) -> String {
     texts.join(", ")
 }
 
-/// Each cascade is a statement of its own, with tables of changed rows of its own.
+/// Rejects cascading into a table with transition tables. Each cascade would be a separate
+/// statement with its own transition tables, which is not modeled.
 fn reject_transition_tables(child: &Table) -> Result<(), Stop> {
     if !child.has_transition_tables() {
         return Ok(());
     }
-    let subject = "transition tables of what a foreign key changes";
+    let subject = "transition tables for rows that a foreign key action changes";
     Err(DbError::unsupported(subject, None).into())
 }

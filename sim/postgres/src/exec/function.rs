@@ -1,4 +1,5 @@
-//! Functions that depend on or change the server's state, and functions in `FROM`.
+//! Executes functions that depend on or change the server's state, and set-returning functions in
+//! `FROM`.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SetFunction, j
 use rowlock_sql_postgres::plan::qualified;
 use rowlock_sql_postgres::plan::types::datetime;
 
-/// What a function that returns nothing returns.
+/// Returns the value of type `void`.
 fn void() -> Value {
     Value::Text("".into())
 }
 
 impl Exec<'_> {
-    /// Calls a function.
+    /// Calls a stateful function.
     pub(super) fn function(
         &mut self,
         function: HostFunction,
@@ -43,7 +44,7 @@ impl Exec<'_> {
                 Ok(Value::TimestampTz(self.context.statement_micros))
             }
             F::ClockTimestamp => {
-                // Later than the statement's beginning, and than the time before.
+                // Later than the start of the statement and than the previous reading.
                 self.clock_reads += 1;
                 let passed = self.clock_reads.min(self.store.remaining_auto_micros());
                 self.run
@@ -103,13 +104,13 @@ impl Exec<'_> {
                 Ok(Value::Int(i64::from(bounds.1.0)))
             }),
             F::XactStatus | F::XactIsVisible => {
-                Err(unsupported("looking up other transactions' status"))
+                Err(unsupported("looking up the status of other transactions"))
             }
             F::CurrentSetting => self.current_setting(args),
             F::SetConfig => self.set_config(args),
             F::Random => self.run.once_value(|| {
                 let nth = self.store.next_random_index(self.session);
-                // 53 bits, as many as a number between 0 and 1 can have.
+                // Use 53 bits, the precision of a double.
                 let bits = random(self.session, 2 * nth) >> 11;
                 Ok(Value::Float(bits as f64 / (1_u64 << 53) as f64))
             }),
@@ -187,7 +188,7 @@ impl Exec<'_> {
         }
     }
 
-    /// The statement looks at a time that was taken when it or its transaction began.
+    /// Records that the statement reads its own or its transaction's start time.
     fn read_clock(&mut self) {
         self.clock_reads = self.clock_reads.max(1);
         self.store.now_micros();
@@ -209,12 +210,12 @@ impl Exec<'_> {
         }
     }
 
-    /// A sequence to be drawn from, as it is once its lock is held: until the end of the transaction
-    /// nobody alters it.
+    /// Locks a sequence and returns its definition as of then. No other session can alter it until
+    /// the transaction ends.
     fn open_sequence(&mut self, name: &str) -> Result<Arc<Sequence>, Stop> {
         let found = self.sequence_named(name)?;
         if &*self.role() != SUPERUSER {
-            let feature = "drawing from a sequence as another role";
+            let feature = "using a sequence as another role";
             return Err(unsupported(feature));
         }
         self.lock_relation(found.id, LockMode::RowExclusive)?;
@@ -225,7 +226,7 @@ impl Exec<'_> {
         }
     }
 
-    /// The role as which the session acts.
+    /// Returns the session's current role.
     fn role(&self) -> Arc<str> {
         let settings = self.store.session(self.session).settings.get();
         settings.role().unwrap_or_else(|| SUPERUSER.into())
@@ -362,7 +363,8 @@ impl Exec<'_> {
         Ok(void())
     }
 
-    /// `pg_terminate_backend`, `pg_cancel_backend`: whether there is such a session.
+    /// Implements `pg_terminate_backend` and `pg_cancel_backend`. Returns whether the target
+    /// session exists.
     fn signal(&mut self, to: i64, error: DbError) -> Result<Value, Stop> {
         let target = session_for_pid(to).filter(|s| s.0 < self.store.session_count());
         if target == Some(self.session) {
@@ -395,7 +397,7 @@ impl Exec<'_> {
         }
     }
 
-    /// The settings that belong to the transaction, as `SHOW` prints them.
+    /// Returns a setting that belongs to the transaction, as `SHOW` prints it.
     pub(super) fn transaction_setting(&self, name: &str) -> Option<Arc<str>> {
         let modes = self.context.modes;
         crate::utility::control::transaction_setting(modes, name)
@@ -415,7 +417,7 @@ impl Exec<'_> {
         })
     }
 
-    /// The rows of a function in `FROM`.
+    /// Returns the rows of a function in `FROM`.
     pub(super) fn function_rows(
         &mut self,
         function: SetFunction,
@@ -468,7 +470,7 @@ fn unsupported(feature: &str) -> Stop {
     DbError::unsupported(feature, None).into()
 }
 
-/// The items of arrays side by side; short ones are filled up with NULL.
+/// Zips arrays into rows, padding shorter ones with NULL.
 fn zip_arrays(arrays: &[Value]) -> Vec<Vec<Value>> {
     let items = |array: &Value| match array {
         Value::Array(items) => items.to_vec(),
@@ -506,7 +508,7 @@ fn integer_series(values: &[Value]) -> Result<Vec<Value>, Stop> {
     Ok(series)
 }
 
-/// The value of a sequence after `last`.
+/// Returns the value of a sequence that follows `last`.
 fn advance(sequence: &Sequence, last: i64) -> Result<i64, DbError> {
     let next = last.checked_add(sequence.increment);
     match next {
@@ -523,18 +525,18 @@ fn advance(sequence: &Sequence, last: i64) -> Result<i64, DbError> {
     }
 }
 
-/// The process numbers that a session waits for.
+/// Returns the PIDs of the sessions that block a session.
 fn blocking_pids(store: &Store, session: SessionId) -> Vec<Value> {
     if session.0 >= store.session_count() || !store.is_waiting(session) {
         return Vec::new();
     }
     let blockers = store.blockers(session);
-    // A prepared transaction has no process.
+    // A prepared transaction has no backend process.
     let process = |s: &SessionId| if is_dummy_session(*s) { 0 } else { pid(*s) };
     blockers.iter().map(|s| Value::Int(process(s))).collect()
 }
 
-/// The session with a process number, whether or not it was ever opened.
+/// Returns the session that a PID denotes, whether or not it was ever opened.
 fn session_for_pid(of: i64) -> Option<SessionId> {
     u8::try_from(of.checked_sub(pid(SessionId(0)))?)
         .ok()

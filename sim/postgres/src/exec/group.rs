@@ -1,4 +1,4 @@
-//! `GROUP BY`, aggregates and window functions.
+//! Executes `GROUP BY`, aggregates and window functions.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use rowlock_sql_postgres::plan::expr::{
 };
 use rowlock_sql_postgres::plan::query::{Access, Grouping, RangeKind, Select};
 
-/// A row between the source and the targets.
+/// An intermediate row between the source and the target list.
 struct IntermediateRow {
     bound: Vec<BoundRow>,
     group: Vec<Value>,
@@ -25,11 +25,12 @@ struct IntermediateRow {
 /// The running state of one aggregate.
 struct AggregateState {
     accumulator: Accumulator,
-    /// Arguments kept back for `ORDER BY` inside the call: sort keys, then the arguments.
+    /// The rows buffered for an `ORDER BY` inside the call, as sort keys and arguments.
     buffered: Vec<(Vec<Value>, Vec<Value>)>,
 }
 
-/// The index that has the answer to `min` or `max` at one end, and whether that is its far end.
+/// Returns the index that has the result of `min` or `max` at one end, and whether it must be
+/// scanned backward.
 fn min_max_index(table: &Table, aggregate: &Aggregate) -> Option<(RelId, bool)> {
     let wants_least = match aggregate.function {
         AggregateFunction::Min => true,
@@ -57,8 +58,8 @@ fn min_max_index(table: &Table, aggregate: &Aggregate) -> Option<(RelId, bool)> 
 }
 
 impl Exec<'_> {
-    /// The targets of every group (or, without grouping, of every row) of a select that cannot be
-    /// streamed.
+    /// Evaluates the targets for every group (or every row, without grouping) of a select that
+    /// cannot be streamed.
     pub(super) fn grouped_rows(
         &mut self,
         select: &Select,
@@ -104,9 +105,9 @@ impl Exec<'_> {
         })
     }
 
-    /// SERIALIZABLE: the server answers `min` and `max` of the leading column of an index from an end
-    /// of it, and reads no other row. Notes that; whether it did, so that the scan of all rows that
-    /// is made here counts for nothing.
+    /// SERIALIZABLE: the server computes `min` and `max` of an index's leading column from one end
+    /// of the index and reads no other rows. Records those reads and returns whether it did, in
+    /// which case the simulator's full scan must not be recorded.
     fn record_min_max_reads(
         &mut self,
         select: &Select,
@@ -153,7 +154,7 @@ impl Exec<'_> {
         Ok(!ends.is_empty())
     }
 
-    /// Groups appear in the order of their first row.
+    /// Computes the groups, in the order of their first rows.
     fn groups(
         &mut self,
         select: &Select,
@@ -246,8 +247,8 @@ impl Exec<'_> {
         Ok(running.accumulator.finish(aggregate)?)
     }
 
-    /// Appends the value of one window function to every line. The lines end up in the order of the
-    /// window, as the server's sort leaves them.
+    /// Appends the value of one window function to every row. The rows end up in window order, as
+    /// after the server's sort.
     fn window_values(
         &mut self,
         window: &Window,
@@ -298,7 +299,7 @@ impl Exec<'_> {
         let count = rows.len();
         while from < rows.len() {
             dense += 1;
-            // Peers are equal under the window's order; without one, all rows are.
+            // Peers are equal in the window's order. Without an order, all rows are peers.
             let to = from
                 + rows[from..]
                     .iter()
@@ -345,8 +346,9 @@ impl Exec<'_> {
     }
 }
 
-/// The value of a window function that looks at other rows of its partition or at the row's place in
-/// it: row `i` of `count`, its peers from `from` up to `to`, with the arguments that each row gives.
+/// Computes a window function that depends on other rows of the partition or on the row's position.
+/// The row is number `i` of `count`, its peers are `from..to`, and `given` holds the arguments of
+/// each row.
 fn positional(
     function: &WindowFunction,
     given: &[Vec<Value>],
@@ -387,7 +389,7 @@ fn positional(
     })
 }
 
-/// `ntile(n)`: the first groups are larger by one where the rows do not divide evenly.
+/// Computes `ntile(n)`. If the rows do not divide evenly, the first buckets have one more row.
 fn ntile(groups: &Value, i: usize, count: usize) -> Result<Value, DbError> {
     let Some(groups) = groups.as_int() else {
         return Ok(Value::Null);

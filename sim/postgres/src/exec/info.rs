@@ -1,4 +1,4 @@
-//! What is found out about a statement once, when it is planned.
+//! Properties of a statement that are computed once, at plan time.
 
 use std::sync::Arc;
 
@@ -13,33 +13,33 @@ use rowlock_sql_postgres::plan::query::{
 use rowlock_sql_postgres::plan::write::Write;
 use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
-/// Facts about a planned statement that every run of it needs.
+/// The properties of a planned statement that every execution needs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PlanInfo {
-    /// Its common table expressions, by number.
+    /// The common table expressions, indexed by ID.
     pub(super) ctes: Vec<Arc<Cte>>,
-    /// How often each is read; a reader that runs many times counts as many.
+    /// The number of readers of each CTE. A reader that may run repeatedly counts more than once.
     pub(super) readers: Vec<u32>,
-    /// It reads system columns.
+    /// Whether the statement reads system columns.
     pub(super) reads_system_columns: bool,
-    /// The server's views that it reads.
+    /// The system views that the statement reads.
     pub(super) views: Vec<Arc<str>>,
-    /// It changes data.
+    /// Whether the statement modifies data.
     pub(crate) writes: bool,
-    /// It looks at the clock.
+    /// Whether the statement reads the clock.
     pub(crate) reads_clock: bool,
-    /// A certain time is written in it.
+    /// Whether the statement contains a timestamp constant.
     has_timestamp_constants: bool,
     /// The strength of the first `FOR` clause, if there is one.
     pub(crate) locks_rows: Option<LockStrength>,
-    /// See [`rowlock_sql_postgres::plan::is_blind`].
+    /// See [`crate::plan::is_order_independent`].
     pub(crate) is_order_independent: bool,
-    /// See [`rowlock_sql_postgres::plan::is_bag`].
+    /// See [`crate::plan::yields_same_bag`].
     pub(crate) yields_same_bag: bool,
 }
 
 impl PlanInfo {
-    /// About a plan.
+    /// Analyzes a plan.
     pub(crate) fn analyze(plan: &Plan) -> PlanInfo {
         let mut analyzer = Analyzer::default();
         match &plan.kind {
@@ -62,7 +62,8 @@ impl PlanInfo {
 }
 
 impl PlanInfo {
-    /// The statement is run.
+    /// Marks absolute time as observed if the statement contains a timestamp constant. Called when
+    /// the statement runs.
     #[inline]
     pub(super) fn observe_timestamp_constants(&self) {
         if self.has_timestamp_constants {
@@ -71,7 +72,7 @@ impl PlanInfo {
     }
 }
 
-/// A query with a row-lock clause, as the error for read-only transactions calls it.
+/// Returns the name of a row-locking query as the error for read-only transactions prints it.
 pub(crate) fn locking_command_name(strength: LockStrength) -> &'static str {
     match strength {
         LockStrength::KeyShare => "SELECT FOR KEY SHARE",
@@ -94,7 +95,7 @@ impl Analyzer {
         self.info.readers[index] += weight;
     }
 
-    /// Readers inside something that may run many times.
+    /// Counts the CTE readers in a query that may run repeatedly once more.
     fn count_repeated_readers(&mut self, query: &Query) {
         struct Readers(Vec<usize>);
         impl Visitor for Readers {

@@ -1,10 +1,11 @@
-//! `MERGE` (manual, "MERGE"; its README notes on concurrency).
+//! Executes `MERGE` (manual, "MERGE", including its notes on concurrency).
 //!
-//! Each row of the source is looked up in the target. The first action of its kind whose condition holds
-//! is carried out. A row of the target that was changed meanwhile is locked in its newest version; if it
-//! still matches, all conditions are checked again for it, otherwise the row of the source counts as
-//! not matched. So does one whose row was deleted meanwhile. A key that somebody else inserts meanwhile
-//! is a violation: unlike `ON CONFLICT`, nothing is taken back.
+//! Each source row is joined to the target, and the first action of the matching kind whose
+//! condition holds is executed. If the target row was concurrently updated, its newest version is
+//! locked. If that still matches, all conditions are re-evaluated for it; otherwise the source row
+//! counts as not matched, as it does if the target row was concurrently deleted. A key that another
+//! session inserts concurrently causes a unique violation: unlike `ON CONFLICT`, `MERGE` does not
+//! insert speculatively.
 
 use rowlock_model::{DbError, Row};
 
@@ -17,11 +18,11 @@ use rowlock_sql_postgres::plan::catalog::Timing;
 use rowlock_sql_postgres::plan::expr;
 use rowlock_sql_postgres::plan::write::{Assignment, Merge, MergeAction, MergeWhen};
 
-/// What came of the actions for a row that matched.
+/// The outcome of the `WHEN MATCHED` actions for a row.
 enum MatchOutcome {
-    /// It is dealt with.
+    /// The row has been handled.
     Done,
-    /// It does not match any more.
+    /// The row has stopped matching.
     NotMatched,
 }
 
@@ -77,7 +78,7 @@ impl Exec<'_> {
         Ok(affected)
     }
 
-    /// The first action of a kind whose condition holds.
+    /// Returns the first `MATCHED` or `NOT MATCHED` clause whose condition holds.
     fn select_merge_clause<'m>(
         &mut self,
         merge: &'m Merge,

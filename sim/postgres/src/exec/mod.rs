@@ -1,28 +1,29 @@
-//! Running statements.
+//! The executor.
 //!
-//! [`Exec`] runs one statement of one session on the [`Store`]. It is ordinary synchronous code: what
-//! has to wait returns [`Stop::Wait`] through `?`, and the statement is later run again from its start
-//! under the same snapshot, answered from its journal ([`Run`]) as far as it had got.
+//! [`Exec`] runs one statement of one session against the [`Store`]. It is ordinary synchronous
+//! code: an operation that must wait returns [`Stop::Wait`] through `?`. The statement is later
+//! re-executed from the start under the same snapshot, and the work that it had already done is
+//! replayed from its journal ([`StatementJournal`]).
 //!
-//! | file | question |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `source.rs` | how are rows found and joined; what does a recheck run |
-//! | `select.rs` | in which order do sort, row locks and limit work |
-//! | `group.rs` | grouping, aggregates, windows |
-//! | `cte.rs` | when is a common table expression computed |
-//! | `write.rs`, `conflict.rs` | what do INSERT, UPDATE, DELETE, ON CONFLICT do to a row |
-//! | `constraint.rs` | NOT NULL, CHECK, unique keys, generated columns |
-//! | `exclude.rs` | EXCLUDE constraints |
-//! | `foreign_key.rs` | the checks and actions at the end of a statement |
-//! | `merge.rs` | what does MERGE do to a row |
-//! | `partition.rs` | where does a row of a table with descendants go |
-//! | `trigger.rs` | when do triggers fire |
-//! | `function.rs` | what do `now()`, `nextval()`, the advisory locks do |
-//! | `view.rs` | what is in `pg_locks`, `pg_stat_activity` |
-//! | `routine/` | functions that users define |
-//! | `way.rs` | which way to the rows of one table is taken, and how an index is walked |
-//! | `traces.rs`, `condition.rs` | what has a statement searched for, and read |
-//! | `ddl.rs`, `ddl_*.rs` | changes of the schema |
+//! | `source` | scans, joins and EvalPlanQual rechecks |
+//! | `select` | the order of sorting, row locking and `LIMIT` |
+//! | `group` | grouping, aggregates and window functions |
+//! | `cte` | evaluation of common table expressions |
+//! | `write`, `conflict` | `INSERT`, `UPDATE`, `DELETE` and `ON CONFLICT` |
+//! | `constraint` | `NOT NULL`, `CHECK`, unique keys and generated columns |
+//! | `exclude` | `EXCLUDE` constraints |
+//! | `foreign_key` | foreign key checks and actions at the end of a statement |
+//! | `merge` | `MERGE` |
+//! | `partition` | row routing for tables with descendants |
+//! | `trigger` | trigger firing |
+//! | `function` | stateful functions such as `now()`, `nextval()` and advisory locks |
+//! | `view` | system views such as `pg_locks` and `pg_stat_activity` |
+//! | `routine` | user-defined functions |
+//! | `access_path` | access path selection and index scans for a single table |
+//! | `traces`, `condition` | recording of the predicates and rows that a statement read |
+//! | `ddl`, `ddl_*` | DDL |
 
 mod access_path;
 mod bound;
@@ -76,16 +77,16 @@ use rowlock_sql_postgres::plan::query::{SubPlan, SubqueryKind};
 use rowlock_sql_postgres::plan::routine::Routine;
 use rowlock_sql_postgres::plan::types::Type;
 
-/// Whether whoever takes rows wants more of them.
+/// Whether a row consumer wants more rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flow {
-    /// Go on.
+    /// Continue.
     Continue,
-    /// Stop: enough rows.
+    /// Stop, because the consumer has enough rows.
     Done,
 }
 
-/// The statement that runs, as its functions see it.
+/// The timestamps and transaction modes that the running statement's functions see.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StatementContext {
     /// `now()`.
@@ -96,63 +97,65 @@ pub(super) struct StatementContext {
     pub(super) modes: TransactionModes,
 }
 
-/// One statement being run.
+/// The execution state of one statement.
 pub(super) struct Exec<'e> {
     pub(super) store: &'e mut Store,
     /// The journal.
     pub(super) run: &'e mut StatementJournal,
     pub(super) session: SessionId,
-    /// What the running query sees; nested statements set their own.
+    /// The snapshot of the running query. Nested statements set their own.
     pub(super) snapshot: Snapshot,
     pub(super) context: StatementContext,
     pub(super) schema: Rc<Schema>,
     /// The search path of the running function, if it has one of its own.
     search_path: Option<Arc<str>>,
-    /// What was found out about the statement when it was planned.
+    /// The properties of the statement that were computed at plan time.
     pub(super) info: Rc<PlanInfo>,
     ctes: Vec<CteState>,
-    /// Results of sub-selects that are run once.
+    /// The cached results of uncorrelated subqueries.
     init_plan_results: Vec<Option<Arc<[Row]>>>,
-    /// The versions of bound rows, if the statement reads system columns.
+    /// The row versions of the current rows, if the statement reads system columns.
     addresses: Vec<(*const Value, VersionId)>,
     pub(super) notices: Vec<Notice>,
-    /// Row changes that foreign keys look at when the statement ends.
+    /// The row changes to check against foreign keys at the end of the statement.
     events: Vec<foreign_key::QueuedEvent>,
-    /// The keys of deferrable unique constraints that the row just written may share with others.
+    /// The keys of deferrable unique constraints for which the row just written may have
+    /// duplicates.
     rechecks: Vec<(Arc<str>, IndexKeyValues)>,
-    /// SERIALIZABLE: what the running scan reads is noted elsewhere.
+    /// SERIALIZABLE: whether the reads of the running scan are recorded elsewhere.
     reads_recorded_elsewhere: bool,
-    /// The query blocks that run, if somebody wants to know what they read.
+    /// The running query blocks, if their reads are being traced.
     blocks: Vec<traces::BlockTrace>,
-    /// For which tables the running statement has fired its triggers `BEFORE` the statement: actions of
-    /// foreign keys are part of it, and fire them once.
+    /// The tables whose `BEFORE` statement triggers the running statement has fired. Foreign key
+    /// actions are part of the statement and fire them only once.
     statement_fired: Vec<(RelId, trigger::TriggerOp)>,
-    /// It runs what was deferred to the end of the transaction.
+    /// Whether this runs the work that was deferred to the end of the transaction.
     runs_deferred: bool,
-    /// The rows that the statement has changed, of tables with triggers that ask for them.
+    /// The rows that the statement has changed, for triggers with transition tables.
     changed: Vec<trigger::TransitionRows>,
     /// Partitions that the running statement has routed rows to.
     routed: Vec<RelId>,
-    /// The part of its rows that the next query is asked for, as the planner takes it; 0: all.
+    /// The planner's tuple fraction for the next query: the share of its rows that will be fetched.
+    /// 0 means all.
     tuple_fraction: f64,
-    /// How many functions run inside each other.
+    /// The nesting depth of function calls.
     depth: usize,
-    /// A statement of a function has run.
+    /// Whether a statement inside a function has run.
     nested_ran: bool,
     /// Tables into which the statement has begun to insert, for views.
     pub(super) opened: Vec<RelId>,
-    /// Set when a `pg_sleep` waits: until when.
+    /// The wake-up time, if the statement is waiting in `pg_sleep`.
     pub(super) sleeps_until: Option<i64>,
-    /// The sleep in which the statement was suspended is over.
+    /// Whether the sleep that suspended the statement has ended.
     pub(super) slept: bool,
-    /// How often the statement has looked at the clock.
+    /// The number of times that the statement has read the clock.
     pub(super) clock_reads: i64,
-    /// The statement has written a row.
+    /// Whether the statement has written a row.
     pub(super) wrote: bool,
 }
 
 impl<'e> Exec<'e> {
-    /// A statement that starts or goes on; nothing is run yet.
+    /// Creates the state for starting or resuming a statement. Nothing runs yet.
     #[inline]
     pub(super) fn new(
         store: &'e mut Store,
@@ -195,31 +198,32 @@ impl<'e> Exec<'e> {
         }
     }
 
-    /// By how much the clock moves on with this statement. What it has written with the time of its
-    /// clock is older for every later one, as on a server, where no two statements begin in the same
-    /// instant. A statement that keeps nothing of the time moves nothing, so that states of clients
-    /// which look again and again repeat.
+    /// Returns how far this statement advances the clock. A timestamp that it wrote is in the past
+    /// for every later statement, as on a real server, where no two statements start at the same
+    /// time. A statement that writes nothing does not advance the clock, so the states of a polling
+    /// client repeat.
     pub(super) fn ticks(&self) -> i64 {
         if self.wrote { self.clock_reads } else { 0 }
     }
 
-    /// Whether the transaction keeps one snapshot (REPEATABLE READ).
+    /// Returns whether the transaction uses a single snapshot (REPEATABLE READ or SERIALIZABLE).
     pub(super) fn uses_transaction_snapshot(&self) -> bool {
         use rowlock_model::Isolation::{RepeatableRead, Serializable};
         matches!(self.context.modes.isolation, RepeatableRead | Serializable)
     }
 
-    /// Whether the transaction is SERIALIZABLE.
+    /// Returns whether the transaction is SERIALIZABLE.
     pub(super) fn is_serializable(&self) -> bool {
         self.context.modes.isolation == rowlock_model::Isolation::Serializable
     }
 
-    /// The schema that the statement sees.
+    /// Returns the schema that the statement sees.
     pub(super) fn schema(&self) -> &Schema {
         &self.schema
     }
 
-    /// Locks a row version as `SELECT .. FOR` does; in READ COMMITTED follows it to the newest one.
+    /// Locks a row version as `SELECT .. FOR` does. In READ COMMITTED, follows the update chain to
+    /// the newest version.
     pub(super) fn lock_row(
         &mut self,
         version: VersionId,

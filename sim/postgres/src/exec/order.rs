@@ -1,4 +1,4 @@
-//! Order and equality of result rows.
+//! Ordering and equality of result rows.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use rowlock_sql_postgres::plan::catalog::{Catalog as _, EnumType};
 use rowlock_sql_postgres::plan::query::SortKey;
 use rowlock_sql_postgres::plan::types::Type;
 
-/// `ORDER BY`, ready to compare rows.
+/// An `ORDER BY` clause, prepared for comparing rows.
 #[derive(Clone, Debug)]
 pub(super) struct RowComparator {
     keys: Vec<Key>,
@@ -22,12 +22,12 @@ struct Key {
     position: usize,
     descending: bool,
     nulls_first: bool,
-    /// The labels, if the key is an enumeration.
+    /// The enum definition, if the key is an enum.
     labels: Option<Arc<EnumType>>,
 }
 
 impl RowComparator {
-    /// By the first value alone, NULLs last.
+    /// Orders by the first value only, with NULLs last.
     pub(super) fn by_first_column(descending: bool) -> RowComparator {
         let key = Key {
             position: 0,
@@ -43,7 +43,7 @@ impl RowComparator {
         self.compare_first(self.keys.len(), a, b)
     }
 
-    /// Compares two rows by the first keys.
+    /// Compares two rows by the first `count` keys.
     pub(super) fn compare_first(&self, count: usize, a: &[Value], b: &[Value]) -> Ordering {
         for key in &self.keys[..count] {
             let ordering = key.compare(&a[key.position], &b[key.position]);
@@ -77,7 +77,7 @@ impl Key {
     }
 }
 
-/// Where a label is in its enumeration.
+/// Returns the position of a label in its enum.
 pub(super) fn label_position(labels: &EnumType, value: &Value) -> Option<usize> {
     let text = value.as_str()?;
     labels.labels.iter().position(|label| &**label == text)
@@ -102,7 +102,7 @@ impl Exec<'_> {
     }
 }
 
-/// Values as keys of grouping, `DISTINCT` and set operations: NULLs are equal to each other.
+/// A key for grouping, `DISTINCT` and set operations, in which NULLs equal each other.
 #[derive(Clone, Debug)]
 pub(super) struct GroupKey(pub(super) Vec<Value>);
 
@@ -131,7 +131,7 @@ impl Ord for GroupKey {
     }
 }
 
-/// SQL equality of two values of one type: unknown, that is false, for NULLs.
+/// SQL equality of two values of the same type. Returns false (unknown) if either is NULL.
 pub(super) fn equal(a: &Value, b: &Value) -> bool {
     !a.is_null() && !b.is_null() && compare_values(a, b) == Ordering::Equal
 }

@@ -1,5 +1,5 @@
-//! Rows of tables with descendants: where a new row goes, and how rows of different tables are read
-//! and written as rows of their ancestor.
+//! Row routing for tables with descendants, and the mapping of rows between a descendant's columns
+//! and its ancestor's.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,23 +16,23 @@ use rowlock_sql_postgres::plan::query::RangeEntry;
 use rowlock_sql_postgres::plan::write::Assignment;
 use rowlock_sql_postgres::plan::{column_map, descendants};
 
-/// Outside any row.
+/// The scope for expressions that have no parameters and no outer levels.
 const EMPTY_SCOPE: OuterScope<'static> = OuterScope {
     params: &[],
     outer: None,
 };
 
-/// A table that stores rows of an ancestor, and where the ancestor's columns are in it.
+/// A table that stores rows of an ancestor, with the positions of the ancestor's columns in it.
 #[derive(Clone, Debug)]
 pub(super) struct Leaf {
     /// The table.
     pub(super) table: Arc<Table>,
-    /// `None`: all are in the same place.
+    /// The column mapping, or `None` if it is the identity.
     pub(super) map: Option<Arc<[usize]>>,
 }
 
 impl Leaf {
-    /// A table that stands for itself.
+    /// Creates a leaf for a table that stores its own rows.
     pub(super) fn identity(table: &Arc<Table>) -> Leaf {
         Leaf {
             table: Arc::clone(table),
@@ -40,7 +40,7 @@ impl Leaf {
         }
     }
 
-    /// A row of the ancestor as one of this table.
+    /// Converts a row of the ancestor to this table's columns.
     pub(super) fn to_leaf_row(&self, row: Vec<Value>) -> Vec<Value> {
         let Some(map) = &self.map else { return row };
         let mut own = vec![Value::Null; self.table.columns.len()];
@@ -52,12 +52,12 @@ impl Leaf {
         own
     }
 
-    /// A row of this table as one of the ancestor.
+    /// Converts a row of this table to the ancestor's columns.
     pub(super) fn to_ancestor_row(&self, row: &Row) -> Row {
         to_ancestor_row(self.map.as_deref(), row)
     }
 
-    /// Assignments to the ancestor's columns as such to this table's.
+    /// Converts assignments to the ancestor's columns into assignments to this table's.
     pub(super) fn to_leaf_assignments<'s>(&self, set: &'s [Assignment]) -> Cow<'s, [Assignment]> {
         let Some(map) = &self.map else {
             return Cow::Borrowed(set);
@@ -69,7 +69,7 @@ impl Leaf {
         Cow::Owned(moved.collect())
     }
 
-    /// Columns of the ancestor as columns of this table.
+    /// Converts column positions of the ancestor to those of this table.
     pub(super) fn to_leaf_columns(&self, columns: &[usize]) -> Vec<usize> {
         match &self.map {
             None => columns.to_vec(),
@@ -78,7 +78,7 @@ impl Leaf {
     }
 }
 
-/// A row of a descendant with the columns of its ancestor.
+/// Converts a row of a descendant to its ancestor's columns.
 pub(super) fn to_ancestor_row(map: Option<&[usize]>, row: &Row) -> Row {
     match map {
         None => Row::clone(row),
@@ -90,7 +90,7 @@ pub(super) fn to_ancestor_row(map: Option<&[usize]>, row: &Row) -> Row {
 }
 
 impl Exec<'_> {
-    /// The stored tables among a table and its descendants.
+    /// Returns the stored tables among a table and its descendants.
     pub(super) fn leaves(&self, table: &Arc<Table>) -> Vec<Leaf> {
         let all = descendants(&*self.schema, table);
         all.into_iter()
@@ -102,7 +102,7 @@ impl Exec<'_> {
             .collect()
     }
 
-    /// The table in which a version found at an entry is stored.
+    /// Returns the table that stores a row version found by scanning `entry`.
     pub(super) fn leaf_of(
         &self,
         table: &Arc<Table>,
@@ -122,7 +122,7 @@ impl Exec<'_> {
         }
     }
 
-    /// A stored row as an entry of the range table binds it.
+    /// Returns a stored row as the current row of a range-table entry.
     pub(super) fn bind_for_entry(&self, entry: &RangeEntry, version: VersionId) -> BoundRow {
         let Some(members) = &entry.members else {
             return self.bind(version);
@@ -133,13 +133,13 @@ impl Exec<'_> {
         BoundRow::stored(to_ancestor_row(map, self.store.row(version)), version)
     }
 
-    /// A stored row of a leaf, with the columns of its ancestor.
+    /// Returns a stored row of a leaf, with its ancestor's columns.
     pub(super) fn bind_for_leaf(&self, leaf: &Leaf, version: VersionId) -> BoundRow {
         BoundRow::stored(leaf.to_ancestor_row(self.store.row(version)), version)
     }
 
-    /// Finds the partition that a new row of a table belongs to, and locks it. The row is given back
-    /// with the columns of that partition.
+    /// Finds and locks the partition that a new row belongs to. Also returns the row, converted to
+    /// that partition's columns.
     pub(super) fn route(
         &mut self,
         root: &Arc<Table>,
@@ -192,7 +192,7 @@ impl Exec<'_> {
         Ok(keys)
     }
 
-    /// Whether a row may be stored in a partition, by the bounds of it and its ancestors.
+    /// Returns whether a row satisfies the bounds of a partition and of its ancestors.
     pub(super) fn satisfies_partition(&mut self, table: &Table, row: &Row) -> Result<bool, Stop> {
         let (Some(bound), Some(parent)) = (&table.partition, table.parents.first()) else {
             return Ok(true);
@@ -211,7 +211,7 @@ impl Exec<'_> {
         Ok(admitted && self.satisfies_partition(&parent, &row)?)
     }
 
-    /// 23514 for a row that does not belong where it is to be stored.
+    /// Returns 23514 if a row violates the partition constraint of the table that would store it.
     pub(super) fn check_partition_constraint(
         &mut self,
         table: &Table,
@@ -234,7 +234,7 @@ impl Exec<'_> {
         .into())
     }
 
-    /// The ancestors of a partition, nearest first.
+    /// Returns the ancestors of a partition, nearest first.
     pub(super) fn ancestors(&self, table: RelId) -> Vec<Arc<Table>> {
         let mut found = Vec::new();
         let mut at = self.schema.tables.get(&table);

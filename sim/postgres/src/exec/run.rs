@@ -1,4 +1,5 @@
-//! A plan from its table locks to the end of the statement.
+//! Executes a plan as one statement: acquires table locks, takes the snapshot, runs the plan and
+//! fires the queued triggers.
 
 use rowlock_model::{Row, Value};
 
@@ -10,18 +11,18 @@ use rowlock_sql_postgres::plan::query::Query;
 use rowlock_sql_postgres::plan::write::Write;
 use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
-/// What a statement did.
+/// The result of a statement.
 #[derive(Debug, Default)]
 pub(crate) struct ExecResult {
-    /// The rows that it returns.
+    /// The returned rows.
     pub(crate) rows: Vec<Row>,
-    /// How many rows it affected.
+    /// The number of affected rows.
     pub(crate) affected: u64,
 }
 
 impl Exec<'_> {
-    /// Runs a plan. Table locks come first: what their holders commit meanwhile is seen in READ
-    /// COMMITTED, where the snapshot is taken after them.
+    /// Executes a plan. Table locks are acquired before the snapshot is taken, so at READ COMMITTED
+    /// the statement sees the changes that the lock holders committed while it waited.
     pub(crate) fn run_plan(&mut self, plan: &Plan, params: &[Value]) -> Result<ExecResult, Stop> {
         if !self.info.views.is_empty() {
             self.lock_views();
@@ -53,18 +54,21 @@ impl Exec<'_> {
         };
         self.fire_events()?;
         if self.info.writes || self.nested_ran || matches!(plan.kind, PlanKind::Ddl(_)) {
-            // Nothing can wait any more: this happens once.
+            // The statement cannot block after this point, so this runs only once.
             self.store.advance_command(self.session);
         }
         Ok(done)
     }
 
-    /// The statement's snapshot: in READ COMMITTED its own, taken now. In REPEATABLE READ it is the
-    /// transaction's; but nested statements advance the command number, so it is recorded too.
+    /// Sets the statement's snapshot. READ COMMITTED takes a new one. REPEATABLE READ uses the
+    /// transaction's snapshot, which is also journaled because nested statements advance the
+    /// command ID.
     fn take_snapshot(&mut self) {
         match self.run.replay() {
             Some(Entry::Snapshot(recorded)) => self.snapshot = recorded,
-            Some(other) => panic!("the journal has {other:?} where the statement begins"),
+            Some(other) => {
+                panic!("expected a snapshot at the start of the statement journal, found {other:?}")
+            }
             None => {
                 if !self.uses_transaction_snapshot() {
                     self.snapshot = self.store.take_snapshot(self.session);

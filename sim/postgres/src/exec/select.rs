@@ -1,8 +1,9 @@
-//! Queries: from joined rows to the rows of a result.
+//! Executes queries, turning joined rows into result rows.
 //!
-//! One pass is `source -> [sort] -> lock -> offset/limit -> sink`. Row locks sit above the sort and
-//! below the limit: rows are locked one by one until the limit is reached, a row that the lock drops
-//! is replaced by the next one, and the order is that of the keys before locking.
+//! The pipeline is `source -> [sort] -> lock -> offset/limit -> sink`. Row locking sits above the
+//! sort and below the limit. Rows are locked one at a time until the limit is reached, a row that
+//! locking discards is replaced by the next one, and the output is ordered by the key values from
+//! before locking.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,42 +21,43 @@ use rowlock_sql_postgres::plan::query::{
     SetOp, SortKey, Source,
 };
 
-/// What takes the rows of a query.
+/// A callback that consumes the rows of a query.
 pub(super) type RowSink<'s> = &'s mut dyn FnMut(&mut Exec<'_>, Row) -> Result<Flow, Stop>;
 
-/// Rows that a sort of groups reads before it looks for the end of a group.
+/// The minimum number of rows that an incremental sort reads before it looks for a group boundary.
 const MIN_SORT_GROUP_SIZE: u64 = 32;
 
-/// Counts off `OFFSET` and `LIMIT`.
+/// The remaining `OFFSET` and `LIMIT` counts.
 struct LimitState {
     skip: u64,
     remaining: Option<u64>,
-    /// The part of the rows that the planner takes to be wanted; 0: all.
+    /// The fraction of rows that the planner expects to be fetched. 0 means all rows.
     tuple_fraction: f64,
-    /// Whoever takes the rows wants no more.
+    /// Whether the sink has asked to stop.
     sink_stopped: bool,
 }
 
-/// A row on its way through a sort.
+/// A row buffered for sorting.
 struct SortRow {
-    /// The targets; those that are computed only after the sort are NULL yet.
+    /// The target values. Targets that are evaluated after the sort are still NULL.
     row: Vec<Value>,
-    /// What it was made of, kept for row locks and late targets.
+    /// The input rows, kept for row locking and postponed targets.
     bound: Vec<BoundRow>,
 }
 
-/// What became of a row that was to be locked.
+/// The result of locking a joined row.
 enum LockRowsResult {
-    /// It goes on.
+    /// The row is kept unchanged.
     Keep,
-    /// It goes on, with some of its rows replaced: what was computed from them is to be made again.
+    /// Some input rows were replaced by newer versions, so the values computed from them must be
+    /// reevaluated.
     Replaced,
-    /// It is left out.
+    /// The row is discarded.
     Drop,
 }
 
 impl Exec<'_> {
-    /// Gives the rows of `query` to `sink`, visible columns only.
+    /// Executes `query` and passes the visible columns of each row to `sink`.
     pub(super) fn query(
         &mut self,
         query: &Query,
@@ -120,7 +122,7 @@ impl Exec<'_> {
                 self.sort_and_emit(rows, query, &mut limit_state, sink)?
             }
         };
-        // The limit of this query does not end the one around it.
+        // Reaching this query's limit must not stop the enclosing query.
         Ok(if limit_state.sink_stopped {
             Flow::Done
         } else {
@@ -128,7 +130,7 @@ impl Exec<'_> {
         })
     }
 
-    /// All rows of a query.
+    /// Executes a query and collects all of its rows.
     pub(super) fn all_rows(
         &mut self,
         query: &Query,
@@ -187,7 +189,7 @@ impl Exec<'_> {
         })
     }
 
-    /// A query block without groups: its rows, sorted and locked.
+    /// Executes a query block without grouping, including its sort and row locks.
     fn select_ungrouped(
         &mut self,
         query: &Query,
@@ -228,7 +230,7 @@ impl Exec<'_> {
             _ => MIN_SORT_GROUP_SIZE,
         };
         let mut all: Vec<SortRow> = Vec::new();
-        // Rows that come in groups are sorted group by group: those that are equal in the keys given.
+        // Incremental sort: presorted input is sorted in groups of rows with equal presorted keys.
         let flow = self.source_with_path(
             &select.source,
             around,
@@ -267,7 +269,7 @@ impl Exec<'_> {
         }
     }
 
-    /// Sorts rows, and passes them on one by one.
+    /// Sorts the buffered rows and sends each through the rest of the pipeline.
     #[allow(clippy::too_many_arguments)]
     fn sort_and_lock_rows(
         &mut self,
@@ -284,7 +286,7 @@ impl Exec<'_> {
         let mut last: Option<Vec<Value>> = None;
         for SortRow { mut row, mut bound } in all {
             if limit_state.remaining == Some(0) {
-                // WITH TIES: rows equal to the last one still pass.
+                // WITH TIES also returns the rows that tie with the last one.
                 let tie = last
                     .as_ref()
                     .is_some_and(|l| order.compare(l, &row) == Ordering::Equal);
@@ -317,7 +319,8 @@ impl Exec<'_> {
         Ok(Flow::Continue)
     }
 
-    /// The last part of the pipeline for one row: projection (unless `row` is there), locks, limit.
+    /// Runs the end of the pipeline for one row: projection (unless `row` is given), locking and
+    /// the limit.
     #[allow(clippy::too_many_arguments)]
     fn lock_and_emit_row(
         &mut self,
@@ -329,8 +332,8 @@ impl Exec<'_> {
         limit_state: &mut LimitState,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
-        // Whether columns are copied before or after their rows are locked is nothing that anybody can see;
-        // of rows that are locked by others it would be in vain.
+        // Copying plain columns after locking is indistinguishable from copying them before, and
+        // avoids wasted work for rows that other transactions have locked.
         let is_plain = |target: &expr::Expr| matches!(target, expr::Expr::Column { .. });
         let later = row.is_none() && !query.locks.is_empty() && select.targets.iter().all(is_plain);
         let mut row = match row {
@@ -359,7 +362,7 @@ impl Exec<'_> {
         emit_row(self, limit_state, trim(row, query.columns.len()), sink)
     }
 
-    /// Takes the row locks of a `FOR` clause on one joined row.
+    /// Acquires the row locks of a `FOR` clause on one joined row.
     fn lock_rows(
         &mut self,
         locks: &[LockClause],
@@ -368,7 +371,7 @@ impl Exec<'_> {
     ) -> Result<LockRowsResult, Stop> {
         let mut replaced = false;
         for lock in locks {
-            // An outer join left this table out: nothing to lock.
+            // The table is null-extended by an outer join, so there is no row to lock.
             let Some(version) = bound[lock.entry].version else {
                 continue;
             };
@@ -411,8 +414,8 @@ impl Exec<'_> {
         })
     }
 
-    /// Runs the block again for one combination of rows (EvalPlanQual): its targets, or `None` if
-    /// it does not pass any more.
+    /// Reevaluates the query block for one combination of rows (EvalPlanQual). Returns the targets,
+    /// or `None` if the rows fail the predicate.
     fn recheck(
         &mut self,
         select: &Select,
@@ -459,7 +462,7 @@ impl Exec<'_> {
         })
     }
 
-    /// The value of one expression over the bound rows.
+    /// Evaluates one expression over the bound rows.
     pub(super) fn evaluate(
         &mut self,
         e: &expr::Expr,
@@ -475,7 +478,7 @@ impl Exec<'_> {
         })
     }
 
-    /// Sorts complete rows and gives them to the sink.
+    /// Sorts fully computed rows and passes them to the sink.
     fn sort_and_emit(
         &mut self,
         mut rows: Vec<Vec<Value>>,
@@ -596,7 +599,7 @@ impl Exec<'_> {
     }
 }
 
-/// Counts a row off against offset and limit, and gives it on.
+/// Applies the offset and limit to a row and passes it to the sink.
 fn emit_row(
     exec: &mut Exec<'_>,
     limit_state: &mut LimitState,
@@ -620,13 +623,14 @@ fn emit_row(
     Ok(Flow::Continue)
 }
 
-/// Without the targets that only `ORDER BY` or `DISTINCT ON` needed.
+/// Removes the targets that only `ORDER BY` or `DISTINCT ON` needed.
 fn trim(mut row: Vec<Value>, visible: usize) -> Vec<Value> {
     row.truncate(visible);
     row
 }
 
-/// The targets that are computed after the sort: the volatile ones that are no sort key.
+/// Flags the targets that are evaluated after the sort: volatile expressions that are not sort
+/// keys.
 fn postponed_targets(select: &Select, sort: &[SortKey]) -> Vec<bool> {
     select
         .targets

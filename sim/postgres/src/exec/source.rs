@@ -1,14 +1,14 @@
-//! `FROM` and `WHERE`: nested loops over a range table.
+//! Executes `FROM` and `WHERE` as nested loops over a range table.
 //!
-//! Rows are pushed: a source calls its sink for every row that passes and stops when the sink says
-//! so. That keeps the server's order of effects: a row is locked, updated or handed on before the
-//! next one is fetched.
+//! Execution is push-based: a source calls its sink for every qualifying row and stops when the
+//! sink asks it to. This preserves the server's order of side effects, because each row is locked,
+//! updated or emitted before the next one is fetched.
 //!
-//! Inner joins are flattened and ordered as far as index access and `LATERAL` need it, otherwise
-//! they stay in the order written. Outer joins keep their structure.
+//! Inner joins are flattened and reordered only as far as index access and `LATERAL` require. Outer
+//! joins keep their structure.
 //!
-//! RECHECK. EvalPlanQual runs a whole block again for one combination of rows, in which some were
-//! replaced by newer versions. That is the same source with every entry *fixed* to its row.
+//! An EvalPlanQual recheck reruns a whole query block for one combination of rows, some of which
+//! were replaced by newer versions. It runs the same source with every entry *fixed* to its row.
 
 use std::rc::Rc;
 
@@ -27,32 +27,32 @@ use rowlock_sql_postgres::plan::query::{
     Source,
 };
 
-/// What takes the rows of a source.
+/// A callback that consumes the rows of a source.
 pub(super) type Sink<'s> = &'s mut dyn FnMut(&mut Exec<'_>, &mut [BoundRow]) -> Result<Flow, Stop>;
 
-/// A source with what stays the same while it runs.
+/// A source and the context that is constant while it runs.
 #[derive(Clone, Copy)]
 struct ScanContext<'a> {
     source: &'a Source,
     around: OuterScope<'a>,
-    /// For a recheck: the row of each entry.
+    /// The row of each entry during an EvalPlanQual recheck.
     fixed: Option<&'a [BoundRow]>,
-    /// Of a table that is read alone: the way to its rows.
+    /// The chosen access path, for a single-table scan.
     best_path: Option<BestPath>,
 }
 
-/// Rows of inner entries that need computing only once.
+/// The cached rows of inner-side entries, which are computed only once.
 type MaterializedRows = Vec<Option<Rc<[Row]>>>;
 
-/// One stage of the nested loops.
+/// One level of the nested loops.
 struct JoinLevel<'a> {
     node: &'a From,
-    /// Conjuncts that can be checked once this stage is bound.
+    /// The conjuncts that can be evaluated once this level is bound.
     checks: Vec<&'a Conjunct>,
 }
 
 impl Exec<'_> {
-    /// Gives every row of `source` that passes its filter to `sink`.
+    /// Passes every row of `source` that satisfies its filter to `sink`.
     #[inline]
     pub(super) fn source(
         &mut self,
@@ -95,7 +95,7 @@ impl Exec<'_> {
         self.source_with_path(source, around, fixed, best_path, sink)
     }
 
-    /// As [`source`](Self::source), by a way that was chosen.
+    /// Like [`source`](Self::source), but uses the given access path.
     pub(super) fn source_with_path(
         &mut self,
         source: &Source,
@@ -114,7 +114,7 @@ impl Exec<'_> {
             1 => &mut [BoundRow::default()],
             entries => &mut vec![BoundRow::default(); entries],
         };
-        // Conditions without any row are checked before anything is read.
+        // Conjuncts that reference no table are evaluated before any row is read.
         for conjunct in &source.filter {
             if conjunct.uses == 0 && !conjunct.volatile && !self.holds(conjunct, bound, around)? {
                 return Ok(Flow::Continue);
@@ -129,12 +129,12 @@ impl Exec<'_> {
                 }
                 sink(self, bound)
             }
-            // One table, the usual case, needs no order of stages.
+            // A single table, the common case, needs no join order.
             Some(From::Entry(entry)) => self.scan_entry(
                 input,
                 *entry,
                 0,
-                // It is not the inner side of any join.
+                // The table is not the inner side of a join, so nothing is materialized.
                 &mut MaterializedRows::new(),
                 bound,
                 &mut |exec, bound| {
@@ -169,7 +169,7 @@ impl Exec<'_> {
             return sink(self, bound);
         };
         let have_then = have | stage.node.entries();
-        // The inner stages share `kept`, which the node below must not borrow meanwhile.
+        // The inner levels share the cache, so the node below must not borrow it at the same time.
         let mut inner: MaterializedRows = std::mem::take(materialized);
         let mut own: MaterializedRows = vec![None; input.source.range.len()];
         std::mem::swap(&mut own, &mut inner);
@@ -187,7 +187,8 @@ impl Exec<'_> {
         result
     }
 
-    /// The rows of one part of the join tree. `have` is the set of entries bound before.
+    /// Produces the rows of one node of the join tree. `have` is the set of entries that are
+    /// already bound.
     fn scan_join_node(
         &mut self,
         input: ScanContext<'_>,
@@ -256,7 +257,7 @@ impl Exec<'_> {
         }
     }
 
-    /// An inner join.
+    /// Executes an inner join.
     #[allow(clippy::too_many_arguments)]
     fn inner_join(
         &mut self,
@@ -296,7 +297,7 @@ impl Exec<'_> {
         )
     }
 
-    /// A left join, and the left half of a full one.
+    /// Executes a left join, or a full join if `full` is set.
     #[allow(clippy::too_many_arguments)]
     fn outer_join(
         &mut self,
@@ -312,7 +313,7 @@ impl Exec<'_> {
     ) -> Result<Flow, Stop> {
         let have_left = have | left.entries();
         let mut inner: MaterializedRows = vec![None; materialized.len()];
-        // Which rows of the right side found a partner, in the order of its scan.
+        // Records which right-side rows found a match, in scan order.
         let mut right_matched: Vec<bool> = Vec::new();
         let flow = self.scan_join_node(
             input,
@@ -365,7 +366,7 @@ impl Exec<'_> {
         })
     }
 
-    /// The rows of one entry of the range table.
+    /// Produces the rows of one range table entry.
     fn scan_entry(
         &mut self,
         input: ScanContext<'_>,
@@ -427,7 +428,7 @@ impl Exec<'_> {
                 self.table_rows(table, None, keys, input.around, bound, index, sink)?
             }
         } else if have != 0 && !entry.lateral && !matches!(entry.kind, RangeKind::Cte(_)) {
-            // The inner side of a join: computed once.
+            // The inner side of a join is materialized once.
             let rows = match &materialized[index] {
                 Some(rows) => Rc::clone(rows),
                 None => {
@@ -465,7 +466,8 @@ impl Exec<'_> {
         Ok(flow)
     }
 
-    /// The rows of an entry that is not a stored table. `before` are the entries bound so far.
+    /// Produces the rows of an entry that is not a stored table. `before` holds the entries bound
+    /// so far.
     fn computed_rows(
         &mut self,
         entry: &RangeEntry,
@@ -525,7 +527,7 @@ impl Exec<'_> {
         }
     }
 
-    /// Whether every condition is true.
+    /// Returns whether all conjuncts are true.
     pub(super) fn all_hold(
         &mut self,
         conjuncts: &[Conjunct],
@@ -548,7 +550,7 @@ impl Exec<'_> {
         around: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         self.bind_addresses(bound);
-        // Most conditions compare a column with a value.
+        // Fast path: most predicates compare a column with a value.
         if let Expr::Compare { op, by, sides } = &conjunct.expr
             && let Some(left) = around.borrow_value(&sides.0, bound)
             && let Some(right) = around.borrow_value(&sides.1, bound)
@@ -561,7 +563,7 @@ impl Exec<'_> {
     }
 }
 
-/// Unbinds the entries below a node: an outer join leaves them out.
+/// Unbinds the entries below a node, which null-extends them in an outer join.
 fn unbind_entries(node: &From, bound: &mut [BoundRow]) {
     match node {
         From::Entry(entry) => bound[*entry] = BoundRow::default(),
@@ -572,7 +574,8 @@ fn unbind_entries(node: &From, bound: &mut [BoundRow]) {
     }
 }
 
-/// The index conditions of an entry that can be computed when the entries in `have` are bound.
+/// Returns an index and those of its conditions that can be evaluated once the entries in `have`
+/// are bound.
 fn usable_keys<'a>(
     access: &'a Access,
     paths: &'a [Access],
@@ -591,7 +594,7 @@ fn usable_keys<'a>(
     })
 }
 
-/// The entries that `LATERAL` needs before a node.
+/// Returns the entries that must be bound before `node` because of `LATERAL`.
 fn lateral_dependencies(source: &Source, node: &From) -> u64 {
     match node {
         From::Entry(index) if source.range[*index].lateral => (1u64 << index) - 1,
@@ -603,8 +606,8 @@ fn lateral_dependencies(source: &Source, node: &From) -> u64 {
     }
 }
 
-/// Up to how many rows a nested loop with index lookups beats a hash join, on tables that were never
-/// analysed.
+/// The maximum number of outer rows for which an index nested loop beats a hash join on tables that
+/// were never analyzed.
 const MAX_NESTED_LOOP_ROWS: usize = 5;
 
 fn flatten<'a>(node: &'a From, nodes: &mut Vec<&'a From>, pool: &mut Vec<&'a Conjunct>) {
@@ -624,11 +627,11 @@ fn flatten<'a>(node: &'a From, nodes: &mut Vec<&'a From>, pool: &mut Vec<&'a Con
 }
 
 impl Exec<'_> {
-    /// Orders the inner joins of a source, and gives every condition to the first stage that binds
-    /// all that it reads.
+    /// Orders the inner joins of a source and assigns each conjunct to the first level that binds
+    /// all of its inputs.
     ///
-    /// The order is the one written, except that a table which can be looked up through an index for
-    /// each of a few rows comes after what yields those rows.
+    /// The written order is kept, except that a table that can be probed through an index for each
+    /// of a few outer rows is placed after the entry that produces those rows.
     fn order_joins<'a>(&self, source: &'a Source, from: &'a From) -> Vec<JoinLevel<'a>> {
         let mut nodes = Vec::new();
         let mut pool = Vec::new();
@@ -649,7 +652,7 @@ impl Exec<'_> {
             let node = nodes.remove(next);
             have |= node.entries();
             let last = nodes.is_empty();
-            // A volatile condition without rows belongs to the complete row.
+            // A volatile conjunct that references no table is evaluated on the complete joined row.
             let (checks, rest) = pool.into_iter().partition(|c| {
                 if c.uses == 0 {
                     last
@@ -663,10 +666,9 @@ impl Exec<'_> {
         levels
     }
 
-    /// Whether an entry yields a few rows at most, by what can be said without statistics.
+    /// Returns whether an entry is known, without statistics, to produce at most a few rows.
     fn yields_few(&self, entry: &RangeEntry) -> bool {
         match &entry.kind {
-            // Known to be small.
             RangeKind::Table(table) if table.is_known_small() => true,
             RangeKind::Table(table) => match &entry.access {
                 Access::Index { index, keys } => {
@@ -685,8 +687,9 @@ impl Exec<'_> {
         }
     }
 
-    /// `column IN (SELECT .. LIMIT n)` with a small n and an index on the column: the rows in the
-    /// order of the index, each value looked up once. The sub-select runs before any row is read.
+    /// Handles `column IN (SELECT .. LIMIT n)` with a small `n` and an index on the column. Looks
+    /// up each value once and returns the rows in index order. The subquery runs before any row is
+    /// read.
     fn lookup_small_in_list(
         &mut self,
         input: ScanContext<'_>,
@@ -750,7 +753,8 @@ impl Exec<'_> {
     }
 }
 
-/// Whether a table without other access is looked up for the rows of entries that yield few.
+/// Returns whether `node` is a table without a better access path that is probed through an index
+/// for each row of the entries in `few`.
 fn is_index_probed(source: &Source, node: &From, few: u64) -> bool {
     let From::Entry(index) = node else {
         return false;
@@ -767,12 +771,12 @@ fn is_index_probed(source: &Source, node: &From, few: u64) -> bool {
         })
 }
 
-/// Whether every key of an index has an equality.
+/// Returns whether every key column of an index has an equality condition.
 pub(super) fn has_equality_on_all_keys(keys: usize, conditions: &[KeyCondition]) -> bool {
     (0..keys).all(|i| conditions.iter().any(|c| c.key == i && c.op == KeyOp::Eq))
 }
 
-/// Whether a query yields a few rows at most by its text.
+/// Returns whether the query text alone limits the result to a few rows.
 fn returns_few_rows(query: &Query) -> bool {
     if let Body::Values(rows) = &query.body
         && rows.len() <= MAX_NESTED_LOOP_ROWS

@@ -1,4 +1,5 @@
-//! Reading stored tables.
+//! Sequential and index scans of stored tables, including the predicate locks that they take at
+//! SERIALIZABLE.
 
 use std::sync::Arc;
 
@@ -15,24 +16,24 @@ use rowlock_sql_postgres::plan::expr::{Scope, SystemColumn};
 use rowlock_sql_postgres::plan::query::{KeyCondition, KeyOp};
 use rowlock_sql_postgres::plan::types::Type;
 
-/// What an index gives for some conditions.
+/// The result of an index search.
 #[derive(Default)]
 struct IndexMatches {
-    /// The versions.
+    /// The matching tuple versions.
     items: Vec<VersionId>,
-    /// SERIALIZABLE: those of them that are to be noted when they are come to.
+    /// The subset of `items` to report to SSI as the scan reaches them. Empty below SERIALIZABLE.
     ssi_reads: Vec<VersionId>,
 }
 
 impl Exec<'_> {
-    /// A stored row as a bound entry.
+    /// Binds a stored tuple version to a range table entry.
     #[inline]
     pub(super) fn bind(&self, version: VersionId) -> BoundRow {
         BoundRow::stored(Row::clone(self.store.row(version)), version)
     }
 
-    /// Binds `entry` to every visible row of a table, all or those that index conditions leave; with
-    /// the columns of an ancestor, if `map` says where those are.
+    /// Binds `entry` to each visible row of a table, using the index conditions in `keys` if given.
+    /// If `map` is given, it maps each row to the columns of an ancestor table.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn table_rows(
         &mut self,
@@ -57,7 +58,7 @@ impl Exec<'_> {
         }
     }
 
-    /// Binds `entry` to every visible one of some versions.
+    /// Binds `entry` to each visible version in `versions`.
     pub(super) fn visible_rows(
         &mut self,
         versions: impl Iterator<Item = VersionId>,
@@ -81,8 +82,8 @@ impl Exec<'_> {
         Ok(Flow::Continue)
     }
 
-    /// Binds `entry` to every visible one of the versions that an index gave. SERIALIZABLE: those that
-    /// are to be noted are noted page by page, as they are come to.
+    /// Binds `entry` to each visible version that an index search returned. At SERIALIZABLE, the
+    /// reads are reported to SSI page by page as the scan reaches them.
     fn fetched_rows(
         &mut self,
         found: &IndexMatches,
@@ -101,7 +102,7 @@ impl Exec<'_> {
             let same = items.iter();
             let same = same.take_while(|v| self.store.tuple_location(**v).0 == page);
             let (here, later) = items.split_at(same.count());
-            // The noted ones are some of the items, in the same order.
+            // The versions to report are a subsequence of the items.
             let mut count = 0;
             for version in here {
                 count += usize::from(ssi_reads.get(count) == Some(version));
@@ -117,9 +118,9 @@ impl Exec<'_> {
         Ok(Flow::Continue)
     }
 
-    /// The versions that an index gives for the conditions; more than these may be given, never
-    /// fewer. Unless at most one row can match they come in the physical order of their chains: the server builds a
-    /// bitmap of them first.
+    /// Searches an index. The result may be a superset of the matching versions, but never misses
+    /// one. Unless at most one row can match, versions are returned in the physical order of their
+    /// HOT chains, as in the server's bitmap scan.
     fn index_rows(
         &mut self,
         table: &Table,
@@ -192,7 +193,8 @@ impl Exec<'_> {
         })
     }
 
-    /// The versions whose arrays have all the elements that the conditions name.
+    /// Searches a GIN index for the versions whose arrays contain all elements given in the
+    /// conditions.
     fn gin_rows(
         &mut self,
         index: &Index,
@@ -211,7 +213,7 @@ impl Exec<'_> {
             return Ok(IndexMatches::default());
         }
         if wanted.is_empty() && self.is_serializable() {
-            let feature = "a search for every row of a GIN index at SERIALIZABLE";
+            let feature = "a full scan of a GIN index at SERIALIZABLE";
             return Err(DbError::unsupported(feature, None).into());
         }
         let has_all = |key: &Value| {
@@ -235,7 +237,7 @@ impl Exec<'_> {
         })
     }
 
-    /// Puts versions into the physical order of their chains.
+    /// Sorts versions into the physical order of their HOT chains and removes duplicates.
     fn sort_by_heap_order(&self, versions: &mut Vec<VersionId>) {
         versions.sort_unstable_by_key(|v| {
             let version = self.store.version(*v);
@@ -244,8 +246,8 @@ impl Exec<'_> {
         versions.dedup();
     }
 
-    /// SERIALIZABLE: an index that is no B-tree was searched for keys and gave these versions. Those
-    /// that are to be noted when they are come to.
+    /// Reports a key search of a non-B-tree index to SSI. Returns the versions to report as the
+    /// scan reaches them, or none below SERIALIZABLE.
     fn record_key_search(
         &mut self,
         index: RelationId,
@@ -260,7 +262,7 @@ impl Exec<'_> {
         Ok(found.to_vec())
     }
 
-    /// SERIALIZABLE: a sequential scan of a table that has these versions begins.
+    /// At SERIALIZABLE, reports the start of a sequential scan over `items` to SSI.
     pub(super) fn record_seq_scan(
         &mut self,
         table: RelationId,
@@ -282,7 +284,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// SERIALIZABLE: an index was read for the keys that start with `prefix`, and gave these versions.
+    /// At SERIALIZABLE, reports to SSI that an index lookup of the keys starting with `prefix`
+    /// returned `found`.
     pub(super) fn record_index_lookup(
         &mut self,
         index: RelationId,
@@ -296,7 +299,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// SERIALIZABLE: an index was read from one end, and gave these versions.
+    /// Reports to SSI that a scan from one end of an index returned `found`.
     pub(super) fn record_index_end_scan(
         &mut self,
         index: RelationId,
@@ -318,8 +321,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// SERIALIZABLE: an index was searched and gave these versions. Those that are to be noted when
-    /// they are come to.
+    /// Reports a B-tree search to SSI. Returns the versions to report as the scan reaches them, or
+    /// none below SERIALIZABLE.
     fn record_btree_search(
         &mut self,
         index: &Index,
@@ -332,7 +335,7 @@ impl Exec<'_> {
         if !self.is_serializable() {
             return Ok(Vec::new());
         }
-        // The server checks every condition on a key column in the index already.
+        // The server evaluates all conditions on key columns inside the index.
         let mut found = found.to_vec();
         let mut narrowed = false;
         for (position, condition) in keys.iter().enumerate() {
@@ -347,7 +350,7 @@ impl Exec<'_> {
             };
             let operand = self.evaluate(&condition.operand, bound, around)?;
             if operand.is_null() {
-                // Nothing can match: the server does not even look.
+                // Nothing can match, so the server does not read the index.
                 return Ok(Vec::new());
             }
             narrowed = true;
@@ -370,7 +373,7 @@ impl Exec<'_> {
         Ok(found)
     }
 
-    /// The row of a sequence read as a table.
+    /// Returns the single row of a sequence that is queried as a table.
     pub(super) fn sequence_row(&mut self, sequence: &Sequence) -> Result<Row, Stop> {
         uncommitted::mark_observed();
         let (last, called) = self
@@ -388,7 +391,7 @@ impl Exec<'_> {
         }
     }
 
-    /// Remembers which versions the bound rows are, for system columns.
+    /// Records the tuple version of each bound row so that system columns can be evaluated.
     #[inline]
     pub(super) fn bind_addresses(&mut self, bound: &[BoundRow]) {
         if !self.info.reads_system_columns {
@@ -410,7 +413,7 @@ impl Exec<'_> {
         }
     }
 
-    /// The value of a system column.
+    /// Evaluates a system column.
     pub(super) fn system_column(
         &mut self,
         column: SystemColumn,
@@ -445,14 +448,14 @@ impl Exec<'_> {
         }
     }
 
-    /// A table of the schema by its id.
+    /// Returns the table with the given ID.
     ///
     /// # Panics
-    /// If there is none: a constraint outlived its table.
+    /// Panics if the table does not exist, which means that a constraint outlived its table.
     pub(super) fn table(&self, id: RelationId) -> Arc<Table> {
         match self.schema.tables.get(&id) {
             Some(table) => Arc::clone(table),
-            None => panic!("table {id:?} is gone, but something refers to it"),
+            None => panic!("table {id:?} was dropped but is still referenced"),
         }
     }
 }

@@ -1,7 +1,9 @@
-//! Telling which rows a query block looks for and reads.
+//! Emits trace events for the predicates that a query block searches with and the rows that it
+//! reads.
 //!
-//! That is known when the block ends: a limit may cut it short, and a row that it meets may turn out to have a
-//! newer version. A block that has to wait tells nothing, for it will run again under the same snapshot.
+//! Events are emitted when the block ends, because a limit may cut it short and a scanned row may
+//! turn out to have a newer version. A block that has to wait emits nothing, because it is rerun
+//! under the same snapshot.
 
 use rowlock_engine::trace::{ScanVisibility, TraceEvent, TracedScan};
 use rowlock_model::{Row, Value};
@@ -15,22 +17,24 @@ use crate::{LockOutcome, Store, VersionId};
 use rowlock_sql_postgres::plan::expr::{Aggregate, AggregateFunction, Expr};
 use rowlock_sql_postgres::plan::query::{LockWaitPolicy, Query, RowLock, Select, Source};
 
-/// A version of a row that an entry of the range table was bound to.
+/// A row version that was bound to a range table entry.
 struct TracedRow {
     entry: usize,
     table: u32,
     row: Row,
 }
 
-/// What a running block has done.
+/// The trace data collected for a running query block.
 pub(super) struct BlockTrace {
-    /// Which one it is. Rows are pushed outwards, so the innermost block need not be the one that works.
+    /// Identifies the block. Rows are pushed outward, so the innermost block is not necessarily the
+    /// active one.
     source: *const Source,
     searches: Vec<ScanState>,
     reads: Vec<TracedRow>,
     skipped: Vec<TracedRow>,
     rechecked: Vec<TracedRow>,
-    /// The rows that came last in its order, as they were sorted.
+    /// The input rows that the block reached last in its sort order, in the versions that were
+    /// sorted.
     reached: Vec<BoundRow>,
 }
 
@@ -48,7 +52,7 @@ impl BlockTrace {
 }
 
 impl Store {
-    /// Whether somebody wants to know what is read and written.
+    /// Returns whether row reads and writes are being traced.
     #[inline]
     pub(crate) fn is_traced(&self) -> bool {
         self.world.trace.traces_rows()
@@ -64,7 +68,8 @@ impl Store {
 }
 
 impl Exec<'_> {
-    /// Runs a block and tells what it has done. `query` is given if it takes the rows of the source one by one.
+    /// Runs a query block and emits its trace events. `query` is given if it consumes the source's
+    /// rows one at a time.
     #[cold]
     pub(super) fn run_traced(
         &mut self,
@@ -75,7 +80,7 @@ impl Exec<'_> {
     ) -> Result<Flow, Stop> {
         self.blocks.push(BlockTrace::new(source));
         let result = run(self);
-        let block = self.blocks.pop().expect("it was pushed");
+        let block = self.blocks.pop().expect("the block was pushed above");
         if matches!(result, Err(Stop::Wait)) {
             return result;
         }
@@ -97,7 +102,7 @@ impl Exec<'_> {
         result
     }
 
-    /// `min` or `max` of a table was taken from this row, at an end of an index.
+    /// Traces a `min` or `max` that was read from the row `found` at one end of an index.
     pub(super) fn trace_extreme(
         &mut self,
         source: &Source,
@@ -165,7 +170,7 @@ impl Exec<'_> {
         }
     }
 
-    /// `ON CONFLICT` has met a row.
+    /// Traces the read of the existing row that `ON CONFLICT` found.
     pub(super) fn trace_conflict(&mut self, existing: VersionId) {
         let TracedRow { table, row, .. } = self.store.traced_row(0, existing);
         self.store
@@ -174,7 +179,7 @@ impl Exec<'_> {
             .push(self.session, TraceEvent::Read { table, row });
     }
 
-    /// Notes something in the block of a source, if that is traced.
+    /// Updates the trace data of the block for `source`, if it is being traced.
     #[inline(always)]
     fn with_block_trace(&mut self, source: &Source, update: impl FnOnce(&mut BlockTrace, &Store)) {
         let mut blocks = self.blocks.iter_mut();
@@ -183,7 +188,7 @@ impl Exec<'_> {
         }
     }
 
-    /// An entry is about to be searched, for the rows of the entries in `have`.
+    /// Records that `entry` is about to be scanned for the current rows of the entries in `have`.
     #[inline]
     pub(super) fn trace_search(
         &mut self,
@@ -202,7 +207,7 @@ impl Exec<'_> {
         });
     }
 
-    /// In the order of its query, a block has come to these rows.
+    /// Records that the block has reached these rows in the query's sort order.
     #[inline]
     pub(super) fn trace_reached(&mut self, source: &Source, bound: &[BoundRow]) {
         self.with_block_trace(source, |block, _| {
@@ -210,8 +215,9 @@ impl Exec<'_> {
         });
     }
 
-    /// Newer versions are bound instead of those that were reached, and keep their place in the order: if they
-    /// would have another one, the old ones are read as well (manual, `SELECT`, "The Locking Clause", Caution).
+    /// Records that newer versions replaced the rows that were reached. They keep the old position
+    /// in the sort order, so if a sort key changed, the old version counts as read too (PostgreSQL
+    /// manual, `SELECT`, "The Locking Clause", Caution).
     pub(super) fn trace_replaced(&mut self, query: &Query, select: &Select, bound: &[BoundRow]) {
         self.with_block_trace(&select.source, |block, store| {
             for (entry, column) in sort_columns(query, select) {
@@ -226,7 +232,7 @@ impl Exec<'_> {
         });
     }
 
-    /// The rows that are bound are read.
+    /// Records the bound rows as read.
     #[inline]
     pub(super) fn trace_reads(&mut self, source: &Source, bound: &[BoundRow]) {
         self.with_block_trace(source, |block, store| {
@@ -240,7 +246,7 @@ impl Exec<'_> {
         });
     }
 
-    /// A version was to be locked.
+    /// Records the outcome of an attempt to lock a version.
     #[inline]
     pub(super) fn trace_lock(
         &mut self,
@@ -261,7 +267,8 @@ impl Exec<'_> {
         });
     }
 
-    /// A version of the first entry was to be written. If it is out of date, it is the newer one that is read.
+    /// Records an attempt to write a version of the first entry. If that version is outdated, the
+    /// newer one counts as read instead.
     #[inline]
     pub(super) fn trace_target(
         &mut self,

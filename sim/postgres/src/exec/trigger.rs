@@ -1,10 +1,10 @@
-//! Triggers (manual, "Overview of Trigger Behavior").
+//! Fires triggers (PostgreSQL manual, "Overview of Trigger Behavior").
 //!
-//! `BEFORE` row triggers see the row as it is to be written and may change it or leave it out. For
-//! an update or delete the old row is locked before they are called, in its newest version, and the
-//! condition of the statement is checked again if that is a newer one. `AFTER` triggers are queued with
-//! the foreign keys' checks and run when the statement ends. Triggers of one kind fire in the order
-//! of their names.
+//! `BEFORE` row triggers see the row that is about to be written and may modify or skip it. For an
+//! update or delete, the newest version of the old row is locked before they are called, and the
+//! statement's predicate is rechecked if the row has changed. `AFTER` triggers are queued with the
+//! foreign key checks and run at the end of the statement. Triggers of the same kind fire in name
+//! order.
 
 use std::sync::Arc;
 
@@ -20,14 +20,14 @@ use crate::{Follow, LockOutcome, RelId, RowLock, VersionId, WaitPolicy, errors};
 use rowlock_sql_postgres::plan::catalog::{Table, Timing, Trigger};
 use rowlock_sql_postgres::plan::expr;
 
-/// One firing of a trigger.
+/// The context of one trigger invocation.
 #[derive(Clone, Copy)]
 pub(super) struct TriggerContext<'f> {
-    /// Which trigger.
+    /// The trigger.
     pub(super) trigger: &'f Trigger,
-    /// Of which table.
+    /// The table that the trigger is defined on.
     pub(super) table: &'f Table,
-    /// For what.
+    /// The operation that fired the trigger.
     pub(super) action: TriggerOp,
     /// `OLD`.
     pub(super) old: Option<&'f Row>,
@@ -35,8 +35,8 @@ pub(super) struct TriggerContext<'f> {
     pub(super) new: Option<&'f Row>,
 }
 
-/// The triggers of a kind, in the order in which they fire. `set`: the columns that an update
-/// assigns to.
+/// Returns the triggers of one kind in firing order. `set` lists the columns that an update
+/// assigns.
 fn matching_triggers<'t>(
     table: &'t Table,
     timing: Timing,
@@ -56,7 +56,7 @@ fn matching_triggers<'t>(
 }
 
 impl Exec<'_> {
-    /// Fires `BEFORE` triggers of a statement.
+    /// Fires statement-level `BEFORE` triggers.
     pub(super) fn before_statement(
         &mut self,
         table: &Table,
@@ -77,8 +77,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Queues `AFTER` triggers of a statement. Those that are queued already and have not fired give way:
-    /// they fire once, after all that is part of the statement.
+    /// Queues statement-level `AFTER` triggers. Pending entries for the same triggers are removed
+    /// first, so each fires once, after all other work of the statement.
     pub(super) fn after_statement(&mut self, table: &Table, action: TriggerOp, set: &[usize]) {
         if table.triggers.is_empty() {
             return;
@@ -108,7 +108,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Whether the `WHEN` of a trigger holds.
+    /// Returns whether the trigger's `WHEN` condition is true.
     fn trigger_applies(&mut self, firing: TriggerContext<'_>) -> Result<bool, Stop> {
         let Some(when) = &firing.trigger.when else {
             return Ok(true);
@@ -127,8 +127,8 @@ impl Exec<'_> {
         })
     }
 
-    /// Fires `BEFORE` triggers for a row that is to be inserted or updated: the row to be written,
-    /// or `None` if a trigger leaves it out.
+    /// Fires row-level `BEFORE` triggers for an insert or update. Returns the row to write, or
+    /// `None` if a trigger skips it.
     pub(super) fn before_row(
         &mut self,
         table: &Table,
@@ -160,7 +160,7 @@ impl Exec<'_> {
         Ok(Some(new.to_vec()))
     }
 
-    /// Fires `BEFORE DELETE` triggers for a row: whether it is to be deleted.
+    /// Fires row-level `BEFORE DELETE` triggers. Returns whether the row should be deleted.
     pub(super) fn before_delete(&mut self, table: &Table, old: &Row) -> Result<bool, Stop> {
         for trigger in matching_triggers(table, Timing::Before, true, TriggerOp::Delete, &[]) {
             let firing = TriggerContext {
@@ -226,8 +226,9 @@ impl Exec<'_> {
         self.changed[at].new.extend(new.map(row));
     }
 
-    /// Locks the row that an update or delete with `BEFORE` triggers is to write, in its newest
-    /// version: `Done` is the version itself, `Newer` is to be checked again.
+    /// Locks the newest version of a row before its `BEFORE` update or delete triggers fire.
+    /// Returns `Done` if `version` itself was locked, or `Newer` if the caller must recheck a newer
+    /// version.
     pub(super) fn lock_for_trigger(
         &mut self,
         version: VersionId,
@@ -258,11 +259,13 @@ impl Exec<'_> {
             LockOutcome::Deleted => RowWriteResult::Deleted,
             LockOutcome::SelfModified(_) => RowWriteResult::SelfModified,
             LockOutcome::Invisible => RowWriteResult::Skip,
-            LockOutcome::WouldBlock => unreachable!("a lock that waits does not give up"),
+            LockOutcome::WouldBlock => {
+                unreachable!("a blocking lock request never returns WouldBlock")
+            }
         })
     }
 
-    /// The columns of a row that are there, of all.
+    /// Returns a row without the values of dropped columns.
     pub(super) fn live_values(table: &Table, row: &Row) -> Row {
         let live = table.columns.iter().zip(row.iter());
         live.filter(|(c, _)| !c.dropped)
@@ -270,7 +273,7 @@ impl Exec<'_> {
             .collect()
     }
 
-    /// A row with places for the columns that were dropped.
+    /// Returns a row with NULL placeholders for dropped columns.
     pub(super) fn stored_values(table: &Table, row: &Row) -> Row {
         let mut values = row.iter().cloned();
         let stored = table.columns.iter().map(|c| {
@@ -284,30 +287,30 @@ impl Exec<'_> {
     }
 }
 
-/// The rows that a statement has changed in a table, for triggers that ask for them.
+/// The rows that a statement changed in one table, collected for transition tables.
 #[derive(Clone, Debug)]
 pub(super) struct TransitionRows {
-    /// The table, and what was done to it.
+    /// The table and the operation.
     pub(super) key: (RelId, TriggerOp),
-    /// The old rows, each an array.
+    /// The old rows, each encoded as an array.
     pub(super) old: Vec<Value>,
-    /// The new ones.
+    /// The new rows, each encoded as an array.
     pub(super) new: Vec<Value>,
 }
 
-/// The columns that assignments are made to.
+/// Returns the target columns of the assignments.
 pub(super) fn assigned_columns(
     set: &[rowlock_sql_postgres::plan::write::Assignment],
 ) -> SmallVec<[usize; 4]> {
     set.iter().map(|a| a.column).collect()
 }
 
-/// A trigger that waits for the end of its statement.
+/// A trigger invocation queued until the end of the statement.
 #[derive(Clone, Debug)]
 pub(super) struct QueuedTrigger {
-    /// Its name.
+    /// The trigger.
     pub(super) trigger: Arc<Trigger>,
-    /// For what.
+    /// The operation that fired the trigger.
     pub(super) action: TriggerOp,
     /// `OLD`.
     pub(super) old: Option<Row>,

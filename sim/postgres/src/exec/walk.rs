@@ -1,4 +1,4 @@
-//! Walking over plans, in the order in which the server analyses a statement.
+//! Traverses plans in the order in which the server analyzes a statement.
 
 use rowlock_sql_postgres::plan::expr::{Aggregate, Expr, Volatility, WindowFunction};
 use rowlock_sql_postgres::plan::query::{
@@ -9,23 +9,23 @@ use rowlock_sql_postgres::plan::write::{
     ConflictAction, Delete, Insert, Merge, MergeAction, Update, Write,
 };
 
-/// What is told about each part of a plan, outer parts before inner ones.
+/// Callbacks for the nodes of a plan. Outer nodes are visited before inner ones.
 pub(super) trait Visitor {
-    /// An expression, before its operands.
+    /// Visits an expression, before its operands.
     fn expr(&mut self, _expr: &Expr) {}
-    /// A query, before its parts.
+    /// Visits a query, before its children.
     fn query(&mut self, _query: &Query) {}
-    /// The parts of a query are over.
+    /// Called after all children of a query have been visited.
     fn after_query(&mut self) {}
-    /// A write, after its `WITH` and before its other parts.
+    /// Visits a data-modifying statement, after its `WITH` clause and before its other children.
     fn write(&mut self, _write: &Write) {}
-    /// An entry of a range table; `locked` if a `FOR` clause names it.
+    /// Visits a range table entry. `locked` is true if a `FOR` clause applies to it.
     fn entry(&mut self, _entry: &RangeEntry, _locked: bool) {}
-    /// A common table expression, before its body.
+    /// Visits a common table expression, before its body.
     fn cte(&mut self, _cte: &Cte) {}
 }
 
-/// Walks over a query.
+/// Traverses a query.
 pub(super) fn query(visitor: &mut impl Visitor, q: &Query) {
     visitor.query(q);
     ctes(visitor, &q.with);
@@ -67,7 +67,8 @@ fn aggregate(visitor: &mut impl Visitor, a: &Aggregate) {
     exprs(visitor, &a.order);
 }
 
-/// Walks over the entries from `first` on, and over everything else of a source.
+/// Traverses a source. Entries before `first` are not passed to the visitor, but their children
+/// are.
 fn source(visitor: &mut impl Visitor, s: &Source, first: usize, locked: impl Fn(usize) -> bool) {
     for (i, entry) in s.range.iter().enumerate() {
         if i >= first {
@@ -119,7 +120,7 @@ fn ctes(visitor: &mut impl Visitor, list: &[Cte]) {
     }
 }
 
-/// Walks over a write.
+/// Traverses a data-modifying statement.
 pub(super) fn write(visitor: &mut impl Visitor, w: &Write) {
     match w {
         Write::Insert(Insert { with, .. })
@@ -178,7 +179,7 @@ fn exprs<'a>(visitor: &mut impl Visitor, list: impl IntoIterator<Item = &'a Expr
     }
 }
 
-/// Walks over an expression.
+/// Traverses an expression.
 pub(super) fn expr(visitor: &mut impl Visitor, e: &Expr) {
     visitor.expr(e);
     match e {
@@ -237,7 +238,7 @@ pub(super) fn expr(visitor: &mut impl Visitor, e: &Expr) {
     }
 }
 
-/// Whether an expression calls a volatile function.
+/// Returns whether an expression calls a volatile function.
 pub(super) fn is_volatile(e: &Expr) -> bool {
     struct Volatile(bool);
     impl Visitor for Volatile {
@@ -255,7 +256,7 @@ pub(super) fn is_volatile(e: &Expr) -> bool {
     found.0
 }
 
-/// The columns that an expression over one row at entry 0 reads.
+/// Returns the columns of entry 0 that an expression references.
 pub(super) fn columns_of_row(e: &Expr) -> Vec<usize> {
     struct Columns(Vec<usize>);
     impl Visitor for Columns {
@@ -275,7 +276,7 @@ pub(super) fn columns_of_row(e: &Expr) -> Vec<usize> {
     found.0
 }
 
-/// Whether an expression calls a function that a user has defined.
+/// Returns whether an expression calls a user-defined function.
 pub(super) fn calls_routine(e: &Expr) -> bool {
     struct Calls(bool);
     impl Visitor for Calls {

@@ -1,9 +1,9 @@
-//! `INSERT`, `UPDATE`, `DELETE`.
+//! Executes `INSERT`, `UPDATE` and `DELETE`.
 //!
-//! Rows are written one by one, as the source finds them. In READ COMMITTED a row that another
-//! transaction changed meanwhile is locked in its newest version, the statement's whole condition is
-//! checked again for it, and what is written is computed from it (EvalPlanQual). A row on which
-//! somebody held only a lock is written as computed before the wait.
+//! Rows are written one at a time as the source produces them. At READ COMMITTED, if another
+//! transaction has changed a row concurrently, the statement locks the newest version, rechecks its
+//! whole predicate and recomputes the new values from that version (EvalPlanQual). If the other
+//! transaction only locked the row, the values computed before the wait are written.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ use rowlock_sql_postgres::plan::write::{
 };
 
 impl Exec<'_> {
-    /// Runs a write and gives the rows of its `RETURNING` to `sink`. Returns how many rows it
-    /// affected.
+    /// Executes a data-modifying statement and passes its `RETURNING` rows to `sink`. Returns the
+    /// number of affected rows.
     pub(super) fn write(
         &mut self,
         write: &Write,
@@ -44,7 +44,8 @@ impl Exec<'_> {
         }
     }
 
-    /// The `WITH` of a write, for [`finish_ctes`](Self::finish_ctes).
+    /// Returns the `WITH` clause of a data-modifying statement, for
+    /// [`finish_ctes`](Self::finish_ctes).
     pub(super) fn write_ctes(write: &Write) -> &[Cte] {
         match write {
             Write::Insert(insert) => &insert.with,
@@ -120,7 +121,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// The first row of an INSERT locks the indexes of its table until the statement ends.
+    /// Records that an `INSERT` locks the table's indexes from its first row until the statement
+    /// ends.
     fn open_indexes(&mut self, table: &Table) {
         if self.store.tracks_views() && !self.opened.contains(&table.id) {
             self.opened.push(table.id);
@@ -146,7 +148,7 @@ impl Exec<'_> {
         Ok(version)
     }
 
-    /// SERIALIZABLE: a row is about to be inserted.
+    /// At SERIALIZABLE, checks for rw-conflicts before a row is inserted.
     pub(super) fn check_insert_conflict(&mut self, table: &Table) -> Result<(), Stop> {
         if self.is_serializable() && !self.run.is_replaying() {
             self.store.ssi_insert(self.session, table.id)?;
@@ -161,7 +163,7 @@ impl Exec<'_> {
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
         self.open_ctes(&update.with, around);
-        // Only triggers ask which they are.
+        // Only triggers need the list of assigned columns.
         let columns = match update.table.triggers.is_empty() {
             true => SmallVec::new(),
             false => assigned_columns(&update.set),
@@ -206,8 +208,8 @@ impl Exec<'_> {
         Ok(affected)
     }
 
-    /// The new image of the row bound at entry 0, before triggers and checks. Rows of multiple assignment are appended to
-    /// `bound`.
+    /// Computes the new values of the row bound at entry 0, before triggers and constraint checks.
+    /// The subquery rows of multiple-column assignments are appended to `bound`.
     fn updated_row(
         &mut self,
         update: &Update,
@@ -230,7 +232,8 @@ impl Exec<'_> {
         self.apply_assignments(&leaf.to_leaf_assignments(&update.set), old, bound, around)
     }
 
-    /// Writes the new image of a row: triggers, checks, and the way into another partition.
+    /// Writes an updated row: fires triggers, checks constraints and moves the row to another
+    /// partition if necessary.
     pub(super) fn write_updated(
         &mut self,
         root: &Arc<Table>,
@@ -268,7 +271,8 @@ impl Exec<'_> {
         self.replace(table, &set, version, row, around)
     }
 
-    /// An update takes a row into another partition: it is deleted here and inserted there.
+    /// Performs a cross-partition update by deleting the row from its partition and inserting it
+    /// into the new one.
     fn move_row(
         &mut self,
         root: &Arc<Table>,
@@ -301,14 +305,14 @@ impl Exec<'_> {
         };
         let row = self.finish_row(&dest.table, row, around)?;
         let written = self.store_row(&dest.table, &row, around)?;
-        // For keys that refer to the partitioned table, the row was updated.
+        // Foreign keys that reference the partitioned table treat the move as an update.
         let old = leaf.to_ancestor_row(&old);
         let new = dest.to_ancestor_row(&row);
         self.queue_update(root, old, new, written, false);
         Ok(RowWriteResult::Done(written))
     }
 
-    /// The row that an update has written, as its `RETURNING` sees it.
+    /// Binds the row that an update wrote, for its `RETURNING` clause.
     fn bind_written(&self, update: &Update, version: VersionId) -> BoundRow {
         let target = &update.source.range[0];
         let Some(members) = &target.members else {
@@ -318,7 +322,7 @@ impl Exec<'_> {
         if members.iter().any(|m| m.table.id == stored) {
             return self.bind_for_entry(target, version);
         }
-        // It went into a partition that the statement did not read.
+        // The row moved to a partition that the statement did not scan.
         let table = self.table(stored);
         let leaf = Leaf {
             map: rowlock_sql_postgres::plan::column_map(&update.table, &table),
@@ -327,7 +331,7 @@ impl Exec<'_> {
         self.bind_for_leaf(&leaf, version)
     }
 
-    /// `row` with the assignments made.
+    /// Applies the assignments to `row`.
     pub(super) fn apply_assignments(
         &mut self,
         set: &[Assignment],
@@ -341,7 +345,7 @@ impl Exec<'_> {
         Ok(row)
     }
 
-    /// Replaces a version by a new row, with index entries and foreign-key events.
+    /// Replaces a version with a new row, inserts its index entries and queues foreign key events.
     pub(super) fn replace(
         &mut self,
         table: &Table,
@@ -363,7 +367,7 @@ impl Exec<'_> {
         match outcome {
             WriteOutcome::Done(new) => {
                 self.wrote = true;
-                let new = new.unwrap_or_else(|| unreachable!("an update makes a version"));
+                let new = new.unwrap_or_else(|| unreachable!("an update always creates a version"));
                 let in_chain = !changes_index(table, &old, &row);
                 if in_chain {
                     self.store.link_hot_chain(version, new);
@@ -371,7 +375,7 @@ impl Exec<'_> {
                 let chain = in_chain.then_some(version);
                 self.insert_index_entries(table, &row, new, chain, &[], around)?;
                 if in_chain {
-                    // No index entry is made on the server, so no key is checked.
+                    // The server inserts no index entries for a HOT update, so no key is checked.
                     self.rechecks.clear();
                 } else {
                     self.check_exclusions(table, &row, new, false, around)?;
@@ -394,7 +398,8 @@ impl Exec<'_> {
         }
     }
 
-    /// The row was changed by a transaction that has committed: the newest version, locked.
+    /// Locks the newest version of a row that a committed transaction has updated. Fails with a
+    /// serialization error above READ COMMITTED.
     fn lock_newest_version(
         &mut self,
         version: VersionId,
@@ -419,7 +424,9 @@ impl Exec<'_> {
             LockOutcome::Deleted => Ok(RowWriteResult::Deleted),
             LockOutcome::Invisible => Ok(RowWriteResult::Skip),
             LockOutcome::Updated | LockOutcome::WouldBlock => {
-                unreachable!("a lock that follows and waits does neither")
+                unreachable!(
+                    "a blocking lock that follows updates never returns Updated or WouldBlock"
+                )
             }
         }
     }
@@ -432,14 +439,14 @@ impl Exec<'_> {
     }
 
     fn modified_by_self(&self, cid: u32, verb: &str) -> Result<RowWriteResult, Stop> {
-        // The same command reached the row twice: the second time does nothing.
+        // When the same command reaches a row twice, the second visit does nothing.
         if cid == self.snapshot.cid {
             return Ok(RowWriteResult::SelfModified);
         }
         Err(errors::modified_by_current_command(verb).into())
     }
 
-    /// Checks the whole condition of a write again for one combination of rows.
+    /// Rechecks the whole predicate of a write for one combination of rows (EvalPlanQual).
     pub(super) fn recheck_write_predicate(
         &mut self,
         source: &Source,
@@ -515,7 +522,7 @@ impl Exec<'_> {
         Ok(affected)
     }
 
-    /// Deletes a version, with foreign-key events.
+    /// Deletes a version and queues foreign key events.
     pub(super) fn remove(
         &mut self,
         table: &Table,
@@ -524,7 +531,7 @@ impl Exec<'_> {
         self.delete_version(table, version, false)
     }
 
-    /// Deletes a version; `moving`: the row goes on in another partition.
+    /// Deletes a version. `moving` is true if the row is moving to another partition.
     fn delete_version(
         &mut self,
         table: &Table,
@@ -564,23 +571,23 @@ impl Exec<'_> {
     }
 }
 
-/// What came of writing a row.
+/// The result of an attempt to write a row.
 #[derive(Debug)]
 pub(super) enum RowWriteResult {
-    /// Written; the new version (of a deleted row: the old one).
+    /// The row was written. Holds the new version, or the old one for a delete.
     Done(VersionId),
-    /// This newer version is locked now: check again, and write that.
+    /// This newer version is now locked. The caller must recheck it and write it instead.
     Newer(VersionId),
-    /// Not written, silently.
+    /// The row was silently skipped.
     Skip,
-    /// Not written: somebody has deleted it.
+    /// The row was not written because another transaction deleted it.
     Deleted,
-    /// Not written: the same command has done so before.
+    /// The row was not written because the same command already modified it.
     SelfModified,
 }
 
-/// The lock that is taken on a row before it is written again: by the columns that are assigned to,
-/// whatever their values.
+/// Returns the lock mode to take on a row before it is updated. The mode depends on which columns
+/// are assigned, regardless of their values.
 pub(super) fn lock_mode_for_assignments(table: &Table, set: &[Assignment]) -> RowLock {
     if set.iter().any(|a| table.is_key_column(a.column)) {
         RowLock::Update

@@ -1,4 +1,4 @@
-//! Taking heavyweight locks.
+//! Acquires heavyweight locks and manages the resulting waits.
 
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
@@ -9,36 +9,37 @@ use crate::storage::object::name;
 use crate::{Entry, Object, StatementJournal, Stop, Store, Suspended, VersionId, Xid};
 use rowlock_engine::world::Slot;
 
-/// What came of a request.
+/// The result of a lock request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockRequestResult {
-    /// It is held now.
+    /// The lock is now held.
     Granted,
-    /// It is queued.
+    /// The request is in the wait queue.
     Queued,
-    /// It conflicts, and was not queued.
+    /// The request conflicts and was not queued.
     NotAvailable,
-    /// Queueing it would be a deadlock of two.
+    /// Queueing the request would create a two-party deadlock.
     Deadlock,
 }
 
-/// The error of a deadlock that shows at once or in a check.
+/// Returns the error for a deadlock that is detected at request time or by the deadlock check.
 pub(crate) fn deadlock_error() -> DbError {
     DbError::postgres("40P01", "deadlock detected")
 }
 
 impl Store {
-    /// Takes a heavyweight lock for the run's session. `Ok(false)` only with a policy that does not
-    /// wait.
+    /// Acquires a heavyweight lock for the journal's session. Returns `Ok(false)` only under a
+    /// non-blocking policy.
     ///
-    /// Taking a mode again that the session has counts once more for advisory locks; for others it
-    /// changes nothing.
+    /// Reacquiring a held mode increments the count of an advisory lock and has no effect on other
+    /// locks.
     ///
     /// # Errors
-    /// [`Stop::Wait`]; 40P01 at once where the queue shows a deadlock already.
+    /// Returns [`Stop::Wait`] if the session must block, or 40P01 if the queue already shows a
+    /// deadlock.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn lock(
         &mut self,
         run: &mut StatementJournal,
@@ -49,7 +50,7 @@ impl Store {
     ) -> Result<bool, Stop> {
         if let Some(entry) = run.replay() {
             let Entry::Granted(granted) = entry else {
-                panic!("the journal has {entry:?} where a lock is asked for")
+                panic!("expected a lock request in the journal, found {entry:?}")
             };
             return Ok(granted);
         }
@@ -58,7 +59,7 @@ impl Store {
                 self.finish_wait(run.session);
                 true
             }
-            Some(other) => panic!("{other:?} is suspended where a lock is asked for"),
+            Some(other) => panic!("expected a suspended lock request, found {other:?}"),
             None => match self.request_logged(run.session, tag, mode, scope, policy) {
                 LockRequestResult::Granted => true,
                 LockRequestResult::NotAvailable => false,
@@ -70,9 +71,9 @@ impl Store {
         Ok(granted)
     }
 
-    /// As [`request`](Self::request) for what a statement asks for itself. ACCESS EXCLUSIVE on a
-    /// relation is written to the log for standby servers, under a transaction id that is handed out
-    /// before any wait.
+    /// Like [`request`](Self::request), for locks that a statement requests directly. An
+    /// `ACCESS EXCLUSIVE` lock on a relation is WAL-logged for standby servers, so a transaction ID
+    /// is assigned before any wait.
     fn request_logged(
         &mut self,
         session: SessionId,
@@ -88,7 +89,7 @@ impl Store {
         self.request(session, tag, mode, scope, policy, [None; 2])
     }
 
-    /// Asks for a lock, and queues the request if it has to wait and may.
+    /// Requests a lock. Queues the request if it conflicts and the policy allows waiting.
     pub(crate) fn request(
         &mut self,
         session: SessionId,
@@ -150,9 +151,10 @@ impl Store {
         }
     }
 
-    /// Waits for the end of a transaction id. `true` if it has ended already.
+    /// Waits for a transaction ID to end. Returns `true` if it has already ended.
     ///
-    /// All who wait for one transaction id are granted together when it ends; nobody holds it then.
+    /// When the transaction ends, all of its waiters are granted together and none of them keeps
+    /// the lock.
     pub(crate) fn wait_for_xid(
         &mut self,
         session: SessionId,
@@ -176,7 +178,7 @@ impl Store {
         false
     }
 
-    /// Waits for the end of the transaction that another session has open.
+    /// Waits for the end of another session's open transaction.
     pub(crate) fn wait_for_transaction(&mut self, session: SessionId, other: SessionId) {
         let request = self.request(
             session,
@@ -189,7 +191,7 @@ impl Store {
         debug_assert_eq!(request, LockRequestResult::Queued);
     }
 
-    /// Whether the session has this lock in this mode.
+    /// Returns whether the session holds this lock in this mode.
     #[inline]
     pub(crate) fn holds(&self, session: SessionId, tag: Tag, mode: LockMode) -> bool {
         let xact = self.xact(session);
@@ -200,7 +202,7 @@ impl Store {
             || xact.session_locks.contains(&wanted)
     }
 
-    /// Lists a lock as the session's.
+    /// Adds a lock to the session's list of held locks.
     #[inline]
     pub(super) fn record_held_lock(
         &mut self,
@@ -214,7 +216,9 @@ impl Store {
             LockScope::Session => xact.session_locks.push((tag, mode)),
             LockScope::Transaction => match xact.levels.last_mut() {
                 Some(level) => level.locks.push((tag, mode)),
-                None => panic!("{session:?} takes a transaction's lock outside a transaction"),
+                None => {
+                    panic!("{session:?} acquires a transaction-level lock outside a transaction")
+                }
             },
         }
     }
@@ -233,7 +237,7 @@ impl Store {
         counters.waiting += 1;
         let number = counters.wait;
         let xact = self.xact_mut(session);
-        debug_assert!(xact.wait.is_none(), "{session:?} waits twice");
+        debug_assert!(xact.wait.is_none(), "{session:?} is already waiting");
         xact.wait = Some(WaitRecord {
             tag,
             mode,
@@ -245,27 +249,27 @@ impl Store {
         self.touch_written(session);
     }
 
-    /// The statement goes on after its request was granted; gives the record of the wait.
+    /// Completes a granted wait when the statement resumes, and returns its record.
     ///
     /// # Panics
-    /// If it was not.
+    /// Panics if the request has not been granted.
     pub(crate) fn finish_wait(&mut self, session: SessionId) -> WaitRecord {
         let wait = self.take_wait(session);
         self.touch_written(session);
         match wait {
             Some(wait) if wait.granted => wait,
-            wait => panic!("{session:?} is run again without a grant: {wait:?}"),
+            wait => panic!("{session:?} resumed without a grant: {wait:?}"),
         }
     }
 
-    /// Takes the record of a session's wait away, if it waits.
+    /// Removes and returns the session's wait record, if any.
     pub(super) fn take_wait(&mut self, session: SessionId) -> Option<WaitRecord> {
         let wait = self.xact_mut(session).wait.take()?;
         self.world.counters_mut().waiting -= 1;
         Some(wait)
     }
 
-    /// A version is removed: those who wait must not look at it again.
+    /// Clears a removed version from all wait records, so that no waiter revisits it.
     pub(crate) fn remove_version_from_waits(&mut self, version: VersionId) {
         if self.world.counters().waiting == 0 {
             return;
@@ -282,14 +286,14 @@ impl Store {
         }
     }
 
-    /// Marks a waiter as granted and lists the lock as its own.
+    /// Marks a waiter's request as granted and records the lock as held.
     pub(super) fn grant(&mut self, session: SessionId) {
         self.world.footprint.write(name::WAITS);
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::session(session));
         }
         let Some(wait) = self.xact_mut(session).wait.as_mut() else {
-            panic!("{session:?} is granted a lock but waits for none")
+            panic!("{session:?} was granted a lock but is not waiting")
         };
         wait.granted = true;
         let WaitRecord {
@@ -301,7 +305,7 @@ impl Store {
         }
     }
 
-    /// The queue of a lock that has none, with those who hold it already.
+    /// Creates the queue of a lock, including its existing holders.
     fn create_queue(&mut self, tag: Tag) -> Slot {
         let mut queue = LockQueue::new(tag);
         match tag {

@@ -1,11 +1,11 @@
-//! The deadlock check.
+//! Deadlock detection, following the server's `deadlock.c`.
 //!
-//! A session that waits has a *hard* edge to every holder of a conflicting mode and a *soft* edge to
-//! every waiter ahead of it in the same queue that asks for a conflicting mode. A cycle of hard edges
-//! can only be broken by an error; a cycle with a soft edge in it is broken by turning that edge
-//! round, that is by letting the later waiter pass the earlier one. The check tries sets of
-//! reversals, each new cycle's soft edges in turn, until the graph has no cycle through the session
-//! or nothing is left to try.
+//! A waiting session has a *hard* edge to every holder of a conflicting mode and a *soft* edge to
+//! every waiter ahead of it in the same queue that requests a conflicting mode. A cycle of hard
+//! edges can only be broken by an error. A cycle that contains a soft edge can be broken by
+//! reversing that edge, which moves the later waiter ahead of the earlier one. The check searches
+//! sets of reversals, trying the soft edges of each new cycle in turn, until no cycle passes
+//! through the session or no candidates remain.
 
 use rowlock_model::schedule::SessionId;
 
@@ -13,21 +13,23 @@ use super::{LockMode, LockQueue, Tag, conflicts};
 use crate::Store;
 use crate::storage::object::name;
 
-/// A cycle of waits: each session waits for the next, the last for the first.
+/// A cycle in the waits-for graph. Each session waits for the next, and the last waits for the
+/// first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deadlock {
-    /// Each session with what it waits for; the one that checked, and so the victim, first.
+    /// Each session with the lock that it waits for. The session that ran the check, which is the
+    /// victim, comes first.
     pub cycle: Vec<(SessionId, Tag, LockMode)>,
 }
 
-/// What the check of one waiting session finds.
+/// The result of the deadlock check of one waiting session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeadlockCheck {
-    /// No cycle through this session.
+    /// No cycle passes through the session.
     None,
-    /// Cycles that reordering these queues resolves; each with its new order.
+    /// The cycles can be resolved by reordering queues. Lists each queue with its new order.
     Soft(Vec<(Tag, Vec<SessionId>)>),
-    /// A cycle that only an error breaks.
+    /// A cycle that only an error can break.
     Hard(Deadlock),
 }
 
@@ -42,15 +44,15 @@ struct SoftEdge {
 struct DeadlockSearch<'a> {
     store: &'a Store,
     start: SessionId,
-    /// Soft edges that are reversed in the configuration being tried.
+    /// The soft edges that are reversed in the current configuration.
     reversed: Vec<SoftEdge>,
-    /// The queue orders that follow from them.
+    /// The queue orders that these reversals imply.
     orders: Vec<(Tag, Vec<SessionId>)>,
-    /// The hard cycle found first.
+    /// The first hard cycle found.
     hard: Option<Vec<SessionId>>,
 }
 
-/// What one configuration shows.
+/// The result of testing one configuration.
 enum ConfigurationResult {
     Clean,
     Soft(Vec<SoftEdge>),
@@ -58,7 +60,8 @@ enum ConfigurationResult {
 }
 
 impl Store {
-    /// What the deadlock check of a session finds now. [`DeadlockCheck::None`] if it does not wait.
+    /// Runs the deadlock check for a session. Returns [`DeadlockCheck::None`] if the session is not
+    /// waiting.
     pub fn check_deadlock(&self, session: SessionId) -> DeadlockCheck {
         if !self.is_waiting(session) {
             return DeadlockCheck::None;
@@ -84,7 +87,7 @@ impl Store {
         }
     }
 
-    /// The deadlock that the check of a waiting session would report now, if any.
+    /// Returns the hard deadlock that the check of a waiting session would report now, if any.
     pub fn deadlock(&self, session: SessionId) -> Option<Deadlock> {
         match self.check_deadlock(session) {
             DeadlockCheck::Hard(deadlock) => Some(deadlock),
@@ -92,8 +95,8 @@ impl Store {
         }
     }
 
-    /// Reorders the queues as a check found that resolves soft cycles, and grants what can be
-    /// granted then.
+    /// Applies the queue orders that resolve a soft deadlock and grants the requests that become
+    /// grantable.
     pub fn reorder_queues(&mut self, orders: &[(Tag, Vec<SessionId>)]) {
         self.world.footprint.write(name::WAITS);
         for (tag, order) in orders {
@@ -113,7 +116,7 @@ impl Store {
 }
 
 impl DeadlockSearch<'_> {
-    /// Looks for a set of reversals without cycles; `true` if there is none.
+    /// Searches for a set of reversals that leaves no cycle. Returns `true` if no such set exists.
     fn recurse(&mut self) -> bool {
         let edges = match self.test_configuration() {
             ConfigurationResult::Hard => return true,
@@ -130,8 +133,8 @@ impl DeadlockSearch<'_> {
         true
     }
 
-    /// Tries the present set of reversals. Soft edges of the last cycle found are what can be
-    /// reversed next; a cycle without soft edges ends the search.
+    /// Tests the current set of reversals. The soft edges of the last cycle found are the next
+    /// candidates for reversal. A cycle without soft edges ends the search.
     fn test_configuration(&mut self) -> ConfigurationResult {
         let Some(orders) = self.expand_constraints() else {
             return ConfigurationResult::Hard;
@@ -165,7 +168,7 @@ impl DeadlockSearch<'_> {
         }
     }
 
-    /// Depth-first search for a cycle back to `start`.
+    /// Searches depth-first for a cycle back to `start`.
     fn find_cycle(&self, at: SessionId, start: SessionId, walk: &mut CycleSearch) -> bool {
         if walk.visited.contains(&at) {
             return at == start && !walk.visited.is_empty() && walk.depth > 0;
@@ -218,7 +221,7 @@ impl DeadlockSearch<'_> {
         found
     }
 
-    /// The waiters ahead of a session in the order that is being tried.
+    /// Returns the waiters ahead of a session in the queue order being tested.
     fn waiters_ahead(&self, queue: &LockQueue, session: SessionId) -> Vec<SessionId> {
         let tried = self.orders.iter().find(|(tag, _)| *tag == queue.tag);
         let order: Vec<SessionId> = match tried {
@@ -228,12 +231,12 @@ impl DeadlockSearch<'_> {
         order.into_iter().take_while(|s| *s != session).collect()
     }
 
-    /// The queue orders that follow from the reversals: for each queue concerned, the order that
-    /// differs least from the present one, taking from the back those that nobody left must follow.
-    /// `None` if the reversals contradict each other.
+    /// Computes the queue orders that the reversals imply. Each affected queue is sorted
+    /// topologically from the back, which keeps it as close as possible to its current order.
+    /// Returns `None` if the reversals contradict each other.
     fn expand_constraints(&self) -> Option<Vec<(Tag, Vec<SessionId>)>> {
         let mut orders: Vec<(Tag, Vec<SessionId>)> = Vec::new();
-        // The latest reversal first, so that queues are listed as they were found.
+        // Start with the latest reversal, so that queues are listed in discovery order.
         for edge in self.reversed.iter().rev() {
             if orders.iter().any(|(tag, _)| *tag == edge.tag) {
                 continue;
@@ -242,7 +245,7 @@ impl DeadlockSearch<'_> {
             let mut remaining: Vec<SessionId> = queue.waiters.iter().map(|w| w.session).collect();
             let mut order = Vec::new();
             while !remaining.is_empty() {
-                // The last waiter that need not precede anybody who is still left.
+                // Pick the last waiter that does not have to precede any remaining waiter.
                 let at = (0..remaining.len()).rev().find(|at| {
                     !self.reversed.iter().any(|e| {
                         e.tag == edge.tag
@@ -259,12 +262,12 @@ impl DeadlockSearch<'_> {
     }
 }
 
-/// One depth-first search.
+/// The state of one depth-first search.
 #[derive(Default)]
 struct CycleSearch {
     visited: Vec<SessionId>,
     depth: usize,
-    /// The cycle, backwards, without its last link.
+    /// The cycle in reverse order, without its last edge.
     path: Vec<SessionId>,
     soft: Vec<SoftEdge>,
 }

@@ -1,12 +1,12 @@
-//! The locks as `pg_locks` lists them.
+//! Lists locks in the form and order of `pg_locks`.
 //!
-//! A server lists first, session by session, what it keeps in the session itself (its *fast path*: weak
-//! locks of up to 16 relations, and the lock on its virtual transaction id), then everything in the
-//! common table, which has no order that means anything.
+//! The server first lists each session's *fast-path* locks: weak locks on up to 16 relations and
+//! the lock on its virtual transaction ID. It then lists the main lock table, whose order is
+//! arbitrary.
 //!
-//! Locks that nobody could tell apart from others in any way but by looking at the view are noted
-//! only if somebody does ([`Store::show_views`]): those of indexes, and which locks were moved to the
-//! common table.
+//! Details that are observable only through the view are tracked only if a program reads it (see
+//! [`Store::track_views`]). These are index locks and which locks were moved to the main lock
+//! table.
 
 use rowlock_model::schedule::SessionId;
 
@@ -15,17 +15,18 @@ use crate::storage::object::{Key, name};
 use crate::txn::two_phase::is_dummy_session;
 use crate::{Object, RelId, Store, Xid};
 
-/// How many relations a session can lock by its fast path.
+/// The number of relations that a session can lock through the fast path
+/// (`FP_LOCK_SLOTS_PER_BACKEND`).
 const FAST_PATH_SLOTS: usize = 16;
 
-/// The modes that the fast path takes.
+/// The modes that are eligible for the fast path.
 const FAST_PATH_MODES: [LockMode; 3] = [
     LockMode::AccessShare,
     LockMode::RowShare,
     LockMode::RowExclusive,
 ];
 
-/// Tables and indexes of the whole server that `pg_stat_activity` reads.
+/// The shared catalogs and indexes that `pg_stat_activity` reads.
 pub(crate) const SHARED_RELATIONS: [(&str, u32); 6] = [
     ("pg_database", 1_262),
     ("pg_authid", 1_260),
@@ -35,7 +36,7 @@ pub(crate) const SHARED_RELATIONS: [(&str, u32); 6] = [
     ("pg_authid_oid_index", 2_677),
 ];
 
-/// Whether a relation belongs to the whole server, not to the database.
+/// Returns whether a relation is shared by all databases.
 pub(crate) fn is_shared(relation: RelId) -> bool {
     SHARED_RELATIONS.iter().any(|(_, id)| *id == relation.0)
 }
@@ -43,21 +44,21 @@ pub(crate) fn is_shared(relation: RelId) -> bool {
 /// A row of `pg_locks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HeldLock {
-    /// On what.
+    /// The locked object.
     pub tag: Tag,
-    /// Whose it is.
+    /// The session that holds or awaits the lock.
     pub session: SessionId,
     /// The mode.
     pub mode: LockMode,
-    /// Held, or waited for.
+    /// Whether the lock is held rather than awaited.
     pub granted: bool,
-    /// Held by the fast path.
+    /// Whether the lock is held through the fast path.
     pub fast_path: bool,
 }
 
 impl Store {
-    /// Some program looks at the server's views: from now on the store keeps what only they show, and
-    /// it counts in the fingerprint. Not undone.
+    /// Declares that a program reads system views. From now on, the store tracks the state that
+    /// only these views expose and includes it in the fingerprint. Undo does not revert this.
     pub fn track_views(&mut self) {
         if !self.tracks_views {
             self.track_exact_ids();
@@ -65,31 +66,33 @@ impl Store {
         }
     }
 
-    /// 0: fingerprints know roles only; 1: transaction ids and places of rows count; 2: what the views
-    /// show counts as well.
+    /// Returns the fingerprint's level of detail. At 0, identifiers count only by their role. At 1,
+    /// transaction IDs and tuple locations count too. At 2, so does the state that system views
+    /// expose.
     pub(crate) fn fingerprint_detail(&self) -> u64 {
         u64::from(self.world.is_exact()) + u64::from(self.tracks_views)
     }
 
-    /// Whether anybody looks at the server's views.
+    /// Returns whether any program reads system views.
     #[inline]
     pub(crate) fn tracks_views(&self) -> bool {
         self.tracks_views
     }
 
-    /// A step begins that may change what the views show, if anybody looks at them.
+    /// Records in the footprint that the step may change the system views, if any program reads
+    /// them.
     pub(crate) fn record_view_write(&mut self) {
         if self.tracks_views {
             self.world.footprint.write(name::VIEWS);
         }
     }
 
-    /// A step reads a view, or what a view would show.
+    /// Records in the footprint that the step reads a system view or equivalent state.
     pub(crate) fn record_view_read(&mut self) {
         self.world.footprint.read(name::VIEWS);
     }
 
-    /// Lists a lock that is granted in any case, for the views.
+    /// Records a lock that is always granted, so that it appears in the system views.
     #[inline]
     pub(crate) fn record_lock_for_views(&mut self, session: SessionId, tag: Tag, mode: LockMode) {
         if self.tracks_views && !self.holds(session, tag, mode) {
@@ -97,8 +100,8 @@ impl Store {
         }
     }
 
-    /// Weak locks on a relation are in the common table from now on, because somebody has or wants a
-    /// strong one; they stay there.
+    /// Moves weak relation locks to the main lock table because a session holds or requests a
+    /// strong lock. They never move back.
     pub(super) fn leave_fast_path(&mut self, session: SessionId, tag: Tag, modes: LockModeSet) {
         if !self.tracks_views {
             return;
@@ -114,12 +117,12 @@ impl Store {
         }
     }
 
-    /// Every lock held and waited for, each once, as `pg_locks` lists them. SIREAD locks are in
-    /// [`read_locks`](Self::read_locks).
+    /// Returns every held and awaited lock once, as `pg_locks` lists them. SIREAD locks are
+    /// returned by [`read_locks`](Self::read_locks).
     pub fn locks(&self) -> Vec<HeldLock> {
         let mut fast = Vec::new();
         let mut main_table = Vec::new();
-        // A session that connects later has an earlier place.
+        // Sessions that connected later are listed first.
         let mut sessions: Vec<SessionId> = self.sessions().collect();
         sessions.reverse();
         for session in sessions {
@@ -145,7 +148,7 @@ impl Store {
             granted: true,
             fast_path: fast,
         };
-        // The places of the fast path are filled from the last to the first.
+        // Fast-path slots are filled from last to first.
         let mut slots: Vec<(RelId, Vec<LockMode>)> = Vec::new();
         for (tag, mode) in self.expanded_locks(session) {
             let fast_slot = match tag {
@@ -185,7 +188,7 @@ impl Store {
         }
     }
 
-    /// The locks that a session holds, with those of indexes one by one.
+    /// Returns the locks that a session holds, with one entry per index lock.
     fn expanded_locks(&self, session: SessionId) -> Vec<(Tag, LockMode)> {
         let xact = self.xact(session);
         let mut all = Vec::new();
@@ -199,7 +202,7 @@ impl Store {
                     tag => all.push((*tag, *mode)),
                 }
             }
-            // The id of a released savepoint is locked no longer.
+            // A released subtransaction does not keep the lock on its ID.
             if level.has_own_xid {
                 let own = level.xids.first();
                 all.extend(own.map(|xid| (Tag::Transaction(*xid), LockMode::Exclusive)));
@@ -208,7 +211,7 @@ impl Store {
         if !is_dummy_session(session)
             && let Some(flight) = &self.session(session).pending
         {
-            // An INSERT locks indexes for itself only.
+            // An INSERT holds its index locks only until the statement ends.
             for table in &flight.insert_targets {
                 let indexes = self.indexes_of(*table).into_iter();
                 all.extend(indexes.map(|index| (Tag::Relation(index), LockMode::RowExclusive)));
@@ -218,13 +221,13 @@ impl Store {
         all
     }
 
-    /// What a session waits for, as a row of `pg_locks`.
+    /// Returns the lock that a session is waiting for, as a row of `pg_locks`.
     pub(crate) fn awaited_lock(&self, session: SessionId) -> Option<HeldLock> {
         let WaitRecord {
             tag, mode, granted, ..
         } = self.xact(session).wait?;
         let tag = match tag {
-            // Who waited for a savepoint that was released waits for its parent.
+            // A session that waited for a released subtransaction now waits for its parent.
             Tag::Transaction(xid) => Tag::Transaction(self.locked_xid(xid)),
             tag => tag,
         };
@@ -237,7 +240,8 @@ impl Store {
         })
     }
 
-    /// The transaction id under which a transaction, or the parent of a released savepoint, is locked.
+    /// Returns the ID under which `xid` is currently locked: its own, or its parent's if the
+    /// subtransaction was released.
     fn locked_xid(&self, xid: Xid) -> Xid {
         let owner = self.xid_owner(xid);
         let level = owner.and_then(|o| self.xact(o.session).levels.get(usize::from(o.level)));
@@ -247,7 +251,7 @@ impl Store {
         }
     }
 
-    /// The indexes of a table that everybody knows, in the order in which they are locked.
+    /// Returns the committed indexes of a table in locking order.
     fn indexes_of(&self, table: RelId) -> Vec<RelId> {
         let slot = self.world.find(Key::Heap(table));
         let Some(Object::Heap(heap)) = slot.map(|slot| self.world.read(slot)) else {

@@ -1,10 +1,10 @@
-//! Heavyweight locks: what is locked, in which modes, and who holds and waits.
+//! Heavyweight locks: lock tags, modes, holders and wait queues.
 //!
-//! A lock that somebody holds in a strong mode, or that somebody waits for, is a [`LockQueue`]
-//! object. The weak modes of relations (AccessShare, RowShare, RowExclusive) do not conflict with
-//! each other; while nobody has or wants a stronger one they are only listed in their transaction,
-//! so that the statements of different sessions do not touch a common object. The holder of a
-//! transaction id is its transaction, so that queue exists only while somebody waits.
+//! A lock that is held in a strong mode or has waiters is a [`LockQueue`] object. The weak relation
+//! modes (`AccessShare`, `RowShare`, `RowExclusive`) do not conflict with each other. As long as no
+//! session holds or requests a stronger mode, they are recorded only in the holding transaction, so
+//! that statements of different sessions do not touch a shared object. A transaction ID lock is
+//! implicitly held by its transaction, so its queue exists only while it has waiters.
 
 mod acquire;
 mod deadlock;
@@ -28,34 +28,34 @@ use crate::{Key, Object, RelId, Store, VersionId, Xid};
 use rowlock_engine::world::{Digest, World};
 pub use rowlock_sql_postgres::parse::control::TableLockMode as LockMode;
 
-/// A set of modes, one bit each.
+/// A bit set of lock modes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LockModeSet(pub u16);
 
 impl LockModeSet {
-    /// Adds a mode.
+    /// Returns the set with `mode` added.
     #[must_use]
     pub fn with(self, mode: LockMode) -> LockModeSet {
         LockModeSet(self.0 | 1 << mode as u16)
     }
 
-    /// Whether a mode is in it.
+    /// Returns whether the set contains `mode`.
     pub fn contains(self, mode: LockMode) -> bool {
         self.0 & 1 << mode as u16 != 0
     }
 
-    /// Whether any mode is in both.
+    /// Returns whether the two sets have a mode in common.
     pub fn intersects(self, other: LockModeSet) -> bool {
         self.0 & other.0 != 0
     }
 
-    /// Whether no mode is in it.
+    /// Returns whether the set is empty.
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
 }
 
-/// The modes that conflict with `mode` (manual, table 13.2).
+/// Returns the modes that conflict with `mode` (PostgreSQL manual, table 13.2).
 pub fn conflicts(mode: LockMode) -> LockModeSet {
     use LockMode as M;
     let all = [
@@ -88,7 +88,7 @@ pub fn conflicts(mode: LockMode) -> LockModeSet {
         .fold(LockModeSet::default(), |set, mode| set.with(*mode))
 }
 
-/// The name of a mode as `pg_locks` and error details spell it.
+/// Returns the name of a mode as shown in `pg_locks` and error details.
 pub fn mode_name(mode: LockMode) -> &'static str {
     match mode {
         LockMode::AccessShare => "AccessShareLock",
@@ -102,7 +102,7 @@ pub fn mode_name(mode: LockMode) -> &'static str {
     }
 }
 
-/// An advisory key: one of two separate spaces.
+/// An advisory lock key. The two forms are separate key spaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum AdvisoryKey {
     /// One `bigint`.
@@ -111,26 +111,28 @@ pub enum AdvisoryKey {
     Pair(i32, i32),
 }
 
-/// What a heavyweight lock is on.
+/// Identifies the object of a heavyweight lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Tag {
     /// A table, index, view or sequence.
     Relation(RelId),
-    /// All indexes of a table, in the mode in which a statement locked it. Never waited for: what
-    /// could conflict there is kept out by the table's lock. For `pg_locks` only.
+    /// All indexes of a table, in the mode in which a statement locked the table. Used only for
+    /// `pg_locks`. It never blocks, because the table lock excludes any conflict.
     Indexes(RelId),
-    /// A row version: the queue of those that want to lock a row which somebody holds.
+    /// A tuple lock, which queues the sessions that wait to lock a row held by another transaction.
     Tuple(RelId, VersionId),
-    /// The end of a transaction or savepoint.
+    /// The ID of a transaction or subtransaction, used to wait for its end.
     Transaction(Xid),
-    /// The end of a transaction, with or without a transaction id.
+    /// A virtual transaction ID, used to wait for the end of a transaction that may have no
+    /// transaction ID.
     Virtual(SessionId),
-    /// An application's own lock.
+    /// An advisory lock.
     Advisory(AdvisoryKey),
 }
 
 impl Tag {
-    /// Adds the tag to a digest: versions by rank, transaction ids by whose they are.
+    /// Adds the tag to a digest. Versions are identified by rank and transaction IDs by their
+    /// owner.
     pub(super) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         std::mem::discriminant(self).hash(digest);
         match self {
@@ -145,8 +147,8 @@ impl Tag {
         }
     }
 
-    /// Whether a lock of this mode is one of those that are listed in their transaction only, as
-    /// long as nobody has or wants a stronger one.
+    /// Returns whether this is a weak lock, which is recorded only in its transaction as long as no
+    /// session holds or requests a stronger mode.
     fn is_weak(self, mode: LockMode) -> bool {
         matches!(self, Tag::Relation(_)) && mode < LockMode::ShareUpdateExclusive
     }
@@ -156,7 +158,7 @@ impl Tag {
     }
 }
 
-/// How long a lock is held.
+/// The lifetime of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum LockScope {
     /// Until the transaction ends or its savepoint is rolled back.
@@ -165,30 +167,30 @@ pub enum LockScope {
     Session,
 }
 
-/// What to do when a lock is not to be had at once.
+/// The action to take when a lock is not immediately available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum WaitPolicy {
-    /// Wait.
+    /// Wait for the lock.
     Block,
-    /// Go on without it (`SKIP LOCKED`, the `try` functions).
+    /// Continue without the lock (`SKIP LOCKED` and the `try` functions).
     Skip,
-    /// Give up (`NOWAIT`); the caller words the error.
+    /// Fail (`NOWAIT`). The caller constructs the error.
     Error,
 }
 
-/// What a session waits for, kept in its transaction.
+/// The lock request that a session is waiting for, stored in its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitRecord {
-    /// The lock.
+    /// The requested lock.
     pub tag: Tag,
-    /// The mode.
+    /// The requested mode.
     pub mode: LockMode,
-    /// Who shall own it once granted.
+    /// The scope of the lock once it is granted.
     pub scope: LockScope,
-    /// Granted; the statement was not run again yet.
+    /// Whether the lock has been granted but the statement has not yet resumed.
     pub granted: bool,
-    /// Waits are numbered by their beginning.
+    /// The sequence number of the wait, assigned when it starts.
     pub number: u64,
-    /// Versions that the waiting primitive will look at again: they must not be removed.
+    /// The versions that the waiting primitive will revisit, which must not be removed.
     pub versions: [Option<VersionId>; 2],
 }

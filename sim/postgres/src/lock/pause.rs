@@ -1,26 +1,26 @@
-//! Row granularity: a statement gives way before it locks a row.
+//! Preemption points for row granularity: a statement yields before it locks a row.
 //!
-//! A server takes the row locks of one statement one after the other, and others run between them.
-//! In row granularity the statement stops there, as if it waited, and goes on when it is told to. It
-//! does so before each lock on a row that its snapshot sees and its transaction does not hold yet:
-//! before the rows of `SELECT .. FOR ..`, UPDATE and DELETE, and before the rows that foreign keys
-//! look up. What follows from a lock (waiting for it, locking the newest version instead,
-//! `ON CONFLICT`) is not divided further.
+//! A server acquires a statement's row locks one at a time, and other sessions can run in between.
+//! At row granularity, the statement suspends at each of these points as if it were waiting, and
+//! resumes when it is scheduled again. It pauses before locking any row that is visible to its
+//! snapshot and not yet locked by its transaction. This covers the rows of `SELECT .. FOR ..`,
+//! `UPDATE` and `DELETE`, and the rows that foreign key checks look up. The consequences of a lock
+//! request (waiting, locking the newest version instead, `ON CONFLICT`) are not split further.
 
 use rowlock_model::schedule::SessionId;
 
 use crate::{Snapshot, StatementJournal, Stop, Store, Suspended, VersionId};
 
 impl Store {
-    /// Whether statements pause before row locks.
+    /// Sets whether statements pause before row locks.
     pub(crate) fn set_pauses(&mut self, pauses: bool) {
         self.pauses = pauses;
     }
 
-    /// Stops the statement before it locks a row for the first time, if statements pause at all.
+    /// Pauses the statement before it first locks a row, if pausing is enabled.
     ///
     /// # Errors
-    /// [`Stop::Wait`]: it pauses. The next run goes on from here.
+    /// Returns [`Stop::Wait`] if the statement pauses. The rerun continues from this point.
     pub(crate) fn pause_before(
         &self,
         run: &mut StatementJournal,
@@ -41,7 +41,7 @@ impl Store {
         holders.into_iter().any(|h| h.owner.session == session)
     }
 
-    /// A row, for a person: `job (0,2)`.
+    /// Returns a human-readable name for a row, such as `job (0,2)`.
     pub(crate) fn row_name(&self, version: VersionId) -> String {
         let (page, item) = self.ctid(version);
         let (schema, _) = self.catalog_unrecorded().view(None);

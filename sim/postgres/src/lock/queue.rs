@@ -1,4 +1,4 @@
-//! One lock's holders and queue.
+//! The holders and wait queue of a single heavyweight lock.
 
 use std::hash::Hash;
 
@@ -8,34 +8,35 @@ use super::{LockMode, LockModeSet, Tag, conflicts};
 use crate::Object;
 use rowlock_engine::world::{Digest, World};
 
-/// A request that sleeps.
+/// A waiting lock request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter {
-    /// Whose it is.
+    /// The waiting session.
     pub session: SessionId,
-    /// The mode asked for.
+    /// The requested mode.
     pub mode: LockMode,
 }
 
-/// A heavyweight lock that somebody holds or waits for.
+/// A heavyweight lock that has holders or waiters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockQueue {
-    /// On what.
+    /// The locked object.
     pub tag: Tag,
-    /// Who holds it, by session, each once with all modes.
+    /// The holders, sorted by session. Each appears once with all of its modes.
     pub holders: Vec<(SessionId, LockModeSet)>,
-    /// Who waits, first in line first.
+    /// The waiters in queue order.
     pub waiters: Vec<Waiter>,
 }
 
-/// Where a request that conflicts goes.
+/// The placement of a conflicting request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueuePlacement {
-    /// Nowhere: it goes before waiters and conflicts with nothing there, so it is granted.
+    /// The request jumps ahead of the waiters and conflicts with nothing there, so it is granted.
     Granted,
-    /// Into the queue, at this position.
+    /// The request is queued at this position.
     At(usize),
-    /// A waiter that it must precede holds something that it wants: a deadlock of two.
+    /// A waiter that the request must precede holds a conflicting mode, which is a two-party
+    /// deadlock.
     Deadlock(Waiter),
 }
 
@@ -50,7 +51,8 @@ impl LockQueue {
 
     pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         self.tag.digest(world, digest);
-        // Summed up: holders are kept by session, and that order does not count.
+        // Use a sum, because holders are sorted by session and that order must not affect the
+        // digest.
         let one = |holder: &(SessionId, LockModeSet)| {
             let mut digest = Digest::new(101);
             holder.hash(&mut digest);
@@ -60,13 +62,13 @@ impl LockQueue {
         self.waiters.hash(digest);
     }
 
-    /// What a session holds.
+    /// Returns the modes that a session holds.
     pub fn held_by(&self, session: SessionId) -> LockModeSet {
         let found = self.holders.iter().find(|(holder, _)| *holder == session);
         found.map_or(LockModeSet::default(), |(_, modes)| *modes)
     }
 
-    /// Whether another session holds a mode that conflicts.
+    /// Returns whether another session holds a conflicting mode.
     pub(super) fn conflicts_with_holders(&self, session: SessionId, mode: LockMode) -> bool {
         let conflicting = conflicts(mode);
         self.holders
@@ -74,7 +76,7 @@ impl LockQueue {
             .any(|(holder, modes)| *holder != session && conflicting.intersects(*modes))
     }
 
-    /// Whether any waiter asks for a mode that conflicts.
+    /// Returns whether any waiter requests a conflicting mode.
     pub(super) fn conflicts_with_waiters(&self, mode: LockMode) -> bool {
         let conflicting = conflicts(mode);
         self.waiters
@@ -82,7 +84,7 @@ impl LockQueue {
             .any(|waiter| conflicting.contains(waiter.mode))
     }
 
-    /// Adds a mode to what a session holds.
+    /// Adds a mode to those that a session holds.
     pub(super) fn hold(&mut self, session: SessionId, mode: LockMode) {
         match self.holders.binary_search_by_key(&session, |(s, _)| *s) {
             Ok(at) => self.holders[at].1 = self.holders[at].1.with(mode),
@@ -92,7 +94,7 @@ impl LockQueue {
         }
     }
 
-    /// Sets what a session holds.
+    /// Replaces the modes that a session holds.
     pub(crate) fn set_held(&mut self, session: SessionId, modes: LockModeSet) {
         match self.holders.binary_search_by_key(&session, |(s, _)| *s) {
             Ok(at) if modes.is_empty() => {
@@ -104,8 +106,9 @@ impl LockQueue {
         }
     }
 
-    /// Finds the place of a request that conflicts: at the end, unless somebody in the queue waits
-    /// for what the session holds already; then before the first of these.
+    /// Finds the queue position of a conflicting request. It goes at the end, unless some waiters
+    /// conflict with modes that the session already holds. In that case it goes before the first of
+    /// them.
     pub(super) fn find_placement(&self, session: SessionId, mode: LockMode) -> QueuePlacement {
         let held = self.held_by(session);
         let conflicting = conflicts(mode);
@@ -128,8 +131,8 @@ impl LockQueue {
         QueuePlacement::At(self.waiters.len())
     }
 
-    /// Takes those out of the queue that can be granted now: whoever conflicts neither with holders
-    /// nor with a waiter before it that has to go on sleeping.
+    /// Removes and returns the waiters that can be granted now: those that conflict neither with a
+    /// holder nor with an earlier waiter that remains blocked.
     pub(super) fn wake(&mut self) -> Vec<Waiter> {
         let mut granted = Vec::new();
         let mut ahead = LockModeSet::default();
@@ -152,8 +155,8 @@ impl LockQueue {
         granted
     }
 
-    /// The sessions that a waiter waits for: holders of a conflicting mode, and waiters ahead of it
-    /// that ask for one.
+    /// Returns the sessions that block a waiter: holders of a conflicting mode, and earlier waiters
+    /// that request one.
     pub fn blockers(&self, session: SessionId) -> Vec<SessionId> {
         let Some(at) = self.waiters.iter().position(|w| w.session == session) else {
             return Vec::new();
@@ -174,7 +177,8 @@ impl LockQueue {
         all
     }
 
-    /// Whether the object can go: nobody waits, and what is held is listed elsewhere.
+    /// Returns whether the queue can be removed because it has no waiters and all held modes are
+    /// recorded elsewhere.
     pub(super) fn is_idle(&self) -> bool {
         let weak = LockModeSet(0b111);
         self.waiters.is_empty()

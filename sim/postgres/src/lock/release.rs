@@ -1,4 +1,4 @@
-//! Giving heavyweight locks back.
+//! Releases heavyweight locks and wakes their waiters.
 
 use rowlock_model::schedule::SessionId;
 
@@ -7,7 +7,7 @@ use crate::storage::object::name;
 use crate::{Store, Xid};
 
 impl Store {
-    /// Releases a session-level advisory lock once; `false` if it is not held.
+    /// Releases one hold of a session-level advisory lock. Returns `false` if the lock is not held.
     pub fn unlock(&mut self, session: SessionId, tag: Tag, mode: LockMode) -> bool {
         let locks = &mut self.xact_mut(session).session_locks;
         let Some(at) = locks.iter().rposition(|lock| *lock == (tag, mode)) else {
@@ -26,7 +26,7 @@ impl Store {
         }
     }
 
-    /// Releases one lock of the transaction before its end.
+    /// Releases a transaction-level lock before the transaction ends.
     pub(crate) fn release_early(&mut self, session: SessionId, tag: Tag, mode: LockMode) {
         for level in self.xact_mut(session).levels.iter_mut().rev() {
             if let Some(at) = level.locks.iter().rposition(|lock| *lock == (tag, mode)) {
@@ -37,8 +37,8 @@ impl Store {
         self.on_lock_released(session, tag);
     }
 
-    /// After the list of a session's locks has lost one on `tag`: brings the queue up to date, and
-    /// grants what can be granted.
+    /// Updates the queue of `tag` after a lock was removed from the session's list, and grants the
+    /// requests that become grantable.
     pub(crate) fn on_lock_released(&mut self, session: SessionId, tag: Tag) {
         let Some(slot) = self.world.find(tag.key()) else {
             if self.world.footprint.is_on() {
@@ -57,7 +57,7 @@ impl Store {
         self.wake(tag);
     }
 
-    /// A transaction id has ended: everybody who waits for it goes on.
+    /// Wakes all sessions that wait for a transaction ID that has ended.
     pub(crate) fn xid_ended(&mut self, xid: Xid) {
         let tag = Tag::Transaction(xid);
         self.record_id_change();
@@ -70,7 +70,8 @@ impl Store {
         }
     }
 
-    /// A session's transaction has ended: who waits for that goes on.
+    /// Wakes all sessions that wait for the virtual transaction ID of a session whose transaction
+    /// has ended.
     pub(crate) fn transaction_ended(&mut self, session: SessionId) {
         let tag = Tag::Virtual(session);
         if let Some(slot) = self.world.find(tag.key()) {
@@ -82,7 +83,7 @@ impl Store {
         }
     }
 
-    /// Grants what can be granted in a queue.
+    /// Grants all grantable requests in a queue.
     pub(super) fn wake(&mut self, tag: Tag) {
         let Some(slot) = self.world.find(tag.key()) else {
             return;
@@ -96,9 +97,9 @@ impl Store {
         self.drop_idle_queue(slot);
     }
 
-    /// Takes the session's request back, as an error in its wait does (deadlock, timeout, cancel);
-    /// waiters behind it may be granted. The statement must not be run again. Does nothing if the
-    /// session does not wait. A lock that was granted already stays, and goes with its owner.
+    /// Withdraws the session's lock request after a deadlock, timeout or cancellation, which may
+    /// unblock later waiters. The statement must not be rerun. Does nothing if the session is not
+    /// waiting. A lock that was already granted is kept until its owner releases it.
     pub fn cancel_wait(&mut self, session: SessionId) {
         let Some(wait) = self.take_wait(session) else {
             return;
@@ -119,7 +120,7 @@ impl Store {
         }
     }
 
-    /// The modes in which a session's lists have a lock.
+    /// Returns the modes in which the session's lock lists contain `tag`.
     pub(crate) fn held_modes(&self, session: SessionId, tag: Tag) -> LockModeSet {
         let xact = self.xact(session);
         let levels = xact.levels.iter().flat_map(|level| &level.locks);

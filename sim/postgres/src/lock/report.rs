@@ -1,4 +1,4 @@
-//! Waits, for functions and reports.
+//! Queries about lock waits, used by SQL functions and reports.
 
 use rowlock_model::schedule::SessionId;
 
@@ -8,8 +8,8 @@ use crate::{Object, RelId, Store};
 use rowlock_engine::database::Wait;
 
 impl Store {
-    /// Who waits for whom, ascending by session; prepared transactions are nobody. `relation` gives
-    /// the names of relations.
+    /// Returns all waits with their blockers, ordered by session. Prepared transactions are omitted
+    /// from the blockers. `relation` supplies relation names.
     pub fn waits(&self, relation: impl Fn(RelId) -> String) -> Vec<Wait> {
         let waits = self.sessions().filter_map(|session| {
             let wait = self.xact(session).wait?;
@@ -25,8 +25,8 @@ impl Store {
         waits.collect()
     }
 
-    /// Who blocks a waiting session, as `pg_blocking_pids` gives them, ascending; at the end those who
-    /// stand for prepared transactions.
+    /// Returns the blockers of a waiting session in ascending order, like `pg_blocking_pids`. The
+    /// dummy sessions of prepared transactions come last.
     pub fn blockers(&self, session: SessionId) -> Vec<SessionId> {
         match self.xact(session).wait {
             Some(WaitRecord {
@@ -41,22 +41,24 @@ impl Store {
         }
     }
 
-    /// Whether the session waits, and was not granted yet.
+    /// Returns whether the session is waiting for a lock that has not been granted.
     pub fn is_waiting(&self, session: SessionId) -> bool {
         self.xact(session).wait.is_some_and(|wait| !wait.granted)
     }
 
-    /// Whether the session was granted what it waited for, and its statement can be run again.
+    /// Returns whether the session's awaited lock has been granted, so that its statement can
+    /// resume.
     pub fn is_granted(&self, session: SessionId) -> bool {
         self.xact(session).wait.is_some_and(|wait| wait.granted)
     }
 
-    /// What the session waits for, or was granted and has not used yet.
+    /// Returns the session's wait record, including a granted one whose statement has not yet
+    /// resumed.
     pub fn wait(&self, session: SessionId) -> Option<WaitRecord> {
         self.xact(session).wait
     }
 
-    /// A person's name for what a lock is on, with relation names from `relation`.
+    /// Returns a human-readable name for a lock's object. `relation` supplies relation names.
     pub fn describe(&self, tag: Tag, relation: impl Fn(RelId) -> String) -> String {
         match tag {
             Tag::Relation(rel) => format!("relation {}", relation(rel)),
@@ -76,12 +78,13 @@ impl Store {
         }
     }
 
-    /// All sessions that were ever opened, ascending, then those who stand for prepared transactions.
+    /// Returns all sessions ever opened in ascending order, followed by the dummy sessions of
+    /// prepared transactions.
     pub fn sessions(&self) -> impl Iterator<Item = SessionId> + use<> {
         self.server().all_sessions()
     }
 
-    /// Every lock queue, in no canonical order; for reports.
+    /// Returns all lock queues in a non-canonical order, for reports.
     pub fn queues(&self) -> impl Iterator<Item = &super::LockQueue> {
         self.world.objects().filter_map(|(_, object)| match object {
             Object::Lock(queue) => Some(queue),

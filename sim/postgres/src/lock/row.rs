@@ -1,12 +1,13 @@
-//! Row locks: strengths, and how one is taken.
+//! Row-level locks: their strengths and how they are acquired.
 //!
-//! A row lock is a [`Holder`] in the version. Who has to wait does so in two stages: first for the
-//! heavyweight lock on the version, which makes a queue of those who want it, and then, at the head
-//! of that queue, for the end of each transaction that holds a conflicting lock. The queue is left
-//! before a newer version is locked, so waiters do not keep their order over an update.
+//! A row lock is a [`Holder`] stored in the tuple version. A blocked session waits in two stages.
+//! It first acquires the heavyweight tuple lock, which queues the sessions that want the row. At
+//! the head of that queue, it then waits for the end of each transaction that holds a conflicting
+//! lock. The tuple lock is released before a newer version is locked, so waiters do not keep their
+//! order across an update.
 //!
-//! [`Store::lock_row`] is a machine with few states ([`Stage`]); each wait leaves the machine in the
-//! journal, and the next run goes on from there.
+//! [`Store::lock_row`] is a small state machine ([`LockStage`]). Each wait saves its state in the
+//! journal, and the rerun continues from there.
 
 use std::hash::Hash;
 
@@ -22,21 +23,21 @@ use crate::{
 };
 use rowlock_engine::world::{Digest, World};
 
-/// The four strengths, weakest first.
+/// The four row lock strengths, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum RowLock {
     /// `FOR KEY SHARE`.
     KeyShare,
     /// `FOR SHARE`.
     Share,
-    /// `FOR NO KEY UPDATE`; also an update that changes no key.
+    /// `FOR NO KEY UPDATE`. Also taken by an update that changes no key column.
     NoKeyUpdate,
-    /// `FOR UPDATE`; also a delete, and an update that changes a key.
+    /// `FOR UPDATE`. Also taken by a delete and by an update that changes a key column.
     Update,
 }
 
 impl RowLock {
-    /// Whether two transactions cannot both hold these.
+    /// Returns whether the two strengths conflict when held by different transactions.
     pub fn conflicts(self, other: RowLock) -> bool {
         let (weak, strong) = (self.min(other), self.max(other));
         match strong {
@@ -46,7 +47,7 @@ impl RowLock {
         }
     }
 
-    /// The mode of the heavyweight lock on the version that queues for this strength.
+    /// Returns the mode of the heavyweight tuple lock that is used to queue for this strength.
     pub fn queue_mode(self) -> LockMode {
         match self {
             RowLock::KeyShare => LockMode::AccessShare,
@@ -57,19 +58,20 @@ impl RowLock {
     }
 }
 
-/// Which versions beside the one asked for a lock request deals with.
+/// Controls how a row lock request follows the update chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Follow {
-    /// If a committed transaction updated the version, lock the newest one instead (READ COMMITTED).
-    /// Otherwise the update is reported.
+    /// If a committed transaction updated the version, lock the newest version instead (READ
+    /// COMMITTED). If unset, the update is reported to the caller.
     pub to_newest: bool,
-    /// Lock newer versions along with the old one (`SELECT .. FOR ..`, foreign-key checks; not the
-    /// re-locking after a write conflict, triggers or `ON CONFLICT`).
+    /// Also lock the newer versions of the row. Set for `SELECT .. FOR ..` and foreign key checks,
+    /// but not for relocking after a write conflict, for triggers or for `ON CONFLICT`.
     pub lock_newer_versions: bool,
 }
 
 impl Follow {
-    /// For `SELECT .. FOR ..` and foreign-key checks; `read_committed` as the isolation level is.
+    /// Returns the options for `SELECT .. FOR ..` and foreign key checks. `read_committed` reflects
+    /// the isolation level.
     pub fn select(read_committed: bool) -> Follow {
         Follow {
             to_newest: read_committed,
@@ -77,37 +79,40 @@ impl Follow {
         }
     }
 
-    /// For locking the newest version after [`WriteOutcome::Updated`](crate::WriteOutcome::Updated).
+    /// The options for locking the newest version after
+    /// [`WriteOutcome::Updated`](super::WriteOutcome::Updated).
     pub const RECHECK: Follow = Follow {
         to_newest: true,
         lock_newer_versions: false,
     };
 
-    /// For the version given and nothing else (`ON CONFLICT DO UPDATE`).
+    /// The options for locking only the given version (`ON CONFLICT DO UPDATE`).
     pub const NONE: Follow = Follow {
         to_newest: false,
         lock_newer_versions: false,
     };
 }
 
-/// What came of asking for a row lock.
+/// The result of a row lock request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockOutcome {
-    /// The version that was asked for is locked.
+    /// The requested version is locked.
     Locked,
-    /// It had been updated; the newest version is locked. Re-check the quals on it.
+    /// The row was updated, and its newest version is locked. The caller must recheck the predicate
+    /// against it.
     LockedNewer(VersionId),
-    /// Updated by a transaction that committed, and following was not asked for: 40001 in
-    /// REPEATABLE READ.
+    /// A committed transaction updated the row, and the request does not follow updates. This
+    /// becomes 40001 at REPEATABLE READ.
     Updated,
-    /// Deleted by a transaction that committed (the row, or its newest version).
+    /// A committed transaction deleted the row or its newest version.
     Deleted,
-    /// Changed by the own transaction, in its command of this number: the same command as the
-    /// caller's is a silent skip, a later one an error.
+    /// The current transaction modified the row in the given command. The caller skips the row if
+    /// that is its own command, and fails if it is a later one.
     SelfModified(u32),
-    /// Not visible to the own command: made by a later one.
+    /// The version is invisible to the current command because a later command created it.
     Invisible,
-    /// It would have to wait, and must not: skip the row, or 55P03 for `NOWAIT`.
+    /// The request would block, but the policy forbids waiting. The caller skips the row, or raises
+    /// 55P03 for `NOWAIT`.
     WouldBlock,
 }
 
@@ -122,53 +127,55 @@ impl LockOutcome {
     }
 }
 
-/// What the newest state of a version means for a command that wants to lock or change it.
+/// The status of a version for a command that wants to lock or modify it, as in the server's
+/// `HeapTupleSatisfiesUpdate`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TupleStatus {
-    /// Free.
+    /// Neither locked nor modified.
     Free,
-    /// Made by a later command of the own transaction, or ended by an earlier one.
+    /// Created by a later command of the current transaction, or updated or deleted by an earlier
+    /// one.
     Invisible,
-    /// Ended by the same or a later command of the own transaction.
+    /// Updated or deleted by the same or a later command of the current transaction.
     SelfModified(u32),
-    /// Held by transactions in progress, perhaps the own.
+    /// Locked or being modified by transactions in progress, possibly including the current one.
     Held,
-    /// Updated by a transaction that committed.
+    /// Updated by a committed transaction.
     Updated,
-    /// Deleted by a transaction that committed.
+    /// Deleted by a committed transaction.
     Deleted,
 }
 
-/// Where [`Store::lock_row`] stands.
+/// The next action of the [`Store::lock_row`] state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum LockStage {
-    /// Look at the version.
+    /// Examine the version.
     Examine,
-    /// Wait for those who hold the version, one after the other.
+    /// Wait for each of these conflicting holders in turn.
     WaitForHolders(SmallVec<[Xid; 2]>),
-    /// Lock this newer version along.
+    /// Also lock this newer version.
     LockNewer(VersionId),
-    /// Fetch this version, the next in the chain.
+    /// Fetch this version, the next one in the update chain.
     Fetch(VersionId),
 }
 
-/// The position of [`Store::lock_row`].
+/// The saved state of [`Store::lock_row`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowLockState {
     stage: LockStage,
-    /// The version to be locked.
+    /// The version to lock.
     at: VersionId,
-    /// It is not the one that was asked for.
+    /// Whether the update chain was followed past the requested version.
     traversed: bool,
-    /// The first look at this version is over.
+    /// Whether this version has been examined before.
     examined: bool,
-    /// The queue of this version is held.
+    /// Whether the tuple lock on this version is held.
     queued: bool,
-    /// Do not queue: a lock on the row is held already.
+    /// Whether to skip the tuple lock because the transaction already holds a lock on the row.
     skip_queue: bool,
-    /// Once the holders are gone, lock the newer version along, if there is one then.
+    /// Whether to also lock the newer version, if one exists once the holders have ended.
     newer: bool,
-    /// Newer versions are locked.
+    /// Whether the newer versions have been locked.
     newer_done: bool,
 }
 
@@ -205,7 +212,7 @@ impl RowLockState {
     }
 }
 
-/// What one call asks for.
+/// The arguments of one row lock request.
 struct RowLockRequest {
     session: SessionId,
     cid: u32,
@@ -214,24 +221,25 @@ struct RowLockRequest {
     follow: Follow,
 }
 
-/// What one step of the machine leads to.
+/// The result of one transition of the state machine.
 enum Transition {
     Continue,
     Wait,
     Done(LockOutcome),
     Deadlock,
-    /// The row is in another partition.
+    /// The row was moved to another partition.
     Moved,
 }
 
 impl Store {
-    /// Locks a version for the transaction of the run's session, waiting as `policy` says.
+    /// Locks a version for the transaction of the journal's session, waiting according to `policy`.
     ///
     /// # Errors
-    /// [`Stop::Wait`] if it waits; 40P01 if its queue shows a deadlock at once.
+    /// Returns [`Stop::Wait`] if the session must block, or 40P01 if the tuple lock queue already
+    /// shows a deadlock.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn lock_row(
         &mut self,
         run: &mut StatementJournal,
@@ -243,7 +251,7 @@ impl Store {
     ) -> Result<LockOutcome, Stop> {
         if let Some(entry) = run.replay() {
             let Entry::Lock(outcome) = entry else {
-                panic!("the journal has {entry:?} where a row lock is asked for")
+                panic!("expected a row lock in the journal, found {entry:?}")
             };
             return Ok(outcome);
         }
@@ -260,13 +268,13 @@ impl Store {
                 if let LockStage::LockNewer(newer) = state.stage
                     && !wait.versions.contains(&Some(newer))
                 {
-                    // Its maker was rolled back.
+                    // The transaction that created the newer version rolled back.
                     state.newer_done = true;
                     state.stage = LockStage::Examine;
                 }
                 state
             }
-            Some(other) => panic!("{other:?} is suspended where a row lock is asked for"),
+            Some(other) => panic!("expected a suspended row lock, found {other:?}"),
         };
         let req = RowLockRequest {
             session: run.session,
@@ -317,7 +325,7 @@ impl Store {
         }
     }
 
-    /// Looks at the version that is to be locked, and locks it if nobody is in the way.
+    /// Examines the target version and locks it if nothing conflicts.
     fn examine_version(&mut self, state: &mut RowLockState, req: &RowLockRequest) -> Transition {
         let session = req.session;
         self.read_row_lock(state.at);
@@ -345,7 +353,8 @@ impl Store {
         let waits_for = self.conflicting_xids(state.at, session, req.strength);
         let must_wait = !waits_for.is_empty();
         if !must_wait && !ended.is_some_and(|ended| ended.conflicts(req.strength)) {
-            // Only a KEY SHARE lock passes by an update, that of no key.
+            // Only a KEY SHARE lock is compatible with an update, and only with one that changes no
+            // key.
             let is_updated = ended.is_some() || version.pending_modifier().is_some();
             if let Some(newer) = version.next
                 && is_updated
@@ -364,8 +373,8 @@ impl Store {
         self.queue_for_row_lock(state, req, waits_for, newer)
     }
 
-    /// Joins the queue of the version, and at its head waits for the holders. Who must not wait is
-    /// refused, whether there is a queue or not.
+    /// Acquires the tuple lock and then waits for the holders. A non-blocking request fails whether
+    /// or not other sessions are queued.
     fn queue_for_row_lock(
         &mut self,
         state: &mut RowLockState,
@@ -393,7 +402,8 @@ impl Store {
                 }
                 LockRequestResult::Deadlock => return Transition::Deadlock,
                 LockRequestResult::Queued => {
-                    // Granted, it holds the queue, and looks again.
+                    // Once granted, the session holds the tuple lock and examines the version
+                    // again.
                     state.queued = true;
                     return Transition::Wait;
                 }
@@ -404,13 +414,14 @@ impl Store {
         Transition::Continue
     }
 
-    /// Takes the lock on the version.
+    /// Records the lock in the version.
     fn grant_row_lock(&mut self, state: &RowLockState, req: &RowLockRequest) -> Transition {
         self.add_row_holder(req.session, state.at, Hold::Lock(req.strength));
         Transition::Done(state.outcome())
     }
 
-    /// The version has ended in a way that matters: reports it, or follows the chain.
+    /// Handles a conflicting update or delete of the version by reporting it or following the
+    /// update chain.
     fn handle_modified_version(
         &mut self,
         state: &mut RowLockState,
@@ -446,8 +457,8 @@ impl Store {
         }
     }
 
-    /// Looks at the next version in the chain: waits for an update of it in progress, passes by if
-    /// it has ended, else goes on to lock it.
+    /// Examines the next version in the update chain. Waits if it is being updated, skips it if it
+    /// was superseded, and otherwise proceeds to lock it.
     fn fetch_next_version(
         &mut self,
         state: &mut RowLockState,
@@ -501,8 +512,8 @@ impl Store {
         Transition::Continue
     }
 
-    /// Locks a newer version along with the one asked for. Waits whatever the policy is, and without
-    /// a queue.
+    /// Locks a newer version in addition to the requested one. This waits regardless of the policy
+    /// and takes no tuple lock.
     fn lock_newer(
         &mut self,
         state: &mut RowLockState,
@@ -556,8 +567,8 @@ impl Store {
         }
     }
 
-    /// The transaction ids of other sessions whose hold on a version conflicts with a strength, in
-    /// the order in which one waits for them.
+    /// Returns the transaction IDs of other sessions whose locks on a version conflict with
+    /// `strength`, in the order in which they are waited for.
     pub(crate) fn conflicting_xids(
         &self,
         version: VersionId,
@@ -571,7 +582,7 @@ impl Store {
         conflicting.map(|holder| holder.xid).collect()
     }
 
-    /// What the newest state of a version means for the session's command `cid`.
+    /// Returns the status of a version for the session's command `cid`.
     pub(crate) fn tuple_status(&self, session: SessionId, cid: u32, id: VersionId) -> TupleStatus {
         let version = self.version(id);
         if let Creation::InProgress { owner, cid: made } = version.creation
@@ -597,7 +608,8 @@ impl Store {
         }
     }
 
-    /// Records a hold of the session's innermost level in a version; gives that version.
+    /// Records a lock or modification by the session's innermost nesting level in a version, and
+    /// returns the version.
     pub(crate) fn add_row_holder(
         &mut self,
         session: SessionId,

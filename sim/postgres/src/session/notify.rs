@@ -1,11 +1,12 @@
-//! `LISTEN`, `UNLISTEN` and `NOTIFY`: who hears what, and when.
+//! Implements `LISTEN`, `UNLISTEN` and `NOTIFY`.
 //!
-//! What a transaction says goes into one queue when it commits, for everybody who is in the list of
-//! listeners then; equal messages of one transaction are one. A listener takes its messages out
-//! between two transactions, and is sent those of the channels that it listens to at that time. So
-//! one that is in a transaction block hears nothing before its end.
+//! When a transaction commits, its notifications are appended to a single queue for all sessions
+//! that are registered as listeners at that point. Identical notifications from one transaction are
+//! merged. A listener reads the queue between transactions and receives the notifications for the
+//! channels that it listens on at that time. A session in a transaction block therefore receives
+//! nothing until the block ends.
 //!
-//! Manual: `LISTEN`, `NOTIFY`, 9.26 `pg_notification_queue_usage`.
+//! See the PostgreSQL manual: `LISTEN`, `NOTIFY`, and section 9.26, `pg_notification_queue_usage`.
 
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
@@ -18,18 +19,18 @@ use crate::storage::object::name;
 use crate::{Object, SessionState, Store};
 use rowlock_engine::world::{Digest, World};
 
-/// A message, as it is sent to who listens.
+/// A notification as delivered to a listener.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Message {
     /// The channel.
     pub channel: Arc<str>,
-    /// The payload; may be empty.
+    /// The payload, which may be empty.
     pub payload: Arc<str>,
-    /// Who said it.
+    /// The notifying session.
     pub from: SessionId,
 }
 
-/// A change of what a session listens to, made at its commit.
+/// A change to a session's channels that takes effect at commit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ListenAction {
     /// `LISTEN`.
@@ -40,33 +41,33 @@ pub(crate) enum ListenAction {
     UnlistenAll,
 }
 
-/// What a session has to do with notifications.
+/// The `LISTEN` and `NOTIFY` state of a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NotifyState {
-    /// The channels that it listens to, ascending.
+    /// The channels that the session listens on, sorted.
     channels: Vec<Arc<str>>,
-    /// It is in the list of listeners.
+    /// Whether the session is a registered listener.
     is_listener: bool,
-    /// It has been in that list: from then on `UNLISTEN` is something to be done.
+    /// Whether the session has ever been a listener. Until then, `UNLISTEN` is a no-op.
     has_listened: bool,
-    /// What was said since it took its messages last.
+    /// The notifications queued since the session last read the queue.
     inbox: Vec<Message>,
-    /// How far in the queue it has read.
+    /// The session's read position in the queue.
     position: u64,
-    /// Changes to be made at the commit, with the nesting levels that asked for them.
+    /// The actions to apply at commit, each with the nesting level that requested it.
     actions: Vec<(u8, ListenAction)>,
-    /// What the open transaction says, with the nesting level that said it.
+    /// The open transaction's notifications: nesting level, channel and payload.
     pending_notifications: Vec<(u8, Arc<str>, Arc<str>)>,
 }
 
-/// The size of a page of the queue, in bytes.
+/// The size of a queue page in bytes.
 const QUEUE_PAGE_SIZE: u64 = 8192;
-/// What an entry takes beside its two texts, each of which ends with a zero byte.
+/// The size of an entry in bytes, excluding its two NUL-terminated strings.
 const ENTRY_HEADER: u64 = 16;
-/// How many pages the queue may have.
+/// The maximum number of pages in the queue.
 const MAX_QUEUE_PAGES: f64 = 1_048_576.0;
 
-/// The end of the queue after one more entry. An entry lies on one page.
+/// Returns the end of the queue after appending an entry. Entries never span pages.
 fn queue_end(end: u64, channel: &str, payload: &str) -> u64 {
     let size = |texts: u64| (ENTRY_HEADER + texts + 2).div_ceil(4) * 4;
     let next_page = |at: u64| at.div_ceil(QUEUE_PAGE_SIZE) * QUEUE_PAGE_SIZE;
@@ -77,7 +78,7 @@ fn queue_end(end: u64, channel: &str, payload: &str) -> u64 {
         end
     };
     let end = start + own;
-    // A page without room for the smallest entry is full.
+    // A page is full if the smallest entry does not fit.
     if end % QUEUE_PAGE_SIZE + size(0) > QUEUE_PAGE_SIZE {
         next_page(end)
     } else {
@@ -86,7 +87,7 @@ fn queue_end(end: u64, channel: &str, payload: &str) -> u64 {
 }
 
 impl NotifyState {
-    /// Whether the open transaction has anything to say or to change.
+    /// Returns whether the open transaction has pending notifications or listen actions.
     pub(crate) fn is_pending(&self) -> bool {
         !self.actions.is_empty() || !self.pending_notifications.is_empty()
     }
@@ -105,7 +106,7 @@ impl NotifyState {
 }
 
 impl SessionState {
-    /// Whether it is between two transactions, so that messages can be sent to it.
+    /// Returns whether the session is between transactions and can therefore receive notifications.
     fn can_receive_notifications(&self) -> bool {
         self.block == BlockState::Idle && self.transaction.is_none() && self.pending.is_none()
     }
@@ -120,18 +121,18 @@ impl Store {
         self.xact(session).levels.len().saturating_sub(1) as u8
     }
 
-    /// `LISTEN`, `UNLISTEN` in the open transaction.
+    /// Queues a `LISTEN` or `UNLISTEN` in the open transaction.
     pub(crate) fn queue_listen_action(&mut self, session: SessionId, action: ListenAction) {
         let level = self.level(session);
         let own = &self.session(session).notify;
         let is_listen = matches!(action, ListenAction::Listen(_));
-        // Who cannot be listening has nothing to end.
+        // UNLISTEN is a no-op if the session cannot be listening.
         if is_listen || !own.actions.is_empty() || own.has_listened {
             self.notify_state_mut(session).actions.push((level, action));
         }
     }
 
-    /// `NOTIFY` in the open transaction.
+    /// Queues a `NOTIFY` in the open transaction.
     pub(crate) fn notify(&mut self, session: SessionId, channel: &str, payload: &str) {
         let level = self.level(session);
         let own = &self.session(session).notify;
@@ -146,7 +147,7 @@ impl Store {
         }
     }
 
-    /// A savepoint at `level` is released into its parent.
+    /// Merges the pending notifications and actions of the savepoint at `level` into its parent.
     pub(crate) fn release_notify_level(&mut self, session: SessionId, level: u8) {
         if !self.session(session).notify.is_pending() {
             return;
@@ -165,7 +166,7 @@ impl Store {
         own.pending_notifications = kept;
     }
 
-    /// What was said and asked for at `level` and deeper is not.
+    /// Discards the pending notifications and actions at `level` and deeper.
     pub(crate) fn rollback_notify_level(&mut self, session: SessionId, level: u8) {
         if self.session(session).notify.is_pending() {
             let own = self.notify_state_mut(session);
@@ -174,7 +175,7 @@ impl Store {
         }
     }
 
-    /// At a commit: what the transaction says goes out, and it listens to what it asked for.
+    /// Publishes the transaction's notifications and applies its listen actions at commit.
     pub(crate) fn commit_notifications(&mut self, session: SessionId) {
         if !self.session(session).notify.is_pending() {
             return;
@@ -187,7 +188,7 @@ impl Store {
                 .pending_notifications
                 .is_empty()
         {
-            // Equal messages of savepoints and their parents are one.
+            // Merge identical notifications of subtransactions and their parents.
             let deepest = self.session(session).notify.pending_notifications.iter();
             match deepest.map(|(level, ..)| *level).max() {
                 Some(level) if level > 0 => self.release_notify_level(session, level),
@@ -237,7 +238,7 @@ impl Store {
         }
     }
 
-    /// The session listens to nothing any more.
+    /// Stops listening on all channels.
     pub(crate) fn stop_listening(&mut self, session: SessionId) {
         if !self.session(session).notify.is_listener {
             return;
@@ -252,7 +253,7 @@ impl Store {
             .retain(|other| *other != session);
     }
 
-    /// The messages that can be sent now, each with the session that hears it.
+    /// Takes the notifications that can be delivered now, each paired with its recipient.
     pub(crate) fn take_deliverable_notifications(&mut self) -> Vec<(SessionId, Message)> {
         let mut delivered = Vec::new();
         let end = self.world.counters().notified;
@@ -273,13 +274,14 @@ impl Store {
         delivered
     }
 
-    /// Whether anybody listens.
+    /// Returns whether any session is listening.
     #[inline]
     pub(crate) fn has_listeners(&self) -> bool {
         !self.server().listeners.is_empty()
     }
 
-    /// A step of a session has ended: if it listens, others' messages depend on where it stands.
+    /// Records at the end of a listener's step that the delivery of other sessions' notifications
+    /// depends on its state.
     #[inline]
     pub(crate) fn record_listening(&mut self, session: SessionId) {
         if self.session(session).notify.is_listener {
@@ -287,7 +289,8 @@ impl Store {
         }
     }
 
-    /// `pg_notification_queue_usage()`: the part of the queue that somebody has not read yet.
+    /// Implements `pg_notification_queue_usage()`: the fraction of the queue that some listener has
+    /// not yet read.
     pub(crate) fn notification_queue_usage(&mut self) -> f64 {
         self.world.footprint.read(name::NOTIFICATIONS);
         let end = self.world.counters().notified;
@@ -310,7 +313,7 @@ mod tests {
         assert_eq!(queue_end(0, "c1", "a"), 24);
         assert_eq!(queue_end(8172, "c1", ""), 8192);
         assert_eq!(queue_end(8172, "c1", "a"), 8192 + 24);
-        // No room for another one.
+        // There is no room for another entry on the page.
         assert_eq!(queue_end(8156, "c1", ""), 8192);
         assert_eq!(queue_end(8152, "c1", ""), 8172);
     }

@@ -1,6 +1,7 @@
-//! Parameters of the server that nothing here depends on, or that are not modelled.
+//! Lists the server configuration parameters that have no effect in the simulator or are not
+//! modeled.
 
-/// Parameters that can be set and shown, and change nothing of what is simulated; with their defaults.
+/// The parameters that can be set and shown but do not affect the simulation, with their defaults.
 const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("check_function_bodies", "on"),
     ("client_connection_check_interval", "0"),
@@ -71,7 +72,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("xmloption", "content"),
 ];
 
-/// Other parameters that the server has.
+/// The remaining server parameters, which are not modeled.
 const NOT_MODELED: &[&str] = &[
     "allow_in_place_tablespaces",
     "allow_system_table_mods",
@@ -313,7 +314,7 @@ const NOT_MODELED: &[&str] = &[
     "zero_damaged_pages",
 ];
 
-/// The default of a parameter that has no effect here.
+/// Returns the default of a parameter that has no effect in the simulator.
 pub(crate) fn default_of(name: &str) -> Option<&'static str> {
     let mut known = WITHOUT_EFFECT.iter();
     known
@@ -321,7 +322,7 @@ pub(crate) fn default_of(name: &str) -> Option<&'static str> {
         .map(|(_, value)| *value)
 }
 
-/// Whether the server has a parameter that is not modelled.
+/// Returns whether `name` is a real server parameter that is not modeled.
 pub(crate) fn is_unmodeled(name: &str) -> bool {
     NOT_MODELED.contains(&name)
 }

@@ -1,23 +1,26 @@
-//! Replies by number: whoever has seen a number before need not look at the reply again.
+//! Interns query results, so that a caller that has seen a result's number need not inspect the
+//! result again.
 
 use std::sync::Arc;
 
 use rowlock_engine::database::StatementId;
 use rowlock_model::QueryResult;
 
-/// Of one statement no more replies than this are numbered: they are compared one by one.
+/// The maximum number of interned results per statement. It is small because lookup is a linear
+/// search.
 const MAX_RESULTS_PER_STATEMENT: usize = 8;
 
-/// The first replies that each statement has given. They are no part of the state.
+/// The first distinct results of each statement. Not part of the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ResultInterner {
     all: Vec<QueryResult>,
-    /// Places in `all`, by statement.
+    /// The indexes into `all` for each statement.
     by_statement: Vec<Vec<u32>>,
 }
 
 impl ResultInterner {
-    /// The number of a reply, unless its statement has given too many others.
+    /// Returns the number of a result, or `None` if its statement already has too many interned
+    /// results.
     #[inline]
     pub(crate) fn intern(&mut self, statement: StatementId, reply: &QueryResult) -> Option<u32> {
         let at = statement.0 as usize;
@@ -42,13 +45,14 @@ impl ResultInterner {
         Some(number)
     }
 
-    /// The reply that has this number.
+    /// Returns the result with this number.
     pub(crate) fn get(&self, number: u32) -> &QueryResult {
         &self.all[number as usize]
     }
 }
 
-/// As `==`, without reading what both share: most parts of a reply are those of its plan.
+/// Like `==`, but skips the parts that both results share by pointer. Most parts of a result are
+/// shared with its plan.
 #[inline]
 fn is_same(known: &QueryResult, reply: &QueryResult) -> bool {
     fn same<T: PartialEq + ?Sized>(a: &Arc<T>, b: &Arc<T>) -> bool {
@@ -74,7 +78,8 @@ mod tests {
 
     use super::*;
 
-    /// Replies of which each differs from the first in one part. They share no memory with those of another call.
+    /// Returns results that each differ from the first in one field. They share no memory with
+    /// those from another call.
     fn replies() -> [QueryResult; 6] {
         let mut replies = [(); 6].map(|()| QueryResult::tag("SELECT"));
         replies[1].tag = "UPDATE".into();

@@ -1,11 +1,11 @@
 //! Run-time settings of a session (`SET`, `SHOW`, `RESET`, `set_config`, `current_setting`).
 //!
-//! Settings are transactional: `SET` lasts beyond the transaction only if that commits, `SET LOCAL`
-//! never does, and `ROLLBACK TO` undoes both. [`SettingStack`] keeps the value in force and the one
-//! that a commit would leave, and a copy of both for every open (sub)transaction.
+//! Settings are transactional. `SET` outlasts the transaction only if it commits, `SET LOCAL` never
+//! does, and `ROLLBACK TO` undoes both. [`SettingStack`] holds the current values and the values
+//! that a commit would leave, plus a copy of both for every open transaction and subtransaction.
 //!
-//! A setting that is not listed here is unknown, as on the server, or, where the server has it and
-//! the simulator cannot honour it, refused as not modelled.
+//! A setting that is not listed here is reported as unknown, as on the server. If the server has it
+//! but the simulator cannot honor it, it is rejected as unsupported.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -19,18 +19,18 @@ use smallvec::SmallVec;
 use crate::errors;
 use rowlock_engine::world::{Digest, Renaming};
 
-/// The values in force in one session.
+/// The setting values of one session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Settings {
-    /// Milliseconds that one lock wait may last; 0 = for ever.
+    /// The maximum duration of a lock wait in milliseconds. 0 disables the timeout.
     pub(crate) lock_timeout_ms: i64,
-    /// Milliseconds that one statement may last; 0 = for ever.
+    /// The maximum duration of a statement in milliseconds. 0 disables the timeout.
     pub(crate) statement_timeout_ms: i64,
-    /// Milliseconds that a session may be idle in a transaction; 0 = for ever.
+    /// The maximum idle time inside a transaction in milliseconds. 0 disables the timeout.
     pub(crate) idle_in_transaction_session_timeout_ms: i64,
-    /// Milliseconds that a session may be idle outside a transaction; 0 = for ever.
+    /// The maximum idle time outside a transaction in milliseconds. 0 disables the timeout.
     pub(crate) idle_session_timeout_ms: i64,
-    /// Milliseconds of a lock wait before its deadlock check.
+    /// The duration of a lock wait before its deadlock check, in milliseconds.
     pub(crate) deadlock_timeout_ms: i64,
     /// The isolation level of the next transaction.
     pub(crate) default_isolation: Isolation,
@@ -38,12 +38,12 @@ pub(crate) struct Settings {
     pub(crate) default_read_only: bool,
     /// Whether the next transaction is deferrable.
     pub(crate) default_deferrable: bool,
-    /// Everything that is only stored and shown, by lower-case name.
+    /// All settings that are only stored and shown, by lowercase name.
     pub(crate) other: BTreeMap<Arc<str>, Arc<str>>,
 }
 
 impl Settings {
-    /// What a new session starts with.
+    /// Returns the initial settings of a new session.
     pub(crate) fn new(default_isolation: Isolation) -> Settings {
         Settings {
             lock_timeout_ms: 0,
@@ -59,8 +59,9 @@ impl Settings {
     }
 }
 
-/// Planner switches: the simulator's access paths do not depend on them, and no statement's result
-/// does on the server. (At SERIALIZABLE, who fails may: see the README beside this file.)
+/// Planner method switches. They do not affect the simulator's access paths, and on the server they
+/// affect no statement's result. At SERIALIZABLE they may affect which transaction fails; see the
+/// crate's README.
 const PLANNER_SWITCHES: [&str; 16] = [
     "enable_async_append",
     "enable_bitmapscan",
@@ -80,8 +81,8 @@ const PLANNER_SWITCHES: [&str; 16] = [
     "enable_sort",
 ];
 
-/// Settings of the server that may be set only to what they are already (value as `SHOW` prints it,
-/// other spellings of it).
+/// Settings that can only be set to their current value. Each entry has the name, the value as
+/// `SHOW` prints it, and the accepted spellings.
 const FIXED: [(&str, &str, &[&str]); 11] = [
     ("timezone", "UTC", &["utc", "etc/utc", "gmt"]),
     ("datestyle", "ISO, MDY", &["iso", "iso, mdy", "iso,mdy"]),
@@ -94,14 +95,14 @@ const FIXED: [(&str, &str, &[&str]); 11] = [
         "on",
         &["on", "off", "local", "true", "false"],
     ),
-    // `prepared::MOST_PREPARED`.
+    // Must match `MAX_PREPARED_TRANSACTIONS`.
     ("max_prepared_transactions", "10", &[]),
     ("server_version", "15.18", &[]),
     ("server_version_num", "150018", &[]),
     ("server_encoding", "UTF8", &[]),
 ];
 
-/// Settings with free text that changes nothing modelled, with their defaults.
+/// Free-text settings that do not affect the model, with their defaults.
 const STORED: [(&str, &str); 5] = [
     ("application_name", ""),
     ("extra_float_digits", "1"),
@@ -110,8 +111,7 @@ const STORED: [(&str, &str); 5] = [
     ("search_path", "\"$user\", public"),
 ];
 
-/// Numbers that the planner weighs plans with, and their defaults; they change as little as the
-/// switches do.
+/// Numeric planner settings and their defaults. Like the switches, they have no effect.
 const PLANNER_NUMBERS: [(&str, &str); 10] = [
     ("cpu_index_tuple_cost", "0.005"),
     ("cpu_operator_cost", "0.0025"),
@@ -171,10 +171,11 @@ impl Settings {
         })
     }
 
-    /// Sets `name` (any case) to the text `value`.
+    /// Sets the case-insensitive setting `name` to `value`.
     ///
     /// # Errors
-    /// 42704 for an unknown name, 22023 for a value that does not suit, or not modelled.
+    /// Returns 42704 for an unknown name, 22023 for an invalid value, or an unsupported-feature
+    /// error if the setting is not modeled.
     pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), DbError> {
         let name = name.to_ascii_lowercase();
         if let Some(timeout) = self.timeout(&name) {
@@ -207,7 +208,7 @@ impl Settings {
             return Ok(());
         }
         if name == "force_parallel_mode" {
-            // Results do not depend on who computes them.
+            // Parallel execution does not change results.
             let on = parse_bool(&name, value)?;
             self.store(&name, if on { "on" } else { "off" });
             return Ok(());
@@ -236,7 +237,7 @@ impl Settings {
         Err(errors::unknown_setting(&name))
     }
 
-    /// The role that `SET ROLE` has set.
+    /// Returns the role selected by `SET ROLE`, if any.
     pub(crate) fn role(&self) -> Option<Arc<str>> {
         let role = self.other.get("role")?;
         (&**role != "none").then(|| Arc::clone(role))
@@ -246,7 +247,7 @@ impl Settings {
         self.role().is_none() && self.search_path().is_none() && !self.has_timeouts()
     }
 
-    /// Whether any timer of a session may ever run.
+    /// Returns whether any timeout is configured.
     pub(crate) fn has_timeouts(&self) -> bool {
         self.lock_timeout_ms != 0
             || self.statement_timeout_ms != 0
@@ -254,7 +255,7 @@ impl Settings {
             || self.idle_session_timeout_ms != 0
     }
 
-    /// The search path, if it was set.
+    /// Returns the search path, if it was set.
     pub(crate) fn search_path(&self) -> Option<&str> {
         self.other.get("search_path").map(|path| &**path)
     }
@@ -263,10 +264,10 @@ impl Settings {
         self.other.insert(name.into(), value.into());
     }
 
-    /// Puts `name` back to what `start` has.
+    /// Resets `name` to its value in `start`.
     ///
     /// # Errors
-    /// 42704 for an unknown name.
+    /// Returns 42704 for an unknown name.
     pub(crate) fn reset(&mut self, name: &str, start: &Settings) -> Result<(), DbError> {
         let name = name.to_ascii_lowercase();
         let mut start = start.clone();
@@ -280,7 +281,7 @@ impl Settings {
             self.show(&name)?;
             match start.other.get(name.as_str()) {
                 Some(value) => self.store(&name, value),
-                // A custom setting that was once set stays known, and empty.
+                // Once set, a custom setting stays defined, with an empty value.
                 None if name.contains('.') => self.store(&name, ""),
                 None => {
                     self.other.remove(name.as_str());
@@ -290,10 +291,10 @@ impl Settings {
         Ok(())
     }
 
-    /// The value of `name` as `SHOW` prints it.
+    /// Returns the value of `name` as `SHOW` prints it.
     ///
     /// # Errors
-    /// 42704 for an unknown name.
+    /// Returns 42704 for an unknown name.
     pub(crate) fn show(&self, name: &str) -> Result<Arc<str>, DbError> {
         let name = name.to_ascii_lowercase();
         let on_off = |b: bool| -> Arc<str> { if b { "on" } else { "off" }.into() };
@@ -330,7 +331,7 @@ impl Settings {
         })
     }
 
-    /// Whether a message of this severity is sent to the client (`client_min_messages`).
+    /// Returns whether a message of this severity is sent to the client (`client_min_messages`).
     pub(crate) fn sends_to_client(&self, severity: &str) -> bool {
         let level = self
             .other
@@ -341,7 +342,7 @@ impl Settings {
     }
 }
 
-/// Where `notice` stands in the order of [`message_level`].
+/// The position of `notice` in the order of [`message_level`].
 const NOTICE_LEVEL: usize = 7;
 
 fn message_level(name: &str) -> Option<usize> {
@@ -354,7 +355,8 @@ fn message_level(name: &str) -> Option<usize> {
         .position(|level| name.eq_ignore_ascii_case(level))
 }
 
-/// The Boolean spellings of settings: unambiguous beginnings of true/false/yes/no, on/off, 1/0.
+/// Parses a Boolean setting: an unambiguous prefix of `true`, `false`, `yes`, `no`, `on` or `off`,
+/// or `1` or `0`.
 fn parse_bool(name: &str, value: &str) -> Result<bool, DbError> {
     let v = value.to_ascii_lowercase();
     let begins = |word: &str, least: usize| v.len() >= least && word.starts_with(&v);
@@ -370,7 +372,7 @@ fn parse_bool(name: &str, value: &str) -> Result<bool, DbError> {
     }
 }
 
-/// A time with an optional unit, milliseconds if it has none, rounded to whole milliseconds.
+/// Parses a duration and rounds it to whole milliseconds. The default unit is milliseconds.
 fn parse_milliseconds(name: &str, value: &str, lowest: i64) -> Result<i64, DbError> {
     let bad = || errors::invalid_setting(name, value);
     let text = value.trim();
@@ -403,7 +405,7 @@ fn parse_milliseconds(name: &str, value: &str, lowest: i64) -> Result<i64, DbErr
     Ok(ms)
 }
 
-/// In the largest unit that needs no fraction.
+/// Formats a duration in the largest unit that represents it exactly.
 fn format_milliseconds(ms: i64) -> Arc<str> {
     const UNITS: [(i64, &str); 4] = [
         (86_400_000, "d"),
@@ -424,20 +426,21 @@ fn format_milliseconds(ms: i64) -> Arc<str> {
         .into()
 }
 
-/// The settings of a session with what its open transaction may yet undo.
+/// The settings of a session, with the saved values that its open transaction may restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SettingStack {
-    /// In force now.
+    /// The values currently in effect.
     current: Rc<CachedSettings>,
-    /// In force after a commit of everything so far.
+    /// The values that remain in effect if the transaction commits now.
     after_commit: Rc<CachedSettings>,
-    /// `(current, lasting)` at the start of the transaction and of each open subtransaction.
+    /// The values of the two fields above at the start of the transaction and of each open
+    /// subtransaction.
     saved: SmallVec<[(Rc<CachedSettings>, Rc<CachedSettings>); 1]>,
-    /// What `RESET` goes back to.
+    /// The values that `RESET` restores.
     reset_values: Rc<CachedSettings>,
 }
 
-/// Settings that hardly ever change, with their digest once somebody has asked for it.
+/// Settings with a lazily computed digest, cached because they rarely change.
 #[derive(Debug)]
 struct CachedSettings {
     values: Settings,
@@ -456,7 +459,7 @@ impl CachedSettings {
     }
 
     fn digest(&self) -> u128 {
-        // The name of the client is among the values, and renamed with it.
+        // The values include the client name, which symmetry renaming changes, so bypass the cache.
         match Renaming::is_active() {
             true => self.compute_digest(),
             false => *self.digest.get_or_init(|| self.compute_digest()),
@@ -469,7 +472,7 @@ impl CachedSettings {
         digest.finish128()
     }
 
-    /// Changes the values.
+    /// Modifies the values and invalidates the cached digest.
     fn change<R>(cached: &mut Rc<CachedSettings>, change: impl FnOnce(&mut Settings) -> R) -> R {
         let cached = Rc::make_mut(cached);
         let result = change(&mut cached.values);
@@ -495,7 +498,7 @@ impl Eq for CachedSettings {}
 
 impl Hash for SettingStack {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // Mostly nothing was set, and all are alike.
+        // Fast path: usually nothing was set, and all copies are the initial one.
         let start = self.reset_values.digest();
         let is_start = |cached: &Rc<CachedSettings>| Rc::ptr_eq(cached, &self.reset_values);
         let is_saved =
@@ -526,7 +529,7 @@ impl Hash for SettingStack {
 }
 
 impl SettingStack {
-    /// A new session's.
+    /// Creates the stack of a new session.
     pub(crate) fn new(settings: Settings) -> SettingStack {
         let settings = Rc::new(CachedSettings::new(settings));
         SettingStack {
@@ -537,29 +540,30 @@ impl SettingStack {
         }
     }
 
-    /// The client's name for itself, sent while it connects: `RESET` goes back to it.
+    /// Sets the `application_name` that the client sent when connecting. `RESET` restores this
+    /// value.
     pub(crate) fn set_application_name(&mut self, name: &str) {
         let mut settings = self.current.values.clone();
         settings.store("application_name", name);
         *self = SettingStack::new(settings);
     }
 
-    /// The values in force.
+    /// Returns the values currently in effect.
     pub(crate) fn get(&self) -> &Settings {
         &self.current.values
     }
 
-    /// Whether no role, search path or timeout is set. Each statement asks for all of them, mostly in
-    /// vain.
+    /// Returns whether no role, search path or timeout is set. Every statement checks all three,
+    /// and they are usually unset.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.current.is_plain
     }
 
-    /// `SET` (`local`: `SET LOCAL`, until the end of the transaction only).
+    /// Executes `SET`, or `SET LOCAL` if `local` is true.
     ///
     /// # Errors
-    /// As [`Settings::set`].
+    /// See [`Settings::set`].
     pub(crate) fn set(&mut self, name: &str, value: &str, local: bool) -> Result<(), DbError> {
         CachedSettings::change(&mut self.current, |values| values.set(name, value))?;
         if !local {
@@ -568,10 +572,10 @@ impl SettingStack {
         Ok(())
     }
 
-    /// `RESET name`, `SET name TO DEFAULT`.
+    /// Executes `RESET name` or `SET name TO DEFAULT`.
     ///
     /// # Errors
-    /// 42704 for an unknown name.
+    /// Returns 42704 for an unknown name.
     pub(crate) fn reset(&mut self, name: &str, local: bool) -> Result<(), DbError> {
         let start = Rc::clone(&self.reset_values);
         CachedSettings::change(&mut self.current, |values| {
@@ -585,11 +589,11 @@ impl SettingStack {
         Ok(())
     }
 
-    /// `RESET ALL`.
+    /// Executes `RESET ALL`.
     pub(crate) fn reset_all(&mut self) {
         for values in [&mut self.current, &mut self.after_commit] {
             let mut fresh = self.reset_values.values.clone();
-            // A custom setting that was once set stays known, and empty.
+            // Once set, a custom setting stays defined, with an empty value.
             for name in values.values.other.keys().filter(|name| name.contains('.')) {
                 fresh.other.entry(Arc::clone(name)).or_insert("".into());
             }
@@ -597,18 +601,18 @@ impl SettingStack {
         }
     }
 
-    /// A transaction or subtransaction begins.
+    /// Saves the values at the start of a transaction or subtransaction.
     pub(crate) fn push(&mut self) {
         self.saved
             .push((Rc::clone(&self.current), Rc::clone(&self.after_commit)));
     }
 
-    /// The innermost subtransaction is released into its parent.
+    /// Releases the innermost subtransaction into its parent.
     pub(crate) fn release(&mut self) {
         self.saved.pop();
     }
 
-    /// The innermost (sub)transaction is rolled back.
+    /// Rolls back the innermost transaction or subtransaction.
     pub(crate) fn rollback(&mut self) {
         if let Some((current, after_commit)) = self.saved.pop() {
             let before = std::mem::replace(&mut self.current, current);
@@ -617,7 +621,8 @@ impl SettingStack {
         }
     }
 
-    /// A custom setting that was once set stays known, and empty, also if that is undone.
+    /// Keeps custom settings defined, with an empty value, after the `SET` that created them is
+    /// undone.
     fn keep_custom_settings(&mut self, before: &Rc<CachedSettings>) {
         if Rc::ptr_eq(before, &self.current) {
             return;
@@ -632,7 +637,7 @@ impl SettingStack {
         }
     }
 
-    /// The transaction commits.
+    /// Commits the transaction, which discards `SET LOCAL` values.
     pub(crate) fn commit(&mut self) {
         self.saved.clear();
         if Rc::ptr_eq(&self.current, &self.after_commit) {
@@ -643,7 +648,7 @@ impl SettingStack {
         self.keep_custom_settings(&before);
     }
 
-    /// The whole transaction is rolled back.
+    /// Rolls back the whole transaction.
     pub(crate) fn abort(&mut self) {
         self.saved.truncate(1);
         self.rollback();
@@ -654,7 +659,7 @@ impl SettingStack {
 mod tests {
     use super::*;
 
-    /// Values as PostgreSQL 15 shows them.
+    /// The expected values are those that PostgreSQL 15 shows.
     #[test]
     fn times_are_read_and_shown_as_the_server_does() {
         let mut s = Settings::new(Isolation::ReadCommitted);
@@ -710,7 +715,7 @@ mod tests {
         assert_eq!(s.get().lock_timeout_ms, 1_000);
     }
 
-    /// States are told apart by what is set, not by the way there.
+    /// The digest depends on the current values, not on how they were reached.
     #[test]
     fn restoring_a_setting_restores_the_digest() {
         let digest = |s: &SettingStack| {

@@ -1,4 +1,4 @@
-//! What a session is doing: its transaction block, settings, and the request in flight.
+//! Per-session state: the transaction block, settings and the request in flight.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -14,17 +14,18 @@ use crate::{Object, RelId, Snapshot, StatementJournal, VersionId};
 use rowlock_engine::database::{Request, Response};
 use rowlock_engine::world::{Digest, World};
 
-/// Where a session stands with its transaction block.
+/// The state of a session's transaction block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum BlockState {
-    /// Outside: every statement is a transaction of its own.
+    /// No block is open. Each statement runs in its own transaction.
     #[default]
     Idle,
-    /// Between the statements of one message that has several: one transaction, without `BEGIN`.
+    /// Inside a multi-statement message, which runs as one transaction without `BEGIN`.
     Implicit,
     /// After `BEGIN`.
     Open,
-    /// After `BEGIN` and an error: only its end, or the return to a savepoint, is accepted.
+    /// After `BEGIN` and an error. Only ending the transaction or rolling back to a savepoint is
+    /// allowed.
     Failed,
 }
 
@@ -39,104 +40,104 @@ pub(crate) struct TransactionModes {
     pub(crate) deferrable: bool,
 }
 
-/// The transaction that is open, or that the running statement is.
+/// The current transaction: an open block or that of a single running statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Transaction {
-    /// Its characteristics.
+    /// The transaction characteristics.
     pub(crate) modes: TransactionModes,
-    /// When it began: microseconds since 1970 (`now()`).
+    /// The start time (`now()`) in microseconds since the Unix epoch.
     pub(crate) start_micros: i64,
-    /// REPEATABLE READ: the snapshot of its first query.
+    /// The snapshot of the first query, at REPEATABLE READ.
     pub(crate) snapshot: Option<Snapshot>,
-    /// A query has run: the isolation level is fixed.
+    /// Whether a query has run, which fixes the isolation level.
     pub(crate) queried: bool,
 }
 
 /// An open savepoint.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Savepoint {
-    /// Its name.
+    /// The savepoint name.
     pub(crate) name: Arc<str>,
-    /// What `READ ONLY` was when it was set; `ROLLBACK TO` restores that.
+    /// The `READ ONLY` setting when the savepoint was created, which `ROLLBACK TO` restores.
     pub(crate) read_only: bool,
 }
 
-/// A foreign-key check that waits for the end of the transaction.
+/// A foreign key check that is deferred until the end of the transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct DeferredCheck {
-    /// The table that holds the constraint.
+    /// The table that the constraint is defined on.
     pub(crate) table: RelId,
     /// The name of the constraint.
     pub(crate) constraint: Arc<str>,
-    /// What happened.
+    /// The event that requires the check.
     pub(crate) event: crate::exec::RowEvent,
-    /// To which table.
+    /// The table that was modified.
     pub(crate) changed: RelId,
-    /// The new version; of a deleted row, the old one.
+    /// The new version, or the old one for a deleted row.
     pub(crate) version: crate::VersionId,
-    /// The nesting level that queued it.
+    /// The nesting level that queued the check.
     pub(crate) level: u8,
 }
 
-/// What a request in flight waits for.
+/// The reason why a request in flight is suspended.
 #[derive(Clone, Debug)]
 pub(crate) enum WaitReason {
-    /// A heavyweight lock; the store has the request.
+    /// It waits for a heavyweight lock. The store holds the lock request.
     Lock,
-    /// A snapshot that is safe (`SERIALIZABLE READ ONLY DEFERRABLE`).
+    /// It waits for a safe snapshot (`SERIALIZABLE READ ONLY DEFERRABLE`).
     SafeSnapshot,
-    /// Nothing: it pauses before it locks this row.
+    /// It is paused before locking this row.
     Pause(VersionId),
-    /// The clock (`pg_sleep`), until this time.
+    /// It sleeps in `pg_sleep` until this time.
     Sleep(i64),
-    /// Nothing any more: cancelled or terminated by somebody, this is the answer.
+    /// Another session canceled or terminated it. This response is returned on resume.
     Interrupted(Box<Response>),
 }
 
-/// A request that was begun and waits.
+/// A request that has started and is suspended.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingRequest {
-    /// What was asked.
+    /// The original request.
     pub(crate) request: Request,
-    /// For a script: the replies of the statements before the one that waits.
+    /// For a batch, the results of the statements before the suspended one.
     pub(crate) replies: Vec<QueryResult>,
-    /// The journal of the statement that waits.
+    /// The journal of the suspended statement.
     pub(crate) journal: StatementJournal,
-    /// What it waits for.
+    /// The reason for the wait.
     pub(crate) waiting: WaitReason,
-    /// When this wait began (`lock_timeout`).
+    /// The start of the current wait, for `lock_timeout`.
     pub(crate) since_micros: i64,
-    /// When the statement began (`statement_timeout`, `statement_timestamp()`).
+    /// The start of the statement, for `statement_timeout` and `statement_timestamp()`.
     pub(crate) start_micros: i64,
-    /// Names the schema that the statement was planned with.
+    /// The stamp of the schema that the statement was planned with.
     pub(crate) stamp: u64,
-    /// Notices of the statement that were sent already.
+    /// The number of the statement's notices that were already sent.
     pub(crate) notices_sent: usize,
-    /// Tables into which the statement inserts: it has locked their indexes.
+    /// The tables that the statement inserts into, whose indexes it has locked.
     pub(crate) insert_targets: Vec<RelId>,
 }
 
-/// What `pg_stat_activity` shows of a session beyond what decides its future.
+/// Session details that `pg_stat_activity` shows but that do not affect execution.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Activity {
-    /// When the session was opened: microseconds since 1970, as all here.
+    /// When the session was opened. All times here are in microseconds since the Unix epoch.
     pub(crate) opened_micros: i64,
-    /// The text sent last.
+    /// The most recent query text.
     pub(crate) query: Option<Arc<str>>,
-    /// When it was sent.
+    /// When that query was sent.
     pub(crate) query_micros: i64,
-    /// When the session last began or ended a statement.
+    /// When the session last started or finished a statement.
     pub(crate) change_micros: i64,
 }
 
-/// Values of sequences that the session has drawn, and random ones.
+/// The sequence values and random values that the session has generated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct GeneratedValues {
-    /// The last value of each.
+    /// The last value obtained from each sequence (`currval`).
     pub(crate) values: BTreeMap<RelId, i64>,
-    /// The sequence drawn from last.
+    /// The most recently used sequence (`lastval`).
     pub(crate) last: Option<RelId>,
-    /// How many random `uuid` values it was given.
+    /// The number of random `uuid` values generated.
     pub(crate) uuids: u64,
 }
 
@@ -149,32 +150,32 @@ impl GeneratedValues {
 /// A statement prepared with `PREPARE`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct PreparedText {
-    /// The statement.
+    /// The statement text.
     pub(crate) statement: Arc<str>,
-    /// Names of its parameter types.
+    /// The names of the parameter types.
     pub(crate) types: Vec<Arc<str>>,
 }
 
-/// The state of one session that the statement executor keeps.
+/// The executor's state for one session.
 ///
-/// It is copied when first written after a mark, so what is large or rarely changes is shared.
+/// It is copied on the first write after a mark, so large or rarely changing parts are shared.
 #[derive(Clone, Debug)]
 pub struct SessionState {
     pub(crate) settings: SettingStack,
     pub(crate) block: BlockState,
-    /// Present while a transaction is open, also a failed one.
+    /// The open transaction, including a failed one.
     pub(crate) transaction: Option<Transaction>,
     pub(crate) savepoints: Vec<Savepoint>,
     pub(crate) pending: Option<Rc<PendingRequest>>,
-    /// Why the session is gone.
+    /// The error that terminated the session, if any.
     pub(crate) terminated: Option<Box<DbError>>,
     /// When the last request ended.
     pub(crate) idle_since_micros: i64,
-    /// For `pg_stat_activity`.
+    /// The data shown in `pg_stat_activity`.
     pub(crate) activity: Activity,
     pub(crate) generated: Rc<GeneratedValues>,
     pub(crate) deferred: Rc<Vec<DeferredCheck>>,
-    /// Constraints that `SET CONSTRAINTS` has set, by name; the empty name means all.
+    /// The modes set by `SET CONSTRAINTS`, by constraint name. The empty name means `ALL`.
     pub(crate) deferrals: Rc<BTreeMap<Arc<str>, bool>>,
     pub(crate) prepared: Rc<BTreeMap<Arc<str>, PreparedText>>,
     pub(crate) cursors: Rc<BTreeMap<Arc<str>, Cursor>>,
@@ -189,7 +190,7 @@ impl Default for SessionState {
 }
 
 impl SessionState {
-    /// A session that was just opened.
+    /// Creates the state of a newly opened session.
     pub(crate) fn new(settings: SettingStack, now_micros: i64) -> SessionState {
         SessionState {
             settings,
@@ -214,7 +215,7 @@ impl SessionState {
         }
     }
 
-    /// The characteristics that a transaction begun now would have.
+    /// Returns the characteristics of a transaction that starts now.
     pub(crate) fn default_modes(&self) -> TransactionModes {
         let settings = self.settings.get();
         TransactionModes {
@@ -224,14 +225,14 @@ impl SessionState {
         }
     }
 
-    /// Closes the cursors for which `keep` says no.
+    /// Closes the cursors for which `keep` returns `false`.
     pub(crate) fn retain_cursors(&mut self, keep: impl Fn(&mut Cursor) -> bool) {
         if !self.cursors.is_empty() {
             Rc::make_mut(&mut self.cursors).retain(|_, cursor| keep(cursor));
         }
     }
 
-    /// The transaction has ended.
+    /// Resets the per-transaction state when a transaction ends.
     pub(crate) fn close_transaction(&mut self) {
         self.block = BlockState::Idle;
         self.transaction = None;
@@ -244,8 +245,8 @@ impl SessionState {
         }
     }
 
-    /// Adds everything that decides the session's future to `digest`. Versions are named by
-    /// [`Store::rank`](crate::Store::rank), so that equal states have equal digests.
+    /// Adds all state that affects the session's future behavior to `digest`. Versions are
+    /// identified by [`Store::rank`](super::Store::rank), so that equal states have equal digests.
     pub fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         if let Some(error) = &self.terminated {
             digest.word(1);
@@ -254,13 +255,14 @@ impl SessionState {
         }
         self.settings.hash(digest);
         if !self.cursors.is_empty() {
-            // Rows have no hash of their own; there are hardly ever cursors.
+            // Rows do not implement `Hash`. Cursors are rare, so hashing their `Debug` output is
+            // cheap enough.
             format!("{:?}", self.cursors).hash(digest);
             digest.write_i64(Digest::origin());
         }
         self.block.hash(digest);
         if world.is_exact() {
-            // Set only if somebody looks.
+            // Activity is updated only if a program reads system views.
             self.activity.hash(digest);
         }
         if let Some(transaction) = &self.transaction {
@@ -284,7 +286,7 @@ impl SessionState {
         }
     }
 
-    /// Whether its digest has a time in it.
+    /// Returns whether the session's digest contains a timestamp.
     pub(crate) fn has_timestamps(&self) -> bool {
         self.transaction.is_some()
             || self.pending.is_some()
@@ -292,7 +294,7 @@ impl SessionState {
             || self.has_timeouts()
     }
 
-    /// The part of the digest that most sessions have nothing in.
+    /// Digests the fields that are empty in most sessions.
     fn digest_rare(&self, digest: &mut Digest) {
         let has_any = !self.savepoints.is_empty()
             || !self.generated.is_empty()
@@ -325,7 +327,7 @@ impl PendingRequest {
         match &self.waiting {
             WaitReason::Lock => digest.write_u8(0),
             WaitReason::SafeSnapshot => digest.write_u8(3),
-            // The journal says where.
+            // The journal's digest already identifies the row.
             WaitReason::Pause(_) => digest.write_u8(4),
             WaitReason::Sleep(until) => {
                 digest.write_u8(1);
@@ -342,7 +344,7 @@ impl PendingRequest {
 }
 
 impl SessionState {
-    /// The transaction status, as the server reports it after each message.
+    /// Returns the transaction status that the server reports after each message.
     pub(crate) fn status(&self) -> TransactionStatus {
         match self.block {
             BlockState::Idle | BlockState::Implicit => TransactionStatus::Idle,
@@ -353,7 +355,7 @@ impl SessionState {
 }
 
 impl SessionState {
-    /// Whether any timer may ever run.
+    /// Returns whether any timeout is configured.
     pub(crate) fn has_timeouts(&self) -> bool {
         !self.settings.is_plain() && self.settings.get().has_timeouts()
     }

@@ -1,4 +1,5 @@
-//! One statement of one session, from its text to its reply: planning, transactions, errors.
+//! Runs one statement of a session from text to result, including planning, transaction management
+//! and error handling.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -25,12 +26,13 @@ use rowlock_sql_postgres::plan::{
     Plan, PlanError, PlanKind, TableLock, bind_in_routine, bind_with_values,
 };
 
-/// A statement that was parsed, with the plans made of it.
+/// A parsed statement with its cached plan.
 #[derive(Debug)]
 pub(crate) struct Parsed {
     /// The statement.
     pub(crate) statement: Statement,
-    /// The last plan; sessions mostly see one schema and send one kind of arguments.
+    /// The most recent plan. One entry suffices because sessions usually see one schema and send
+    /// the same argument types.
     plan: RefCell<Option<CachedPlan>>,
 }
 
@@ -38,12 +40,12 @@ pub(crate) struct Parsed {
 struct CachedPlan {
     stamp: u64,
     types: Vec<Type>,
-    /// The values of its parameters, if the plan is good for them only.
+    /// The parameter values, if the plan is valid only for them.
     values: Option<Vec<Value>>,
     planned: Result<Rc<Planned>, PlanError>,
 }
 
-/// A plan with what its runs need.
+/// A plan together with the metadata that its executions need.
 #[derive(Debug)]
 pub(crate) struct Planned {
     pub(crate) plan: Plan,
@@ -52,31 +54,31 @@ pub(crate) struct Planned {
     pub(crate) tag: Arc<str>,
 }
 
-/// One attempt to run a statement: the first, or one that goes on after a wait.
+/// One execution of a statement: the first, or a rerun after a wait.
 #[derive(Clone, Debug)]
 pub(crate) struct Attempt {
-    /// The journal.
+    /// The statement journal.
     pub(crate) journal: StatementJournal,
-    /// Whether the statement begins now.
+    /// Whether this is the first execution.
     pub(crate) fresh: bool,
-    /// The sleep in which it was suspended is over.
+    /// Whether the `pg_sleep` that suspended the statement has ended.
     pub(crate) slept: bool,
-    /// When the statement began.
+    /// The start time of the statement.
     pub(crate) start_micros: i64,
-    /// Names the schema of its plan.
+    /// The stamp of the schema that the statement was planned with.
     pub(crate) stamp: u64,
-    /// Notices that were sent already: a statement that is run again raises them again.
+    /// The number of notices already sent. A rerun raises them again.
     pub(crate) notices_sent: usize,
-    /// Tables into which the statement has begun to insert.
+    /// The tables that the statement has started to insert into.
     pub(crate) insert_targets: Vec<RelId>,
 }
 
-/// Why a statement did not end with a reply.
+/// The reason why a statement did not produce a result.
 #[derive(Debug)]
 pub(crate) enum Interrupt {
-    /// It waits; its journal is in the attempt.
+    /// The statement must wait. Its journal is in the `Attempt`.
     Wait(WaitReason),
-    /// It failed.
+    /// The statement failed.
     Error(Box<DbError>),
 }
 
@@ -87,7 +89,7 @@ impl From<DbError> for Interrupt {
 }
 
 impl Attempt {
-    /// A statement that begins.
+    /// Creates the first attempt of a statement.
     pub(crate) fn first(session: SessionId, start_micros: i64) -> Attempt {
         Attempt {
             journal: StatementJournal::new(session),
@@ -100,7 +102,7 @@ impl Attempt {
         }
     }
 
-    /// Becomes [`first`](Self::first) of another statement, and keeps its memory.
+    /// Reinitializes the attempt like [`first`](Self::first), keeping its allocations.
     #[inline]
     pub(crate) fn reset(&mut self, session: SessionId, micros: i64) {
         let Attempt {
@@ -119,7 +121,7 @@ impl Attempt {
 }
 
 impl Planned {
-    /// A change of the schema that changes nothing.
+    /// Returns the plan of a DDL statement that does nothing.
     pub(crate) fn no_change(schema: &Schema) -> Planned {
         let ddl = Ddl::DropTables {
             tables: Vec::new(),
@@ -152,10 +154,11 @@ impl Planned {
     }
 }
 
-/// Plans a statement of a function.
+/// Plans a statement in a function body.
 ///
 /// # Errors
-/// Those of its analysis; 42601 for anything but one statement.
+/// Returns errors from parsing and analysis. Anything other than a single non-control statement is
+/// unsupported.
 pub(crate) fn plan_function_statement(
     text: &str,
     schema: &Schema,
@@ -164,9 +167,7 @@ pub(crate) fn plan_function_statement(
 ) -> Result<Planned, PlanError> {
     let statements = parse::parse(text, Dialect::Postgres)?;
     let [statement] = &statements[..] else {
-        return Err(
-            DbError::unsupported("a command of several statements in a function", None).into(),
-        );
+        return Err(DbError::unsupported("a multi-statement command in a function", None).into());
     };
     if let StatementKind::Control(_) = statement.kind {
         let word = text.split_whitespace().next().unwrap_or_default();
@@ -188,7 +189,8 @@ impl Parsed {
         }
     }
 
-    /// Its plan for arguments like these, in a schema with its stamp.
+    /// Returns the plan for these arguments and the schema identified by `stamp`, using the cached
+    /// plan if it applies.
     #[inline]
     pub(crate) fn planned(
         &self,
@@ -233,12 +235,13 @@ impl Parsed {
 }
 
 impl Postgres {
-    /// The schema that a session sees.
+    /// Returns the schema that a session sees.
     pub(crate) fn schema(&mut self, session: SessionId) -> Rc<Schema> {
         self.store.schema_of(session).0
     }
 
-    /// Runs a statement. `last`: nothing follows it in its message, so an implicit transaction ends.
+    /// Executes a statement. If `last` is set, it is the last one in its message and ends an
+    /// implicit transaction.
     #[inline(always)]
     pub(crate) fn statement(
         &mut self,
@@ -297,7 +300,7 @@ impl Postgres {
     fn begin(&mut self, session: SessionId, attempt: &Attempt) {
         self.store.begin(session);
         if self.store.session(session).block != BlockState::Idle {
-            // `now()` of all its statements.
+            // This timestamp is the value of `now()` for the whole transaction.
             self.store.now_micros();
         }
         let state = self.store.session_mut(session);
@@ -310,14 +313,16 @@ impl Postgres {
         });
     }
 
-    /// A transaction that keeps the time of its beginning has not begun in the same instant as one that is
-    /// open: for that one, what is written now is later than its own `now()`.
+    /// Advances the clock so that a transaction that stores its start time does not share it with
+    /// another open transaction. That transaction must see the stored timestamp as later than its
+    /// own `now()`.
     #[inline(never)]
     fn ensure_distinct_start_time(&mut self, session: SessionId, attempt: &mut Attempt) {
         if self.store.session(session).block != BlockState::Idle {
             return;
         }
-        // Also if nobody is in the way, for then it matters that nobody begins or ends a transaction first.
+        // Record this even without a collision, because the outcome depends on no other transaction
+        // starting or ending first.
         self.store.world.footprint.write(name::CLOCK);
         let now = attempt.start_micros;
         let began_now = |other: SessionId| {
@@ -339,14 +344,14 @@ impl Postgres {
         }
     }
 
-    /// Whether a statement has done nothing yet but ask for the locks of its tables. Its plan is one of the schema with
-    /// this stamp from now on.
+    /// Returns whether the statement has done nothing but request table locks so far. Associates
+    /// the attempt with the schema identified by `stamp`.
     #[inline]
     fn may_plan(&mut self, session: SessionId, attempt: &mut Attempt, stamp: u64) -> bool {
         let has_waited = !attempt.fresh && attempt.journal.waits_for_table();
         if has_waited && stamp != attempt.stamp {
-            // The schema has changed meanwhile. What it was granted it has; it will ask again, for what the new
-            // plan needs.
+            // The schema changed during the wait. The statement keeps its granted locks and
+            // requests those of the new plan from the start.
             self.store.finish_wait(session);
             attempt.journal = StatementJournal::new(session);
         }
@@ -354,7 +359,7 @@ impl Postgres {
         attempt.fresh || has_waited
     }
 
-    /// Takes the snapshot and the locks of a statement that is analysed and not run.
+    /// Takes the snapshot and table locks of a statement that is analyzed but not executed.
     #[cold]
     fn lock_analyzed(
         &mut self,
@@ -374,7 +379,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// `PREPARE` analyses its statement, with parameters of these types.
+    /// Analyzes the statement of a `PREPARE` with the given parameter types.
     pub(crate) fn analyze(
         &mut self,
         session: SessionId,
@@ -400,7 +405,7 @@ impl Postgres {
         }
         match plan(text, &params) {
             Ok(Plan { mut locks, .. }) => {
-                // Partitions and children are locked when it is planned.
+                // Partitions and inheritance children are not locked until planning.
                 let all: Vec<RelId> = locks.iter().map(|lock| lock.table.id).collect();
                 locks.retain(|lock| !lock.table.parents.iter().any(|parent| all.contains(parent)));
                 self.lock_analyzed(session, &locks, attempt)
@@ -412,7 +417,7 @@ impl Postgres {
         }
     }
 
-    /// Runs a statement that works on data or the schema.
+    /// Executes a query, a DML statement or a DDL statement.
     pub(crate) fn run_data_statement(
         &mut self,
         session: SessionId,
@@ -468,7 +473,8 @@ impl Postgres {
         let ticks = exec.ticks();
         attempt.insert_targets = exec.opened;
         if let Err(Stop::Wait) = result {
-            // What a function has done to the schema before it waits is no change of somebody else's.
+            // Schema changes that a function made before the wait must not be mistaken for
+            // concurrent changes.
             attempt.stamp = self.store.schema_with_path(session, None).1;
         }
         if result.is_ok() && ticks > 0 {
@@ -484,7 +490,7 @@ impl Postgres {
             Ok(done) => Ok(QueryResult {
                 columns: Arc::clone(&planned.columns),
                 rows: match done.rows.is_empty() {
-                    // Without memory of its own.
+                    // Avoid an allocation.
                     true => Arc::default(),
                     false => done.rows.into(),
                 },
@@ -537,9 +543,9 @@ impl Postgres {
         }
     }
 
-    /// The snapshot of a REPEATABLE READ transaction, taken at its first query; in READ COMMITTED a
-    /// placeholder until the statement takes its own. `SERIALIZABLE READ ONLY DEFERRABLE` waits for a
-    /// safe one.
+    /// Returns the transaction snapshot, which is taken at the first query under REPEATABLE READ
+    /// and SERIALIZABLE. Under READ COMMITTED, returns a placeholder until the statement takes its
+    /// own. `SERIALIZABLE READ ONLY DEFERRABLE` waits for a safe snapshot.
     pub(crate) fn first_snapshot(
         &mut self,
         session: SessionId,
@@ -600,7 +606,7 @@ impl Postgres {
         Ok(snapshot.unwrap_or(Snapshot { csn: 0, cid: 0 }))
     }
 
-    /// Runs deferred checks that `which` selects, now.
+    /// Immediately runs the deferred checks that `which` selects.
     pub(crate) fn run_deferred(
         &mut self,
         session: SessionId,
@@ -645,7 +651,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// Prepares the open transaction for a commit by anybody.
+    /// Prepares the open transaction for two-phase commit.
     pub(crate) fn prepare(
         &mut self,
         session: SessionId,
@@ -659,8 +665,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// What a transaction must pass before it can be committed: deferred checks, those of
-    /// SERIALIZABLE, and then what else there is.
+    /// Runs the pre-commit checks: deferred constraints, the SSI check, and finally `last`.
     fn pre_commit_checks(
         &mut self,
         session: SessionId,
@@ -672,13 +677,13 @@ impl Postgres {
             .and_then(|()| Ok(self.store.ssi_prepare(session)?))
             .and_then(|()| Ok(last(&mut self.store)?));
         if let Err(Interrupt::Error(_)) = &checked {
-            // A commit that fails is a rollback, and the block is over.
+            // A failed commit rolls back and ends the block.
             self.store.abort_block(session);
         }
         checked
     }
 
-    /// `EXECUTE`: the prepared statement with its arguments.
+    /// Executes a prepared statement with the arguments of `EXECUTE`.
     #[inline(never)]
     fn execute_named(
         &mut self,
@@ -702,7 +707,7 @@ impl Postgres {
                 let statement = Rc::clone(statement);
                 let result = self.run_data_statement(session, &statement, &values, attempt);
                 match result {
-                    // A parameter has no value.
+                    // These errors mean that a parameter has no value.
                     Err(Interrupt::Error(error)) if matches!(&*error.code, "42P02" | "08P01") => {
                         Err(errors::wrong_parameter_count(name).into())
                     }
@@ -719,7 +724,7 @@ impl Postgres {
 }
 
 impl Postgres {
-    /// The value of an argument of `EXECUTE`: an expression without rows, which cannot wait.
+    /// Evaluates an argument of `EXECUTE`. The expression reads no rows and cannot wait.
     fn eval_argument(
         &mut self,
         session: SessionId,
@@ -755,7 +760,7 @@ fn to_interrupt(stop: Stop, sleeps_until: Option<i64>, run: &StatementJournal) -
     }
 }
 
-/// The type as which an argument is bound.
+/// Returns the type that an argument is bound as.
 fn argument_type(value: &Value) -> Type {
     match value {
         Value::Null => Type::Unknown,
@@ -778,12 +783,12 @@ fn argument_type(value: &Value) -> Type {
     }
 }
 
-/// 25006 for a statement that changes data, or takes row locks, in a read-only transaction.
+/// Rejects a statement that modifies data or locks rows with 25006, for read-only transactions.
 pub(crate) fn reject_writes(planned: &Planned) -> Result<(), DbError> {
     let command = match &planned.plan.kind {
         PlanKind::Query(_) => match planned.info.locks_rows {
             Some(strength) => locking_command_name(strength),
-            // A data-modifying WITH is named by the statement that it stands in.
+            // For a data-modifying WITH, the error names the enclosing statement.
             None if planned.info.writes => "SELECT",
             None => return Ok(()),
         },

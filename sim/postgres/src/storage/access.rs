@@ -1,4 +1,4 @@
-//! Small looks at the store that the executor needs.
+//! Small accessors and helpers on the store that the executor needs.
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
@@ -10,12 +10,12 @@ use crate::{
 };
 
 impl Store {
-    /// Whether the open transaction of a session has changed the schema.
+    /// Returns whether the session's open transaction has changed the schema.
     pub(crate) fn has_catalog_edits(&self, session: SessionId) -> bool {
         self.catalog_unrecorded().has_edits(session)
     }
 
-    /// The rows of all versions of a table; not recorded as a read.
+    /// Returns the rows of all tuple versions in a table without adding a read to the footprint.
     pub(crate) fn rows_unrecorded(&self, rel: RelId) -> impl Iterator<Item = &Row> {
         let items = match self.world.find(Key::Heap(rel)).map(|s| self.world.read(s)) {
             Some(Object::Heap(heap)) => &heap.items[..],
@@ -24,7 +24,7 @@ impl Store {
         items.iter().map(|version| self.row(*version))
     }
 
-    /// Keeps only the first `n` snapshots of a session's transaction.
+    /// Releases all but the first `n` snapshots of the session's transaction.
     pub(crate) fn keep_snapshots(&mut self, session: SessionId, n: usize) {
         while let Some(&csn) = self.xact(session).snapshots.get(n) {
             let last = *self.xact(session).snapshots.last().unwrap_or(&csn);
@@ -32,14 +32,15 @@ impl Store {
         }
     }
 
-    /// One wait of `CREATE INDEX CONCURRENTLY`: for the transactions that write to the table when it begins to, or,
-    /// with `reads`, for those that have a snapshot then, whatever they read.
+    /// Performs one wait phase of `CREATE INDEX CONCURRENTLY`. Waits for the transactions that are
+    /// writing to the table when the phase starts or, if `reads` is set, for all that hold a
+    /// snapshot at that point, regardless of the tables they read.
     ///
     /// # Errors
-    /// [`Stop::Wait`], and those of the wait.
+    /// Returns [`Stop::Wait`] if the session must block, or the error that ended the wait.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub(crate) fn wait_for_older_transactions(
         &mut self,
         run: &mut StatementJournal,
@@ -52,9 +53,10 @@ impl Store {
             xact.is_open()
                 && match xact.wait.as_ref().map(|wait| wait.tag) {
                     _ if !reads => conflicts(LockMode::Share).intersects(modes),
-                    // The server knows its own kind, and does not wait for that.
+                    // The server does not wait for other concurrent index builds.
                     Some(Tag::Virtual(_)) => false,
-                    // A statement is analysed, and waits for its tables, under a snapshot.
+                    // A statement holds a snapshot during parse analysis, while it waits for its
+                    // table locks.
                     Some(Tag::Relation(_)) => true,
                     _ => !xact.snapshots.is_empty(),
                 }
@@ -71,9 +73,9 @@ impl Store {
         if run.replay().is_some() {
             return Ok(());
         }
-        self.resume_check(run, "an index waits for others")?;
+        self.resume_check(run, "waiting for other transactions during an index build")?;
         let Value::Text(listed) = listed else {
-            panic!("the journal has {listed:?} where sessions are listed")
+            panic!("expected a session list in the journal, found {listed:?}")
         };
         let listed = listed.chars().filter_map(|c| u8::try_from(c).ok());
         for other in listed.map(SessionId) {
@@ -86,8 +88,8 @@ impl Store {
         Ok(())
     }
 
-    /// Whether a statement that waits has written rows and may write to this table. Its journal has no entries for an
-    /// index that comes now.
+    /// Returns whether a blocked statement has already written rows and may write to this table.
+    /// Its journal has no entries for an index that is created now.
     pub(crate) fn has_blocked_writer(&self, table: RelId) -> bool {
         (0..self.session_count()).map(SessionId).any(|session| {
             let mut entries = self
@@ -101,8 +103,8 @@ impl Store {
         })
     }
 
-    /// The oldest transaction id in progress, and the next one to be handed out: what
-    /// `pg_snapshot_xmin` and `pg_snapshot_xmax` give for a snapshot taken now.
+    /// Returns the oldest transaction ID in progress and the next one to be assigned. These are
+    /// `pg_snapshot_xmin` and `pg_snapshot_xmax` of a snapshot taken now.
     pub(crate) fn xid_bounds(&mut self) -> (Xid, Xid) {
         self.world.footprint.read(name::XIDS);
         let next = Xid(self.world.counters().xid + 1);
@@ -118,7 +120,8 @@ impl Store {
 }
 
 impl StatementJournal {
-    /// Whether the statement waits for a table's lock, and has only been granted such so far.
+    /// Returns whether the statement is waiting for a table lock and has done nothing but acquire
+    /// locks so far.
     pub(crate) fn waits_for_table(&self) -> bool {
         let is_lock = matches!(self.suspended_state(), Some(Suspended::Lock(..)));
         let granted = |entry: &Entry| matches!(entry, Entry::Granted(_));

@@ -1,8 +1,9 @@
-//! The catalogue: the schema that everybody sees, and what open transactions have done to it.
+//! The catalog: the committed schema and the uncommitted changes of open transactions.
 //!
-//! DDL holds AccessExclusive locks on what it changes, so two transactions never change one relation
-//! at a time, and a transaction's changes can be kept as a list of edits that only it sees: each
-//! replaces or removes one whole entry. A commit applies them, a rollback drops them.
+//! DDL holds `ACCESS EXCLUSIVE` locks on the objects that it changes, so two transactions never
+//! change the same relation at the same time. A transaction's changes can therefore be kept as a
+//! private list of edits, each of which replaces or removes a whole entry. A commit applies the
+//! edits and a rollback discards them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
@@ -21,39 +22,39 @@ use rowlock_sql_postgres::plan::qualified::PUBLIC;
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 use rowlock_sql_postgres::plan::types::{EnumId, Type};
 
-/// One state of the schema.
+/// One version of the database schema.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Schema {
-    /// The schemas beside `public`, with their numbers.
+    /// The schemas other than `public`, with their OIDs.
     pub(crate) schemas: BTreeMap<Arc<str>, RelationId>,
-    /// Where names without a schema are looked for, in order; `None`: in `public`.
+    /// The search path for unqualified names. `None` means only `public`.
     pub(crate) path: Option<Arc<[Arc<str>]>>,
     /// The tables.
     pub(crate) tables: BTreeMap<RelationId, Arc<Table>>,
     /// The sequences.
     pub(crate) sequences: BTreeMap<RelationId, Arc<Sequence>>,
-    /// The enumerations.
+    /// The enum types.
     pub(crate) enums: BTreeMap<EnumId, Arc<EnumType>>,
-    /// The functions that users have defined.
+    /// The user-defined functions.
     pub(crate) routines: BTreeMap<RoutineId, Arc<Routine>>,
     /// The names of installed extensions.
     pub(crate) extensions: BTreeSet<Arc<str>>,
-    /// The roles beside the first superuser, and whether each is one.
+    /// The roles other than the bootstrap superuser, each with its superuser flag.
     pub(crate) roles: BTreeMap<Arc<str>, bool>,
-    /// What roles may do with tables.
+    /// The table privileges granted to roles.
     pub(crate) grants: BTreeSet<(RelationId, Arc<str>, Privilege)>,
 }
 
-/// One change of the schema.
+/// A single schema change.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Edit {
-    /// Adds a schema with its number, or removes it.
+    /// Adds a schema with the given OID, or removes it if the OID is `None`.
     Namespace(Arc<str>, Option<RelationId>),
-    /// Adds a table, or puts it in place of what it was.
+    /// Adds or replaces a table.
     Table(Arc<Table>),
     /// Adds or replaces a sequence.
     Sequence(Arc<Sequence>),
-    /// Adds an enumeration.
+    /// Adds an enum type.
     Enum(Arc<EnumType>),
     /// Adds or replaces a function.
     Routine(Arc<Routine>),
@@ -61,51 +62,51 @@ pub(crate) enum Edit {
     DropRoutine(RoutineId),
     /// Installs an extension.
     Extension(Arc<str>),
-    /// Adds a role, a superuser or not, or removes it.
+    /// Adds a role with the given superuser flag, or removes it if the flag is `None`.
     Role(Arc<str>, Option<bool>),
-    /// Gives a privilege on a table to a role, or takes it.
+    /// Grants (`true`) or revokes (`false`) a table privilege.
     Grant(RelationId, Arc<str>, Privilege, bool),
     /// Removes a table or a sequence.
     Drop(RelationId),
-    /// Removes an enumeration.
+    /// Removes an enum type.
     DropEnum(EnumId),
 }
 
-/// What a transaction in progress has done to the schema.
+/// The uncommitted schema changes of one transaction.
 #[derive(Clone, Debug)]
 struct Overlay {
-    /// The edits, with the nesting level of the transaction that made each.
+    /// The edits, each with the transaction nesting level that made it.
     edits: Vec<(u8, Edit)>,
-    /// The schema with the edits made.
+    /// The committed schema with the edits applied.
     view: Rc<Schema>,
     stamp: u64,
 }
 
-/// The schema as all sessions see it, and what transactions in progress have done to it.
+/// The committed schema and the uncommitted changes of each open transaction.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     committed: Rc<Schema>,
-    /// Names the content of `committed`: equal stamps mean equal content, also across undo.
+    /// Identifies the content of `committed`. Equal stamps imply equal content, even across undo.
     stamp: u64,
     overlays: BTreeMap<SessionId, Overlay>,
-    /// The number that the next new object gets, relative to [`FIRST_ID`].
+    /// The next OID to assign, relative to [`FIRST_ID`].
     next: u32,
-    /// How often rows that are changed without a lock were changed.
+    /// The number of committed changes to each catalog row that is updated without a lock.
     changes: BTreeMap<CatalogRow, u32>,
 }
 
-/// A row of the server's catalogue that statements change without locking its object before: whoever comes
-/// second waits for the first, and fails if that has committed.
+/// A system catalog row that statements update without first locking its object. A second updater
+/// waits for the first and fails if the first commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum CatalogRow {
-    /// Of a function (`pg_proc`).
+    /// The `pg_proc` row of a function.
     Routine(RoutineId),
-    /// The privileges on a table (in `pg_class`).
+    /// The privileges of a table in `pg_class`.
     Privileges(RelationId),
 }
 
 impl Edit {
-    /// The row that is changed, if it is one that nothing locks.
+    /// Returns the catalog row that this edit changes, if no lock protects it.
     fn row(&self) -> Option<CatalogRow> {
         match self {
             Edit::Routine(routine) => Some(CatalogRow::Routine(routine.id)),
@@ -116,10 +117,10 @@ impl Edit {
     }
 }
 
-/// Where the server begins to number the objects of users.
+/// The first OID of user-defined objects (`FirstNormalObjectId`).
 pub(crate) const FIRST_ID: u32 = 16_384;
 
-/// The schema of a session's temporary tables.
+/// Returns the name of a session's temporary schema.
 pub(crate) fn temporary_schema(session: SessionId) -> String {
     format!("{TEMPORARY}_{}", session.0)
 }
@@ -174,7 +175,7 @@ impl Schema {
         }
     }
 
-    /// The name of a table, index or sequence.
+    /// Returns the name of a table, index or sequence.
     pub(crate) fn name(&self, id: RelId) -> Option<Arc<str>> {
         if let Some(table) = self.tables.get(&id) {
             return Some(Arc::clone(&table.name));
@@ -189,7 +190,7 @@ impl Schema {
             .or_else(|| crate::exec::view_name(id))
     }
 
-    /// The id of a table, index or sequence.
+    /// Returns the OID of a table, index or sequence.
     pub(crate) fn id(&self, schema: Option<&str>, name: &str) -> Option<RelId> {
         use catalog::Catalog as _;
         match self.user_relation(schema, name) {
@@ -202,7 +203,7 @@ impl Schema {
         }
     }
 
-    /// Whether there is a type of this name: an enumeration, or that of a table's rows.
+    /// Returns whether an enum type or a table's row type has this name.
     pub(crate) fn has_type(&self, schema: &str, name: &str) -> bool {
         use catalog::Catalog as _;
         let mut tables = self.tables.values();
@@ -210,7 +211,8 @@ impl Schema {
             || tables.any(|table| &*table.name == name && &*table.schema == schema)
     }
 
-    /// What `find` finds in a schema, or in the first one of the search path where it finds anything.
+    /// Calls `find` on the given schema, or on each schema of the search path until it returns a
+    /// match.
     fn search_schemas<T>(
         &self,
         schema: Option<&str>,
@@ -224,7 +226,7 @@ impl Schema {
         }
     }
 
-    /// A relation that users have made.
+    /// Looks up a user-defined relation.
     fn user_relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
         use catalog::Catalog as _;
         self.search_schemas(schema, |schema| {
@@ -240,13 +242,13 @@ impl Schema {
         })
     }
 
-    /// The relation whose name a text holds, with its schema or without.
+    /// Looks up a relation by a name that may be schema-qualified.
     pub(crate) fn resolve_relation(&self, text: &str) -> Option<Relation> {
         let (schema, name) = rowlock_sql_postgres::plan::qualified::split(text);
         catalog::Catalog::relation(self, schema.as_deref(), &name)
     }
 
-    /// The name of a relation as `regclass` prints it.
+    /// Returns the name of a relation as `regclass` prints it.
     pub(crate) fn regclass_name(&self, id: RelId) -> Option<Arc<str>> {
         let name = self.name(id)?;
         let sequences = self.sequences.values().map(|s| (s.id, &s.schema));
@@ -258,7 +260,7 @@ impl Schema {
         Some(rowlock_sql_postgres::plan::qualified::regclass_name(self, schema, &name).into())
     }
 
-    /// The schema as a session sees it that looks for names along `path`.
+    /// Returns a copy of the schema that resolves names with the search path `path`.
     pub(crate) fn with_search_path(&self, path: Arc<[Arc<str>]>) -> Schema {
         Schema {
             path: Some(path),
@@ -266,7 +268,8 @@ impl Schema {
         }
     }
 
-    /// The short name of a type, as drivers give it; an array is named after its element: `int4[]`.
+    /// Returns the short name of a type, as drivers report it. An array is named after its element
+    /// type, as in `int4[]`.
     pub(crate) fn type_name(&self, ty: Type) -> Arc<str> {
         match ty {
             Type::Array(element) => format!("{}[]", self.type_name(*element)).into(),
@@ -278,14 +281,15 @@ impl Schema {
         }
     }
 
-    /// Whether a foreign key refers to a table. Asked for each row that is written.
+    /// Returns whether any foreign key references the table. Called for every row that is written.
     pub(crate) fn has_referencing_keys(&self, parent: RelId) -> bool {
         let refers = |key: &catalog::ForeignKey| key.parent == parent && !key.inherited;
         let mut tables = self.tables.values();
         tables.any(|table| table.foreign_keys.iter().any(refers))
     }
 
-    /// The foreign keys that refer to a table (parts of those of partitioned tables left out), with the tables that hold them, in order of creation.
+    /// Returns the foreign keys that reference a table, with their referencing tables, in creation
+    /// order. Keys inherited from a partitioned table are omitted.
     pub(crate) fn references(
         &self,
         parent: RelId,
@@ -321,14 +325,14 @@ impl catalog::Catalog for Schema {
 
     fn creation_schema(&self) -> Option<Arc<str>> {
         self.search_schemas(None, |schema| {
-            // The temporary one leads the path only for what is looked up.
+            // The temporary schema leads the search path for lookups only, not for creation.
             (self.has_schema(schema) && !schema.starts_with(TEMPORARY)).then(|| schema.into())
         })
     }
 
     fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<Routine>> {
         let mut found: Vec<Arc<Routine>> = Vec::new();
-        // Those further back in the path are hidden by ones with the same arguments only.
+        // A function later in the path is hidden only by one with the same argument types.
         self.search_schemas(schema, |schema| {
             let routines = self.routines.values();
             let named = routines.filter(|r| &*r.name == name && &*r.schema == schema);
@@ -407,7 +411,7 @@ impl catalog::Catalog for Schema {
 }
 
 impl Catalog {
-    /// The schema that a session sees, and a stamp that names its content.
+    /// Returns the schema that a session sees and a stamp that identifies its content.
     #[inline]
     pub(crate) fn view(&self, session: Option<SessionId>) -> (&Rc<Schema>, u64) {
         if !self.overlays.is_empty()
@@ -418,13 +422,13 @@ impl Catalog {
         (&self.committed, self.stamp)
     }
 
-    /// A number for a new object.
+    /// Allocates an OID for a new object.
     pub(crate) fn new_id(&mut self) -> RelationId {
         self.next += 1;
         RelationId(FIRST_ID + self.next - 1)
     }
 
-    /// Makes a change that only `session` sees until its transaction commits.
+    /// Applies a change that only `session` sees until its transaction commits.
     pub(crate) fn edit(&mut self, session: SessionId, level: u8, edit: Edit) {
         let overlay = self.overlays.entry(session).or_insert_with(|| Overlay {
             edits: Vec::new(),
@@ -436,7 +440,7 @@ impl Catalog {
         overlay.stamp = stamp::fresh();
     }
 
-    /// Another session whose open transaction has made something of this name.
+    /// Returns another session whose open transaction has created an object with this name.
     pub(crate) fn concurrent_creator(
         &self,
         name: &NewName<'_>,
@@ -451,12 +455,12 @@ impl Catalog {
         others.next().map(|(other, _)| *other)
     }
 
-    /// How often a row was changed for good.
+    /// Returns the number of committed changes to a catalog row.
     pub(crate) fn change_count(&self, row: CatalogRow) -> u32 {
         self.changes.get(&row).copied().unwrap_or(0)
     }
 
-    /// Another session whose open transaction has changed a row.
+    /// Returns another session whose open transaction has changed the catalog row.
     pub(crate) fn concurrent_updater(
         &self,
         row: CatalogRow,
@@ -468,20 +472,20 @@ impl Catalog {
         found.map(|(other, _)| *other)
     }
 
-    /// Whether the open transaction of a session has changed the schema.
+    /// Returns whether the session's open transaction has changed the schema.
     #[inline]
     pub(crate) fn has_edits(&self, session: SessionId) -> bool {
         !self.overlays.is_empty() && self.overlays.contains_key(&session)
     }
 
-    /// What the open transaction of one session has done belongs to another from now on.
+    /// Transfers the uncommitted schema changes of one session to another.
     pub(crate) fn transfer_edits(&mut self, from: SessionId, to: SessionId) {
         if let Some(overlay) = self.overlays.remove(&from) {
             self.overlays.insert(to, overlay);
         }
     }
 
-    /// The session's transaction commits.
+    /// Commits the session's schema changes.
     pub(crate) fn commit(&mut self, session: SessionId) {
         let Some(overlay) = self.overlays.remove(&session) else {
             return;
@@ -496,7 +500,7 @@ impl Catalog {
         self.committed_changed();
     }
 
-    /// Makes a change that everybody sees at once, whatever becomes of the transaction.
+    /// Applies a non-transactional change that all sessions see immediately.
     pub(crate) fn publish(&mut self, edit: &Edit) {
         Rc::make_mut(&mut self.committed).apply(edit);
         self.committed_changed();
@@ -510,7 +514,7 @@ impl Catalog {
         }
     }
 
-    /// The session's transaction rolls back what it did at `level` and deeper.
+    /// Rolls back the session's schema changes at `level` and deeper.
     pub(crate) fn rollback(&mut self, session: SessionId, level: u8) {
         let Some(overlay) = self.overlays.get_mut(&session) else {
             return;
@@ -524,7 +528,7 @@ impl Catalog {
         }
     }
 
-    /// A savepoint at `level` is released into its parent.
+    /// Merges the changes of the savepoint at `level` into its parent.
     pub(crate) fn release(&mut self, session: SessionId, level: u8) {
         if let Some(overlay) = self.overlays.get_mut(&session) {
             for (at, _) in &mut overlay.edits {
@@ -533,42 +537,43 @@ impl Catalog {
         }
     }
 
-    /// Whether some session has changed the schema and not committed it.
+    /// Returns whether any session has uncommitted schema changes.
     pub(crate) fn references_sessions(&self) -> bool {
         !self.overlays.is_empty()
     }
 
-    /// Adds the whole content to `digest`.
+    /// Adds the whole catalog to `digest`.
     pub fn digest(&self, world: &World<Object>, digest: &mut Digest) {
-        // Expressions have no hash of their own; the schema changes rarely enough to be printed.
+        // Expressions do not implement `Hash`. The schema changes rarely, so hashing its `Debug`
+        // output is cheap enough.
         format!("{:?}", self.committed).hash(digest);
         for (session, overlay) in &self.overlays {
             session.hash(digest);
             format!("{:?}", overlay.edits).hash(digest);
         }
         self.changes.hash(digest);
-        // Only who sees numbers of objects can tell how many there were.
+        // The OID counter is observable only by programs that read OIDs.
         if world.is_exact() {
             self.next.hash(digest);
         }
     }
 }
 
-/// The name of an object that is about to be made.
+/// The name of an object that is about to be created.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NewName<'a> {
-    /// Of a relation: its schema and name.
+    /// The schema and name of a relation.
     Relation(&'a str, &'a str),
-    /// Of a type; also of a table, whose rows have one.
+    /// The schema and name of a type, including the row type of a table.
     Type(&'a str, &'a str),
-    /// Of a schema.
+    /// The name of a schema.
     Namespace(&'a str),
-    /// Of a function, with its arguments.
+    /// The name and argument types of a function.
     Routine(&'a Routine),
 }
 
 impl Schema {
-    /// What has a name already.
+    /// Returns the OID of the existing object with this name.
     pub(crate) fn existing_object(&self, name: &NewName<'_>) -> Option<RelationId> {
         use catalog::Catalog as _;
         match *name {

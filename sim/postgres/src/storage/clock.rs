@@ -1,8 +1,8 @@
-//! Whether some program has seen what time it is.
+//! Tracks whether any program has observed absolute time.
 //!
-//! Times that are only stored, compared, and moved by spans of fixed length do not tell. What tells is any
-//! time that a client gets or sends, one that is written in a statement or in the schema, and everything of
-//! which [`rowlock_engine::clock`] hears.
+//! Timestamps that are only stored, compared or shifted by fixed-length intervals do not reveal it.
+//! It is observed through any timestamp that a client receives or sends, any timestamp literal in a
+//! statement or in the schema, and everything reported to [`rowlock_engine::clock`].
 
 use rowlock_engine::clock;
 use rowlock_engine::database::{Abstraction, Progress, Request, Response};
@@ -11,7 +11,7 @@ use rowlock_model::{QueryResult, Value};
 use crate::Store;
 
 impl Store {
-    /// Sets what the time counts for.
+    /// Sets how the fingerprint treats absolute time.
     pub(crate) fn set_clock(&mut self, abstraction: Abstraction) {
         self.world.set_clock_abstraction(abstraction);
         if self.tracks_clock() && self.schema_has_timestamps() {
@@ -27,21 +27,22 @@ impl Store {
         )
     }
 
-    /// Whether a default, a constraint, an index or a partition is about a certain time. Asked once; the
-    /// printed schema has all of them.
+    /// Returns whether a default, constraint, index or partition bound contains a timestamp
+    /// literal. This is called only once, so it searches the `Debug` output of the schema, which
+    /// covers them all.
     fn schema_has_timestamps(&self) -> bool {
         let schema = format!("{:?}", self.catalog_unrecorded().view(None).0);
         schema.contains("Timestamp(") || schema.contains("TimestampTz(")
     }
 
-    /// Something begins that may depend on what time it is.
+    /// Marks absolute time as observed before an operation that may depend on it.
     pub(crate) fn mark_clock_observed(&mut self) {
         if self.tracks_clock() {
             self.world.mark_clock_observed();
         }
     }
 
-    /// Before a request is carried out.
+    /// Starts tracking a request. A timestamp argument counts as an observation.
     #[inline]
     pub(crate) fn begin_clock_tracking(&mut self, request: &Request) {
         if !self.tracks_clock() {
@@ -55,8 +56,9 @@ impl Store {
         }
     }
 
-    /// After a request was carried out as far as `progress` says. Who `only_asks` whether there is a row
-    /// does not look at it.
+    /// Finishes tracking a request that ran as far as `progress`. A timestamp in the result counts
+    /// as an observation, unless `existence_only` says that the caller only checks whether a row
+    /// exists.
     #[inline(always)]
     pub(crate) fn end_clock_tracking(&mut self, progress: &Progress, existence_only: bool) {
         if !self.tracks_clock() {

@@ -1,4 +1,4 @@
-//! Tables: versions in the order in which they were appended.
+//! Heap storage. A table is a list of tuple versions in insertion order.
 
 use std::cell::OnceCell;
 use std::ops::Deref;
@@ -19,16 +19,16 @@ use crate::{
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::{Digest, Slot, World};
 
-/// The versions of a table, in physical order.
+/// The tuple versions of a table, in physical order.
 #[derive(Clone, Debug)]
 pub struct Heap {
-    /// Which table.
+    /// The table's OID.
     pub rel: RelId,
-    /// Its versions.
+    /// The tuple versions.
     pub items: Vec<VersionId>,
-    /// Its indexes.
+    /// The table's indexes.
     pub indexes: SmallVec<[RelId; 4]>,
-    /// How far it is filled.
+    /// The fill level of the table's pages.
     pub filled: PageFill,
 }
 
@@ -37,7 +37,8 @@ impl Heap {
         digest.word(u64::from(self.rel.0));
         digest.word(self.items.len() as u64);
         for index in &self.indexes {
-            // An index that was never used has no page; all else follows from the rows.
+            // An index that never had an entry has no root page. The rest of its state follows from
+            // the rows.
             if let Some(Object::Index(index)) =
                 world.find(Key::Index(*index)).map(|slot| world.read(slot))
             {
@@ -53,7 +54,8 @@ impl Heap {
                 version.digest(world, digest);
             }
         }
-        // Chains keep their place for index scans: that order counts where it is another one.
+        // HOT chains keep their position in index scans, so hash that order too if it differs from
+        // the physical one.
         let root = |item: &VersionId| match world.read(*item) {
             Object::Version(version) => version.root,
             _ => 0,
@@ -69,7 +71,8 @@ impl Heap {
         }
     }
 
-    /// All versions, in whatever order: each with the one that replaced it by name.
+    /// Returns an order-independent digest of all versions. Each version refers to its successor by
+    /// name rather than by position.
     fn unordered_digest(&self, world: &World<Object>) -> u128 {
         let versions = || {
             self.items
@@ -96,9 +99,9 @@ impl Heap {
         sum
     }
 
-    /// A name of a version that does not depend on the order of rows: its row, and how many versions
-    /// with an equal one lie before it. (Versions of one row follow each other in the order in which
-    /// they replace each other.)
+    /// Returns a name for a version that does not depend on row order: its row value and the number
+    /// of earlier versions with an equal value. The versions of one row appear in the order in
+    /// which they replace each other.
     fn canonical_name(&self, world: &World<Object>, id: VersionId, version: &Version) -> u64 {
         let before = self.items.iter().take_while(|item| **item != id);
         let before = before.filter_map(|item| version_in(world, *item));
@@ -109,13 +112,14 @@ impl Heap {
         digest.finish128() as u64
     }
 
-    /// Whether a version is made, held or ended by somebody, or known by who does not see it.
+    /// Returns whether any version is being created, locked or deleted by a session, or is still
+    /// invisible to some snapshot.
     pub(crate) fn references_sessions(&self, world: &World<Object>) -> bool {
         let mut items = self.items.iter();
         items.any(|item| matches!(world.read(*item), Object::Version(v) if !v.is_settled()))
     }
 
-    /// Whether a row has a time in it.
+    /// Returns whether any row contains a timestamp.
     pub(crate) fn has_timestamps(&self, world: &World<Object>) -> bool {
         let mut versions = self
             .items
@@ -124,7 +128,7 @@ impl Heap {
         versions.any(|version| version.has_timestamps())
     }
 
-    /// The rank of the version at a position.
+    /// Returns the rank of the version at `position`.
     fn rank(&self, world: &World<Object>, position: u64) -> usize {
         self.items.partition_point(
             |item| matches!(world.read(*item), Object::Version(v) if v.position < position),
@@ -143,7 +147,7 @@ fn count_equal_rows<'a>(versions: impl Iterator<Item = &'a Version>, row_digest:
     versions.filter(|v| v.row_digest() == row_digest).count() as u64
 }
 
-/// The versions of a table as they were when a scan began; later changes do not show.
+/// The versions of a table at the start of a scan. Later changes are not reflected.
 #[derive(Clone, Debug)]
 pub struct Items(Rc<Object>);
 
@@ -159,10 +163,10 @@ impl Deref for Items {
 }
 
 impl Store {
-    /// Creates an empty table; gone again if the transaction of `session` is rolled back.
+    /// Creates an empty table, which is removed again if the transaction of `session` rolls back.
     ///
     /// # Panics
-    /// If the number is taken, or no transaction is open.
+    /// Panics if the OID is in use or no transaction is open.
     pub fn create_heap(&mut self, session: SessionId, rel: RelId) {
         self.world.footprint.write(name::CATALOG);
         self.world.create(
@@ -177,17 +181,18 @@ impl Store {
         self.relation_changes_mut(session).created.push(rel);
     }
 
-    /// Drops a table (with its indexes) or an index or a sequence; takes place when the transaction
-    /// of `session` commits.
+    /// Drops a table with its indexes, an index or a sequence. Takes effect when the transaction of
+    /// `session` commits.
     ///
     /// # Panics
-    /// If no transaction is open.
+    /// Panics if no transaction is open.
     pub fn drop_relation(&mut self, session: SessionId, rel: RelId) {
         self.world.footprint.write(name::CATALOG);
         self.relation_changes_mut(session).dropped.push(rel);
     }
 
-    /// What the innermost level of a transaction did to whole relations, to be added to.
+    /// Returns the mutable record of relation-level changes at the transaction's innermost nesting
+    /// level.
     pub(crate) fn relation_changes_mut(&mut self, session: SessionId) -> &mut RelationChanges {
         match self.xact_mut(session).levels.last_mut() {
             Some(level) => level.relations_mut(),
@@ -195,7 +200,7 @@ impl Store {
         }
     }
 
-    /// Removes a relation with all that belongs to it.
+    /// Removes a relation with its rows and indexes.
     pub(crate) fn remove_relation(&mut self, rel: RelId) {
         self.world.footprint.write(name::CATALOG);
         if let Some(slot) = self.world.find(Key::Heap(rel)) {
@@ -241,11 +246,11 @@ impl Store {
         }
     }
 
-    /// All versions of a table in physical order, for a sequential scan: the step depends on every
-    /// commit that writes the table.
+    /// Returns all versions of a table in physical order, for a sequential scan. The step becomes
+    /// dependent on every commit that writes the table.
     ///
     /// # Panics
-    /// If there is no such table.
+    /// Panics if the table does not exist.
     pub fn scan(&mut self, rel: RelId) -> Items {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::table(rel));
@@ -254,8 +259,8 @@ impl Store {
         Items(self.world.share(self.heap_slot(rel)))
     }
 
-    /// A name of a version that is canonical, unlike its id: its rank in its heap, or what its row says
-    /// if the order of rows is hidden.
+    /// Returns a canonical name for a version, which its ID is not: its rank in the heap, or a
+    /// digest of its row if row order is abstracted away.
     pub fn rank(world: &World<Object>, version: VersionId) -> u64 {
         if world.is_present(version)
             && let Object::Version(found) = world.read(version)
@@ -268,7 +273,7 @@ impl Store {
         Store::heap_rank(world, version)
     }
 
-    /// The rank of a version in its heap.
+    /// Returns the rank of a version in its heap.
     pub(crate) fn heap_rank(world: &World<Object>, version: VersionId) -> u64 {
         if !world.is_present(version) {
             return u64::MAX;
@@ -282,20 +287,20 @@ impl Store {
         }
     }
 
-    /// The `ctid` of a version, as page and item.
+    /// Returns the `ctid` of a version as page and item number.
     pub fn ctid(&self, version: VersionId) -> (u32, u32) {
         self.version(version).ctid
     }
 
-    /// Where the next row of a table goes: on its last page, if there is room. Places of rows that are
-    /// gone are not used again, as long as nobody vacuums.
+    /// Allocates the `ctid` of the next row, on the table's last page if it has room. The slots of
+    /// removed rows are not reused, as on a server that is never vacuumed.
     fn allocate_ctid(&mut self, rel: RelId, size: usize) -> (u32, u32) {
         let filled = &mut self.heap_mut(rel).filled;
         *filled = filled.with_row(size);
         (filled.page, filled.items)
     }
 
-    /// Whether a version is visible under a snapshot of `session`.
+    /// Returns whether a version is visible to `session` under `snapshot`.
     #[inline]
     pub fn visible(&self, session: SessionId, snapshot: &Snapshot, version: VersionId) -> bool {
         let version = self.version(version);
@@ -318,9 +323,9 @@ impl Store {
         !version.holders.iter().any(deleted_by_self)
     }
 
-    /// Whether a version is what a command sees that looks at the newest state: made by a committed
-    /// transaction or by the session itself, and not ended by either. For properties (`None`), and
-    /// for foreign keys, which look past a REPEATABLE READ snapshot.
+    /// Returns whether a version is visible in the latest state: created by a committed transaction
+    /// or by `session`, and deleted by neither. Used for invariants (with `session` set to `None`)
+    /// and for foreign key checks, which look past a REPEATABLE READ snapshot.
     pub fn live(&self, session: Option<SessionId>, version: VersionId) -> bool {
         let version = self.version(version);
         let created = match version.creation {
@@ -333,11 +338,11 @@ impl Store {
         created && version.deletion.is_none() && !version.holders.iter().any(ended)
     }
 
-    /// Appends a row in the command of `snapshot`. Its index entries are the caller's next business
-    /// ([`index_insert`](Self::index_insert), for every index).
+    /// Inserts a row under the command ID of `snapshot`. The caller must then call
+    /// [`index_insert`](Self::index_insert) for every index.
     ///
     /// # Panics
-    /// If the journal has something else here, or no transaction is open.
+    /// Panics if the journal has an unexpected entry at this position or no transaction is open.
     pub fn insert(
         &mut self,
         run: &mut StatementJournal,
@@ -347,7 +352,7 @@ impl Store {
     ) -> VersionId {
         if let Some(entry) = run.replay() {
             let Entry::Insert(version) = entry else {
-                panic!("the journal has {entry:?} where a row is inserted")
+                panic!("expected an insert in the journal, found {entry:?}")
             };
             return version;
         }
@@ -356,7 +361,7 @@ impl Store {
         version
     }
 
-    /// Appends a version, replacing `prev`.
+    /// Appends a version, as the successor of `prev` if given.
     pub(crate) fn append(
         &mut self,
         session: SessionId,
@@ -371,8 +376,8 @@ impl Store {
         self.append_as(rel, row, birth, xmin, prev, session)
     }
 
-    /// Says that a new version changed no indexed column: it belongs to the chain of `old`, if there
-    /// was room for it on the same page.
+    /// Marks an update that changed no indexed column. The new version joins the HOT chain of `old`
+    /// if it fits on the same page.
     pub fn link_hot_chain(&mut self, old: VersionId, new: VersionId) {
         let root = self.version(old).root;
         if self.version(new).root != root && self.is_on_same_page(old, new) {
@@ -380,7 +385,7 @@ impl Store {
         }
     }
 
-    /// A TRUNCATE was rolled back: the table is filled as far as its rows go.
+    /// Recomputes the table's fill level from its rows after a `TRUNCATE` is rolled back.
     pub(crate) fn recompute_fill(&mut self, rel: RelId) {
         let items = self.heap(rel).items.iter();
         let mut rows: Vec<_> = items
@@ -447,13 +452,13 @@ impl Store {
         id
     }
 
-    /// Removes a version that nobody can see any more, with its index entries. What pointed to it
-    /// points to its successor.
+    /// Removes a version that no snapshot can see, along with its index entries. Its predecessor is
+    /// relinked to its successor.
     pub(crate) fn remove_version(&mut self, id: VersionId) {
         let version = self.version(id);
         let rel = version.table;
         let (prev, next, death) = (version.prev, version.next, version.deletion);
-        // Others may hold locks on a version whose maker rolls back, or replaced it itself.
+        // Other sessions may hold locks on a version that its creator rolled back or replaced.
         for at in 0..version.holders.len() {
             self.forget_touched(self.version(id).holders[at].owner.session, id);
         }
@@ -478,8 +483,9 @@ impl Store {
         self.world.remove(id);
     }
 
-    /// Rewrites the stored columns of every version of a table, for `ALTER TABLE`. `None` leaves a
-    /// row as it is. Undone if the transaction is rolled back. The caller holds AccessExclusive.
+    /// Rewrites the stored columns of every version of a table, for `ALTER TABLE`. If `change`
+    /// returns `None`, the row is left unchanged. The rewrite is undone on rollback. The caller
+    /// must hold `ACCESS EXCLUSIVE`.
     pub fn rewrite(
         &mut self,
         session: SessionId,
@@ -500,8 +506,9 @@ impl Store {
         }
     }
 
-    /// Removes all rows of a table (`TRUNCATE`): for the own transaction at once, for all others,
-    /// whatever their snapshot, when it commits. The caller holds AccessExclusive.
+    /// Removes all rows of a table (`TRUNCATE`). The session's own transaction sees this
+    /// immediately. All others see it at commit, regardless of their snapshots. The caller must
+    /// hold `ACCESS EXCLUSIVE`.
     pub fn truncate(&mut self, session: SessionId, snapshot: &Snapshot, rel: RelId) {
         let xid = self.ensure_xid(session);
         let owner = self.owner(session);
@@ -525,8 +532,8 @@ impl Store {
 }
 
 impl Version {
-    /// The version that replaced this one is taken out of the chain: its end becomes part of this
-    /// one's.
+    /// Merges the deletion of this version's successor into its own when the successor is removed
+    /// from the update chain.
     fn absorb(&mut self, end: Deletion) {
         let strength = end.strength;
         if let Some(death) = &mut self.deletion {

@@ -1,6 +1,6 @@
-//! Indexes: keys in order, each with the versions that have it.
+//! Indexes, stored as sorted lists of keys and tuple versions.
 //!
-//! An index is not part of the fingerprint: it follows from its heap.
+//! An index is not part of the fingerprint because it can be derived from its heap.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -14,22 +14,22 @@ use crate::{Object, RelId, Store, VersionId, compare_keys};
 use rowlock_engine::clock;
 use rowlock_engine::world::Slot;
 
-/// The key values of one entry, one a key column.
+/// The key of an index entry, with one value per key column.
 pub type Key = Rc<[Value]>;
 
-/// How an index orders its keys and what it forbids.
+/// The definition of an index: its key order and uniqueness rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexSpec {
-    /// The index.
+    /// The index's OID.
     pub rel: RelId,
-    /// The table.
+    /// The indexed table.
     pub table: RelId,
-    /// Whether equal keys are refused. A key with a NULL is equal to none, unless
-    /// `nulls_not_distinct`.
+    /// Whether duplicate keys are rejected. A key that contains NULL equals no other key unless
+    /// `nulls_not_distinct` is set.
     pub unique: bool,
     /// `NULLS NOT DISTINCT`.
     pub nulls_not_distinct: bool,
-    /// For each key column: descending, and NULLs first.
+    /// The `DESC` and `NULLS FIRST` flags of each key column.
     pub order: Rc<[(bool, bool)]>,
 }
 
@@ -38,45 +38,45 @@ pub struct IndexSpec {
 pub struct IndexEntry {
     /// The key.
     pub key: Key,
-    /// The version.
+    /// The tuple version that the entry points to.
     pub version: VersionId,
 }
 
-/// An index with its entries, in key order and among equal keys in physical order.
+/// An index and its entries, sorted by key and then by physical order.
 #[derive(Clone, Debug)]
 pub struct Index {
-    /// Its shape.
+    /// The index definition.
     pub spec: IndexSpec,
-    /// Its entries.
+    /// The sorted entries.
     pub entries: Vec<IndexEntry>,
-    /// It has had an entry: there is a page.
+    /// Whether the index has a root page, which its first entry creates.
     pub has_root: bool,
 }
 
 impl Index {
-    /// Compares two keys, or a key and a prefix of one, as this index orders them.
+    /// Compares two keys, or a key and a key prefix, in index order.
     #[inline]
     pub fn compare(&self, a: &[Value], b: &[Value]) -> Ordering {
         compare_keys(a, b, &self.spec.order)
     }
 
-    /// The ranks of the entries whose key starts with `prefix`.
+    /// Returns the ranks of the entries whose key starts with `prefix`.
     pub(crate) fn span(&self, prefix: &[Value]) -> Range<usize> {
         let compare = |key: &[Value]| self.compare(key, prefix);
         let from = self
             .entries
             .partition_point(|entry| compare(&entry.key).is_lt());
-        // They are few, and whoever asks looks at each of them.
+        // A linear search suffices because there are few matches and the caller visits each anyway.
         let rest = self.entries[from..].iter();
         from..from + rest.take_while(|entry| compare(&entry.key).is_eq()).count()
     }
 
-    /// The entries whose key starts with `prefix`.
+    /// Returns the entries whose key starts with `prefix`.
     pub(crate) fn matching_entries(&self, prefix: &[Value]) -> &[IndexEntry] {
         &self.entries[self.span(prefix)]
     }
 
-    /// Whether an equal key would be refused.
+    /// Returns whether a duplicate of `key` would be rejected.
     #[inline]
     pub(crate) fn enforces_unique(&self, key: &[Value]) -> bool {
         let distinct = !self.spec.nulls_not_distinct && key.iter().any(Value::is_null);
@@ -84,8 +84,8 @@ impl Index {
     }
 }
 
-/// Somebody looks for a key that no two rows may have. It names an object in footprints, and such names stay
-/// as they are when time goes on.
+/// Marks absolute time as observed if a unique key contains a timestamp. Unique keys name objects
+/// in footprints, and those names do not shift as time advances.
 #[inline]
 pub(crate) fn mark_key_observed(key: &[Value]) {
     if key.iter().any(Value::has_finite_timestamp) {
@@ -94,11 +94,11 @@ pub(crate) fn mark_key_observed(key: &[Value]) {
 }
 
 impl Store {
-    /// Creates an empty index; gone again if the transaction of `session` is rolled back. The caller
-    /// fills it ([`index_build`](Self::index_build)).
+    /// Creates an empty index, which is removed again if the transaction of `session` rolls back.
+    /// The caller fills it with [`index_build`](Self::index_build).
     ///
     /// # Panics
-    /// If the number is taken, the table is missing, or no transaction is open.
+    /// Panics if the OID is in use, the table does not exist or no transaction is open.
     pub fn create_index(&mut self, session: SessionId, spec: IndexSpec) {
         self.world.footprint.write(name::CATALOG);
         let (rel, table) = (spec.rel, spec.table);
@@ -113,15 +113,15 @@ impl Store {
         self.relation_changes_mut(session).created.push(rel);
     }
 
-    /// Adds an entry without any check, while building an index on a table that has rows.
+    /// Adds an entry without any checks, for building an index on existing rows.
     ///
     /// # Panics
-    /// If there is no such index.
+    /// Panics if the index does not exist.
     pub fn index_build(&mut self, rel: RelId, key: Key, version: VersionId) {
         let position = self.version(version).position;
         let index = self.index(rel);
         let rooted = index.has_root;
-        // Equal keys stand in physical order, and most versions are new.
+        // Equal keys are in physical order. Search from the end, since most versions are new.
         let Range { start, end } = index.span(&key);
         let later = index.entries[start..end].iter().rev();
         let later = later.take_while(|entry| self.version(entry.version).position > position);
@@ -135,11 +135,12 @@ impl Store {
         }
     }
 
-    /// Versions whose key starts with `prefix`, in index order (or backwards). The step depends on
-    /// that key alone if the index is unique and the prefix is whole, else on the table.
+    /// Returns the versions whose key starts with `prefix`, in index order or reversed. The step
+    /// depends only on that key if the index is unique and the prefix is a complete key. Otherwise
+    /// it depends on the whole table.
     ///
     /// # Panics
-    /// If there is no such index.
+    /// Panics if the index does not exist.
     pub fn index_lookup(&mut self, rel: RelId, prefix: &[Value], backward: bool) -> Vec<VersionId> {
         let found = self.index_search(rel, prefix);
         let entries = self.index(rel).entries[found].iter();
@@ -150,7 +151,7 @@ impl Store {
         }
     }
 
-    /// As [`index_lookup`](Self::index_lookup): the ranks of the entries.
+    /// Like [`index_lookup`](Self::index_lookup), but returns the ranks of the entries.
     pub(crate) fn index_search(&mut self, rel: RelId, prefix: &[Value]) -> Range<usize> {
         let index = self.index(rel);
         let table = index.spec.table;
@@ -173,17 +174,18 @@ impl Store {
         found
     }
 
-    /// The key under which a version is in an index.
+    /// Returns the key of a version in an index.
     pub(crate) fn key_of(&self, rel: RelId, version: VersionId) -> Option<Key> {
         let mut entries = self.index(rel).entries.iter();
         let found = entries.find(|entry| entry.version == version)?;
         Some(Key::clone(&found.key))
     }
 
-    /// All entries of the index, in its order (or backwards). The step depends on the table.
+    /// Returns all entries of an index, in index order or reversed. The step depends on the whole
+    /// table.
     ///
     /// # Panics
-    /// If there is no such index.
+    /// Panics if the index does not exist.
     pub fn index_scan(&mut self, rel: RelId, backward: bool) -> Vec<IndexEntry> {
         self.read_index(rel);
         let mut entries = self.index(rel).entries.clone();
@@ -193,7 +195,7 @@ impl Store {
         entries
     }
 
-    /// The step reads an index from end to end: it depends on the table.
+    /// Records a full index scan, which makes the step depend on the whole table.
     pub(crate) fn read_index(&mut self, rel: RelId) {
         let table = self.index(rel).spec.table;
         if self.world.footprint.is_on() {
@@ -202,13 +204,13 @@ impl Store {
         self.mark_order_observed(table);
     }
 
-    /// An index.
+    /// Returns the index with the given OID.
     ///
     /// # Panics
-    /// If there is no such index.
+    /// Panics if the index does not exist.
     #[expect(
         clippy::should_implement_trait,
-        reason = "indexes of the store are not its items"
+        reason = "returns a database index, unrelated to `std::ops::Index`"
     )]
     #[inline(always)]
     pub fn index(&self, rel: RelId) -> &Index {
@@ -234,7 +236,7 @@ impl Store {
         }
     }
 
-    /// Takes the entry of a version out, if it has one (partial indexes have not every version).
+    /// Removes the entry of a version, if any. A partial index does not cover every version.
     pub(crate) fn remove_entry(&mut self, rel: RelId, version: VersionId) {
         let entries = &self.index(rel).entries;
         if let Some(at) = entries.iter().position(|entry| entry.version == version) {
@@ -253,7 +255,7 @@ impl Store {
         self.world.remove(slot);
     }
 
-    /// The footprint names of the unique keys of a version.
+    /// Returns the footprint names of a version's unique keys.
     pub(crate) fn key_names(&self, version: VersionId) -> Vec<u64> {
         let table = self.version(version).table;
         let indexes = self.heap(table).indexes.iter();

@@ -1,14 +1,15 @@
-//! A statement in flight: what it has done already, so that running it again goes on where it
-//! stopped.
+//! The statement journal, which records the effects of a statement so that it can be resumed by
+//! rerunning it.
 //!
-//! A statement that must wait ends with [`Stop::Wait`]. When its session is granted what it waits
-//! for, the executor calls [`Run::rewind`] and runs the same statement from its start, under the
-//! same snapshot. Whatever a second run could not reproduce (a row lock taken, a row written, a
-//! volatile value) asks the journal first: while the journal has entries, the answer comes from
-//! there and nothing is done; after the last entry the run is live again.
+//! A statement that must wait returns [`Stop::Wait`]. When the wait ends, the executor calls
+//! [`StatementJournal::rewind`] and reruns the statement from the start under the same snapshot.
+//! Every operation that a rerun could not reproduce (taking a row lock, writing a row, computing a
+//! volatile value) consults the journal first. While entries remain, the operation returns the
+//! recorded result and has no effect. After the last entry, execution is live again.
 //!
-//! A primitive that waits in the middle leaves its position in [`Run::suspended`]; since it left
-//! no entry, it is the first one to run live when the statement is run again, and takes it back.
+//! A primitive that blocks partway saves its state in [`StatementJournal::suspended`]. It has
+//! recorded no entry, so it is the first primitive to execute live in the rerun, and it takes that
+//! state back.
 
 use std::hash::Hash;
 use std::rc::Rc;
@@ -23,10 +24,10 @@ use crate::lock::{LockMode, Tag};
 use crate::{Object, Snapshot, Store, VersionId};
 use rowlock_engine::world::{Digest, World};
 
-/// Why a statement cannot go on now.
+/// The reason why a statement stopped before completing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// The session waits for a lock; its request is queued already.
+    /// The session must wait for a lock. Its request is already queued.
     Wait,
     /// The statement failed.
     Error(Box<DbError>),
@@ -38,34 +39,35 @@ impl From<DbError> for Stop {
     }
 }
 
-/// One outcome that a second run would not reproduce.
+/// A recorded outcome that a rerun could not reproduce.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Entry {
-    /// A row lock was asked for.
+    /// The outcome of a row lock request.
     Lock(LockOutcome),
-    /// A row was updated or deleted.
+    /// The outcome of an update or delete.
     Write(WriteOutcome),
     /// A row version was inserted.
     Insert(VersionId),
-    /// A key was put into a unique index, or not.
+    /// The outcome of a unique index check.
     Unique(UniqueCheck),
-    /// A heavyweight lock was granted (`true`) or not to be had at once.
+    /// Whether a heavyweight lock was granted. `false` means that it was not immediately available.
     Granted(bool),
-    /// A value: of a volatile function, a sequence, a nested query; anything of the executor's.
+    /// An arbitrary executor value, such as the result of a volatile function, a sequence or a
+    /// nested query.
     Value(Value),
-    /// Any number of values.
+    /// A list of values.
     Values(Vec<Value>),
     /// The snapshot of a nested statement (function, trigger, foreign-key check).
     Snapshot(Snapshot),
-    /// Something was done, and that is all there is to know.
+    /// An operation without a result was completed.
     Done,
-    /// A function, or a block of one that catches errors, has begun.
+    /// A function call or an exception block was entered.
     Call,
-    /// One that has ended; what it did is folded into this.
+    /// A function call or an exception block completed. This entry replaces all of its entries.
     Frame(Rc<FrameEnd>),
 }
 
-/// The position of a primitive that waits in the middle.
+/// The saved state of a primitive that blocked partway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Suspended {
     /// In [`Store::lock`].
@@ -76,11 +78,11 @@ pub enum Suspended {
     Write(WriteState),
     /// In [`Store::index_insert`] or [`Store::probe_unique`].
     Unique(UniqueState),
-    /// Before any of these locks a row, in row granularity.
+    /// Paused at row granularity, before one of these primitives locks a row.
     Pause(VersionId),
 }
 
-/// The journal of a statement, and how far the present run has got in it.
+/// The journal of a statement and the replay position of the current execution.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StatementJournal {
     /// The session that runs the statement.
@@ -88,17 +90,18 @@ pub struct StatementJournal {
     entries: Vec<Entry>,
     cursor: usize,
     suspended: Option<Suspended>,
-    /// Scans of a SERIALIZABLE transaction that were noted, in all runs and in this one.
+    /// The number of SERIALIZABLE scans reported to SSI across all executions. The next field
+    /// counts those of the current execution.
     scans: usize,
     scan: usize,
-    /// How many blocks that catch errors are open.
+    /// The number of open exception blocks.
     exception_depth: usize,
-    /// The wait has ended with this error, which a block may catch.
+    /// The error that ended the wait, which an exception block may catch.
     failed: Option<Box<DbError>>,
 }
 
 impl StatementJournal {
-    /// The journal of a statement that starts.
+    /// Creates an empty journal for a new statement.
     #[inline]
     pub fn new(session: SessionId) -> StatementJournal {
         StatementJournal {
@@ -113,7 +116,7 @@ impl StatementJournal {
         }
     }
 
-    /// Becomes the journal of a statement that starts, and keeps its memory.
+    /// Clears the journal for a new statement, keeping its allocation.
     #[inline]
     pub(crate) fn reset(&mut self, session: SessionId) {
         let StatementJournal {
@@ -132,37 +135,38 @@ impl StatementJournal {
         *failed = None;
     }
 
-    /// How many entries were passed or recorded in this run.
+    /// Returns the number of entries replayed or recorded in the current execution.
     pub(crate) fn entries_consumed(&self) -> usize {
         self.cursor
     }
 
-    /// How many scans began in this run.
+    /// Returns the number of scans started in the current execution.
     pub(crate) fn scans_started(&self) -> usize {
         self.scan
     }
 
-    /// Scans that will not be run again, because their frame has ended.
+    /// Skips the scans of a completed frame, which is not rerun.
     pub(crate) fn skip_scans(&mut self, scans: usize) {
         self.scan += scans;
         self.scans = self.scans.max(self.scan);
     }
 
-    /// Puts one entry in the place of all from `from` on.
+    /// Replaces all entries from index `from` onward with a single entry.
     ///
     /// # Panics
-    /// While the journal still has entries.
+    /// Panics if the journal is still replaying.
     pub(crate) fn fold(&mut self, from: usize, entry: Entry) {
         assert!(
             !self.is_replaying() && self.suspended.is_none(),
-            "a frame ends while its journal is not at its end"
+            "a frame ended before its journal was fully replayed"
         );
         self.entries.truncate(from);
         self.entries.push(entry);
         self.cursor = self.entries.len();
     }
 
-    /// Whether a table's lock is waited for, and nothing but such was granted since entry `from`.
+    /// Returns whether the statement is waiting for a table lock and has only acquired locks since
+    /// entry `from`.
     pub(crate) fn waits_for_table_since(&self, from: usize) -> bool {
         let granted = |entry: &Entry| matches!(entry, Entry::Granted(_));
         matches!(self.suspended, Some(Suspended::Lock(Tag::Relation(_), _)))
@@ -172,58 +176,58 @@ impl StatementJournal {
                 .all(granted)
     }
 
-    /// Forgets the entries that were not passed yet, and the wait.
+    /// Discards the entries that have not been replayed, and the suspended state.
     pub(crate) fn discard_unreplayed(&mut self) {
         self.entries.truncate(self.cursor);
         self.suspended = None;
     }
 
-    /// A block that catches errors begins; gives its depth.
+    /// Enters an exception block and returns its depth.
     pub(crate) fn enter_block(&mut self) -> usize {
         self.exception_depth += 1;
         self.exception_depth - 1
     }
 
-    /// The block at this depth is left, other than by a wait.
+    /// Leaves the exception block at `depth`. Not called when the block is left because of a wait.
     pub(crate) fn leave_block(&mut self, depth: usize) {
         self.exception_depth = depth;
     }
 
-    /// Whether an error that ends the wait may be caught.
+    /// Returns whether an error that ends the current wait could be caught.
     pub(crate) fn may_catch(&self) -> bool {
         self.exception_depth > 0 && self.suspended.is_some()
     }
 
-    /// The wait has ended with an error: the primitive that waited will raise it.
+    /// Ends the wait with an error, which the suspended primitive raises when it resumes.
     pub(crate) fn fail_wait(&mut self, error: DbError) {
         self.failed = Some(Box::new(error));
     }
 
-    /// Whoever waited has failed.
+    /// Clears the suspended state after the waiting primitive has failed.
     pub(crate) fn clear_wait(&mut self) {
         self.suspended = None;
         self.failed = None;
     }
 
-    /// What was recorded so far.
+    /// Returns the entries recorded so far.
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
 
-    /// Before the statement is run again.
+    /// Resets the replay position before the statement is rerun.
     pub fn rewind(&mut self) {
         self.cursor = 0;
         self.scan = 0;
         self.exception_depth = 0;
     }
 
-    /// Whether the next primitive will be answered from the journal.
+    /// Returns whether the next primitive takes its result from the journal.
     #[inline]
     pub fn is_replaying(&self) -> bool {
         self.cursor < self.entries.len()
     }
 
-    /// The recorded outcome of the primitive that runs now, if it ran before.
+    /// Returns the recorded outcome of the current primitive, or `None` if it has not run before.
     #[inline(always)]
     pub fn replay(&mut self) -> Option<Entry> {
         let entry = self.entries.get(self.cursor)?;
@@ -231,25 +235,26 @@ impl StatementJournal {
         Some(entry.clone())
     }
 
-    /// Records the outcome of the primitive that ran now.
+    /// Records the outcome of the primitive that just ran.
     ///
     /// # Panics
-    /// While the journal still has entries: the run does not do what the first one did.
+    /// Panics if the journal is still replaying, which means that the rerun diverged from the first
+    /// execution.
     #[inline(always)]
     pub fn record(&mut self, entry: Entry) {
         assert!(
             !self.is_replaying() && self.suspended.is_none(),
-            "the run differs from its journal: {self:?}"
+            "the statement diverged from its journal: {self:?}"
         );
         self.entries.push(entry);
         self.cursor += 1;
     }
 
-    /// Runs `live` once, however often the statement is run again. `live` must not wait itself; it
-    /// may end with an error, which ends the statement.
+    /// Runs `live` exactly once, no matter how often the statement is rerun. `live` must not wait.
+    /// If it fails, the statement fails.
     ///
     /// # Errors
-    /// Those of `live`.
+    /// Returns the error from `live`.
     pub fn once(&mut self, live: impl FnOnce() -> Result<Entry, Stop>) -> Result<Entry, Stop> {
         if let Some(entry) = self.replay() {
             return Ok(entry);
@@ -259,24 +264,24 @@ impl StatementJournal {
         Ok(entry)
     }
 
-    /// Like [`once`](Self::once), for one value.
+    /// Like [`once`](Self::once), but for a single value.
     ///
     /// # Errors
-    /// Those of `live`.
+    /// Returns the error from `live`.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn once_value(
         &mut self,
         live: impl FnOnce() -> Result<Value, Stop>,
     ) -> Result<Value, Stop> {
         match self.once(|| live().map(Entry::Value))? {
             Entry::Value(value) => Ok(value),
-            other => panic!("the journal has {other:?} where a value is asked for"),
+            other => panic!("expected a value in the journal, found {other:?}"),
         }
     }
 
-    /// Whether the scan that begins now was not begun in an earlier run.
+    /// Counts the start of a scan. Returns whether no earlier execution started it.
     pub(crate) fn scan_is_new(&mut self) -> bool {
         self.scan += 1;
         let is_new = self.scan > self.scans;
@@ -284,19 +289,20 @@ impl StatementJournal {
         is_new
     }
 
-    /// Leaves the position of a primitive that has to wait.
+    /// Saves the state of a primitive that must wait.
     pub(crate) fn suspend(&mut self, position: Suspended) -> Stop {
         debug_assert!(!self.is_replaying() && self.suspended.is_none());
         self.suspended = Some(position);
         Stop::Wait
     }
 
-    /// The position of the primitive that waits, if one does.
+    /// Returns the state of the suspended primitive, if any.
     pub(crate) fn suspended_state(&self) -> Option<&Suspended> {
         self.suspended.as_ref()
     }
 
-    /// The position that the primitive running now left, if it is the one that waited.
+    /// Takes the saved state if the current primitive is the one that was suspended. Returns the
+    /// error if the wait failed.
     #[inline(always)]
     pub(crate) fn take_suspended(&mut self) -> Result<Option<Suspended>, Stop> {
         if self.is_replaying() || (self.suspended.is_none() && self.failed.is_none()) {
@@ -309,7 +315,7 @@ impl StatementJournal {
         }
     }
 
-    /// Adds the journal to the digest of a session whose statement waits.
+    /// Adds the journal to the digest of a session with a blocked statement.
     pub fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         digest.word(self.entries.len() as u64);
         if self.scans != 0 {

@@ -1,4 +1,5 @@
-//! The kinds of objects of which the world of a PostgreSQL server consists.
+//! The object types that make up the `World` of a PostgreSQL server, and the names that footprints
+//! use for them.
 
 use std::hash::Hash;
 
@@ -10,52 +11,52 @@ use crate::lock::{LockQueue, Tag};
 use crate::{Catalog, Heap, Index, RelId, SessionState, Ssi, Version, Xact};
 use rowlock_engine::world::{self, Digest, World};
 
-/// One object.
+/// An object in the server's state.
 #[derive(Clone, Debug)]
-// A tag of its own is read in one instruction, and every look at an object reads it.
+// Every access reads the discriminant, and an explicit one takes a single instruction.
 #[repr(u8)]
 pub enum Object {
-    /// What belongs to the server as a whole: its clock, recent commits.
+    /// Server-wide state, such as the clock and recent commits.
     Server(Server),
     /// The schema.
     Catalog(Catalog),
-    /// A session, as the executor sees it.
+    /// The executor's state of a session.
     Session(SessionId, SessionState),
     /// A session's transaction.
     Xact(Xact),
-    /// The order of the versions of a table.
+    /// The ordered list of a table's versions.
     Heap(Heap),
-    /// A row version; part of its heap's digest.
+    /// A row version. It is hashed as part of its heap.
     Version(Version),
-    /// An index; follows from its heap.
+    /// An index. It is derived from its heap and not hashed.
     Index(Index),
-    /// A heavyweight lock that somebody holds or waits for.
+    /// A heavyweight lock that has holders or waiters.
     Lock(LockQueue),
-    /// A sequence's last value and whether it was used: not transactional.
+    /// The last value and `is_called` flag of a sequence. Not transactional.
     Sequence(RelId, i64, bool),
-    /// What SERIALIZABLE transactions have read, and their conflicts.
+    /// The predicate locks and rw-conflicts of SERIALIZABLE transactions.
     Ssi(Ssi),
 }
 
 impl Object {
-    /// Another kind of object was expected in its place.
+    /// Panics because another kind of object was expected.
     #[cold]
     #[inline(never)]
     pub(crate) fn panic_wrong_kind(&self, expected: &str) -> ! {
-        panic!("{self:?} stands where {expected} should")
+        panic!("expected {expected}, found {self:?}")
     }
 }
 
 impl Key {
-    /// Something refers to an object that is not there.
+    /// Panics because the object with this key does not exist.
     #[cold]
     #[inline(never)]
     pub(crate) fn panic_missing(self) -> ! {
-        panic!("there is no {self:?}")
+        panic!("{self:?} does not exist")
     }
 }
 
-/// What names an object.
+/// The lookup key of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Key {
     /// An [`Object::Session`].
@@ -72,32 +73,32 @@ pub enum Key {
     Sequence(RelId),
 }
 
-/// Numbers that are handed out in order. They never enter the fingerprint.
+/// Sequence numbers and counts. They are not part of the fingerprint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// The last transaction id.
+    /// The last assigned transaction ID.
     pub xid: u32,
-    /// The last commit number.
+    /// The last assigned commit sequence number.
     pub csn: u64,
-    /// The last version position.
+    /// The last assigned version position.
     pub position: u64,
-    /// The last wait's number: waits are ordered by their beginning.
+    /// The last assigned wait number. Waits are numbered in starting order.
     pub wait: u64,
-    /// How many sessions wait, or were granted what they waited for and have not gone on.
+    /// The number of sessions that are waiting, or have been granted their lock but not resumed.
     pub waiting: u32,
-    /// How many sessions have a request that was begun and has not ended.
+    /// The number of sessions with a request in flight.
     pub busy: u32,
-    /// How many snapshots are kept, by all sessions together.
+    /// The number of snapshots registered by all sessions.
     pub snapshot_count: u32,
-    /// Grows with every commit that wrote something, and with the clock.
+    /// Increases with every commit that wrote data and with every clock change.
     pub committed: u64,
-    /// The last SERIALIZABLE transaction's number.
+    /// The last assigned SERIALIZABLE transaction number.
     pub sxact: u64,
-    /// The last multixact's number.
+    /// The last assigned multixact ID.
     pub multi: u32,
-    /// The end of the queue of notifications, in bytes since the server's start.
+    /// The end of the notification queue, in bytes since the server started.
     pub notified: u64,
-    /// The last instant at which a SERIALIZABLE transaction was prepared or committed.
+    /// The logical time of the last prepare or commit of a SERIALIZABLE transaction.
     pub instant: u64,
 }
 
@@ -107,7 +108,7 @@ impl world::Object for Object {
 
     #[inline(always)]
     fn dense_index(key: &Key) -> Option<usize> {
-        /// Relations beyond this many are looked up by hash.
+        /// The number of relations with a direct slot. Further relations are looked up by hash.
         const MAX_DIRECT_RELATIONS: usize = 1 << 12;
         const RELATIONS_FROM: usize = 2 << 8;
         let (rel, kind) = match key {
@@ -199,7 +200,7 @@ impl world::Object for Object {
     }
 }
 
-/// Names for footprints.
+/// The resource names that footprints use.
 pub(crate) mod name {
     use std::hash::{Hash, Hasher};
 
@@ -211,28 +212,28 @@ pub(crate) mod name {
         digest.finish()
     }
 
-    /// The order of commits: written by each commit, read by snapshots that outlive their step.
+    /// The commit order. Written by every commit and read by snapshots that outlive their step.
     pub(crate) const COMMITS: u64 = 1;
     /// The server's clock.
     pub(crate) const CLOCK: u64 = 2;
     /// The schema.
     pub(crate) const CATALOG: u64 = 3;
-    /// The counters of transactions and versions, for programs that can see them.
+    /// The transaction ID and version counters, for programs that can observe them.
     pub(crate) const XIDS: u64 = 4;
-    /// The wait graph: read by deadlock checks, written by whoever starts or ends a wait.
+    /// The waits-for graph. Read by deadlock checks and written when a wait starts or ends.
     pub(crate) const WAITS: u64 = 5;
-    /// What the server's views show, if anybody looks at them: every step writes it.
+    /// The contents of the system views. If any program reads them, every step writes this.
     pub(crate) const VIEWS: u64 = 10;
     /// The conflicts of SERIALIZABLE transactions.
     pub(crate) const CONFLICTS: u64 = 6;
     /// The list of prepared transactions.
     pub(crate) const PREPARED: u64 = 7;
-    /// The queue of notifications and who listens.
+    /// The notification queue and the set of listeners.
     pub(crate) const NOTIFICATIONS: u64 = 8;
-    /// Whether a session was cancelled or ended by another one: every step depends on that.
+    /// Whether a session was canceled or terminated by another. Every step depends on this.
     pub(crate) const SIGNALS: u64 = 9;
 
-    /// What a scan of a table finds: written by commits that wrote the table.
+    /// The result of a table scan. Written by commits that modified the table.
     pub(crate) fn table(rel: super::RelId) -> u64 {
         of(11, rel)
     }
@@ -242,12 +243,12 @@ pub(crate) mod name {
         of(12, rel)
     }
 
-    /// A version as committed: what snapshots see of it.
+    /// The committed state of a version, as snapshots see it.
     pub(crate) fn version(rel: super::RelId, position: u64) -> u64 {
         of(13, (rel, position))
     }
 
-    /// The holders of a version.
+    /// The row lock holders of a version.
     pub(crate) fn row_lock(rel: super::RelId, position: u64) -> u64 {
         of(14, (rel, position))
     }
@@ -262,27 +263,27 @@ pub(crate) mod name {
         of(16, tag)
     }
 
-    /// A weak relation lock of one session (these do not conflict with each other).
+    /// One session's weak lock on a relation. Weak locks do not conflict with each other.
     pub(crate) fn weak_lock(session: super::SessionId, tag: super::Tag) -> u64 {
         of(17, (session, tag))
     }
 
-    /// A session, as others see it.
+    /// The state of a session that other sessions can observe.
     pub(crate) fn session(session: super::SessionId) -> u64 {
         of(18, session)
     }
 
-    /// What a session's SERIALIZABLE transaction has read of a table.
+    /// The reads of a table by a session's SERIALIZABLE transaction.
     pub(crate) fn reads_of(session: super::SessionId, table: super::RelId) -> u64 {
         of(20, (session, table))
     }
 
-    /// What a session's SERIALIZABLE transaction has written to a table, committed or not.
+    /// The writes to a table by a session's SERIALIZABLE transaction, committed or not.
     pub(crate) fn writes_of(session: super::SessionId, table: super::RelId) -> u64 {
         of(21, (session, table))
     }
 
-    /// The transaction id of a session's transaction: whether it has one.
+    /// Whether a session's transaction has a transaction ID.
     pub(crate) fn xid(session: super::SessionId) -> u64 {
         of(22, session)
     }

@@ -1,13 +1,14 @@
-//! The order of values in indexes.
+//! The sort order of values and keys in indexes.
 
 use std::cmp::Ordering;
 
 use rowlock_model::Value;
 
-/// Compares two values of one type as a B-tree does, NULLs last. Text by bytes (collation "C").
+/// Compares two values of the same type in B-tree order, with NULLs last. Text is compared bytewise
+/// (collation "C").
 ///
 /// # Panics
-/// If the types differ: an index holds values of one type a column.
+/// Panics if the types are not comparable. An index column holds values of a single type.
 pub fn compare_values(a: &Value, b: &Value) -> Ordering {
     match (a, b) {
         (Value::Null, Value::Null) => Ordering::Equal,
@@ -40,16 +41,17 @@ pub fn compare_values(a: &Value, b: &Value) -> Ordering {
             let first = differs.into_iter().find(|order| order.is_ne());
             first.unwrap_or_else(|| a.len().cmp(&b.len()))
         }
-        // Numbers of different types meet when an index on one is searched by the other.
+        // An index on one numeric type can be searched with another.
         (Value::Int(a), Value::Float(b)) => compare_floats(*a as f64, *b),
         (Value::Float(a), Value::Int(b)) => compare_floats(*a, *b as f64),
         (Value::Int(a), Value::Decimal(b)) => rust_decimal::Decimal::from(*a).cmp(b),
         (Value::Decimal(a), Value::Int(b)) => a.cmp(&rust_decimal::Decimal::from(*b)),
-        (a, b) => panic!("{a:?} and {b:?} are compared"),
+        (a, b) => panic!("cannot compare {a:?} and {b:?}"),
     }
 }
 
-/// NaN is equal to itself and greater than everything else; -0 equals 0 (manual, 8.1.3).
+/// Compares floats. NaN equals itself and is greater than all other values, and -0 equals 0
+/// (PostgreSQL manual, section 8.1.3).
 fn compare_floats(a: f64, b: f64) -> Ordering {
     match a.partial_cmp(&b) {
         Some(order) => order,
@@ -57,18 +59,19 @@ fn compare_floats(a: f64, b: f64) -> Ordering {
     }
 }
 
-/// Intervals compare by their length with months of 30 days and days of 24 hours.
+/// Returns the length of an interval in microseconds for comparison, assuming 30-day months and
+/// 24-hour days.
 fn interval_span(months: i32, days: i32, micros: i64) -> i128 {
     let days = i128::from(months) * 30 + i128::from(days);
     days * 86_400_000_000 + i128::from(micros)
 }
 
-/// Compares two keys column by column; `order` says for each column whether it is descending, and
-/// whether NULLs come first. A shorter key is equal to every key that it is a prefix of.
+/// Compares two keys column by column. `order` holds the `DESC` and `NULLS FIRST` flags of each
+/// column. A shorter key equals every key that it is a prefix of.
 #[inline]
 pub fn compare_keys(a: &[Value], b: &[Value], order: &[(bool, bool)]) -> Ordering {
-    // Most keys are one number, and keys are compared more than anything else: without this way past the
-    // general one a statement takes a tenth more instructions.
+    // Most keys are a single integer, and key comparison is the most frequent operation. Without
+    // this fast path, a statement executes about 10% more instructions.
     if let ([Value::Int(a)], [Value::Int(b)], [(false, _)]) = (a, b, order) {
         return a.cmp(b);
     }

@@ -1,14 +1,14 @@
-//! Which tables keep their rows in an order that some program has seen.
+//! Tracks the tables whose physical row order a program has observed.
 //!
-//! A statement of which [`rowlock_sql_postgres::plan::is_blind`] says that it does the same whatever that order may be
-//! leaves it unseen. Everything else that reads a table from end to end, goes through an index that may
-//! hold equal keys, or appends rows, has seen it.
+//! A statement does not observe the order if [`crate::plan::is_blind`] shows that it behaves the
+//! same under any order. Every other statement observes it when it scans a whole table, uses an
+//! index that may contain equal keys, or appends rows.
 
 use crate::{RelId, Store, Tag};
 use rowlock_engine::database::Abstraction;
 
 impl Store {
-    /// Sets what the order of rows counts for.
+    /// Sets how the fingerprint treats physical row order.
     pub(crate) fn set_row_order(&mut self, order: Abstraction) {
         self.row_order = order;
         let hides = matches!(
@@ -18,7 +18,7 @@ impl Store {
         self.world.set_hide_row_order(hides);
     }
 
-    /// The step depends on the order of the rows of a table, or adds to it.
+    /// Records that the step depends on or extends the row order of a table.
     #[inline]
     pub(crate) fn mark_order_observed(&mut self, rel: RelId) {
         let watches = matches!(
@@ -30,16 +30,17 @@ impl Store {
         }
     }
 
-    /// A message names what somebody waits for: rows by their places.
+    /// Records that a message names this lock. Tuple locks are named by row position, which reveals
+    /// the order.
     pub(crate) fn mark_lock_order_observed(&mut self, tag: Tag) {
         if let Tag::Tuple(rel, _) = tag {
             self.mark_order_observed(rel);
         }
     }
 
-    /// SERIALIZABLE notes reads by page.
+    /// Marks the row order of all tables as observed, because SERIALIZABLE tracks reads by page.
     pub(crate) fn mark_all_orders_observed(&mut self) {
-        // Pages of hash indexes follow from the values.
+        // The pages of a hash index depend on the values, including timestamps.
         self.mark_clock_observed();
         if self.row_order != Abstraction::Exact {
             let (schema, _) = self.catalog_unrecorded().view(None);
@@ -50,7 +51,8 @@ impl Store {
         }
     }
 
-    /// Runs something inside a statement that may see the order of rows, whatever the statement says.
+    /// Enters nested code that may observe row order even if the enclosing statement does not.
+    /// Returns the previous flag, for the caller to restore.
     pub(crate) fn begin_order_sensitive(&mut self) -> bool {
         std::mem::replace(&mut self.is_blind, false)
     }

@@ -1,4 +1,5 @@
-//! The storage half of the server: one world, and what can be done to it.
+//! The storage layer of the server: its `World`, with accessors for sessions, the catalog, the
+//! clock and sequences.
 
 use std::cell::RefCell;
 use std::hash::Hash;
@@ -26,27 +27,27 @@ use rowlock_sql_postgres::plan::qualified::{self, PUBLIC};
 use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::variables::Variables;
 
-/// What belongs to the server as a whole.
+/// Server-wide state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
     /// The clock: microseconds since 1970-01-01 00:00:00 UTC.
     pub now_micros: i64,
-    /// How much of that has passed by itself since somebody moved the clock.
+    /// The time that has elapsed automatically since the clock was last set.
     pub elapsed_micros: i64,
-    /// The sessions that were opened, ended ones included.
+    /// The number of sessions ever opened, including those that have ended.
     pub sessions: u8,
-    /// Commits that some kept snapshot does not see, oldest first, with the versions that they made
-    /// or ended.
+    /// The commits that some registered snapshot does not see, oldest first, with the versions that
+    /// they created or deleted.
     pub recent: Vec<(u64, Vec<VersionId>)>,
     /// The prepared transactions.
     pub prepared: Vec<Prepared>,
-    /// The sessions that listen, in the order in which they began to.
+    /// The listening sessions, in the order in which they started listening.
     pub listeners: Vec<SessionId>,
 }
 
 impl Server {
     pub(crate) fn digest(&self, digest: &mut Digest) {
-        // Recent commits count through the versions that carry them.
+        // Recent commits are hashed through the versions that refer to them.
         digest.timestamp(self.now_micros);
         self.elapsed_micros.hash(digest);
         self.sessions.hash(digest);
@@ -55,47 +56,48 @@ impl Server {
     }
 }
 
-/// A catalogue as seen along a search path, with its stamp, by stamp of the whole one and path.
+/// Maps a catalog stamp and a search path to the resulting schema and its stamp.
 type SearchPathCache = FxHashMap<(u64, Arc<[Arc<str>]>), (Rc<Schema>, u64)>;
 
-/// The storage half of a server. All state is in its world; all of it can be undone.
+/// The storage layer of a server. All state lives in its world and can be undone.
 #[derive(Clone, Debug)]
 pub struct Store {
     pub(crate) world: World<Object>,
-    /// Where the state and the transaction of each session are, for those that were ever opened; an
-    /// undone opening leaves a stale entry, which the next one replaces.
+    /// The slots of the state and the transaction of each session ever opened. Undoing the opening
+    /// of a session leaves a stale entry, which the next session replaces.
     slots: Vec<(Slot, Slot)>,
-    /// Schemas as they are seen along other search paths than the usual one; follows from the catalogue.
+    /// A cache of schemas for non-default search paths, derived from the catalog.
     search_path_cache: RefCell<SearchPathCache>,
-    /// Plans of the statements of functions; follows from what they were made of.
+    /// A cache of plans for statements in function bodies, derived from their keys.
     function_plans: FxHashMap<FunctionPlanKey, Rc<Planned>>,
-    /// Whether anybody looks at the server's views.
+    /// Whether any program reads system views.
     pub(crate) tracks_views: bool,
-    /// Whether any session had a timeout when a statement of it ended.
+    /// Whether any session had a timeout configured at the end of a statement.
     pub(crate) has_timers: bool,
     /// Whether statements pause before row locks.
     pub(crate) pauses: bool,
-    /// What the order of rows counts for.
+    /// How the fingerprint treats physical row order.
     pub(crate) row_order: Abstraction,
-    /// What runs now does the same whatever the order of rows ([`rowlock_sql_postgres::plan::is_blind`]).
+    /// Whether the running code behaves the same under any row order ([`crate::plan::is_blind`]).
     pub(crate) is_blind: bool,
     pub(crate) draws: server_ids::RandomUsage,
 }
 
-/// What the plan of a statement of a function follows from.
+/// The inputs that determine the plan of a statement in a function body.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FunctionPlanKey {
     pub(crate) text: Arc<str>,
     pub(crate) types: Vec<Type>,
     pub(crate) variables: Variables,
-    /// Names the schema.
+    /// The stamp of the schema.
     pub(crate) stamp: u64,
 }
 
-/// More plans than this are not kept.
+/// The maximum number of entries in the plan cache and in the search path cache.
 const MAX_CACHE_ENTRIES: usize = 4_096;
 
-/// The schemas of a search path that there are, in order; that of the session's temporary tables first.
+/// Resolves a search path to the schemas that exist, in order, with the session's temporary schema
+/// first.
 fn search_path(
     path: &str,
     session: SessionId,
@@ -123,12 +125,12 @@ const SERVER: Slot = Slot(0);
 const CATALOG: Slot = Slot(1);
 
 impl Store {
-    /// An empty database whose clock shows `now_micros`.
+    /// Creates an empty database with its clock set to `now_micros`.
     pub fn new(now_micros: i64) -> Store {
         let mut world: World<Object> = World::new();
-        // The counter holds the last number that was given.
+        // The counter holds the last assigned ID.
         world.counters_mut().xid = (server_ids::POSTGRES_TRANSACTION.start - 1) as u32;
-        // 0 stands for no instant (`ssi`).
+        // SSI reserves logical time 0 for events that have not happened.
         world.counters_mut().instant = 1;
         let server = Server {
             now_micros,
@@ -158,12 +160,12 @@ impl Store {
         }
     }
 
-    /// The plan of a statement of a function, if it was made before.
+    /// Returns the cached plan of a statement in a function body, if any.
     pub(crate) fn cached_function_plan(&self, key: &FunctionPlanKey) -> Option<Rc<Planned>> {
         self.function_plans.get(key).map(Rc::clone)
     }
 
-    /// Keeps the plan of a statement of a function.
+    /// Caches the plan of a statement in a function body.
     pub(crate) fn cache_function_plan(&mut self, key: FunctionPlanKey, planned: Rc<Planned>) {
         if self.function_plans.len() >= MAX_CACHE_ENTRIES {
             self.function_plans.clear();
@@ -188,14 +190,15 @@ impl Store {
         self.world.fingerprint()
     }
 
-    /// Some program can see transaction ids or places of rows (`pg_current_xact_id`, `xmin`, `ctid`,
-    /// ...): from now on numbers count in the fingerprint, and steps that hand them out depend on each
-    /// other. Not undone.
+    /// Declares that a program can observe transaction IDs or tuple locations
+    /// (`pg_current_xact_id`, `xmin`, `ctid` and so on). From now on, they are part of the
+    /// fingerprint, and steps that assign them depend on each other. Undo does not revert this.
     pub fn track_exact_ids(&mut self) {
         self.world.set_exact(SERVER);
     }
 
-    /// A transaction id or a version's position was handed out, or a transaction id has ended.
+    /// Records that a transaction ID or a version position was assigned, or that a transaction ID
+    /// ended.
     #[inline]
     pub(crate) fn record_id_change(&mut self) {
         if self.world.is_exact() {
@@ -210,18 +213,18 @@ impl Store {
         self.world.footprint.read(name::SIGNALS);
     }
 
-    /// Stops recording.
+    /// Stops recording the footprint.
     pub fn end_footprint(&mut self) {
         self.world.footprint.stop();
     }
 
-    /// The footprint since [`begin_footprint`](Self::begin_footprint).
+    /// Returns the footprint recorded since [`begin_footprint`](Self::begin_footprint).
     pub fn footprint(&self) -> Footprint {
         self.world.footprint.footprint()
     }
 
-    /// Says that the present step reads (or writes) something of the executor's own, by a name
-    /// that it makes up.
+    /// Records that the current step reads or writes an executor-defined resource with the given
+    /// name.
     pub fn touch_name(&mut self, name: u64, write: bool) {
         if write {
             self.world.footprint.write(name);
@@ -233,7 +236,7 @@ impl Store {
     /// Opens a session.
     ///
     /// # Panics
-    /// If there are 192 already.
+    /// Panics if 192 sessions have already been opened.
     pub fn open_session(&mut self, state: SessionState) -> SessionId {
         let server = self.server_mut();
         let session = SessionId(server.sessions);
@@ -253,10 +256,10 @@ impl Store {
         session
     }
 
-    /// A session's state.
+    /// Returns the state of a session.
     ///
     /// # Panics
-    /// If it was never opened.
+    /// Panics if the session was never opened.
     #[inline(always)]
     pub fn session(&self, session: SessionId) -> &SessionState {
         match self.world.read(self.session_slot(session)) {
@@ -265,10 +268,10 @@ impl Store {
         }
     }
 
-    /// A session's state, to be changed.
+    /// Returns the mutable state of a session.
     ///
     /// # Panics
-    /// If it was never opened.
+    /// Panics if the session was never opened.
     pub fn session_mut(&mut self, session: SessionId) -> &mut SessionState {
         let slot = self.session_slot(session);
         match self.world.write(slot) {
@@ -277,7 +280,7 @@ impl Store {
         }
     }
 
-    /// A session draws a random value; how many it has drawn then.
+    /// Counts a random value generated by the session and returns the new count.
     pub(crate) fn next_random_index(&mut self, session: SessionId) -> u64 {
         self.draws.record_draw();
         let before = self.session(session).generated.uuids;
@@ -289,7 +292,7 @@ impl Store {
         drawn.uuids
     }
 
-    /// Gives a session a request in flight, or takes it away; gives the one that it had.
+    /// Sets or clears the session's pending request and returns the previous one.
     pub(crate) fn set_pending(
         &mut self,
         session: SessionId,
@@ -320,12 +323,12 @@ impl Store {
         }
     }
 
-    /// How many sessions were ever opened; they are numbered from 0.
+    /// Returns the number of sessions ever opened. Sessions are numbered from 0.
     pub fn session_count(&self) -> u8 {
         self.server().sessions
     }
 
-    /// The digest of a session and its transaction.
+    /// Returns the digest of a session and its transaction.
     pub(crate) fn session_digest(&mut self, session: SessionId, renaming: &Renaming) -> u128 {
         self.fingerprint();
         let (state, xact) = (self.session_slot(session), self.xact_slot(session));
@@ -333,26 +336,26 @@ impl Store {
         state.wrapping_add(self.world.digest_renamed(xact, renaming))
     }
 
-    /// The schema. Recorded as a read of the whole catalogue.
+    /// Returns the catalog and records a read of all of it in the footprint.
     pub fn catalog(&mut self) -> &Catalog {
         self.world.footprint.read(name::CATALOG);
         self.catalog_unrecorded()
     }
 
-    /// The schema, for reports and digests: not recorded.
+    /// Returns the catalog without recording a read, for reports and digests.
     ///
     /// # Panics
-    /// Never: the catalogue is always there.
+    /// Never panics in practice, because the catalog always exists.
     #[inline]
     pub fn catalog_unrecorded(&self) -> &Catalog {
         match self.world.read(CATALOG) {
             Object::Catalog(catalog) => catalog,
-            other => other.panic_wrong_kind("the catalogue"),
+            other => other.panic_wrong_kind("the catalog"),
         }
     }
 
-    /// The schema as a session sees it, also by its search path, and a stamp that names its content;
-    /// recorded.
+    /// Returns the schema that a session sees, with its search path applied, and a stamp that
+    /// identifies the content. Records a read of the catalog.
     #[inline]
     pub(crate) fn schema_of(&mut self, session: SessionId) -> (Rc<Schema>, u64) {
         self.world.footprint.read(name::CATALOG);
@@ -363,7 +366,8 @@ impl Store {
         }
     }
 
-    /// As [`schema_of`](Self::schema_of), not recorded; `path` in place of the session's own search path.
+    /// Like [`schema_of`](Self::schema_of), but records no read. If `path` is given, it overrides
+    /// the session's search path.
     pub(crate) fn schema_with_path(
         &self,
         session: SessionId,
@@ -395,34 +399,34 @@ impl Store {
         (Rc::clone(schema), *stamp)
     }
 
-    /// The schema, to be changed.
+    /// Returns the mutable catalog and records a write in the footprint.
     ///
     /// # Panics
-    /// Never: the catalogue is always there.
+    /// Never panics in practice, because the catalog always exists.
     pub fn catalog_mut(&mut self) -> &mut Catalog {
-        // It may be about a certain time from now on.
+        // The change may add a timestamp literal to the schema.
         self.mark_clock_observed();
         self.world.footprint.write(name::CATALOG);
         match self.world.write(CATALOG) {
             Object::Catalog(catalog) => catalog,
-            other => other.panic_wrong_kind("the catalogue"),
+            other => other.panic_wrong_kind("the catalog"),
         }
     }
 
-    /// The server's clock; the step depends on it.
+    /// Returns the server's clock and makes the step depend on it.
     #[inline]
     pub fn now_micros(&mut self) -> i64 {
         self.world.footprint.read(name::CLOCK);
         self.server().now_micros
     }
 
-    /// The server's clock, for reports: not recorded.
+    /// Returns the server's clock without recording a read, for reports.
     #[inline]
     pub fn now_unrecorded(&self) -> i64 {
         self.server().now_micros
     }
 
-    /// Moves the clock.
+    /// Sets the clock.
     pub fn set_now_micros(&mut self, now_micros: i64) {
         self.world.footprint.write(name::CLOCK);
         let server = self.server_mut();
@@ -432,14 +436,15 @@ impl Store {
         self.world.on_clock_advance();
     }
 
-    /// How much time may still pass by itself. No more than that does until somebody moves the clock: so
-    /// programs that store the time for ever come back to states in which they were.
+    /// Returns how many more microseconds may elapse automatically before the clock is next set.
+    /// The bound ensures that programs that store the time in an endless loop return to earlier
+    /// states.
     pub(crate) fn remaining_auto_micros(&self) -> i64 {
         const SPARE: i64 = 12;
         SPARE - self.server().elapsed_micros
     }
 
-    /// Some time passes by itself, as far as there is some to spare.
+    /// Advances the clock automatically by `micros`, up to the remaining budget.
     pub(crate) fn auto_advance_clock(&mut self, micros: i64) {
         let micros = micros.min(self.remaining_auto_micros());
         if micros > 0 {
@@ -452,17 +457,18 @@ impl Store {
         }
     }
 
-    /// Grows with every commit that wrote something, and with the clock.
+    /// Returns a counter that increases with every commit that wrote data and with every clock
+    /// change.
     #[inline]
     pub fn committed_version(&self) -> u64 {
         self.world.counters().committed
     }
 
-    /// Creates a sequence: its last value, and whether `nextval` has returned that already. Gone
-    /// again if the transaction of `session` is rolled back.
+    /// Creates a sequence with its last value and a flag for whether `nextval` has already returned
+    /// that value. The sequence is removed again if the transaction of `session` rolls back.
     ///
     /// # Panics
-    /// If the number is taken, or no transaction is open.
+    /// Panics if the OID is in use or no transaction is open.
     pub fn create_sequence(&mut self, session: SessionId, rel: RelId, last: i64, called: bool) {
         self.world.create(
             Some(Key::Sequence(rel)),
@@ -471,7 +477,8 @@ impl Store {
         self.relation_changes_mut(session).created.push(rel);
     }
 
-    /// A sequence's last value as a session sees it, and whether `nextval` has returned that already.
+    /// Returns a sequence's last value as the session sees it, and whether `nextval` has already
+    /// returned it.
     pub fn sequence(&mut self, session: SessionId, rel: RelId) -> Option<(i64, bool)> {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::sequence(rel));
@@ -489,10 +496,11 @@ impl Store {
         }
     }
 
-    /// Sets a sequence. Not undone by a rollback of the transaction, unless that has altered it.
+    /// Sets the value of a sequence. A rollback does not undo this unless the transaction has
+    /// altered the sequence.
     ///
     /// # Panics
-    /// If there is no such sequence.
+    /// Panics if the sequence does not exist.
     pub fn set_sequence(&mut self, session: SessionId, rel: RelId, last: i64, called: bool) {
         let levels = self.xact(session).levels.iter();
         let mut changed = levels.filter_map(Level::relations);
@@ -509,11 +517,11 @@ impl Store {
         self.put_sequence(rel, last, called);
     }
 
-    /// Gives a sequence a new value that counts for others when the transaction commits, as
-    /// `ALTER SEQUENCE` does. The caller holds a lock that keeps out `nextval`.
+    /// Sets a sequence value that other sessions see only after commit, as `ALTER SEQUENCE` does.
+    /// The caller must hold a lock that blocks `nextval`.
     ///
     /// # Panics
-    /// If no transaction is open.
+    /// Panics if no transaction is open.
     pub fn alter_sequence(&mut self, session: SessionId, rel: RelId, last: i64, called: bool) {
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::sequence(rel));
@@ -522,7 +530,7 @@ impl Store {
         changed.sequences.insert(rel, (last, called));
     }
 
-    /// Sets a sequence for everybody.
+    /// Sets the value of a sequence for all sessions.
     pub(crate) fn put_sequence(&mut self, rel: RelId, last: i64, called: bool) {
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::sequence(rel));
@@ -553,7 +561,7 @@ impl Store {
         }
     }
 
-    /// All sessions that were ever opened, then those who stand for prepared transactions.
+    /// Returns all sessions ever opened, followed by the dummy sessions of prepared transactions.
     pub(crate) fn sessions_in(world: &World<Object>) -> impl Iterator<Item = SessionId> + use<> {
         Store::server_in(world).all_sessions()
     }

@@ -1,5 +1,5 @@
-//! Temporary tables: each session has a schema for its own, first in its search path, which goes away
-//! with the session.
+//! Temporary tables. Each session has its own temporary schema, which comes first in its search
+//! path and is dropped when the session ends.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::{Store, Tag};
 use rowlock_sql_postgres::plan::catalog::{OnCommit, Table};
 
 impl Store {
-    /// The temporary tables of a session.
+    /// Returns the temporary tables of a session.
     fn temporary_tables(&self, session: SessionId) -> Vec<Arc<Table>> {
         let (schema, _) = self.catalog_unrecorded().view(Some(session));
         if schema.schemas.is_empty() {
@@ -24,7 +24,7 @@ impl Store {
         tables.map(Arc::clone).collect()
     }
 
-    /// Whether the open transaction has made or locked a temporary table.
+    /// Returns whether the open transaction has created or locked a temporary table.
     pub(crate) fn has_used_temporary(&self, session: SessionId) -> bool {
         let tables = self.temporary_tables(session);
         self.xact(session).levels.iter().any(|level| {
@@ -40,7 +40,7 @@ impl Store {
         })
     }
 
-    /// What the open transaction does to temporary tables when it commits (`ON COMMIT`).
+    /// Applies the `ON COMMIT` actions of the session's temporary tables.
     pub(crate) fn commit_temporary(&mut self, session: SessionId) {
         for table in self.temporary_tables(session) {
             match table.on_commit {
@@ -69,7 +69,8 @@ impl Store {
         }
     }
 
-    /// Drops the temporary tables of a session that has no transaction: it ends, or `DISCARD`s them.
+    /// Drops the temporary tables of a session at its end or on `DISCARD`. The session must have no
+    /// open transaction.
     pub(crate) fn discard_temporary(&mut self, session: SessionId) {
         let tables = self.temporary_tables(session);
         if tables.is_empty() {

@@ -1,4 +1,4 @@
-//! Row versions.
+//! Row versions (tuples), with their creation, deletion and lock state and their digests.
 
 use std::cell::OnceCell;
 use std::hash::{Hash, Hasher};
@@ -12,41 +12,41 @@ use crate::txn::ssi::row_size;
 use crate::{Object, Owner, RelId, RowLock, Store, Xid, Xmax};
 use rowlock_engine::world::{Digest, Renaming, Slot, World};
 
-/// A row version. Valid while the version exists; see [`Store::row`].
+/// A handle to a row version. It is valid while the version exists; see [`Store::row`].
 pub type VersionId = Slot;
 
-/// Who made a version, and whether that is settled.
+/// The creator of a version and its commit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Creation {
-    /// Committed, and every snapshot sees it.
+    /// Committed and visible to every snapshot.
     Settled,
-    /// Committed as number `csn`, and some snapshot may not see it.
+    /// Committed with this commit sequence number. Some snapshots may not see it.
     Committed(u64),
-    /// By a transaction in progress, in its command `cid`.
+    /// Created by a transaction in progress.
     InProgress {
-        /// Which one.
+        /// The creating transaction.
         owner: Owner,
-        /// In which of its commands.
+        /// The creating command.
         cid: u32,
     },
 }
 
-/// What a holder does to a version.
+/// The lock or modification that a transaction holds on a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Hold {
-    /// Holds a row lock.
+    /// A row lock.
     Lock(RowLock),
-    /// Has updated it, in its command of this number; [`RowLock::Update`] if a key column changed,
-    /// else [`RowLock::NoKeyUpdate`].
+    /// An update in the given command. The strength is [`RowLock::Update`] if a key column changed,
+    /// otherwise [`RowLock::NoKeyUpdate`].
     Update(RowLock, u32),
-    /// Has deleted it, in its command of this number.
+    /// A delete in the given command.
     Delete(u32),
-    /// Has taken the row into another partition, in its command of this number.
+    /// A move to another partition in the given command.
     Move(u32),
 }
 
 impl Hold {
-    /// The lock that this amounts to.
+    /// Returns the equivalent row lock strength.
     pub fn strength(self) -> RowLock {
         match self {
             Hold::Lock(strength) | Hold::Update(strength, _) => strength,
@@ -54,7 +54,7 @@ impl Hold {
         }
     }
 
-    /// The command that updated or deleted.
+    /// Returns the ID of the modifying command, or `None` for a plain lock.
     pub fn command(self) -> Option<u32> {
         match self {
             Hold::Lock(_) => None,
@@ -63,108 +63,111 @@ impl Hold {
     }
 }
 
-/// A transaction in progress that holds a lock on a version, or has updated or deleted it.
+/// A transaction in progress that has locked, updated or deleted a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Holder {
-    /// Which one.
+    /// The transaction and its nesting level.
     pub owner: Owner,
-    /// Its transaction id at that level when it did so.
+    /// The transaction ID of that level at the time of the operation.
     pub xid: Xid,
-    /// What it did.
+    /// The lock or modification.
     pub hold: Hold,
 }
 
-/// The committed end of a version.
+/// The committed update or deletion of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Deletion {
-    /// The commit that ended it.
+    /// The commit sequence number.
     pub csn: u64,
-    /// The lock that the update or delete took: whoever wants a lock that conflicts with it has to
-    /// look at the newer version.
+    /// The lock strength that the update or delete took. A conflicting lock request must follow the
+    /// update chain.
     pub strength: RowLock,
-    /// Updated, not deleted (also if the newer version is gone since).
+    /// Whether the version was updated rather than deleted, even if the newer version has since
+    /// been removed.
     pub updated: bool,
-    /// Updated in that the row is in another partition now.
+    /// Whether the update moved the row to another partition.
     pub moved: bool,
 }
 
-/// One version of a row. Its locks and its end are kept in it, as in PostgreSQL's tuple header; a
-/// multixact is simply more than one holder.
+/// One version of a row. As in PostgreSQL's tuple header, its locks and deletion are stored in the
+/// version itself. A multixact is represented as multiple holders.
 #[derive(Clone, Debug)]
 pub struct Version {
     /// The table.
     pub table: RelId,
-    /// Where its heap is.
+    /// The slot of the version's heap.
     pub(crate) heap: Slot,
-    /// Its place: versions of a table lie in ascending order. Not canonical; ranks are.
+    /// The physical position. Versions of a table are stored in ascending position order. Unlike
+    /// ranks, positions are not canonical.
     pub position: u64,
-    /// The place of the first version of its chain of updates that changed no indexed column (a HOT
-    /// chain): what an index finds of the row is found in this place.
+    /// The position of the first version of its HOT chain, a chain of updates that changed no
+    /// indexed column. Index scans find the row at this position.
     pub root: u64,
     /// The stored columns.
     pub row: Row,
-    /// The digest of `row` and what its times add to it, once somebody has asked for it: many versions are gone
-    /// before.
+    /// The digest of `row` and the contribution of its timestamps. Computed lazily, because many
+    /// versions are removed before they are hashed.
     pub(crate) row_digest: OnceCell<(u128, TimestampTerm)>,
-    /// Who made it.
+    /// The creator and its commit status.
     pub creation: Creation,
-    /// The transaction id that made it.
+    /// The ID of the creating transaction.
     pub xmin: Xid,
-    /// Transactions in progress that hold it, in the order in which they took hold, which is also
-    /// that in which one waits for them (the server's is that of transaction ids); at most one update
-    /// or delete.
+    /// The transactions in progress that hold the version, with at most one update or delete. They
+    /// are in acquisition order, which is also the order in which a waiter waits for them. The
+    /// server uses transaction ID order.
     pub holders: SmallVec<[Holder; 1]>,
-    /// Its committed end, if it has one that some snapshot does not see yet, or that somebody's lock
-    /// keeps.
+    /// The committed update or deletion. Such a version is retained while some snapshot does not
+    /// see that commit or a transaction still locks it.
     pub deletion: Option<Deletion>,
-    /// `ON CONFLICT` has inserted it and not yet made sure of its keys.
+    /// Whether `ON CONFLICT` inserted it speculatively and has not yet confirmed its keys.
     pub speculative: bool,
-    /// The version that replaced it, if it was updated (by a transaction committed or in progress).
+    /// The version that replaced it in a committed or in-progress update.
     pub next: Option<VersionId>,
-    /// The version that it replaced, while that exists.
+    /// The version that it replaced, while that version exists.
     pub prev: Option<VersionId>,
-    /// Page and item: its `ctid`. Not canonical.
+    /// The page and item number. Not canonical.
     pub ctid: (u32, u32),
-    /// What stands in its `xmax`, if that is kept.
+    /// The stored `xmax`, if it is tracked.
     pub xmax: Option<Rc<Xmax>>,
-    /// Bytes that it takes on a page.
+    /// The number of bytes that it occupies on a page.
     pub size: usize,
 }
 
 impl Version {
-    /// The digest of its row.
+    /// Returns the digest of the row.
     pub(crate) fn row_digest(&self) -> u128 {
         self.cached_digest().0
     }
 
-    /// Whether there is a time in its row.
+    /// Returns whether the row contains a timestamp.
     pub(crate) fn has_timestamps(&self) -> bool {
         self.cached_digest().1.factors != 0
     }
 
-    /// The digest of its row, and what its times have in it.
+    /// Returns the cached digest of the row and the contribution of its timestamps.
     fn cached_digest(&self) -> (u128, TimestampTerm) {
         debug_assert!(
             self.row_digest.get().is_some() || !Renaming::is_active(),
-            "rows are digested under their own names before they are under others"
+            "row digests must be cached before a renaming is active"
         );
         *self.row_digest.get_or_init(|| row_digest(&self.row))
     }
 
-    /// Whether it follows another version of its HOT chain, so that no index has an entry for it.
+    /// Returns whether this is a heap-only tuple: a non-root member of a HOT chain, which has no
+    /// index entries on the server.
     pub fn is_hot(&self) -> bool {
         self.root != self.position
     }
 
-    /// The update or delete in progress, if any.
+    /// Returns the update or delete in progress, if any.
     #[inline]
     pub fn pending_modifier(&self) -> Option<&Holder> {
         let ends = |holder: &&Holder| holder.hold.command().is_some();
         self.holders.iter().find(ends)
     }
 
-    /// Adds a holder. Each transaction level is there once: a lock gives way to a stronger one, and
-    /// to an update or delete.
+    /// Adds a holder. Each transaction level appears once: an existing lock is replaced by a
+    /// stronger lock or by an update or delete.
     pub(crate) fn add_holder(&mut self, mut holder: Holder) {
         let same = |h: &&mut Holder| h.owner == holder.owner;
         let Some(existing) = self.holders.iter_mut().find(same) else {
@@ -174,7 +177,8 @@ impl Version {
         let is_stronger = holder.hold.strength() > existing.hold.strength();
         let was_lock = existing.hold.command().is_none();
         if let Hold::Update(strength, _) = &mut holder.hold {
-            // Who holds FOR UPDATE and changes no key has changed a key, for all others.
+            // A non-key update by a holder of FOR UPDATE looks like a key update to other
+            // transactions.
             *strength = (*strength).max(existing.hold.strength());
         }
         if holder.hold.command().is_some() || (is_stronger && was_lock) {
@@ -182,7 +186,7 @@ impl Version {
         }
     }
 
-    /// Gives what one level of a transaction holds to its parent.
+    /// Transfers the holds of one transaction level to its parent.
     pub(crate) fn transfer_to_parent(&mut self, from: Owner, to: Owner) {
         if let Creation::InProgress { owner, .. } = &mut self.creation
             && *owner == from
@@ -201,12 +205,13 @@ impl Version {
         }
     }
 
-    /// Whether nothing about it is in motion: committed, seen by all, held by nobody.
+    /// Returns whether the version is committed, visible to all snapshots, and neither locked nor
+    /// deleted.
     pub(crate) fn is_settled(&self) -> bool {
         self.creation == Creation::Settled && self.holders.is_empty() && self.deletion.is_none()
     }
 
-    /// The digest of its row, with times relative to now if digests are.
+    /// Returns the digest of the row, with timestamps relative to now if digests use relative time.
     fn relative_digest(&self) -> u128 {
         let (whole, times) = self.cached_digest();
         match times.factors {
@@ -215,8 +220,8 @@ impl Version {
         }
     }
 
-    /// The digest of its row for names of objects, which stay as they are when time goes on: where it does
-    /// not matter what time it is, times are left out.
+    /// Returns a digest of the row for naming objects. Names must not change as time advances, so
+    /// timestamps are excluded when absolute time is abstracted away.
     pub(crate) fn row_name(&self, world: &World<Object>) -> u128 {
         let (whole, times) = self.cached_digest();
         match world.uses_relative_time() {
@@ -225,7 +230,7 @@ impl Version {
         }
     }
 
-    /// Adds its canonical content to the digest of its heap.
+    /// Adds the version's canonical content to the digest of its heap.
     pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         digest.wide(self.relative_digest());
         if world.is_exact() {
@@ -269,9 +274,9 @@ impl Version {
     }
 }
 
-/// A commit is known by which of the kept snapshots do not see it.
+/// Digests a commit as the set of registered snapshots that do not see it.
 fn digest_commit(world: &World<Object>, csn: u64, digest: &mut Digest) {
-    // Summed up: the order of sessions does not count.
+    // Use a sum, so that the order of sessions does not matter.
     let mut unseen_by = 0u128;
     for session in Store::sessions_in(world) {
         let xact = Store::xact_in(world, session);
@@ -286,7 +291,8 @@ fn digest_commit(world: &World<Object>, csn: u64, digest: &mut Digest) {
     digest.wide(unseen_by);
 }
 
-/// How many commands ago something was done. Between statements all of them are equally past.
+/// Returns the age of command `cid` in commands. Between statements all past commands are
+/// equivalent, so the age is 0.
 fn command_age(world: &World<Object>, owner: Owner, cid: u32) -> u64 {
     let xact = Store::xact_in(world, owner.session);
     match xact.wait {
@@ -295,8 +301,9 @@ fn command_age(world: &World<Object>, owner: Owner, cid: u32) -> u64 {
     }
 }
 
-/// What the times of a row add to its digest: the sum of each one times a factor of its place. If all of
-/// them are shifted, it changes by the sum of the factors times the shift.
+/// The contribution of a row's timestamps to its digest: the sum of each timestamp multiplied by a
+/// position-dependent factor. Shifting all timestamps changes it by the shift multiplied by the sum
+/// of the factors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TimestampTerm {
     sum: u128,
@@ -304,7 +311,7 @@ pub(crate) struct TimestampTerm {
 }
 
 impl TimestampTerm {
-    /// Adds a value to the digest of a row; its times are taken apart.
+    /// Adds a value to a row's digest, accumulating its timestamps separately.
     fn add_value(&mut self, value: &Value, digest: &mut Digest) {
         match value {
             Value::Timestamp(t) | Value::TimestampTz(t) if value.has_finite_timestamp() => {
@@ -326,7 +333,7 @@ impl TimestampTerm {
     }
 }
 
-/// The digest of a row, and the part that its times have in it.
+/// Computes the digest of a row and the contribution of its timestamps.
 fn row_digest(row: &[Value]) -> (u128, TimestampTerm) {
     let mut digest = Digest::new(200);
     let mut times = TimestampTerm::default();
@@ -338,10 +345,10 @@ fn row_digest(row: &[Value]) -> (u128, TimestampTerm) {
 }
 
 impl Store {
-    /// A version with all that belongs to it.
+    /// Returns the version with this ID.
     ///
     /// # Panics
-    /// If it is gone.
+    /// Panics if the version has been removed.
     #[inline(always)]
     pub fn version(&self, version: VersionId) -> &Version {
         match self.world.read(version) {
@@ -350,7 +357,7 @@ impl Store {
         }
     }
 
-    /// The stored columns of a version.
+    /// Returns the stored columns of a version.
     #[inline]
     pub fn row(&self, version: VersionId) -> &Row {
         &self.version(version).row
@@ -364,7 +371,7 @@ impl Store {
         }
     }
 
-    /// Says that the digest of a version, and with it its heap's, has changed.
+    /// Invalidates the digest of a version's heap after the version has changed.
     #[inline]
     pub(crate) fn touch_version(&mut self, id: VersionId) {
         let heap = self.version(id).heap;

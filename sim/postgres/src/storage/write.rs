@@ -1,4 +1,5 @@
-//! Updates, deletes and unique keys.
+//! Updates, deletes and uniqueness checks in the storage layer, including the waits that they
+//! require.
 
 use std::hash::Hash;
 
@@ -19,19 +20,21 @@ use crate::{
 };
 use rowlock_engine::world::{Digest, World};
 
-/// What came of an update or delete.
+/// The result of an update or delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// Done; the new version, if it was an update. Its index entries are the caller's next business.
+    /// The write succeeded. For an update, holds the new version, whose index entries the caller
+    /// must add next.
     Done(Option<VersionId>),
-    /// A transaction that committed meanwhile updated the version: lock the newest one with
-    /// [`Store::lock_row`], re-check the quals on it, and write that (READ COMMITTED), or 40001.
+    /// A concurrent transaction updated the version and committed. At READ COMMITTED, the caller
+    /// locks the newest version with [`Store::lock_row`], rechecks the predicate and writes that
+    /// version. Otherwise it raises 40001.
     Updated,
-    /// A transaction that committed meanwhile deleted it.
+    /// A concurrent transaction deleted the version and committed.
     Deleted,
-    /// The own transaction changed it, in its command of this number.
+    /// The current transaction modified the version in the given command.
     SelfModified(u32),
-    /// Not visible to the own command.
+    /// The version is invisible to the current command.
     Invisible,
 }
 
@@ -46,12 +49,12 @@ impl WriteOutcome {
     }
 }
 
-/// What came of a unique key.
+/// The result of a uniqueness check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UniqueCheck {
-    /// The entry is in the index (or, for a probe, no other row has the key).
+    /// The entry was added or, for a probe, no other row has the key.
     Unique,
-    /// This version has the key already: 23505, or `ON CONFLICT`.
+    /// This version already has the key. The caller raises 23505 or runs the `ON CONFLICT` action.
     Conflict(VersionId),
 }
 
@@ -67,12 +70,12 @@ impl UniqueCheck {
     }
 }
 
-/// The position of [`Store::update`] or [`Store::delete`].
+/// The saved state of [`Store::update`] or [`Store::delete`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteState {
-    /// The queue of the version is held.
+    /// Whether the tuple lock on the version is held.
     queued: bool,
-    /// Holders still to wait for.
+    /// The holders that remain to be waited for.
     holders: SmallVec<[Xid; 2]>,
 }
 
@@ -85,7 +88,8 @@ impl WriteState {
     }
 }
 
-/// The position of a unique check: it looks again from the start.
+/// The saved state of a uniqueness check. It is empty because the check restarts from the
+/// beginning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UniqueState;
 
@@ -95,26 +99,27 @@ impl UniqueState {
     }
 }
 
-/// What a look for a key finds.
+/// The result of looking up a key.
 enum KeyStatus {
     Free,
     Taken(VersionId),
-    /// It depends on how this transaction ends, which has made or ended this version.
+    /// The result depends on the outcome of this transaction, which created or deleted this
+    /// version.
     Depends(Xid, VersionId),
 }
 
-/// The version for which a key is checked.
+/// The version whose key is being checked.
 #[derive(Clone, Copy)]
 enum CheckedVersion {
-    /// None: the key is only looked up.
+    /// No version. The key is only probed.
     Probe,
-    /// It is added if the key is free.
+    /// A version whose entry is added if the key is free.
     Insert(VersionId),
-    /// It was added before; none: it is gone again.
+    /// A version whose entry was added earlier, or `None` if it is not live anymore.
     Recheck(Option<VersionId>),
 }
 
-/// What a write does to a version.
+/// The operation that a write performs on a version.
 enum Change {
     Update(Row, RowLock),
     Delete(bool),
@@ -130,15 +135,15 @@ impl Change {
 }
 
 impl Store {
-    /// Replaces a version by a new one with `row`. `strength` is [`RowLock::Update`] if the value of
-    /// a key column differs, else [`RowLock::NoKeyUpdate`].
+    /// Replaces a version with a new one that contains `row`. `strength` is [`RowLock::Update`] if
+    /// a key column changes, otherwise [`RowLock::NoKeyUpdate`].
     ///
     /// # Errors
-    /// [`Stop::Wait`] if another transaction holds the row; 40P01 if its queue shows a deadlock at
-    /// once.
+    /// Returns [`Stop::Wait`] if another transaction holds a conflicting lock, or 40P01 if the
+    /// tuple lock queue already shows a deadlock.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn update(
         &mut self,
         run: &mut StatementJournal,
@@ -150,13 +155,13 @@ impl Store {
         self.change(run, snapshot, version, Change::Update(row, strength))
     }
 
-    /// Deletes a version; `moving`: the row goes on in another partition.
+    /// Deletes a version. `moving` is true if the row is moving to another partition.
     ///
     /// # Errors
-    /// As [`update`](Self::update).
+    /// See [`update`](Self::update).
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn delete(
         &mut self,
         run: &mut StatementJournal,
@@ -176,14 +181,14 @@ impl Store {
     ) -> Result<WriteOutcome, Stop> {
         if let Some(entry) = run.replay() {
             let Entry::Write(outcome) = entry else {
-                panic!("the journal has {entry:?} where a row is written")
+                panic!("expected a row write in the journal, found {entry:?}")
             };
             return Ok(outcome);
         }
         let mut state = match run.take_suspended()? {
             None => {
                 self.pause_before(run, snapshot, version)?;
-                // Handed out before any wait, and whatever comes of it.
+                // The transaction ID is assigned before any wait, regardless of the outcome.
                 self.ensure_xid(run.session);
                 WriteState::default()
             }
@@ -195,7 +200,7 @@ impl Store {
                 self.finish_wait(run.session);
                 state
             }
-            Some(other) => panic!("{other:?} is suspended where a row is written"),
+            Some(other) => panic!("expected a suspended row write, found {other:?}"),
         };
         let strength = change.strength();
         let session = run.session;
@@ -272,7 +277,7 @@ impl Store {
         holders.iter().any(|holder| holder.owner.session == session)
     }
 
-    /// Carries a write out. Locks of others that do not conflict go on to the new version.
+    /// Performs a write. Non-conflicting locks of other transactions carry over to the new version.
     fn apply(
         &mut self,
         session: SessionId,
@@ -307,16 +312,16 @@ impl Store {
         WriteOutcome::Done(Some(new))
     }
 
-    /// Adds the entry of a new version to an index. If the index is unique and an in-progress
-    /// transaction decides whether the key is free, waits for its end and looks again. On a
-    /// conflict nothing is added; the version stays (the statement fails, or the caller takes it
-    /// back with [`retract`](Self::retract)).
+    /// Adds the index entry of a new version. If the index is unique and the key's availability
+    /// depends on a transaction in progress, waits for that transaction and checks again. On a
+    /// conflict, no entry is added but the version remains. The statement then fails, or the caller
+    /// removes the version with [`retract`](Self::retract).
     ///
     /// # Errors
-    /// [`Stop::Wait`].
+    /// Returns [`Stop::Wait`] if the session must block.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn index_insert(
         &mut self,
         run: &mut StatementJournal,
@@ -325,7 +330,7 @@ impl Store {
         version: VersionId,
     ) -> Result<UniqueCheck, Stop> {
         if !self.index(index).enforces_unique(key) {
-            // Nothing to journal: only this run's own version can be missing.
+            // No uniqueness check is needed, so just add the entry unless an earlier execution did.
             if !run.is_replaying() {
                 self.ssi_index_insert(run.session, index, key, version)?;
                 self.index_build(index, Key::clone(key), version);
@@ -339,14 +344,14 @@ impl Store {
         Ok(check)
     }
 
-    /// As [`index_insert`](Self::index_insert) for a speculative insertion: it does not wait. If the
-    /// key is taken, or another transaction decides that, nothing is added.
+    /// Like [`index_insert`](Self::index_insert), but for a speculative insertion, which does not
+    /// wait. No entry is added if the key is taken or depends on another transaction.
     ///
     /// # Errors
-    /// 40001.
+    /// Returns 40001 on a serialization failure.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn index_try_insert(
         &mut self,
         run: &mut StatementJournal,
@@ -366,10 +371,10 @@ impl Store {
         self.index_insert(run, index, key, version)
     }
 
-    /// Says that a version was inserted speculatively, or that it is sure now.
+    /// Marks a version as speculatively inserted, or confirms it.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn set_speculative(
         &mut self,
         run: &mut StatementJournal,
@@ -378,7 +383,9 @@ impl Store {
     ) {
         match run.replay() {
             Some(Entry::Done) => {}
-            Some(other) => panic!("the journal has {other:?} where a speculation is noted"),
+            Some(other) => {
+                panic!("expected a speculative insertion marker in the journal, found {other:?}")
+            }
             None => {
                 self.version_mut(version).speculative = speculative;
                 run.record(Entry::Done);
@@ -386,11 +393,11 @@ impl Store {
         }
     }
 
-    /// The version that has a key now, whoever made it, and whether that depends on how another
-    /// transaction ends. Does not wait.
+    /// Returns the version that currently has a key, committed or not, and whether this depends on
+    /// the outcome of another transaction. Does not wait.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn peek_unique(
         &mut self,
         run: &mut StatementJournal,
@@ -420,18 +427,18 @@ impl Store {
                 Some((version, depends == Ok(Entry::Granted(true))))
             }
             Ok(Entry::Unique(UniqueCheck::Unique)) => None,
-            other => panic!("the journal has {other:?} where a key is looked for"),
+            other => panic!("expected a key lookup in the journal, found {other:?}"),
         }
     }
 
-    /// Looks for a live row with the key, without adding anything: the first step of `ON CONFLICT`.
-    /// Waits for in-progress transactions as [`index_insert`](Self::index_insert) does.
+    /// Looks for a live row with the key without adding an entry, as the first step of
+    /// `ON CONFLICT`. Waits for transactions in progress like [`index_insert`](Self::index_insert).
     ///
     /// # Errors
-    /// As [`index_insert`](Self::index_insert).
+    /// See [`index_insert`](Self::index_insert).
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn probe_unique(
         &mut self,
         run: &mut StatementJournal,
@@ -444,13 +451,13 @@ impl Store {
         self.check_unique(run, index, key, CheckedVersion::Probe)
     }
 
-    /// Adds the entry of a deferrable unique constraint, whoever has the key: nothing waits and
-    /// nothing is refused yet. Whether another row had the key, or a transaction that runs may
-    /// come to have it, so that the key must be checked again later
-    /// ([`recheck_unique`](Self::recheck_unique)).
+    /// Adds the entry of a deferrable unique constraint without waiting or rejecting duplicates.
+    /// Returns whether another row has the key, or may have it depending on a transaction in
+    /// progress. If so, the caller must check it later with
+    /// [`recheck_unique`](Self::recheck_unique).
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn index_insert_deferrable(
         &mut self,
         run: &mut StatementJournal,
@@ -460,7 +467,7 @@ impl Store {
     ) -> bool {
         if let Some(entry) = run.replay() {
             let Entry::Unique(check) = entry else {
-                panic!("the journal has {entry:?} where a key is added")
+                panic!("expected an index insertion in the journal, found {entry:?}")
             };
             return check != UniqueCheck::Unique;
         }
@@ -479,14 +486,14 @@ impl Store {
         check != UniqueCheck::Unique
     }
 
-    /// The later check of a key of a deferrable unique constraint. A key that the transaction has
-    /// no live row with any more conflicts with nothing.
+    /// Runs the deferred check of a key of a deferrable unique constraint. There is no conflict if
+    /// the transaction has no live row with the key.
     ///
     /// # Errors
-    /// As [`index_insert`](Self::index_insert).
+    /// See [`index_insert`](Self::index_insert).
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn recheck_unique(
         &mut self,
         run: &mut StatementJournal,
@@ -504,8 +511,8 @@ impl Store {
         self.check_unique(run, index, key, CheckedVersion::Recheck(own))
     }
 
-    /// Ends the wait of a check that begins again when the transaction in its way is over. `place` is for the
-    /// panic if something else has waited.
+    /// Completes the wait of a check that restarts after its blocking transaction has ended.
+    /// `place` describes the check in the panic message if a different primitive was suspended.
     pub(crate) fn resume_check(
         &mut self,
         run: &mut StatementJournal,
@@ -516,7 +523,7 @@ impl Store {
             Some(Suspended::Unique(_)) => {
                 self.finish_wait(run.session);
             }
-            Some(other) => panic!("{other:?} is suspended where {place}"),
+            Some(other) => panic!("unexpected suspended state {other:?} (operation: {place})"),
         }
         Ok(())
     }
@@ -530,11 +537,11 @@ impl Store {
     ) -> Result<UniqueCheck, Stop> {
         if let Some(entry) = run.replay() {
             let Entry::Unique(check) = entry else {
-                panic!("the journal has {entry:?} where a key is checked")
+                panic!("expected a uniqueness check in the journal, found {entry:?}")
             };
             return Ok(check);
         }
-        self.resume_check(run, "a key is checked")?;
+        self.resume_check(run, "checking a key")?;
         let (add, except) = match added {
             CheckedVersion::Probe => (None, None),
             CheckedVersion::Insert(version) => (Some(version), Some(version)),
@@ -556,7 +563,7 @@ impl Store {
                 KeyStatus::Taken(version) => break UniqueCheck::Conflict(version),
                 KeyStatus::Depends(_, version) if self.version(version).speculative => {
                     return Err(rowlock_model::DbError::unsupported(
-                        "waiting for a speculative insertion in the middle",
+                        "waiting for a speculative insertion in progress",
                         None,
                     )
                     .into());
@@ -578,7 +585,7 @@ impl Store {
         Ok(check)
     }
 
-    /// Looks at every row with the key as it is now, whoever made it.
+    /// Checks the latest state of every row with the key, committed or not.
     fn find_key(
         &self,
         session: SessionId,
@@ -594,7 +601,7 @@ impl Store {
         found.next().unwrap_or(KeyStatus::Free)
     }
 
-    /// Whether a version is there to stay, whoever made it.
+    /// Returns whether a version is live in the latest state, or which transaction decides that.
     fn dirty_status(&self, session: SessionId, id: VersionId) -> KeyStatus {
         let version = self.version(id);
         if let Creation::InProgress { owner, .. } = version.creation
@@ -612,14 +619,14 @@ impl Store {
         }
     }
 
-    /// The first of these versions that is there to stay; waits for transactions that decide it. They
-    /// exclude the version `added`.
+    /// Returns the first live version in `candidates`, waiting for the transactions that decide
+    /// this. The candidates conflict with the version `added` under an exclusion constraint.
     ///
     /// # Errors
-    /// As [`index_insert`](Self::index_insert).
+    /// See [`index_insert`](Self::index_insert).
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub(crate) fn await_exclusion_conflict(
         &mut self,
         run: &mut StatementJournal,
@@ -630,10 +637,10 @@ impl Store {
             return match entry {
                 Entry::Unique(UniqueCheck::Unique) => Ok(None),
                 Entry::Unique(UniqueCheck::Conflict(candidate)) => Ok(Some(candidate)),
-                other => panic!("the journal has {other:?} where rows exclude each other"),
+                other => panic!("expected an exclusion check in the journal, found {other:?}"),
             };
         }
-        self.resume_check(run, "rows exclude each other")?;
+        self.resume_check(run, "checking an exclusion constraint")?;
         let mut check = UniqueCheck::Unique;
         for &candidate in candidates {
             self.read_row_lock(candidate);
@@ -660,8 +667,8 @@ impl Store {
         })
     }
 
-    /// Names in the footprint what [`find_key`](Self::find_key) looks at: who has the key, and whether
-    /// somebody is about to delete or replace those rows.
+    /// Adds the inputs of [`find_key`](Self::find_key) to the footprint: the rows with the key and
+    /// any updates or deletes of them in progress.
     fn read_key(&mut self, index: RelId, key: &Key) {
         if !self.world.footprint.is_on() {
             return;
@@ -674,13 +681,14 @@ impl Store {
         }
     }
 
-    /// Waits for transactions of others that have made something of this name. Whether there is one then.
+    /// Waits for other transactions that have created an object with this name. Returns whether the
+    /// name is taken afterward.
     ///
     /// # Errors
-    /// As [`index_insert`](Self::index_insert).
+    /// See [`index_insert`](Self::index_insert).
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub(crate) fn await_name(
         &mut self,
         run: &mut StatementJournal,
@@ -688,11 +696,11 @@ impl Store {
     ) -> Result<bool, Stop> {
         if let Some(entry) = run.replay() {
             let Entry::Value(Value::Bool(taken)) = entry else {
-                panic!("the journal has {entry:?} where a name is claimed")
+                panic!("expected a name check in the journal, found {entry:?}")
             };
             return Ok(taken);
         }
-        self.resume_check(run, "a name is claimed")?;
+        self.resume_check(run, "checking an object name")?;
         while let Some(creator) = self.catalog().concurrent_creator(name, run.session) {
             let Some(xid) = self.xact(creator).levels[0].xids.first().copied() else {
                 break;
@@ -707,14 +715,14 @@ impl Store {
         Ok(taken)
     }
 
-    /// Before a row of the catalogue is changed that nothing locks: waits for whoever has changed it and not
-    /// ended.
+    /// Waits for open transactions that have changed a catalog row that no lock protects, before
+    /// the caller changes it.
     ///
     /// # Errors
-    /// XX000 if that came to stay.
+    /// Returns XX000 if such a change was committed.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub(crate) fn await_catalog_row(
         &mut self,
         run: &mut StatementJournal,
@@ -726,11 +734,11 @@ impl Store {
             assert_eq!(
                 entry,
                 Entry::Done,
-                "the journal differs where a row is changed"
+                "expected a catalog row update in the journal"
             );
             return Ok(());
         }
-        self.resume_check(run, "a row is changed")?;
+        self.resume_check(run, "updating a catalog row")?;
         while let Some(updater) = self.catalog().concurrent_updater(row, run.session) {
             let Some(xid) = self.xact(updater).levels[0].xids.first().copied() else {
                 break;
@@ -751,13 +759,13 @@ impl Store {
         Ok(())
     }
 
-    /// Takes back a version that the same statement inserted (a failed speculative insertion).
+    /// Removes a version that the same statement inserted, after a failed speculative insertion.
     ///
     /// # Panics
-    /// If the journal has something else here.
+    /// Panics if the journal has an unexpected entry at this position.
     pub fn retract(&mut self, run: &mut StatementJournal, version: VersionId) {
         if let Some(entry) = run.replay() {
-            assert_eq!(entry, Entry::Done, "the journal differs at a retraction");
+            assert_eq!(entry, Entry::Done, "expected a retraction in the journal");
             return;
         }
         self.forget_touched(run.session, version);

@@ -1,8 +1,9 @@
-//! The `xmax` of a row version, as the server stores it.
+//! The `xmax` field of a row version, as the server stores it.
 //!
-//! What a lock does follows from the holders of a version; this is only what people see of it: the
-//! system column `xmax`, and `pgrowlocks`. Unlike a holder it stays when its transaction ends, until
-//! the next one writes over it. Kept only while some program can see numbers ([`Store::show_numbers`]).
+//! Locking behavior is determined by a version's holders. This module only provides the
+//! user-visible values of the `xmax` system column and `pgrowlocks`. Unlike a holder, `xmax`
+//! remains after its transaction ends, until the next transaction overwrites it. It is tracked only
+//! while a program can observe transaction IDs ([`Store::track_exact_ids`]).
 
 use std::hash::Hash;
 use std::rc::Rc;
@@ -12,15 +13,15 @@ use rowlock_model::schedule::SessionId;
 use super::version::Hold;
 use crate::{Creation, RowLock, Snapshot, Store, VersionId, Xid};
 
-/// What a transaction has done to a version, in the order in which members of a multixact with one
-/// transaction id are sorted.
+/// A transaction's operation on a version (`MultiXactStatus` on the server). The variants are in
+/// the sort order of multixact members with the same transaction ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum MultiXactStatus {
-    /// Locked it.
+    /// A row lock.
     Lock(RowLock),
-    /// Updated it without changing a key.
+    /// An update that changed no key.
     NoKeyUpdate,
-    /// Updated a key, or deleted it.
+    /// A key update or a delete.
     Update,
 }
 
@@ -47,7 +48,8 @@ impl MultiXactStatus {
         matches!(self, MultiXactStatus::Lock(_))
     }
 
-    /// One of two by the same transaction: the stronger; an update stays one.
+    /// Combines two operations of the same transaction. The result has the stronger lock and is an
+    /// update if either one is.
     fn combine(self, new: MultiXactStatus) -> MultiXactStatus {
         let strength = self.strength().max(new.strength());
         match (self.is_lock() && new.is_lock(), strength) {
@@ -57,7 +59,8 @@ impl MultiXactStatus {
         }
     }
 
-    /// As `pgrowlocks` calls it; a lock by a single transaction with `For` before it.
+    /// Returns the mode name that `pgrowlocks` shows. A lock held by a single transaction is
+    /// prefixed with `For`.
     fn name(self, single: bool) -> &'static str {
         match (self, single) {
             (MultiXactStatus::Lock(RowLock::KeyShare), true) => "For Key Share",
@@ -75,14 +78,14 @@ impl MultiXactStatus {
 /// A stored `xmax`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Xmax {
-    /// Of one transaction.
+    /// A single transaction.
     Single(Xid, MultiXactStatus),
-    /// Of several: a multixact with its number and its members, by transaction id.
+    /// A multixact, with its ID and its members sorted by transaction ID.
     Multi(u32, Vec<(Xid, MultiXactStatus)>),
 }
 
 impl Xmax {
-    /// The number in the column.
+    /// Returns the value of the `xmax` column.
     pub fn number(&self) -> u32 {
         match self {
             Xmax::Single(xid, _) => xid.0,
@@ -101,19 +104,18 @@ impl Xmax {
 /// A row of `pgrowlocks`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockedRow {
-    /// Page and item.
+    /// The page and item number.
     pub ctid: (u32, u32),
-    /// The transaction id, or the multixact's.
+    /// The transaction ID or multixact ID.
     pub locker: u32,
-    /// Whether it is a multixact.
+    /// Whether the locker is a multixact.
     pub multi: bool,
-    /// Each member: its id, the name of what it did, the session whose transaction it is and that
-    /// is still in progress.
+    /// Each member's transaction ID, mode name and, if it is still in progress, session.
     pub members: Vec<(Xid, &'static str, Option<SessionId>)>,
 }
 
 impl Store {
-    /// Notes in a version's `xmax` that a transaction locks, updates or deletes it.
+    /// Records in a version's `xmax` that a transaction locks, updates or deletes it.
     pub(crate) fn record_xmax(&mut self, id: VersionId, xid: Xid, hold: Hold) {
         if !self.world.is_exact() {
             return;
@@ -122,7 +124,7 @@ impl Store {
         let old = self.version(id).xmax.clone();
         let is_dead = self.version(id).deletion.is_some();
         let is_in_progress = |xid: Xid| self.xid_owner(xid).is_some();
-        // What a committed update has left stays in it.
+        // A committed updater remains a member.
         let is_retained = |(xid, status): &(Xid, MultiXactStatus)| {
             is_in_progress(*xid) || (!status.is_lock() && is_dead && !is_in_progress(*xid))
         };
@@ -152,7 +154,8 @@ impl Store {
         self.version_mut(id).xmax = Some(Rc::new(new));
     }
 
-    /// The `xmax` with which the version that replaces `old` begins: locks go on with the row.
+    /// Returns the initial `xmax` of the version that replaces `old`, to which the row's locks
+    /// carry over.
     pub(crate) fn carried_xmax(&self, old: VersionId) -> Option<Rc<Xmax>> {
         let xmax = self.version(old).xmax.as_ref()?;
         let is_in_progress = |(xid, _): &(Xid, MultiXactStatus)| self.xid_owner(*xid).is_some();
@@ -167,7 +170,7 @@ impl Store {
         })
     }
 
-    /// The rows of a table that a snapshot of `session` sees and somebody has locked, as
+    /// Returns the locked rows of a table that are visible to the snapshot of `session`, as
     /// `pgrowlocks` lists them.
     pub(crate) fn locked_rows(
         &mut self,
@@ -198,7 +201,8 @@ impl Store {
         rows
     }
 
-    /// Whether a transaction in progress holds the version, other than by its own update.
+    /// Returns whether a transaction in progress holds the version, excluding the session's own
+    /// update or delete.
     fn is_being_modified(&self, session: SessionId, id: VersionId) -> bool {
         let version = self.version(id);
         let is_committed = !matches!(version.creation, Creation::InProgress { .. });
@@ -208,7 +212,8 @@ impl Store {
         is_committed && !own_end && version.deletion.is_none() && !version.holders.is_empty()
     }
 
-    /// The session whose transaction, not a savepoint in it, has this id.
+    /// Returns the session whose top-level transaction has this ID. Subtransaction IDs do not
+    /// match.
     fn top_level_session(&self, xid: Xid) -> Option<SessionId> {
         let owner = self.xid_owner(xid)?;
         let level = self.xact(owner.session).levels.first()?;

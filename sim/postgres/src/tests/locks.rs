@@ -1,4 +1,4 @@
-//! Row-lock conflicts, heavyweight queues, advisory locks, deadlocks.
+//! Tests of row lock conflicts, heavyweight lock queues, advisory locks and deadlocks.
 
 use super::*;
 
@@ -33,7 +33,7 @@ fn advisory(key: i64) -> Tag {
 
 #[test]
 fn row_lock_conflict_matrix() {
-    // The manual's table 13.3, and the same with the first lock held by two transactions.
+    // Checks table 13.3 of the manual, and again with the first lock held by two transactions.
     for first in ALL {
         for second in ALL {
             for shared in [false, true] {
@@ -82,7 +82,7 @@ fn only_the_head_of_the_queue_waits_for_the_transaction() {
     );
     assert_eq!(fixture.store.blockers(B), [A]);
     assert_eq!(fixture.store.blockers(C), [B]);
-    // SKIP LOCKED refuses a row whose queue is taken, holder or not.
+    // Only the head of the tuple lock queue is woken when the holder commits.
     fixture.store.commit(A);
     assert!(fixture.store.is_granted(B) && fixture.store.is_waiting(C));
     let granted = fixture.lock(&mut b, 1, RowLock::Update, BLOCK);
@@ -119,7 +119,7 @@ fn key_share_bypasses_a_queued_for_update() {
 
 #[test]
 fn an_upgrade_skips_the_queue() {
-    // tuplelock-upgrade-no-deadlock: who holds a lock on the row does not queue for more.
+    // As in the tuplelock-upgrade-no-deadlock spec: a lock holder does not queue for an upgrade.
     let mut fixture = Fixture::new(3, 1);
     begin(&mut fixture, &[A, B, C]);
     for session in [A, B] {
@@ -178,7 +178,11 @@ fn try_lock_fails_on_a_conflicting_waiter() {
         LockScope::Session,
         WaitPolicy::Skip,
     );
-    assert_eq!(tried, Ok(false), "a waiter counts");
+    assert_eq!(
+        tried,
+        Ok(false),
+        "a conflicting waiter makes the attempt fail"
+    );
     assert_eq!(
         take(&mut fixture, C, advisory(1), LockMode::Share),
         Err(Stop::Wait)
@@ -210,14 +214,18 @@ fn advisory_locks_by_session_and_by_transaction() {
     fixture.store.cancel_wait(B);
     fixture.store.rollback(B);
 
-    // At session level: as many unlocks as locks, whatever the transaction does.
+    // A session-level lock needs one unlock per lock call, regardless of the transaction.
     assert_eq!(lock(&mut fixture, LockScope::Session), Ok(true));
     assert_eq!(lock(&mut fixture, LockScope::Session), Ok(true));
     fixture.store.rollback(A);
     let mode = LockMode::Exclusive;
     begin(&mut fixture, &[B]);
     let pair = Tag::Advisory(AdvisoryKey::Pair(0, 7));
-    assert_eq!(take(&mut fixture, B, pair, mode), Ok(true), "another space");
+    assert_eq!(
+        take(&mut fixture, B, pair, mode),
+        Ok(true),
+        "pair keys are a separate key space"
+    );
     assert_eq!(take(&mut fixture, B, advisory(7), mode), Err(Stop::Wait));
     assert!(fixture.store.unlock(A, advisory(7), mode));
     assert!(fixture.store.is_waiting(B));
@@ -258,8 +266,8 @@ fn weak_table_locks_are_seen_by_a_strong_one() {
 
 #[test]
 fn holder_jumps_ahead_of_its_waiters() {
-    // LOCK TABLE in ACCESS SHARE by A, ACCESS EXCLUSIVE wanted by B, then A wants ROW EXCLUSIVE:
-    // granted at once, for it goes before B.
+    // A holds ACCESS SHARE and B waits for ACCESS EXCLUSIVE. A's request for ROW EXCLUSIVE goes
+    // ahead of B and is granted immediately.
     let mut fixture = Fixture::new(3, 0);
     begin(&mut fixture, &[A, B, C]);
     let table = Tag::Relation(TABLE);
@@ -284,7 +292,7 @@ fn holder_jumps_ahead_of_its_waiters() {
 
 #[test]
 fn mutual_upgrade_deadlocks_immediately() {
-    // deadlock-simple: both hold ACCESS SHARE, both ask for ACCESS EXCLUSIVE.
+    // As in the deadlock-simple spec: both hold ACCESS SHARE and request ACCESS EXCLUSIVE.
     let mut fixture = Fixture::new(2, 0);
     begin(&mut fixture, &[A, B]);
     let table = Tag::Relation(TABLE);
@@ -301,7 +309,7 @@ fn mutual_upgrade_deadlocks_immediately() {
         Err(Stop::Wait)
     );
     let Err(Stop::Error(error)) = take(&mut fixture, B, table, LockMode::AccessExclusive) else {
-        panic!("no deadlock");
+        panic!("expected a deadlock");
     };
     assert_eq!(&*error.code, "40P01");
 }
@@ -331,7 +339,7 @@ fn release_wakes_only_non_conflicting_waiters() {
     assert!(fixture.store.is_waiting(C));
     assert!(
         fixture.store.is_waiting(D),
-        "D conflicts with C, who waits before it"
+        "D conflicts with C, which is ahead of it"
     );
 }
 
@@ -366,7 +374,7 @@ fn a_cycle_over_rows_and_advisory_keys_is_a_deadlock_for_each_member() {
     assert_eq!(
         order(fixture.store.deadlock(C)),
         [],
-        "C waits for the cycle from outside"
+        "C waits for the cycle but is not part of it"
     );
     fixture.store.cancel_wait(B);
     fixture.store.rollback(B);
@@ -376,8 +384,9 @@ fn a_cycle_over_rows_and_advisory_keys_is_a_deadlock_for_each_member() {
 
 #[test]
 fn a_soft_deadlock_is_resolved_by_a_reversal() {
-    // deadlock-soft: d1 holds a1 in ACCESS SHARE, d2 holds a2 in ACCESS SHARE; e1 waits for ACCESS
-    // EXCLUSIVE on a1, e2 on a2; then d1 wants a2 and d2 wants a1, both ACCESS SHARE.
+    // As in the deadlock-soft spec: d1 holds a1 and d2 holds a2 in ACCESS SHARE mode. e1 waits for
+    // ACCESS EXCLUSIVE on a1, and e2 on a2. Then d1 requests a2 and d2 requests a1, both in ACCESS
+    // SHARE mode.
     let mut fixture = Fixture::new(4, 0);
     let (d1, d2, e1, e2) = (A, B, C, D);
     begin(&mut fixture, &[d1, d2, e1, e2]);
@@ -402,7 +411,10 @@ fn a_soft_deadlock_is_resolved_by_a_reversal() {
     );
     assert_eq!(fixture.store.deadlock(d1), None);
     let DeadlockCheck::Soft(orders) = fixture.store.check_deadlock(d1) else {
-        panic!("no soft deadlock: {:?}", fixture.store.check_deadlock(d1));
+        panic!(
+            "expected a soft deadlock, found {:?}",
+            fixture.store.check_deadlock(d1)
+        );
     };
     fixture.store.reorder_queues(&orders);
     assert!(fixture.store.is_granted(d1) || fixture.store.is_granted(d2));

@@ -1,4 +1,4 @@
-//! Tests of the storage half, on a table of one key and one value column.
+//! Tests of the storage layer, using a table with one key column and one value column.
 
 mod locks;
 mod properties;
@@ -15,7 +15,7 @@ use crate::*;
 pub(super) const TABLE: RelId = RelId(100);
 pub(super) const PKEY: RelId = RelId(101);
 
-/// A server with sessions 0 .. n-1 and a table that has rows (1, 10), (2, 20), ...
+/// A store with sessions 0 to n-1 and a table with the rows (1, 10), (2, 20) and so on.
 pub(super) struct Fixture {
     pub(super) store: Store,
 }
@@ -50,7 +50,7 @@ impl Fixture {
         fixture
     }
 
-    /// Inserts a row with its index entry, as one statement of the run's session.
+    /// Inserts a row and its index entry as one statement of the journal's session.
     pub(super) fn insert(
         &mut self,
         run: &mut StatementJournal,
@@ -69,7 +69,7 @@ impl Fixture {
         check
     }
 
-    /// The version with this key that the session's new snapshot sees.
+    /// Returns the version with this key that a new snapshot of the session sees.
     pub(super) fn find(&mut self, session: SessionId, key: i64) -> Option<VersionId> {
         let snapshot = self.store.take_snapshot(session);
         let found = self.find_visible(session, &snapshot, key);
@@ -77,7 +77,7 @@ impl Fixture {
         found
     }
 
-    /// The version with this key that a snapshot sees.
+    /// Returns the version with this key that `snapshot` sees.
     pub(super) fn find_visible(
         &mut self,
         session: SessionId,
@@ -97,13 +97,13 @@ impl Fixture {
         found
     }
 
-    /// The value that a new statement of the session reads.
+    /// Returns the value that a new statement of the session reads.
     pub(super) fn read(&mut self, session: SessionId, key: i64) -> Option<i64> {
         let found = self.find(session, key)?;
         self.store.row(found)[1].as_int()
     }
 
-    /// Updates the value of a row that a new snapshot sees. A key update if `new_key` differs.
+    /// Updates a row that a new snapshot sees. This is a key update if `new.0` differs from `key`.
     pub(super) fn update(
         &mut self,
         statement: &mut Statement,

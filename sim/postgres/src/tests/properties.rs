@@ -1,5 +1,6 @@
-//! Random operations of three sessions on two rows: undo restores everything, digests kept agree
-//! with digests computed afresh, and steps whose footprints do not conflict commute.
+//! Property tests with random operations of three sessions on two rows. They check that undo
+//! restores the whole state, that cached digests match recomputed ones, and that steps with
+//! non-conflicting footprints commute.
 
 use std::sync::Arc;
 
@@ -10,7 +11,8 @@ use rowlock_engine::database::Footprint;
 
 const SESSIONS: u8 = 3;
 
-/// What a session does next. A session that waits ignores all but [`Op::Resume`] and [`Op::Cancel`].
+/// An operation of a session. A blocked session ignores everything except [`Op::Resume`] and
+/// [`Op::Cancel`].
 #[derive(Clone, Copy, Debug)]
 enum Op {
     Insert(i64),
@@ -26,9 +28,9 @@ enum Op {
     RollbackTo,
     Commit,
     Rollback,
-    /// Under an identifier that tells the session.
+    /// Prepares the transaction, with the session number as its identifier.
     Prepare,
-    /// Ends what a session has prepared.
+    /// Commits or rolls back the transaction that the given session prepared.
     Finish(u8, bool),
     Snapshot,
     Resume,
@@ -44,7 +46,7 @@ enum PendingOp {
     Heavy(StatementJournal, Tag, LockMode, LockScope),
 }
 
-/// A bench whose sessions have statements in flight.
+/// A fixture that also tracks each session's blocked statement.
 struct Driver {
     fixture: Fixture,
     pending: [Option<PendingOp>; SESSIONS as usize],
@@ -60,7 +62,7 @@ impl Driver {
         }
     }
 
-    /// Whether the session can do this now.
+    /// Returns whether the session can perform `op` now.
     fn is_enabled(&self, session: u8, op: Op) -> bool {
         let waits = self.pending[usize::from(session)].is_some();
         match op {
@@ -70,7 +72,7 @@ impl Driver {
         }
     }
 
-    /// Carries an operation out, if the session can; gives the outcome as text.
+    /// Performs an operation if the session can, and returns the outcome as text.
     fn apply(&mut self, session: u8, op: Op) -> String {
         let id = SessionId(session);
         let at = usize::from(session);
@@ -189,7 +191,7 @@ impl Driver {
         }
     }
 
-    /// Runs a statement; keeps it if it waits, rolls back if it fails.
+    /// Runs a statement. Saves it if it blocks, and rolls back if it fails.
     fn run_statement(&mut self, at: usize, pending_op: PendingOp) -> String {
         let fixture = &mut self.fixture;
         let mut pending_op = pending_op;
@@ -244,7 +246,7 @@ impl Driver {
     }
 }
 
-/// The outcome without version ids, which are not canonical.
+/// Formats an outcome without version IDs, which are not canonical.
 fn outcome_kind(outcome: &impl std::fmt::Debug) -> String {
     let text = format!("{outcome:?}");
     text.chars()
@@ -304,7 +306,7 @@ fn ops(count: usize) -> impl Strategy<Value = Vec<(u8, Op)>> {
     prop::collection::vec((0..SESSIONS, op()), 0..count)
 }
 
-/// One step with its footprint, from the present state.
+/// Runs one step from the current state and returns its outcome and footprint.
 fn step(driver: &mut Driver, session: u8, op: Op) -> (String, Footprint) {
     driver.fixture.store.begin_footprint();
     let text = driver.apply(session, op);

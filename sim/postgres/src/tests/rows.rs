@@ -1,4 +1,4 @@
-//! Visibility, writes, unique keys, savepoints.
+//! Tests of visibility, writes, unique keys and savepoints.
 
 use super::*;
 
@@ -111,7 +111,7 @@ fn a_lock_follows_the_chain_to_its_end() {
     fixture.store.commit(A);
     fixture
         .update(&mut statement(C), 1, (1, 12))
-        .expect("C passes by");
+        .expect("C overtakes the waiter");
     let lock = fixture.lock(&mut waiting, 1, RowLock::Update, policy);
     assert_eq!(lock, Err(Stop::Wait));
     assert_eq!(fixture.store.blockers(B), [C]);
@@ -125,7 +125,8 @@ fn a_lock_follows_the_chain_to_its_end() {
 
 #[test]
 fn insert_waits_for_an_uncommitted_duplicate() {
-    // PostgreSQL: the second INSERT waits for the first transaction; 23505 if that commits.
+    // In PostgreSQL, the second INSERT waits for the first transaction and fails with 23505 if it
+    // commits.
     for commits in [true, false] {
         let mut fixture = Fixture::new(2, 0);
         fixture.store.begin(A);
@@ -189,7 +190,7 @@ fn rolling_back_to_a_savepoint_restores_the_weaker_lock_and_wakes() {
     assert_eq!(lock, Ok(LockOutcome::Locked), "KEY SHARE does not conflict");
     let mut deleter = statement(B);
     assert_eq!(fixture.delete(&mut deleter, 1), Err(Stop::Wait));
-    assert_eq!(fixture.store.blockers(B), [A], "the KEY SHARE lock is left");
+    assert_eq!(fixture.store.blockers(B), [A], "the KEY SHARE lock remains");
 }
 
 #[test]
@@ -225,7 +226,7 @@ fn an_update_carries_the_key_share_lock_of_another() {
         .expect("no wait");
     fixture
         .update(&mut statement(B), 1, (1, 11))
-        .expect("KEY SHARE lets it pass");
+        .expect("KEY SHARE does not block the update");
     fixture.store.commit(B);
     let mut deleter = statement(C);
     assert_eq!(fixture.delete(&mut deleter, 1), Err(Stop::Wait));
@@ -258,7 +259,7 @@ fn key_share_is_compatible_with_a_committed_non_key_update() {
         Follow::select(true),
     );
     assert_eq!(lock, Ok(LockOutcome::Locked));
-    // The newer version is locked along.
+    // The newer version is locked too.
     let newer = fixture.find(B, 1).expect("the newer version");
     assert_eq!(fixture.store.version(newer).holders.len(), 1);
 }

@@ -1,12 +1,12 @@
-//! The conflict tables in README.md say what the code does.
+//! Checks that the conflict tables in `README.md` match the code.
 
 use super::*;
 
 const README: &str = include_str!("../../README.md");
 
-/// The cells of the table after a heading: row name, column name, whether there is a conflict.
+/// Parses the table after a heading into cells of row name, column name and conflict flag.
 fn cells(heading: &str) -> Vec<(String, String, bool)> {
-    let section = README.split(heading).nth(1).expect("the heading is there");
+    let section = README.split(heading).nth(1).expect("the heading exists");
     let table = section.lines().skip_while(|line| !line.starts_with('|'));
     let mut lines = table.take_while(|line| line.starts_with('|')).map(|line| {
         let inner = line.trim().trim_matches('|');
@@ -36,7 +36,7 @@ fn row_locks() {
         "SHARE" => RowLock::Share,
         "NO KEY UPDATE" => RowLock::NoKeyUpdate,
         "UPDATE" => RowLock::Update,
-        other => panic!("{other} is no row lock"),
+        other => panic!("unknown row lock {other}"),
     };
     let cells = cells("## Row locks");
     assert_eq!(cells.len(), 16);
@@ -56,7 +56,7 @@ fn table_locks() {
         "SHARE ROW EXCLUSIVE" => LockMode::ShareRowExclusive,
         "EXCLUSIVE" => LockMode::Exclusive,
         "ACCESS EXCLUSIVE" => LockMode::AccessExclusive,
-        other => panic!("{other} is no table lock"),
+        other => panic!("unknown table lock {other}"),
     };
     let cells = cells("## Table locks");
     assert_eq!(cells.len(), 64);

@@ -1,4 +1,4 @@
-//! Ends of transactions and sessions, for rows, locks, schema and settings alike.
+//! Ends transactions and sessions across all subsystems: rows, locks, the schema and settings.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::{Store, errors};
 use rowlock_engine::database::{Request, Response};
 use rowlock_engine::server_ids;
 
-/// The process number of a session, as `pg_backend_pid()` gives it.
+/// Returns the process ID of a session, as reported by `pg_backend_pid()`.
 pub fn pid(session: SessionId) -> i64 {
     server_ids::POSTGRES_PROCESS.start + i64::from(session.0)
 }
@@ -34,17 +34,17 @@ impl Store {
         state.close_transaction();
     }
 
-    /// What a transaction has done to the schema counts for everybody.
+    /// Makes a transaction's schema changes visible to all sessions.
     #[inline]
     pub(crate) fn commit_catalog(&mut self, session: SessionId) {
         if self.has_catalog_edits(session) {
             self.catalog_mut().commit(session);
-            // Queries may answer otherwise now, also if no row was written.
+            // Query results may change even if no row was written.
             self.world.counters_mut().committed += 1;
         }
     }
 
-    /// Hands the open transaction of a session over under an identifier, and leaves the block.
+    /// Prepares the session's open transaction under `identifier` and leaves the block.
     pub(crate) fn prepare_block(&mut self, session: SessionId, identifier: &Arc<str>) {
         self.record_start_time_dependency(session);
         self.prepare(session, identifier);
@@ -53,8 +53,9 @@ impl Store {
         state.close_transaction();
     }
 
-    /// A transaction ends. While it is open, others do not begin in the instant in which it began: its end
-    /// depends on the clock, which they move. One that no other step has seen keeps nobody off.
+    /// Records a clock dependency when a transaction ends at the timestamp at which it started.
+    /// While it is open, other transactions advance the clock to avoid starting at that timestamp.
+    /// A transaction that no other step has observed has no such effect.
     fn record_start_time_dependency(&mut self, session: SessionId) {
         let now = self.now_unrecorded();
         let state = self.session(session);
@@ -64,7 +65,7 @@ impl Store {
         }
     }
 
-    /// Rolls the transaction back, also a failed one, and leaves the block.
+    /// Rolls back the transaction, including a failed one, and leaves the block.
     pub(crate) fn abort_block(&mut self, session: SessionId) {
         self.record_start_time_dependency(session);
         if self.xact(session).is_open() {
@@ -77,13 +78,13 @@ impl Store {
         state.close_transaction();
     }
 
-    /// An error ends the statement: the transaction, or its innermost savepoint, is undone at once; a
-    /// block stays open as failed.
+    /// Handles a statement error by immediately rolling back the transaction or its innermost
+    /// savepoint. An explicit block stays open in the failed state.
     pub(crate) fn fail_block(&mut self, session: SessionId) {
         match self.session(session).block {
             BlockState::Idle | BlockState::Implicit => self.abort_block(session),
             BlockState::Open => {
-                // Blocks of functions that catch errors, which the error has left.
+                // First roll back the PL/pgSQL exception blocks that the error propagated out of.
                 while self.xact(session).levels.len() > self.session(session).savepoints.len() + 1 {
                     self.rollback_savepoint(session);
                 }
@@ -102,7 +103,7 @@ impl Store {
         }
     }
 
-    /// Undoes the innermost level.
+    /// Rolls back the innermost nesting level.
     pub(crate) fn rollback_savepoint(&mut self, session: SessionId) {
         let level = (self.xact(session).levels.len() - 1) as u8;
         self.rollback_catalog(session, level);
@@ -115,7 +116,8 @@ impl Store {
         }
     }
 
-    /// Gives the catalogue changes of a released savepoint to its parent, and what it said.
+    /// Merges the catalog changes, notifications and cursors of a released savepoint into its
+    /// parent.
     pub(crate) fn release_catalog(&mut self, session: SessionId, level: u8) {
         self.release_notify_level(session, level);
         if !self.session(session).cursors.is_empty() {
@@ -129,7 +131,7 @@ impl Store {
         }
     }
 
-    /// Undoes what the transaction has asked of the catalogue and said to others.
+    /// Discards the catalog changes and pending notifications at `level` and deeper.
     fn rollback_catalog(&mut self, session: SessionId, level: u8) {
         self.rollback_notify_level(session, level);
         if self.has_catalog_edits(session) {
@@ -137,7 +139,7 @@ impl Store {
         }
     }
 
-    /// A request that waits is given up with an error.
+    /// Aborts a blocked request after an error.
     pub(crate) fn abort_request(&mut self, session: SessionId) {
         self.record_start_time_dependency(session);
         self.cancel_wait(session);
@@ -146,7 +148,7 @@ impl Store {
         self.end_statement(session);
     }
 
-    /// A statement ended, one way or another: what it kept alive for itself is let go.
+    /// Releases the snapshots of a statement after it has succeeded or failed.
     pub(crate) fn end_statement(&mut self, session: SessionId) {
         let xact = self.xact(session);
         if xact.snapshots.is_empty() && xact.xmin.is_none() {
@@ -164,7 +166,7 @@ impl Store {
         }
     }
 
-    /// Ends a session from the server's side.
+    /// Terminates a session from the server side.
     pub(crate) fn terminate_session(&mut self, session: SessionId, error: DbError) {
         if self.session(session).terminated.is_some() {
             return;
@@ -183,10 +185,11 @@ impl Store {
         state.terminated = Some(Box::new(error));
     }
 
-    /// Another session's `pg_terminate_backend` or `pg_cancel_backend`; whether there is such a session.
+    /// Handles `pg_terminate_backend` or `pg_cancel_backend` from another session. Returns whether
+    /// the target session exists.
     ///
-    /// One that waits gets its answer when it is resumed; an idle one is gone at once, or not
-    /// interested in being cancelled.
+    /// A blocked session receives the error when it is resumed. An idle session is terminated
+    /// immediately but ignores a cancellation.
     pub(crate) fn interrupt(&mut self, session: SessionId, error: DbError) -> bool {
         self.world.footprint.write(name::SIGNALS);
         if self.session(session).terminated.is_some() {

@@ -1,4 +1,4 @@
-//! Snapshots: which commits a statement sees.
+//! MVCC snapshots, which determine the commits that a statement sees.
 
 use std::hash::Hash;
 
@@ -6,27 +6,27 @@ use crate::{Object, Store};
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::schedule::SessionId;
 
-/// What a statement sees: everything committed up to `csn`, and what its own transaction wrote in
+/// An MVCC snapshot. It sees everything committed up to `csn` and its own transaction's writes from
 /// commands before `cid`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The last commit that is seen. Commits are numbered in their order.
+    /// The commit sequence number of the last visible commit.
     pub csn: u64,
-    /// The command of the own transaction that runs under this snapshot; what it writes is stamped
-    /// with this number and not seen by itself.
+    /// The ID of the command that runs under this snapshot. Its writes are stamped with this ID and
+    /// are invisible to the command itself.
     pub cid: u32,
 }
 
 impl Snapshot {
-    /// Adds the snapshot to a digest. Which commits it misses is told by the versions that carry
-    /// them, so only the command counts.
+    /// Adds the snapshot to a digest. Only the command ID is hashed, because the digests of the
+    /// versions already record which commits the snapshot misses.
     pub fn digest(&self, _world: &World<Object>, digest: &mut Digest) {
         self.cid.hash(digest);
     }
 }
 
 impl Store {
-    /// Takes a snapshot of now for `session` and keeps what it sees alive until
+    /// Takes a current snapshot for `session`. The versions that it sees are retained until
     /// [`drop_snapshot`](Self::drop_snapshot) or the end of the transaction.
     pub fn take_snapshot(&mut self, session: SessionId) -> Snapshot {
         let counters = self.world.counters_mut();
@@ -41,8 +41,9 @@ impl Store {
         }
     }
 
-    /// The same view with the transaction's present command id: a later statement of a REPEATABLE
-    /// READ transaction sees what earlier ones wrote. Not registered again.
+    /// Returns `snapshot` with the transaction's current command ID, so that a later statement of a
+    /// REPEATABLE READ transaction sees the writes of earlier ones. The result is not registered
+    /// again.
     pub fn renew_snapshot(&self, session: SessionId, snapshot: Snapshot) -> Snapshot {
         Snapshot {
             csn: snapshot.csn,
@@ -50,8 +51,8 @@ impl Store {
         }
     }
 
-    /// Lets go of a snapshot taken by [`take_snapshot`](Self::take_snapshot); versions that only it
-    /// could see are removed.
+    /// Releases a snapshot from [`take_snapshot`](Self::take_snapshot) and removes the versions
+    /// that only it could see.
     pub fn drop_snapshot(&mut self, session: SessionId, snapshot: Snapshot) {
         let snapshots = &mut self.xact_mut(session).snapshots;
         if let Some(at) = snapshots.iter().rposition(|csn| *csn == snapshot.csn) {
@@ -62,8 +63,8 @@ impl Store {
         }
     }
 
-    /// A statement is analysed under a snapshot of its own already: while it waits for the lock of
-    /// its table, views show an `xmin`.
+    /// Sets the session's `xmin` for the system views. Parse analysis already runs under a
+    /// snapshot, so the views show an `xmin` while a statement waits for its table locks.
     #[inline]
     pub(crate) fn record_xmin(&mut self, session: SessionId) {
         if self.tracks_views() && self.xact(session).snapshots.is_empty() {
@@ -71,7 +72,7 @@ impl Store {
         }
     }
 
-    /// Once no snapshot is kept, no transaction is kept in mind either.
+    /// Clears the session's `xmin` once it holds no snapshot.
     pub(crate) fn clear_xmin(&mut self, session: SessionId) {
         let xact = self.xact(session);
         if xact.xmin.is_some() && xact.snapshots.is_empty() {
@@ -79,7 +80,8 @@ impl Store {
         }
     }
 
-    /// Lets go of all snapshots of a session; whether there were any. The caller settles commits.
+    /// Releases all snapshots of a session and returns whether it had any. The caller must then
+    /// settle commits.
     #[inline]
     pub(crate) fn release_snapshots(&mut self, session: SessionId) -> bool {
         let xact = self.xact_mut(session);
@@ -92,16 +94,16 @@ impl Store {
         forgotten > 0
     }
 
-    /// To be called when a snapshot outlives the step that took it (REPEATABLE READ, or a statement
-    /// that waits): from then on it depends on the order of commits.
+    /// Records that a snapshot outlives the step that took it, as at REPEATABLE READ or when a
+    /// statement waits. The step then depends on the commit order.
     pub fn record_long_lived_snapshot(&mut self) {
         self.world
             .footprint
             .read(crate::storage::object::name::COMMITS);
     }
 
-    /// The oldest commit number up to which every kept snapshot sees everything, and whether any
-    /// snapshot is kept at all.
+    /// Returns the commit sequence number of the oldest registered snapshot, or `None` if no
+    /// snapshot is registered.
     #[inline]
     pub(crate) fn horizon(&self) -> Option<u64> {
         if self.world.counters().snapshot_count == 0 {

@@ -1,12 +1,13 @@
-//! Transactions in two phases: `PREPARE TRANSACTION`, `COMMIT PREPARED`, `ROLLBACK PREPARED`.
+//! Two-phase commit: `PREPARE TRANSACTION`, `COMMIT PREPARED` and `ROLLBACK PREPARED`.
 //!
-//! A prepared transaction belongs to no session any more. Whatever the session's transaction had (row
-//! versions, row locks, heavyweight locks, changes of the schema, its part in SERIALIZABLE) is handed
-//! over to a *seat*: a number that stands where that of a session stands, for somebody who never
-//! sends a statement and never waits. So everybody who meets what a prepared transaction holds waits
-//! for it by the ordinary rules, and nothing that befalls the session that prepared it matters.
+//! A prepared transaction is detached from its session. Everything that it owns (row versions, row
+//! locks, heavyweight locks, schema changes and SSI state) is transferred to a *dummy session*, a
+//! reserved session ID that never runs a statement and never waits. Other sessions therefore wait
+//! for a prepared transaction under the ordinary rules, and it is unaffected by anything that
+//! happens to the session that prepared it.
 //!
-//! Manual: `PREPARE TRANSACTION`, `COMMIT PREPARED`, `ROLLBACK PREPARED`, 53.17 `pg_prepared_xacts`.
+//! See the PostgreSQL manual: `PREPARE TRANSACTION`, `COMMIT PREPARED`, `ROLLBACK PREPARED`, and
+//! section 53.17, `pg_prepared_xacts`.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -22,38 +23,38 @@ use crate::storage::version::Creation;
 use crate::{Store, VersionId, Xact, Xid, errors};
 use rowlock_engine::world::{Digest, Slot};
 
-/// The number of the first seat; those below are sessions.
+/// The ID of the first dummy session. Lower IDs belong to client sessions.
 pub(crate) const FIRST_DUMMY_SESSION: u8 = 192;
 
-/// How many transactions can be prepared at a time (`max_prepared_transactions`): as many as on the
-/// throwaway servers on which schedules are replayed.
+/// The value of `max_prepared_transactions`. It matches the temporary servers on which schedules
+/// are replayed.
 pub(crate) const MAX_PREPARED_TRANSACTIONS: u8 = 10;
 
-/// The longest identifier, in bytes.
+/// The maximum length of a transaction identifier in bytes.
 const MAX_IDENTIFIER_LEN: usize = 199;
 
 /// A prepared transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prepared {
-    /// Who stands for it.
+    /// The dummy session that owns the transaction.
     pub dummy_session: SessionId,
-    /// The session that prepared it; it may be gone.
+    /// The session that prepared the transaction. It may have ended.
     pub session: SessionId,
-    /// Its identifier.
+    /// The global transaction identifier.
     pub identifier: Arc<str>,
-    /// When it was prepared: microseconds since 1970.
+    /// The prepare time in microseconds since the Unix epoch.
     pub at_micros: i64,
-    /// Its transaction id.
+    /// The transaction ID.
     pub xid: Xid,
 }
 
-/// Whether a number is that of a prepared transaction, not of a session.
+/// Returns whether a session ID belongs to the dummy session of a prepared transaction.
 pub(crate) fn is_dummy_session(session: SessionId) -> bool {
     session.0 >= FIRST_DUMMY_SESSION
 }
 
 impl Server {
-    /// The prepared transactions enter the fingerprint in the order in which the view lists them.
+    /// Adds the prepared transactions to the digest, in the order of `pg_prepared_xacts`.
     pub(crate) fn digest_prepared(&self, digest: &mut Digest) {
         digest.word(self.prepared.len() as u64);
         for prepared in &self.prepared {
@@ -63,7 +64,8 @@ impl Server {
         }
     }
 
-    /// All sessions that were ever opened, ascending, then those who stand for prepared transactions.
+    /// Returns all sessions ever opened in ascending order, followed by the dummy sessions of
+    /// prepared transactions.
     pub(crate) fn all_sessions(&self) -> impl Iterator<Item = SessionId> + use<> {
         let taken = self.prepared.iter();
         let mut dummies: u16 = taken.fold(0, |set, p| {
@@ -87,13 +89,14 @@ impl Server {
 }
 
 impl Store {
-    /// The prepared transactions, as `pg_prepared_xacts` lists them.
+    /// Returns the prepared transactions in the order of `pg_prepared_xacts`.
     pub(crate) fn prepared(&mut self) -> &[Prepared] {
         self.world.footprint.read(name::PREPARED);
         &self.server().prepared
     }
 
-    /// The session that began the transaction of somebody; the own number for a session.
+    /// Maps a dummy session to the session that started its transaction. A client session maps to
+    /// itself.
     pub(crate) fn originating_session(&self, owner: SessionId) -> SessionId {
         let mut prepared = self.server().prepared.iter();
         prepared
@@ -101,12 +104,13 @@ impl Store {
             .map_or(owner, |p| p.session)
     }
 
-    /// Whether the open transaction of a session could be prepared under an identifier. All that can
-    /// be wrong with the transaction's work itself was checked before.
+    /// Checks that the session's open transaction can be prepared under `identifier`. The caller
+    /// has already checked the transaction's own work.
     ///
     /// # Errors
-    /// 22023 for a long identifier, 42710 if it is in use, 53200 if there is no room, 0A000 if it
-    /// has notified or an advisory key is locked at both levels.
+    /// Returns 22023 if the identifier is too long, 42710 if it is in use, and 53200 if too many
+    /// transactions are prepared. Returns 0A000 if the transaction has used temporary objects, has
+    /// pending notifications, or holds an advisory lock at both session and transaction level.
     pub(crate) fn check_prepare(
         &mut self,
         session: SessionId,
@@ -140,10 +144,11 @@ impl Store {
         }
     }
 
-    /// Hands the open transaction of a session over to a seat. The session has none afterwards.
+    /// Transfers the session's open transaction to a dummy session, leaving the session without a
+    /// transaction.
     ///
     /// # Panics
-    /// If no transaction is open, or every seat is taken.
+    /// Panics if no transaction is open or no dummy session is free.
     pub(crate) fn prepare(&mut self, session: SessionId, identifier: &Arc<str>) {
         while self.xact(session).levels.len() > 1 {
             let level = (self.xact(session).levels.len() - 1) as u8;
@@ -201,10 +206,10 @@ impl Store {
         self.touch_waiters();
     }
 
-    /// Commits a prepared transaction, or rolls it back.
+    /// Commits or rolls back a prepared transaction.
     ///
     /// # Errors
-    /// 42704 if there is none of this name.
+    /// Returns 42704 if no prepared transaction has this identifier.
     pub(crate) fn finish_prepared(
         &mut self,
         identifier: &str,
@@ -228,17 +233,17 @@ impl Store {
         }
         let slot = self.xact_slot(dummy);
         self.world.remove(slot);
-        // As the server's list does: the last takes the place of the one that goes.
+        // As on the server, the last entry takes the position of the removed one.
         self.server_mut().prepared.swap_remove(at);
         Ok(())
     }
 
-    /// Where the transaction of a seat is.
+    /// Returns the slot of a dummy session's transaction.
     #[cold]
     pub(crate) fn dummy_xact_slot(&self, dummy: SessionId) -> Slot {
         match self.world.find(Key::Xact(dummy)) {
             Some(slot) => slot,
-            None => panic!("{dummy:?} stands for no prepared transaction"),
+            None => panic!("{dummy:?} has no prepared transaction"),
         }
     }
 
@@ -265,8 +270,7 @@ impl Store {
         }
     }
 
-    /// The queue of a lock, if there is one, learns who holds it now. Nobody can be granted anything
-    /// by that.
+    /// Updates the holder in a lock's queue, if it has one. This never unblocks a waiter.
     fn transfer_lock(&mut self, tag: Tag, from: SessionId, to: SessionId) {
         let Some(slot) = self.world.find(Key::Lock(tag)) else {
             return;
@@ -280,7 +284,8 @@ impl Store {
         queue.set_held(to, given);
     }
 
-    /// Names in the footprint all by which others can tell whose the transaction is.
+    /// Adds to the footprint every resource through which other sessions can observe the
+    /// transaction's owner.
     fn record_transfer(&mut self, session: SessionId, dummy: SessionId, held: &[VersionId]) {
         if !self.world.footprint.is_on() {
             return;

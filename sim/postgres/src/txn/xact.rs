@@ -1,4 +1,5 @@
-//! Transactions, savepoints and their ends.
+//! Transactions and subtransactions in the storage layer: transaction IDs, commit, rollback and the
+//! removal of dead versions.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -14,87 +15,89 @@ use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::Row;
 
-/// Who did something: a session, at a nesting level of its transaction (0 is the transaction
-/// itself, each open savepoint adds one). What a savepoint did belongs to its parent's level once it
-/// is released, and is gone when it is rolled back; so this is enough to know what becomes of it.
+/// The owner of a change or lock: a session and a nesting level of its transaction. Level 0 is the
+/// top-level transaction, and each open savepoint adds one. A savepoint's work passes to its parent
+/// on release and is discarded on rollback, so the level is enough to determine its fate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Owner {
     /// The session.
     pub session: SessionId,
-    /// The level.
+    /// The nesting level.
     pub level: u8,
 }
 
 /// One nesting level of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Level {
-    /// Its own transaction ids: the one it was given, and those of released savepoints below it.
+    /// The level's own transaction ID and those of the released savepoints below it.
     pub xids: SmallVec<[Xid; 1]>,
-    /// Whether the last of `xids` was given to this level itself.
+    /// Whether the first entry of `xids` was assigned to this level itself.
     pub has_own_xid: bool,
-    /// The versions that it inserted, locked, updated or deleted, in order; may repeat.
+    /// The versions that the level inserted, locked, updated or deleted, in order. May contain
+    /// duplicates.
     pub touched: SmallVec<[VersionId; 4]>,
-    /// Heavyweight locks that it took, once for every time.
+    /// The heavyweight locks that the level acquired, with one entry per acquisition.
     pub locks: SmallVec<[(Tag, LockMode); 2]>,
-    /// What it did to whole relations, if anything: hardly any transaction does, and each copies its
-    /// levels.
+    /// The level's relation-level changes, if any. Boxed because they are rare and levels are
+    /// copied often.
     relations: Option<Box<RelationChanges>>,
 }
 
-/// What a nesting level of a transaction did to whole relations.
+/// The relation-level changes made at one nesting level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RelationChanges {
-    /// Heaps and indexes that it created; they go when it is rolled back.
+    /// The heaps and indexes created, which are removed on rollback.
     pub created: Vec<RelId>,
-    /// Heaps and indexes that it dropped; they go when the transaction commits.
+    /// The heaps and indexes dropped, which are removed at commit.
     pub dropped: Vec<RelId>,
-    /// Versions that `TRUNCATE` emptied out; they go when the transaction commits, whoever might
+    /// The versions deleted by `TRUNCATE`. They are removed at commit even if a snapshot could
     /// still see them.
     pub truncated: Vec<VersionId>,
-    /// Rows as they were before `ALTER TABLE` rewrote them; put back when it is rolled back.
+    /// The rows as they were before `ALTER TABLE` rewrote them, restored on rollback.
     pub rewritten: Vec<(VersionId, Row)>,
-    /// Sequences that it altered: the last value, and whether `nextval` has returned that already.
+    /// The altered sequences, each with its last value and whether `nextval` has already returned
+    /// it.
     pub sequences: BTreeMap<RelId, (i64, bool)>,
 }
 
 impl Level {
-    /// What it did to whole relations, to be added to.
+    /// Returns the mutable relation-level changes, creating the record if needed.
     pub(crate) fn relations_mut(&mut self) -> &mut RelationChanges {
         self.relations.get_or_insert_default()
     }
 
-    /// What it did to whole relations, if anything.
+    /// Returns the relation-level changes, if any.
     pub(crate) fn relations(&self) -> Option<&RelationChanges> {
         self.relations.as_deref()
     }
 }
 
-/// What levels did to whole relations, outermost first.
+/// Returns the relation-level changes of `levels`, outermost first.
 fn relation_changes(levels: &[Level]) -> impl DoubleEndedIterator<Item = &RelationChanges> + Clone {
     levels.iter().filter_map(Level::relations)
 }
 
-/// The transaction of a session, present also while none is open (then empty), or one that is
-/// prepared, with the number that stands for it. Its lists are mostly short, and it is copied when it is
-/// first written after a mark: what is short lies in it.
+/// The transaction state of a client session or of a prepared transaction's dummy session. It
+/// exists, empty, while no transaction is open. It is copied on the first write after a mark, so
+/// its usually short lists are stored inline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Xact {
-    /// Whose it is.
+    /// The owning session.
     pub session: SessionId,
-    /// The levels, outermost first; empty while no transaction is open.
+    /// The nesting levels, outermost first. Empty while no transaction is open.
     pub levels: SmallVec<[Level; 1]>,
-    /// The present command id.
+    /// The current command ID.
     pub command: u32,
-    /// The commit numbers of the snapshots that are kept, once for every holder.
+    /// The commit sequence numbers of the registered snapshots, with one entry per registration.
     pub snapshots: SmallVec<[u64; 2]>,
-    /// Advisory locks held at session level, once for every time they were taken.
+    /// The session-level advisory locks, with one entry per acquisition.
     pub session_locks: Vec<(Tag, LockMode)>,
-    /// What the session waits for.
+    /// The lock that the session is waiting for.
     pub wait: Option<WaitRecord>,
-    /// Weak locks on relations that are in the server's common table; for views only.
+    /// The weak relation locks that were moved to the main lock table. Used only by system views.
     pub main_table_locks: Vec<(Tag, LockMode)>,
-    /// The oldest transaction in progress when the first of the kept snapshots was taken; for views
-    /// only.
+    /// The oldest transaction in progress when the first registered snapshot was taken. Used only
+    /// by system views.
     pub xmin: Option<Xid>,
 }
 
@@ -112,13 +115,13 @@ impl Xact {
         }
     }
 
-    /// Whether a transaction (explicit, or of a single statement) is open.
+    /// Returns whether an explicit or single-statement transaction is open.
     #[inline]
     pub fn is_open(&self) -> bool {
         !self.levels.is_empty()
     }
 
-    /// The innermost level's number.
+    /// Returns the number of the innermost level.
     fn depth(&self) -> u8 {
         u8::try_from(self.levels.len().saturating_sub(1)).expect("fewer than 256 savepoints")
     }
@@ -127,7 +130,7 @@ impl Xact {
         self.session.hash(digest);
         digest.word(self.levels.len() as u64);
         for level in &self.levels {
-            // What it wrote is told by the versions.
+            // The level's writes are hashed through the versions.
             if world.is_exact() {
                 level.xids.hash(digest);
             }
@@ -161,7 +164,7 @@ impl Xact {
     }
 }
 
-/// The digest of a bag of locks: the order in which they were taken does not count.
+/// Returns the digest of a multiset of locks, ignoring acquisition order.
 fn lock_set(world: &World<Object>, locks: &[(Tag, LockMode)]) -> u128 {
     let one = |(tag, mode): &(Tag, LockMode)| {
         let mut digest = Digest::new(100);
@@ -173,7 +176,7 @@ fn lock_set(world: &World<Object>, locks: &[(Tag, LockMode)]) -> u128 {
 }
 
 impl Store {
-    /// The transaction of a session.
+    /// Returns the transaction state of a session.
     #[inline(always)]
     pub fn xact(&self, session: SessionId) -> &Xact {
         match self.world.read(self.xact_slot(session)) {
@@ -190,32 +193,35 @@ impl Store {
         }
     }
 
-    /// Opens a transaction.
+    /// Starts a transaction.
     ///
     /// # Panics
-    /// If one is open.
+    /// Panics if a transaction is already open.
     pub fn begin(&mut self, session: SessionId) {
         let xact = self.xact_mut(session);
-        assert!(!xact.is_open(), "{session:?} opens a second transaction");
+        assert!(
+            !xact.is_open(),
+            "{session:?} already has an open transaction"
+        );
         xact.levels.push(Level::default());
         xact.command = 0;
     }
 
-    /// Opens a savepoint: one more level. Its name is the executor's business.
+    /// Starts a subtransaction by adding a nesting level. The executor tracks savepoint names.
     ///
     /// # Panics
-    /// If no transaction is open.
+    /// Panics if no transaction is open.
     pub fn push_level(&mut self, session: SessionId) {
         let xact = self.xact_mut(session);
         assert!(xact.is_open(), "{session:?} has no transaction");
         xact.levels.push(Level::default());
     }
 
-    /// The transaction id of the innermost level, handed out now if it has none. A savepoint's
-    /// parents get theirs first.
+    /// Returns the transaction ID of the innermost level, assigning one if necessary. The parents
+    /// of a subtransaction are assigned theirs first.
     ///
     /// # Panics
-    /// If no transaction is open.
+    /// Panics if no transaction is open.
     #[inline]
     pub fn ensure_xid(&mut self, session: SessionId) -> Xid {
         let xact = self.xact(session);
@@ -249,7 +255,8 @@ impl Store {
         levels[levels.len() - 1].xids[0]
     }
 
-    /// Whose a transaction id is, at which level now; `None` once it has ended.
+    /// Returns the session and current nesting level that own a transaction ID, or `None` if it has
+    /// ended.
     pub fn xid_owner(&self, xid: Xid) -> Option<Owner> {
         Store::xid_owner_in(&self.world, xid)
     }
@@ -267,12 +274,13 @@ impl Store {
         })
     }
 
-    /// Makes what was written so far visible to the transaction's next commands.
+    /// Increments the command ID, which makes earlier writes visible to the transaction's later
+    /// commands.
     pub fn advance_command(&mut self, session: SessionId) {
         self.xact_mut(session).command += 1;
     }
 
-    /// Who acts for a session now.
+    /// Returns the owner for the session's innermost level.
     #[inline]
     pub(crate) fn owner(&self, session: SessionId) -> Owner {
         Owner {
@@ -281,7 +289,7 @@ impl Store {
         }
     }
 
-    /// Notes that the innermost level does something to a version; gives who that is.
+    /// Records that the innermost level has touched a version, and returns that level's owner.
     pub(crate) fn record_touched(&mut self, session: SessionId, version: VersionId) -> Owner {
         let xact = self.xact_mut(session);
         let level = xact.depth();
@@ -293,18 +301,18 @@ impl Store {
         Owner { session, level }
     }
 
-    /// A version that a session touched is gone.
+    /// Removes a deleted version from the session's lists of touched versions.
     pub(crate) fn forget_touched(&mut self, session: SessionId, version: VersionId) {
         for level in &mut self.xact_mut(session).levels {
             level.touched.retain(|touched| *touched != version);
         }
     }
 
-    /// Commits: what it wrote becomes visible to snapshots taken from now on, its locks go, waiters
-    /// that can go on are granted.
+    /// Commits the transaction. Its writes become visible to new snapshots, its locks are released,
+    /// and unblocked waiters are granted their locks.
     ///
     /// # Panics
-    /// If none is open.
+    /// Panics if no transaction is open.
     pub fn commit(&mut self, session: SessionId) {
         assert!(
             self.xact(session).is_open(),
@@ -347,7 +355,7 @@ impl Store {
         self.touch_waiters();
     }
 
-    /// What a transaction did to whole relations counts for everybody.
+    /// Applies a committed transaction's relation-level changes for all sessions.
     #[cold]
     fn commit_relations(&mut self, levels: &[Level]) {
         for (rel, (last, called)) in relation_changes(levels).flat_map(|r| &r.sequences) {
@@ -358,10 +366,10 @@ impl Store {
         }
     }
 
-    /// Rolls the whole transaction back.
+    /// Rolls back the whole transaction.
     ///
     /// # Panics
-    /// If none is open.
+    /// Panics if no transaction is open.
     pub fn rollback(&mut self, session: SessionId) {
         assert!(
             self.xact(session).is_open(),
@@ -378,11 +386,11 @@ impl Store {
         self.touch_waiters();
     }
 
-    /// Undoes everything of the innermost level and closes it. `ROLLBACK TO` is this, for all
-    /// levels down to the savepoint's own, followed by [`push_level`](Self::push_level).
+    /// Rolls back and closes the innermost level. `ROLLBACK TO` calls this for every level down to
+    /// the savepoint's own and then calls [`push_level`](Self::push_level).
     ///
     /// # Panics
-    /// If no savepoint is open.
+    /// Panics if no savepoint is open.
     pub fn rollback_level(&mut self, session: SessionId) {
         let depth = self.xact(session).depth();
         assert!(depth > 0, "{session:?} has no savepoint");
@@ -390,10 +398,10 @@ impl Store {
         self.touch_waiters();
     }
 
-    /// Gives everything of the innermost level to its parent (`RELEASE`).
+    /// Merges the innermost level into its parent (`RELEASE`).
     ///
     /// # Panics
-    /// If no savepoint is open.
+    /// Panics if no savepoint is open.
     pub fn release_level(&mut self, session: SessionId) {
         let depth = self.xact(session).depth();
         assert!(depth > 0, "{session:?} has no savepoint");
@@ -421,7 +429,8 @@ impl Store {
         self.touch_waiters();
     }
 
-    /// Ends a session: rolls back, releases session-level locks, forgets its wait.
+    /// Ends a session: cancels its wait, rolls back its transaction and releases its session-level
+    /// locks.
     pub fn end_session(&mut self, session: SessionId) {
         self.cancel_wait(session);
         if self.xact(session).is_open() {
@@ -431,7 +440,7 @@ impl Store {
         self.touch_waiters();
     }
 
-    /// Undoes the levels from `depth` on and closes them.
+    /// Rolls back and closes the levels at `depth` and deeper.
     fn roll_back_to(&mut self, session: SessionId, depth: u8) {
         let held = self.held_versions(session, depth);
         self.record_end(session, &held, false);
@@ -470,7 +479,7 @@ impl Store {
         self.release_level_locks(session, &levels);
     }
 
-    /// Releases the locks of levels that are closed already, and wakes waiters.
+    /// Releases the locks of levels that are already closed, and wakes their waiters.
     fn release_level_locks(&mut self, session: SessionId, levels: &[Level]) {
         for level in levels {
             for xid in &level.xids {
@@ -496,8 +505,8 @@ impl Store {
         }
     }
 
-    /// The versions that the levels from `depth` on made or hold, each once: those they touched, and
-    /// newer ones to which an update by somebody carried their locks.
+    /// Returns the distinct versions that the levels at `depth` and deeper created or hold. These
+    /// are the versions they touched, plus newer versions to which an update carried their locks.
     #[inline(always)]
     pub(crate) fn held_versions(&self, session: SessionId, depth: u8) -> SmallVec<[VersionId; 8]> {
         let levels = &self.xact(session).levels[usize::from(depth)..];
@@ -522,7 +531,7 @@ impl Store {
         held
     }
 
-    /// Whether the session's transaction has made, updated or deleted the version.
+    /// Returns whether the session's transaction created, updated or deleted the version.
     fn is_written_by(&self, version: VersionId, session: SessionId) -> bool {
         let version = self.version(version);
         let created = matches!(version.creation, Creation::InProgress { owner, .. } if owner.session == session);
@@ -532,18 +541,19 @@ impl Store {
             })
     }
 
-    /// Turns what a committing transaction holds into commits.
+    /// Marks the versions that a committing transaction holds as committed.
     fn commit_held_versions(&mut self, session: SessionId, held: &[VersionId], levels: &[Level]) {
         if held.is_empty() {
             return;
         }
         let csn = self.world.counters().csn;
-        // Everything up to here is seen by every snapshot that is kept.
+        // Every registered snapshot sees all commits up to this one.
         let settled = self.horizon().unwrap_or(csn);
         let mut recent = Vec::new();
         for version in held {
             let (created, ended) = self.commit_version(*version, session, csn);
-            // A SERIALIZABLE reader comes to it, though it does not see it.
+            // Keep such a version under SSI, because a reader checks it for conflicts although it
+            // is invisible.
             let never_seen = created && ended && !self.ssi_in_use();
             if never_seen || relation_changes(levels).any(|r| r.truncated.contains(version)) {
                 self.remove_version(*version);
@@ -560,8 +570,8 @@ impl Store {
         }
     }
 
-    /// Commits what one session did to one version; says whether it made it, and whether it ended
-    /// it.
+    /// Commits a session's changes to one version. Returns whether the session created it and
+    /// whether it updated or deleted it.
     fn commit_version(&mut self, id: VersionId, session: SessionId, csn: u64) -> (bool, bool) {
         let version = self.version_mut(id);
         let mut created = false;
@@ -593,8 +603,8 @@ impl Store {
         (created, ended)
     }
 
-    /// After snapshots were let go: commits that every kept snapshot sees now are settled; versions
-    /// that nobody can reach any more are removed.
+    /// Cleans up after snapshots are released. Settles the commits that all registered snapshots
+    /// now see and removes unreachable versions.
     #[inline]
     pub(crate) fn settle_commits(&mut self) {
         if self.server().recent.is_empty() {
@@ -631,7 +641,7 @@ impl Store {
         self.touch_waiters();
     }
 
-    /// Whether the slot still has a version made or ended by this commit.
+    /// Returns whether the slot still holds a version that this commit created or deleted.
     fn belongs_to_commit(&self, id: VersionId, csn: u64) -> bool {
         self.world.is_present(id)
             && matches!(self.world.read(id), Object::Version(version)
@@ -639,8 +649,9 @@ impl Store {
                     || version.deletion.is_some_and(|deletion| deletion.csn == csn))
     }
 
-    /// Every kept snapshot sees the commits up to `settled`: what they made is settled, what they
-    /// ended goes, unless somebody still holds a lock on it.
+    /// Settles a version, given that every registered snapshot sees the commits up to `settled`. If
+    /// those commits created it, it is marked as settled. If they deleted it, it is removed unless
+    /// a transaction still locks it.
     fn settle_version(&mut self, id: VersionId, settled: u64) {
         let version = self.version(id);
         let is_dead = version
@@ -653,11 +664,11 @@ impl Store {
         }
     }
 
-    /// Removes versions that were made and ended between two kept snapshots: no snapshot sees them,
-    /// and who follows the chain of versions only passes by.
+    /// Removes versions that were both created and deleted between two registered snapshots. No
+    /// snapshot sees them, and following an update chain only passes through them.
     fn remove_unreachable(&mut self) {
         if self.ssi_in_use() {
-            // SERIALIZABLE readers come to them, though they do not see them.
+            // SERIALIZABLE readers check these versions for conflicts although they are invisible.
             return;
         }
         let versions = self
@@ -696,8 +707,8 @@ impl Store {
         })
     }
 
-    /// Takes a transaction's holds at levels from `depth` on off a version; a dead version that only
-    /// they kept goes.
+    /// Removes a transaction's holds at level `depth` and deeper from a version. Removes the
+    /// version too if it is dead and only these holds retained it.
     fn drop_holds(&mut self, id: VersionId, session: SessionId, depth: u8) {
         let horizon = self.horizon();
         let version = self.version_mut(id);
@@ -719,7 +730,7 @@ impl Store {
         }
     }
 
-    /// Names in the footprint what the end of a transaction changes for others.
+    /// Adds to the footprint everything that the end of a transaction changes for other sessions.
     fn record_end(&mut self, session: SessionId, held: &[VersionId], commits: bool) {
         if !self.world.footprint.is_on() {
             return;
@@ -750,7 +761,8 @@ impl Store {
         }
     }
 
-    /// The digests of what a session wrote depend on whether a statement of it is in flight.
+    /// Invalidates the digests of the heaps that a session has touched, which depend on whether it
+    /// has a statement in flight.
     pub(crate) fn touch_written(&mut self, session: SessionId) {
         let mut heaps: Vec<RelId> = Vec::new();
         for level in &self.xact(session).levels {
@@ -766,15 +778,15 @@ impl Store {
         }
     }
 
-    /// The digests of those who wait, pause or sleep in a statement name versions by rank and transactions by
-    /// level: both may have changed.
+    /// Invalidates the digests of sessions with a waiting, paused or sleeping statement. They refer
+    /// to versions by rank and to transactions by level, and both may have changed.
     pub(crate) fn touch_waiters(&mut self) {
         for session in (0..self.session_count()).map(SessionId) {
             let wait = self.xact(session).wait;
             if wait.is_none() && self.session(session).pending.is_none() {
                 continue;
             }
-            // Row queues are held only by those who wait for the row's holders.
+            // Only sessions that wait for a row's holders hold tuple locks.
             let levels = self.xact(session).levels.iter();
             let queues = levels
                 .flat_map(|level| &level.locks)

@@ -1,4 +1,4 @@
-//! `ALTER INDEX .. SET (fastupdate = ..)`: manual, `ALTER INDEX`.
+//! Executes `ALTER INDEX .. SET (fastupdate = ..)` (PostgreSQL manual, `ALTER INDEX`).
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use rowlock_sql_postgres::parse::control::RelationName;
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, IndexMethod, Relation, Table};
 
 impl Postgres {
-    /// Whether new rows of a GIN index wait in a list first.
+    /// Sets whether a GIN index collects new entries in a pending list.
     ///
-    /// The server locks the index, which everybody who reads or writes the table has locked too.
-    /// Locks of indexes are not kept here, so the table is locked.
+    /// The server locks the index, which every reader and writer of the table also locks. The
+    /// simulator does not track index locks, so it locks the table instead.
     pub(crate) fn set_fast_update(
         &mut self,
         session: SessionId,
@@ -55,7 +55,7 @@ impl Postgres {
             }
             Err(Stop::Error(error)) => return Err((*error).into()),
         }
-        // As it is now that others are kept out.
+        // Look up the index again, because it may have changed before the lock was granted.
         let Some((table, at)) = self.find_index(session, name)? else {
             return Err(errors::undefined_table(&name.name).into());
         };
@@ -73,7 +73,7 @@ impl Postgres {
         Ok(reply)
     }
 
-    /// An index, by its table and its place among the table's indexes.
+    /// Looks up an index by name. Returns its table and its position among that table's indexes.
     fn find_index(
         &mut self,
         session: SessionId,

@@ -1,17 +1,18 @@
-//! Transaction control, settings, `LOCK TABLE`: the statements that are about the session.
+//! Executes transaction control statements, `SET`, `SHOW`, `LOCK TABLE` and other session-level
+//! commands.
 //!
-//! The transaction block is a small state machine ([`Block`]). What each command does in each state,
-//! as the server does it:
+//! The transaction block is a small state machine ([`Block`]). As on the server, each command
+//! behaves as follows in each state:
 //!
 //! | | idle | implicit | open | failed |
 //! | --- | --- | --- | --- | --- |
 //! | `BEGIN` | opens | opens | warns | 25P02 |
 //! | `COMMIT` | warns | warns, commits | commits | rolls back, tag `ROLLBACK` |
 //! | `ROLLBACK` | warns | warns, rolls back | rolls back | rolls back |
-//! | `SAVEPOINT`, `RELEASE` | 25P01 | 25P01 | works | 25P02 |
-//! | `ROLLBACK TO` | 25P01 | 25P01 | works | works |
+//! | `SAVEPOINT`, `RELEASE` | 25P01 | 25P01 | succeeds | 25P02 |
+//! | `ROLLBACK TO` | 25P01 | 25P01 | succeeds | succeeds |
 //! | `PREPARE TRANSACTION` | warns, tag `ROLLBACK` | warns, prepares | prepares | rolls back, tag `ROLLBACK` |
-//! | `COMMIT PREPARED`, `ROLLBACK PREPARED` | works | 25001 | 25001 | 25P02 |
+//! | `COMMIT PREPARED`, `ROLLBACK PREPARED` | succeeds | 25001 | 25001 | 25P02 |
 
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
@@ -30,7 +31,7 @@ use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
 use rowlock_sql_postgres::plan::descendants;
 use rowlock_sql_postgres::plan::qualified;
 
-/// A setting that belongs to the transaction, as `SHOW` prints it.
+/// Returns a transaction-level setting as `SHOW` prints it.
 pub(crate) fn transaction_setting(modes: TransactionModes, name: &str) -> Option<Arc<str>> {
     let on_off = |b: bool| if b { "on" } else { "off" };
     let value = match name.to_ascii_lowercase().as_str() {
@@ -42,7 +43,7 @@ pub(crate) fn transaction_setting(modes: TransactionModes, name: &str) -> Option
     Some(value.into())
 }
 
-/// Whether a statement is accepted in a failed transaction.
+/// Returns whether a statement is allowed in a failed transaction.
 pub(crate) fn is_allowed_in_failed_transaction(control: &Control) -> bool {
     matches!(
         control,
@@ -53,8 +54,8 @@ pub(crate) fn is_allowed_in_failed_transaction(control: &Control) -> bool {
     )
 }
 
-/// Whether a statement that has no query takes the snapshot of its transaction all the same. Most do (source:
-/// `PlannedStmtRequiresSnapshot`).
+/// Returns whether a utility statement takes the transaction's snapshot although it runs no query.
+/// Most do (see `PlannedStmtRequiresSnapshot` in the server source).
 #[inline]
 pub(crate) fn takes_snapshot(control: &Control) -> bool {
     matches!(
@@ -96,7 +97,7 @@ fn warn(reply: QueryResult, message: &str) -> QueryResult {
     }
 }
 
-/// Tags of the commands that most transactions have, made once.
+/// Command tags that most transactions use, allocated once.
 static BEGIN: LazyLock<Arc<str>> = LazyLock::new(|| "BEGIN".into());
 static COMMIT: LazyLock<Arc<str>> = LazyLock::new(|| "COMMIT".into());
 
@@ -114,7 +115,7 @@ fn tagged(tag: &Arc<str>) -> QueryResult {
 const NO_TRANSACTION: &str = "there is no transaction in progress";
 
 impl Postgres {
-    /// Runs a control statement.
+    /// Executes a control statement.
     pub(crate) fn control(
         &mut self,
         session: SessionId,
@@ -132,7 +133,7 @@ impl Postgres {
                 let running = block == BlockState::Open;
                 self.open_transaction(session, attempt);
                 if !running {
-                    // `now()` of all its statements.
+                    // This timestamp is the value of `now()` for the whole transaction.
                     self.store.now_micros();
                     self.store.session_mut(session).block = BlockState::Open;
                 }
@@ -232,7 +233,7 @@ impl Postgres {
                     });
                     if has_inheritance {
                         return Err(unsupported_statement(
-                            &format!("{tag} of tables that inherit"),
+                            &format!("{tag} of tables with inheritance"),
                             parsed,
                         ));
                     }
@@ -255,7 +256,7 @@ impl Postgres {
                 self.prepare_named(session, name, types, statement)
             }
             Control::Deallocate(name) => self.deallocate(session, name.as_deref()),
-            Control::Execute { .. } => unreachable!("EXECUTE is resolved before"),
+            Control::Execute { .. } => unreachable!("EXECUTE is resolved earlier"),
             Control::AlterSequence {
                 name,
                 if_exists,
@@ -319,7 +320,7 @@ impl Postgres {
             }
             BlockState::Idle => Ok(warn(QueryResult::tag("COMMIT"), NO_TRANSACTION)),
             BlockState::Implicit | BlockState::Open => {
-                // The first statement of a message may find nothing to commit.
+                // If this is the first statement of a message, there may be nothing to commit.
                 if self.store.xact(session).is_open() {
                     self.commit(session, attempt)?;
                 }
@@ -389,7 +390,7 @@ impl Postgres {
         }
     }
 
-    /// `COMMIT PREPARED`, `ROLLBACK PREPARED`.
+    /// Executes `COMMIT PREPARED` or `ROLLBACK PREPARED`.
     fn finish_prepared(
         &mut self,
         block: BlockState,
@@ -416,7 +417,8 @@ impl Postgres {
         (state.block, modes)
     }
 
-    /// `AND CHAIN`: a new transaction like the old one.
+    /// Implements `AND CHAIN`: if `modes` is given, starts a new transaction with those
+    /// characteristics.
     #[inline]
     fn chain(
         &mut self,
@@ -491,7 +493,7 @@ impl Postgres {
         Ok(QueryResult::tag("ROLLBACK"))
     }
 
-    /// Applies the characteristics that a statement names to the open transaction.
+    /// Applies the requested characteristics to the open transaction.
     fn set_modes(&mut self, session: SessionId, requested: Asked) -> Result<(), DbError> {
         if requested == Asked::default() {
             return Ok(());
@@ -547,7 +549,8 @@ impl Postgres {
         let idle = self.store.session(session).block == BlockState::Idle;
         self.open_transaction(session, attempt);
         if let Some(modes) = transaction_modes(name, value)? {
-            // Outside a block it concerns the transaction that this statement is, and no other.
+            // Outside a transaction block, the setting would affect only this statement's own
+            // transaction.
             if !idle {
                 self.set_modes(session, modes)?;
             }
@@ -683,7 +686,7 @@ impl Postgres {
         Ok(reply)
     }
 
-    /// A table that a control statement names.
+    /// Resolves a table name in a control statement.
     pub(crate) fn resolve_table(
         &mut self,
         session: SessionId,
@@ -709,8 +712,8 @@ impl Postgres {
         }
     }
 
-    /// A statement that changes the catalogue begins: in REPEATABLE READ it takes the snapshot of
-    /// its transaction.
+    /// Starts a utility statement that changes the catalog. At REPEATABLE READ this takes the
+    /// transaction's snapshot.
     pub(crate) fn begin_utility(
         &mut self,
         session: SessionId,
@@ -759,7 +762,7 @@ impl Postgres {
         let schema = self.schema(session);
         for name in tables {
             let table = self.resolve_table(session, name)?;
-            // A table is locked with its descendants.
+            // Locking a table also locks its descendants.
             let all = match schema.tables.get(&table) {
                 Some(table) => descendants(&*schema, table),
                 None => Vec::new(),
@@ -861,7 +864,8 @@ pub(crate) fn unsupported_statement(what: &str, parsed: &Parsed) -> Interrupt {
     DbError::unsupported(what, Some(parsed.statement.offset)).into()
 }
 
-/// `SET transaction_isolation` and its like are another way to write `SET TRANSACTION`.
+/// Translates `SET transaction_isolation` and related settings into the equivalent
+/// `SET TRANSACTION` modes.
 fn transaction_modes(name: &str, value: &Setting) -> Result<Option<Asked>, DbError> {
     let text = match value {
         Setting::Values(values) => values.first().map_or("", |v| v).to_ascii_lowercase(),

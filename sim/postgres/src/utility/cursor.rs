@@ -1,4 +1,5 @@
-//! Cursors. The rows of one are those of its snapshot, so that all of them are computed when it is declared.
+//! Cursors. A cursor returns the rows of its snapshot, so the simulator materializes all of them at
+//! `DECLARE`.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,22 +15,23 @@ use rowlock_sql_postgres::parse::control::Direction;
 use rowlock_sql_postgres::plan::PlanKind;
 use rowlock_sql_postgres::plan::query::{Body, From, Query};
 
-/// A cursor.
+/// An open cursor with its materialized result.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Cursor {
     columns: Arc<[Column]>,
     rows: Arc<[Row]>,
-    /// What its query reads.
+    /// The tables that the cursor's query reads.
     tables: Vec<RelId>,
-    /// Where it stands: on the row of this number, counted from 1; or before the first, or after the last.
+    /// The 1-based current row. 0 is before the first row, and the row count plus 1 is after the
+    /// last.
     position: usize,
-    /// Whether it may go back; `None`: that depends on the plan.
+    /// Whether the cursor can move backward. `None` means that it depends on the plan.
     scroll: Option<bool>,
     /// `WITH HOLD`.
     pub(crate) hold: bool,
-    /// The transaction that declared it has committed.
+    /// Whether the declaring transaction has committed.
     pub(crate) committed: bool,
-    /// The nesting level at which it was declared.
+    /// The transaction nesting level at which the cursor was declared.
     pub(crate) level: u8,
 }
 
@@ -37,7 +39,8 @@ fn undefined_cursor(name: &str) -> DbError {
     DbError::postgres("34000", format!("cursor \"{name}\" does not exist"))
 }
 
-/// Whether the server can read the rows of a query backwards: those of one table, sorted or not.
+/// Returns whether the server can scan a query backward, which is true for a single table, sorted
+/// or not.
 fn supports_backward_scan(query: &Query) -> bool {
     match &query.body {
         Body::Select(select) => {
@@ -48,8 +51,11 @@ fn supports_backward_scan(query: &Query) -> bool {
 }
 
 impl Postgres {
-    /// `DECLARE`.
-    #[expect(clippy::too_many_arguments, reason = "what the statement says")]
+    /// Executes `DECLARE`.
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "one argument per clause of the statement"
+    )]
     pub(crate) fn declare(
         &mut self,
         session: SessionId,
@@ -76,7 +82,7 @@ impl Postgres {
         };
         let (schema, stamp) = self.store.schema_of(session);
         let Ok(planned) = statement.planned(&[], &schema, stamp) else {
-            // It waits or fails as its query does.
+            // Run the query, so that `DECLARE` blocks or fails in the same way.
             return self.run_data_statement(session, &statement, &[], attempt);
         };
         let PlanKind::Query(plan) = &planned.plan.kind else {
@@ -114,7 +120,7 @@ impl Postgres {
         Ok(QueryResult::tag("DECLARE CURSOR"))
     }
 
-    /// `FETCH`, `MOVE`.
+    /// Executes `FETCH` or `MOVE`.
     pub(crate) fn fetch(
         &mut self,
         session: SessionId,
@@ -139,7 +145,7 @@ impl Postgres {
         Ok(reply)
     }
 
-    /// `CLOSE`.
+    /// Executes `CLOSE`.
     pub(crate) fn close(
         &mut self,
         session: SessionId,
@@ -158,12 +164,12 @@ impl Postgres {
 }
 
 impl Cursor {
-    /// Whether the server may still read this table for it.
+    /// Returns whether the server may still read `table` for this cursor.
     pub(crate) fn reads(&self, table: RelId) -> bool {
         !self.committed && self.tables.contains(&table)
     }
 
-    /// The rows that a `FETCH` gives, and where it leaves the cursor.
+    /// Returns the rows that a `FETCH` produces and the new cursor position.
     fn seek(&self, direction: Direction) -> Result<(Vec<Row>, usize), DbError> {
         let count = self.rows.len();
         let one = |at: i64| {
@@ -202,7 +208,10 @@ impl Cursor {
                 let message = "cursor can only scan forward";
                 Err(DbError::postgres("55000", message))
             }
-            None if back => Err(DbError::unsupported("going back in this cursor", None)),
+            None if back => Err(DbError::unsupported(
+                "a backward fetch on this cursor",
+                None,
+            )),
             _ => Ok((rows, at)),
         }
     }

@@ -1,4 +1,4 @@
-//! What a statement's plan looks like, for comparison with a server's.
+//! Describes a statement's plan in `EXPLAIN` terms, for comparison with a real server.
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
@@ -12,11 +12,12 @@ use rowlock_sql_postgres::plan::query::{Body, From, Query, RangeKind, Select, So
 use rowlock_sql_postgres::plan::write::Write;
 
 impl Postgres {
-    /// The nodes of a statement's plan as `EXPLAIN (COSTS OFF)` names them, top first; without index-only
-    /// scans, which count as index scans. `None` if it does not read one stored table alone.
+    /// Returns the plan nodes of a statement from the top down, named as in `EXPLAIN (COSTS OFF)`.
+    /// Index-only scans are reported as index scans. Returns `None` unless the statement reads a
+    /// single stored table.
     ///
     /// # Errors
-    /// What the statement is refused with.
+    /// Returns the error from parsing or analyzing the statement.
     pub fn plan_nodes(
         &mut self,
         session: SessionId,

@@ -1,9 +1,10 @@
-//! Roles and their privileges on tables: manual, chapter 22, and 5.7 "Privileges".
+//! Roles and table privileges (PostgreSQL manual, chapter 22 and section 5.7, "Privileges").
 //!
-//! Every session begins as the superuser who made the database, and `SET ROLE` makes it act as
-//! another role. All tables belong to the superuser. Which columns a statement reads is not looked
-//! at, so a role is let through that may do everything with each table of a statement that changes
-//! data, and one that may do nothing with some of them is refused; what lies between is not modelled.
+//! Every session starts as the superuser that created the database and can switch roles with
+//! `SET ROLE`. The superuser owns all tables. The simulator does not check which columns a
+//! statement reads. A data-modifying statement is therefore allowed if the role has all privileges
+//! on each of its tables, and rejected if the role has none on one of them. Cases in between are
+//! not modeled.
 
 use std::sync::Arc;
 
@@ -18,14 +19,14 @@ use rowlock_sql_postgres::parse::control::{Privilege, RelationName};
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::{PlanKind, TableLock};
 
-/// The role as which every session begins.
+/// The role that every session starts with.
 pub(crate) const SUPERUSER: &str = "postgres";
 
-/// Stands for every role.
+/// The pseudo-role that includes all roles.
 const PUBLIC_ROLE: &str = "public";
 
 impl Schema {
-    /// Whether a role may do anything.
+    /// Returns whether a role is a superuser.
     fn is_superuser(&self, role: &str) -> bool {
         role == SUPERUSER || self.roles.get(role) == Some(&true)
     }
@@ -35,21 +36,22 @@ impl Schema {
         granted(role) || granted(PUBLIC_ROLE)
     }
 
-    /// Whether a role exists.
+    /// Returns whether a role exists.
     pub(crate) fn has_role(&self, role: &str) -> bool {
         role == SUPERUSER || self.roles.contains_key(role)
     }
 }
 
 impl Postgres {
-    /// The role as which a session acts, unless it is a superuser.
+    /// Returns the session's current role, or `None` if it is a superuser.
     fn restricted_role(&self, session: SessionId) -> Option<Arc<str>> {
         let role = self.store.session(session).settings.get().role()?;
         let (schema, _) = self.store.catalog_unrecorded().view(Some(session));
         (!schema.is_superuser(&role)).then_some(role)
     }
 
-    /// Whether the session's role may run a statement. Comes before any lock.
+    /// Checks that the session's role may run a statement. This happens before any lock is
+    /// acquired.
     pub(crate) fn check_privileges(
         &mut self,
         session: SessionId,
@@ -61,7 +63,7 @@ impl Postgres {
         let schema = self.schema(session);
         if let PlanKind::Ddl(ddl) = &planned.plan.kind {
             let Ddl::Truncate { tables, .. } = &**ddl else {
-                return self.reject_if_not_superuser(session, "changes of the schema");
+                return self.reject_if_not_superuser(session, "schema changes");
             };
             let mut tables = tables.iter();
             let denied = tables.find(|t| !schema.has_privilege(&role, t.id, Privilege::Truncate));
@@ -80,7 +82,7 @@ impl Postgres {
             Some(_) => &[Privilege::Select, Privilege::Update],
             None => &[Privilege::Select],
         };
-        // A row lock on the only table needs all of it.
+        // Locking rows of the only table requires all of the listed privileges.
         let needs_all = !planned.info.writes && planned.plan.locks.len() == 1;
         let mut denied: Vec<&Arc<str>> = Vec::new();
         let mut partially_granted = false;
@@ -99,13 +101,14 @@ impl Postgres {
             ([], false) => Ok(()),
             ([table], false) => Err(errors::permission_denied("table", table)),
             _ => {
-                let what = "a statement for which the role has some of the privileges";
+                let what = "a statement for which the role has only some of the privileges";
                 Err(DbError::unsupported(what, None))
             }
         }
     }
 
-    /// A statement for which it is not modelled what a role that is no superuser may do.
+    /// Rejects a statement as unsupported if the session's role is not a superuser, because its
+    /// privilege checks are not modeled.
     pub(crate) fn reject_if_not_superuser(
         &self,
         session: SessionId,
@@ -113,14 +116,14 @@ impl Postgres {
     ) -> Result<(), DbError> {
         match self.restricted_role(session) {
             Some(_) => {
-                let what = format!("{what} as a role that is no superuser");
+                let what = format!("{what} as a non-superuser role");
                 Err(DbError::unsupported(what, None))
             }
             None => Ok(()),
         }
     }
 
-    /// `CREATE ROLE`.
+    /// Executes `CREATE ROLE`.
     pub(crate) fn create_role(
         &mut self,
         session: SessionId,
@@ -148,7 +151,7 @@ impl Postgres {
         Ok(QueryResult::tag("CREATE ROLE"))
     }
 
-    /// `DROP ROLE`.
+    /// Executes `DROP ROLE`.
     pub(crate) fn drop_roles(
         &mut self,
         session: SessionId,
@@ -207,7 +210,7 @@ impl Postgres {
         })
     }
 
-    /// `GRANT`, `REVOKE` of privileges on tables.
+    /// Executes `GRANT` or `REVOKE` of table privileges.
     pub(crate) fn grant(
         &mut self,
         session: SessionId,
@@ -256,7 +259,7 @@ impl Postgres {
 
     fn edit_roles(&mut self, session: SessionId, edits: impl IntoIterator<Item = Edit>) {
         let level = (self.store.xact(session).levels.len() - 1) as u8;
-        // What writes the catalogue has a transaction id.
+        // A transaction that writes the catalog needs a transaction ID.
         self.store.ensure_xid(session);
         for edit in edits {
             self.store.catalog_mut().edit(session, level, edit);

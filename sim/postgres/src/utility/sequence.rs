@@ -1,7 +1,7 @@
-//! `ALTER SEQUENCE`: manual, `ALTER SEQUENCE`.
+//! Executes `ALTER SEQUENCE` (PostgreSQL manual, `ALTER SEQUENCE`).
 //!
-//! It keeps out everybody who draws from the sequence until the transaction ends, and what it does is
-//! undone with the transaction; only drawing itself is not.
+//! The statement blocks `nextval` calls on the sequence until its transaction ends. Unlike
+//! `nextval`, it is undone by a rollback.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use rowlock_sql_postgres::parse::control::{RelationName, SequenceChange};
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence};
 use rowlock_sql_postgres::plan::types::Type;
 
-/// The bounds of the type of a sequence.
+/// Returns the minimum and maximum value of a sequence data type.
 fn bounds(ty: Type) -> (i64, i64) {
     match ty {
         Type::Int2 => (i64::from(i16::MIN), i64::from(i16::MAX)),
@@ -28,7 +28,7 @@ fn invalid_parameter(message: String) -> DbError {
     DbError::postgres("22023", message)
 }
 
-/// A sequence with changes made, and where it starts again, if it does.
+/// Applies `changes` to a sequence. Returns the new definition and the restart value, if any.
 fn apply_changes(
     old: &Sequence,
     changes: &[SequenceChange],
@@ -55,7 +55,7 @@ fn apply_changes(
                     4 => Type::Int4,
                     _ => Type::Int8,
                 };
-                // Bounds that were those of the old type become those of the new one.
+                // Bounds that were the limits of the old type become the limits of the new type.
                 let (least, greatest) = bounds(old.ty);
                 if old.max == greatest {
                     max = max.or(Some(Some(bounds(new.ty).1)));
@@ -101,7 +101,7 @@ fn apply_changes(
     Ok((new, restart))
 }
 
-/// Whether a value lies within the bounds of a sequence.
+/// Checks that a value is within the bounds of a sequence.
 fn check_in_bounds(what: &str, value: i64, sequence: &Sequence) -> Result<(), DbError> {
     let (min, max) = (sequence.min, sequence.max);
     if value < min {
@@ -116,7 +116,7 @@ fn check_in_bounds(what: &str, value: i64, sequence: &Sequence) -> Result<(), Db
 }
 
 impl Postgres {
-    /// `ALTER SEQUENCE`.
+    /// Executes `ALTER SEQUENCE`.
     pub(crate) fn alter_sequence(
         &mut self,
         session: SessionId,
@@ -158,7 +158,7 @@ impl Postgres {
             }
             Err(Stop::Error(error)) => return Err((*error).into()),
         }
-        // As it is now that others are kept out.
+        // Look up the sequence again, because it may have changed before the lock was granted.
         let Some(old) = self.find_sequence(session, name)?.filter(|s| s.id == id) else {
             return Err(errors::undefined_table(&name.name).into());
         };

@@ -1,4 +1,5 @@
-//! The schema as plain data: tables, columns, indexes and foreign keys, for both engines.
+//! Schema definitions shared by the MySQL and SQLite engines: tables, columns, indexes and foreign
+//! keys.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,28 +9,28 @@ use crate::plan::program::{Locals, Program};
 use crate::plan::query::Kind;
 use crate::types::{Affinity, Collation, DeclaredType};
 
-/// Names a table for as long as it exists; the engine numbers them.
+/// Identifies a table for its lifetime. Assigned by the engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TableId(pub u32);
 
 /// A stored table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Table {
-    /// Its number.
+    /// The table ID.
     pub id: TableId,
-    /// Its name as created.
+    /// The name as given at creation.
     pub name: Arc<str>,
-    /// How texts of columns are compared that name no collation.
+    /// The default collation for columns that do not specify one.
     pub collation: Collation,
-    /// Its columns, in their order.
+    /// The columns, in declaration order.
     pub columns: Vec<Column>,
-    /// Its indexes. On InnoDB index 0 is the clustered one when a primary key was declared; on
-    /// SQLite the primary key of a rowid table is an index like others, and an `INTEGER PRIMARY KEY`
-    /// has none ([`Table::rowid_alias`]).
+    /// The indexes. On InnoDB, index 0 is the clustered index if a primary key was declared. On
+    /// SQLite, the primary key of a rowid table is an ordinary index, and an `INTEGER PRIMARY KEY`
+    /// has no index ([`Table::rowid_alias`]).
     pub indexes: Vec<Index>,
-    /// Its foreign keys, as the child.
+    /// The foreign keys in which this table is the child.
     pub foreign_keys: Vec<ForeignKey>,
-    /// Its `CHECK` constraints.
+    /// The `CHECK` constraints.
     pub checks: Vec<Check>,
     /// SQLite: the column that is the rowid (`INTEGER PRIMARY KEY`).
     pub rowid_alias: Option<usize>,
@@ -37,31 +38,31 @@ pub struct Table {
     pub without_rowid: bool,
     /// SQLite: `STRICT`, values must be of the declared types.
     pub strict: bool,
-    /// SQLite: `AUTOINCREMENT` was written.
+    /// SQLite: `AUTOINCREMENT` was specified.
     pub autoincrement: bool,
-    /// `TEMPORARY`: seen by one session only.
+    /// `TEMPORARY`: visible to one session only.
     pub temporary: bool,
 }
 
 impl Table {
-    /// The position of a column; names do not depend on case.
+    /// Returns the position of the named column. Names are case-insensitive.
     pub fn column(&self, name: &str) -> Option<usize> {
         let same = |column: &Column| column.name.eq_ignore_ascii_case(name);
         self.columns.iter().position(same)
     }
 
-    /// The primary key among the indexes.
+    /// Returns the position of the primary key in `indexes`.
     pub fn primary(&self) -> Option<usize> {
         self.indexes.iter().position(|index| index.primary)
     }
 
-    /// The position of an index; names do not depend on case.
+    /// Returns the position of the named index. Names are case-insensitive.
     pub fn index(&self, name: &str) -> Option<usize> {
         let same = |index: &Index| index.name.eq_ignore_ascii_case(name);
         self.indexes.iter().position(same)
     }
 
-    /// The column that numbers rows by itself (`AUTO_INCREMENT`).
+    /// Returns the position of the `AUTO_INCREMENT` column.
     pub fn auto_increment(&self) -> Option<usize> {
         self.columns.iter().position(|c| c.auto_increment)
     }
@@ -70,34 +71,34 @@ impl Table {
 /// A column.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Column {
-    /// Its name as created.
+    /// The name as given at creation.
     pub name: Arc<str>,
-    /// Its declared type.
+    /// The declared type.
     pub ty: DeclaredType,
-    /// How its texts are compared.
+    /// The collation.
     pub collation: Collation,
-    /// `NOT NULL`, and what SQLite does when it is violated.
+    /// Set for `NOT NULL`; holds SQLite's conflict action for a violation.
     pub not_null: Option<ConflictAction>,
-    /// `DEFAULT`: no columns, no sub-selects.
+    /// The `DEFAULT` expression. It contains no column references or subqueries.
     pub default: Option<Expr>,
     /// `ON UPDATE CURRENT_TIMESTAMP`: the expression that is assigned when another column changes.
     pub on_update: Option<Expr>,
     /// `AUTO_INCREMENT` (MySQL).
     pub auto_increment: bool,
-    /// `GENERATED ALWAYS AS`: over the columns of the row (entry 0 of level 0).
+    /// The `GENERATED ALWAYS AS` expression, over the columns of the row (entry 0 of level 0).
     pub generated: Option<Expr>,
-    /// It is generated when the row is written.
+    /// `STORED`: the generated value is computed when the row is written.
     pub stored: bool,
-    /// The number in parentheses after its type, which is how wide integers are shown; 0 if it is not known.
+    /// The integer display width, given in parentheses after the type; 0 if unknown.
     pub display_width: Option<u32>,
-    /// The type `JSON` of MariaDB: a long text that has to be a document.
+    /// Whether this is MariaDB's `JSON` type: a `LONGTEXT` that must hold a valid JSON document.
     pub is_json: bool,
     /// `COMMENT` (MySQL).
     pub comment: Option<Arc<str>>,
 }
 
 impl Column {
-    /// The affinity of a column of SQLite.
+    /// Returns the column's SQLite type affinity.
     pub fn affinity(&self) -> Affinity {
         self.ty.affinity()
     }
@@ -106,38 +107,38 @@ impl Column {
 /// An index: an ordered set of records.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Index {
-    /// Its name (`PRIMARY`, `u`, `sqlite_autoindex_t_1`).
+    /// The index name (`PRIMARY`, `u`, `sqlite_autoindex_t_1`).
     pub name: Arc<str>,
-    /// Its keys, most significant first, without the primary key that InnoDB and the rowid that
-    /// SQLite append.
+    /// The key parts, most significant first. Excludes the primary key that InnoDB appends and the
+    /// rowid that SQLite appends.
     pub keys: Vec<IndexKey>,
-    /// No two rows agree in all keys, unless one of them is NULL.
+    /// Whether the index is unique. Keys that contain NULL never conflict.
     pub unique: bool,
-    /// The primary key.
+    /// Whether this is the primary key.
     pub primary: bool,
-    /// SQLite: only rows for which this is true (entry 0 of level 0).
+    /// SQLite: the predicate of a partial index (over entry 0 of level 0).
     pub filter: Option<Expr>,
-    /// SQLite: what a duplicate does if the statement does not say (`ON CONFLICT` of the
-    /// constraint).
+    /// SQLite: the constraint's `ON CONFLICT` action, used for a duplicate if the statement
+    /// specifies none.
     pub on_conflict: ConflictAction,
-    /// Made by a constraint of `CREATE TABLE`, not by `CREATE INDEX`.
+    /// Whether a `CREATE TABLE` constraint created the index, rather than `CREATE INDEX`.
     pub from_constraint: bool,
 }
 
-/// One key of an index.
+/// One key part of an index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct IndexKey {
-    /// What is indexed.
+    /// The indexed column or expression.
     pub part: KeyPart,
-    /// How texts are compared.
+    /// The collation.
     pub collation: Collation,
     /// `DESC`.
     pub descending: bool,
-    /// Only so many characters (bytes of binary strings) from its begin are indexed (MySQL).
+    /// The prefix length in characters, or in bytes for binary strings (MySQL).
     pub prefix: Option<u32>,
 }
 
-/// What a key of an index holds.
+/// The content of an index key part.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeyPart {
     /// A column.
@@ -147,7 +148,7 @@ pub enum KeyPart {
 }
 
 impl IndexKey {
-    /// The column that is indexed, if one is.
+    /// Returns the indexed column, or `None` for an expression.
     pub fn column(&self) -> Option<usize> {
         match self.part {
             KeyPart::Column(column) => Some(column),
@@ -159,13 +160,13 @@ impl IndexKey {
 /// A `FOREIGN KEY`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ForeignKey {
-    /// Its name; empty if it has none.
+    /// The constraint name, or empty if unnamed.
     pub name: Arc<str>,
     /// The columns of the child.
     pub columns: Vec<usize>,
     /// The parent table.
     pub parent: Arc<str>,
-    /// The columns of the parent; empty for its primary key.
+    /// The referenced columns; empty means the parent's primary key.
     pub parent_columns: Vec<Arc<str>>,
     /// `ON DELETE`.
     pub on_delete: ReferentialAction,
@@ -175,13 +176,14 @@ pub struct ForeignKey {
     pub deferred: bool,
 }
 
-/// What happens to children when their parent goes or changes.
+/// The action applied to child rows when their parent row is deleted or updated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ReferentialAction {
-    /// `NO ACTION`: refused, at the end of the statement (SQLite), at once (InnoDB).
+    /// `NO ACTION`: rejects the change, at the end of the statement (SQLite) or immediately
+    /// (InnoDB).
     #[default]
     NoAction,
-    /// `RESTRICT`: refused at once.
+    /// `RESTRICT`: rejects the change immediately.
     Restrict,
     /// `CASCADE`.
     Cascade,
@@ -194,50 +196,51 @@ pub enum ReferentialAction {
 /// A `CHECK` constraint.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Check {
-    /// Its name, if it has one.
+    /// The constraint name, if any.
     pub name: Option<Arc<str>>,
     /// The condition over the columns of the row (entry 0 of level 0); NULL passes.
     pub expr: Expr,
-    /// Its text, for messages.
+    /// The source text, for error messages.
     pub text: Arc<str>,
-    /// Where it stands in the statement.
+    /// The byte offset in the statement.
     pub at: usize,
 }
 
-/// What to do when a constraint refuses a row (SQLite, "The ON CONFLICT Clause"; MySQL's `IGNORE`
-/// and `REPLACE`).
+/// The action taken when a row violates a constraint (SQLite, "The ON CONFLICT Clause"; MySQL's
+/// `IGNORE` and `REPLACE`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ConflictAction {
-    /// Undo the statement.
+    /// Roll back the statement.
     #[default]
     Abort,
-    /// Keep what the statement did before, and stop.
+    /// Stop the statement but keep its earlier changes.
     Fail,
     /// Skip the row.
     Ignore,
-    /// Delete the rows in the way.
+    /// Delete the conflicting rows.
     Replace,
-    /// Undo the transaction.
+    /// Roll back the transaction.
     Rollback,
 }
 
 /// A view computed by the engine (`information_schema.innodb_trx`, `sqlite_master`).
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct VirtualTable {
-    /// Its name, lower case, with its schema where it has one.
+    /// The lowercase name, qualified with its schema if it has one.
     pub name: Arc<str>,
-    /// Its columns: names, types.
+    /// The column names and types.
     pub columns: Vec<(Arc<str>, DeclaredType)>,
-    /// Columns that the server has and that are not modelled.
+    /// Columns that exist on the real server but are not modeled.
     pub unsupported_columns: &'static [&'static str],
-    /// The column that names the database, if there are rows only of the one that is modelled: a query has to say
-    /// that it means that one.
+    /// The column that holds the database name, if only rows for the simulated database exist. A
+    /// query must filter on that database.
     pub database_column: Option<usize>,
-    /// Its columns are called as they are here, however a query writes them.
+    /// Whether result columns use the names declared here, regardless of their spelling in the
+    /// query.
     pub uses_declared_names: bool,
 }
 
-/// What a name in `FROM` stands for.
+/// The object that a name in `FROM` resolves to.
 #[derive(Clone, Debug)]
 pub enum Relation {
     /// A stored table.
@@ -251,45 +254,48 @@ pub enum Relation {
 /// A stored view.
 #[derive(Clone, Debug, PartialEq)]
 pub struct View {
-    /// Its name.
+    /// The view name.
     pub name: Arc<str>,
-    /// Names for its columns; empty for those of the query.
+    /// The column names; empty means those of the query.
     pub columns: Vec<Arc<str>>,
-    /// The text of its query.
+    /// The SQL text of the defining query.
     pub query: Arc<str>,
 }
 
-/// Through what names are looked up.
+/// The interface through which the binder resolves names.
 pub trait Catalog: fmt::Debug {
-    /// The table or view called `name`. MySQL distinguishes the case of table names, SQLite does not.
+    /// Looks up the table or view called `name`. Table names are case-sensitive on MySQL but not on
+    /// SQLite.
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation>;
 
-    /// The database in use, for messages (`test` in `Table 'test.t' doesn't exist`).
+    /// Returns the current database, for messages (`test` in `Table 'test.t' doesn't exist`).
     fn database(&self) -> &str;
 
-    /// What the system variable called `name` (lower case) holds: a text, a number, or a number from 0.
+    /// Returns the type of the system variable `name` (lowercase): string, signed integer or
+    /// unsigned integer.
     fn variable_kind(&self, name: &str) -> Kind {
         let _ = name;
         Kind::Int
     }
 
-    /// The stored function called `name`.
+    /// Looks up the stored function called `name`.
     fn function(&self, name: &str) -> Option<Arc<Program>> {
         let _ = name;
         None
     }
 
-    /// What the statements of the program that runs see besides tables.
+    /// Returns the local variables of the running stored program, if any.
     fn locals(&self) -> Option<&Locals> {
         None
     }
 
-    /// How many digits a division adds behind the point (`div_precision_increment` of MySQL).
+    /// Returns the number of digits that division adds to the scale (MySQL's
+    /// `div_precision_increment`).
     fn div_precision_increment(&self) -> u8 {
         4
     }
 
-    /// Whether `NOW()` is described as a `TIMESTAMP` (MariaDB since 11.7).
+    /// Returns whether `NOW()` has the type `TIMESTAMP` (MariaDB 11.7 and later).
     fn now_is_timestamp(&self) -> bool {
         false
     }

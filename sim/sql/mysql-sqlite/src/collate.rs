@@ -1,10 +1,10 @@
-//! The order and equality of texts under a collation, and patterns.
+//! String comparison and pattern matching under a collation.
 
 use std::cmp::Ordering;
 
 use crate::types::{Collation, CollationOrder};
 
-/// Compares two texts.
+/// Compares two strings under `collation`.
 pub(super) fn compare(collation: Collation, a: &str, b: &str) -> Ordering {
     if a == b {
         return Ordering::Equal;
@@ -37,7 +37,7 @@ pub(super) fn compare(collation: Collation, a: &str, b: &str) -> Ordering {
     }
 }
 
-/// Compares weights as if the shorter text were filled with spaces, which weigh `space`.
+/// Compares two weight sequences, padding the shorter one with `space`, the weight of a space.
 fn compare_padded(
     mut a: impl Iterator<Item = u32>,
     mut b: impl Iterator<Item = u32>,
@@ -54,7 +54,8 @@ fn compare_padded(
     }
 }
 
-/// `utf8mb4_general_ci`: the code point of the capital letter without its accent.
+/// Returns the `utf8mb4_general_ci` weight: the code point of the uppercase letter without its
+/// accent.
 fn general_weight(c: char) -> u32 {
     match base_letter(c) {
         Some(base) => u32::from(base.to_ascii_uppercase()),
@@ -63,17 +64,18 @@ fn general_weight(c: char) -> u32 {
     }
 }
 
-/// White space, punctuation, symbols and digits in the order of Unicode's default table.
+/// Whitespace, punctuation, symbols and digits, in the order of the default Unicode collation
+/// table.
 const SYMBOLS: &str = "\t\n\u{b}\u{c}\r _-,;:!?.'\"()[]{}@*/\\&#%`^+<=>|~$0123456789";
 
-/// The same in version 4, on which `utf8mb4_unicode_ci` is based (and in 5.2).
+/// The same characters in the order of UCA 4 (the basis of `utf8mb4_unicode_ci`) and UCA 5.2.
 const SYMBOLS_UCA4: &str = "\t\n\u{b}\u{c}\r `^_-,;:!?.'\"()[]{}@*/\\&#%+<=>|~$0123456789";
 
 /// The weight of a space.
 const SPACE: u32 = 6;
 
-/// Primary weights of the Unicode collation for ASCII and the letters of Latin-1; characters beyond are
-/// ordered by their lower-case code point after those.
+/// Returns the primary Unicode collation weights for ASCII and Latin-1 letters. Other characters
+/// sort after them, by lowercase code point.
 fn unicode_weights(text: &str, old: bool) -> impl Iterator<Item = u32> {
     let weights = text.chars().map(move |c| match c {
         'ß' => [Some(letter_weight('s')), Some(letter_weight('s'))],
@@ -96,13 +98,13 @@ fn unicode_weight(c: char, old: bool) -> Option<u32> {
         return Some(position as u32 + 1);
     }
     if c.is_ascii_control() {
-        // Ignored.
+        // Control characters are ignorable.
         return None;
     }
     Some(1_000 + c.to_lowercase().next().map_or(c as u32, |l| l as u32))
 }
 
-/// The ASCII letter that a letter of ASCII or Latin-1 is without its accent.
+/// Returns the unaccented ASCII letter for an ASCII or Latin-1 letter.
 fn base_letter(c: char) -> Option<char> {
     Some(match c {
         'a'..='z' | 'A'..='Z' => c,
@@ -118,7 +120,7 @@ fn base_letter(c: char) -> Option<char> {
     })
 }
 
-/// Whether two characters are the same in a pattern.
+/// Returns whether two characters are equal for pattern matching.
 fn chars_equal(collation: Collation, a: char, b: char) -> bool {
     match collation.order() {
         CollationOrder::Bytes | CollationOrder::CodePoints | CollationOrder::RTrim => a == b,
@@ -129,7 +131,7 @@ fn chars_equal(collation: Collation, a: char, b: char) -> bool {
     }
 }
 
-/// `LIKE`.
+/// Returns whether `text` matches a `LIKE` pattern.
 pub fn like(collation: Collation, text: &str, pattern: &str, escape: Option<char>) -> bool {
     let text: Vec<char> = text.chars().collect();
     let pattern: Vec<char> = pattern.chars().collect();
@@ -157,7 +159,7 @@ fn like_from(collation: Collation, text: &[char], pattern: &[char], escape: Opti
     }
 }
 
-/// `GLOB` of SQLite: `*`, `?`, `[a-z]`, `[^a-z]`.
+/// Returns whether `text` matches a SQLite `GLOB` pattern: `*`, `?`, `[a-z]`, `[^a-z]`.
 pub(super) fn glob(text: &str, pattern: &str) -> bool {
     let text: Vec<char> = text.chars().collect();
     let pattern: Vec<char> = pattern.chars().collect();
@@ -179,7 +181,7 @@ fn glob_from(text: &[char], pattern: &[char]) -> bool {
                 Some('^') => (true, &rest[1..]),
                 _ => (false, rest),
             };
-            // A bracket right at the start stands for itself.
+            // A closing bracket at the start of the set is a literal.
             let close = set.iter().skip(1).position(|x| *x == ']').map(|i| i + 1);
             let Some(close) = close else {
                 return false;

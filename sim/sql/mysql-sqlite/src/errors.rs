@@ -1,17 +1,17 @@
-//! Errors as the servers word them.
+//! Constructors for errors with the real servers' codes and wording.
 
 use std::fmt::Display;
 
 use rowlock_model::{DbError, Dialect, ErrorClass};
 
-/// An error of MySQL or MariaDB (MySQL manual, "Server Error Message Reference").
+/// Creates a MySQL or MariaDB error (MySQL manual, "Server Error Message Reference").
 pub fn mysql(number: u16, sqlstate: &str, message: impl Into<String>) -> DbError {
     let class = ErrorClass::from_errno(number, sqlstate);
     let message: String = message.into();
     DbError::new(class, &number.to_string(), message).with_sqlstate(sqlstate)
 }
 
-/// An error of SQLite, by its extended result code (its documentation, "Result Codes").
+/// Creates a SQLite error from its extended result code (SQLite documentation, "Result Codes").
 pub fn sqlite(code: u32, message: impl Into<String>) -> DbError {
     let message: String = message.into();
     DbError::new(
@@ -21,7 +21,8 @@ pub fn sqlite(code: u32, message: impl Into<String>) -> DbError {
     )
 }
 
-/// An error of name resolution or analysis that both products have, each in its words.
+/// Creates a name resolution or analysis error that both MySQL and SQLite have, in the dialect's
+/// wording.
 pub fn for_dialect(
     dialect: Dialect,
     number: u16,
@@ -35,7 +36,7 @@ pub fn for_dialect(
     }
 }
 
-/// 1091: an `INDEX`, `COLUMN` or `FOREIGN KEY` that is to be dropped is not there.
+/// Error 1091: the `INDEX`, `COLUMN` or `FOREIGN KEY` to drop does not exist.
 pub fn cannot_drop(dialect: Dialect, what: &str, name: &str) -> DbError {
     let message = match dialect {
         Dialect::MariaDb => format!("Can't DROP {what} `{name}`; check that it exists"),
@@ -44,14 +45,16 @@ pub fn cannot_drop(dialect: Dialect, what: &str, name: &str) -> DbError {
     mysql(1091, "42000", message)
 }
 
-/// 4079 of MariaDB: a function does not take a type. `function` as it is written in capitals.
+/// MariaDB error 4079: a function does not accept an argument type. `function` is the uppercase
+/// function name.
 pub fn illegal_type(ty: &str, function: &str) -> DbError {
     let function = function.to_lowercase();
     let message = format!("Illegal parameter data type {ty} for operation '{function}'");
     mysql(4079, "HY000", message)
 }
 
-/// A syntax error: MySQL shows the text from the token on, at most 80 characters; SQLite the token.
+/// Creates a syntax error. MySQL shows up to 80 characters starting at the token; SQLite shows only
+/// the token.
 pub fn syntax(dialect: Dialect, text: &str, at: usize, end: usize) -> DbError {
     let rest = text.get(at..).unwrap_or_default();
     let error = match dialect {
@@ -84,7 +87,7 @@ pub fn syntax(dialect: Dialect, text: &str, at: usize, end: usize) -> DbError {
     error.at(at)
 }
 
-/// MariaDB names the column of a value that is none of its type in full.
+/// On MariaDB, fully qualifies the column name in an "incorrect value" error.
 pub fn with_full_name(
     error: DbError,
     dialect: Dialect,
@@ -101,13 +104,13 @@ pub fn with_full_name(
     }
 }
 
-/// 1422: inside of a statement nothing is committed.
+/// Error 1422: a commit is not allowed inside a stored function or trigger.
 pub fn commit_not_allowed(dialect: Dialect) -> DbError {
     let message = "Explicit or implicit commit is not allowed in stored function or trigger";
     mysql(1422, "HY000", with_period(dialect, message))
 }
 
-/// Messages of MySQL that end with a full stop, which MariaDB has taken away.
+/// Appends the period that ends some MySQL messages and that MariaDB omits.
 pub fn with_period(dialect: Dialect, message: &str) -> String {
     match dialect {
         Dialect::MariaDb => message.to_owned(),
@@ -115,7 +118,7 @@ pub fn with_period(dialect: Dialect, message: &str) -> String {
     }
 }
 
-/// 3105, on MariaDB 1906: a generated column is given a value.
+/// Error 3105 (1906 on MariaDB): a value was specified for a generated column.
 pub fn generated_column_value(dialect: Dialect, table: &str, column: &str) -> DbError {
     let what = format!("The value specified for generated column '{column}' in table '{table}'");
     match dialect {
@@ -124,7 +127,7 @@ pub fn generated_column_value(dialect: Dialect, table: &str, column: &str) -> Db
     }
 }
 
-/// The simulator does not model `what`.
+/// Returns an error for a feature that the simulator does not model.
 pub fn unsupported<T>(what: impl Display, at: usize) -> Result<T, DbError> {
     Err(DbError::unsupported(what, Some(at)))
 }

@@ -1,16 +1,17 @@
-//! The SQL front of the loosely typed products: MySQL, MariaDB and SQLite.
+//! The SQL front end shared by the loosely typed databases: MySQL, MariaDB and SQLite.
 //!
-//! PostgreSQL resolves every expression to static types ([`crate::plan`]). Here values decide much at
-//! run time: MySQL converts whatever meets whatever, SQLite stores any class of value anywhere.
-//! What the types of the two sides of an operator do decide (how they are compared, in which numbers
-//! is computed) is settled when names are resolved, so that evaluation knows no products.
+//! The PostgreSQL front end resolves every expression to a static type. Here much depends on values
+//! at run time: MySQL converts implicitly between any two types, and SQLite stores any class of
+//! value in any column. Decisions that do follow from an operator's operand types, such as the
+//! comparison rule and the numeric type of arithmetic, are made during name resolution, so
+//! evaluation is independent of the dialect.
 //!
-//! * [`mod@parse`] reads a text; what it takes is what the product takes.
-//! * [`types`], [`catalog`]: declared types and the schema as plain data.
-//! * [`expr`], [`query`], [`plan`]: statements whose names are resolved.
-//! * [`eval`] evaluates expressions, [`run`] runs statements over an engine's rows.
-//! * [`program`]: procedures, functions and triggers.
-//! * [`storage`]: what an engine offers to the executor.
+//! * [`mod@parse`] parses SQL text, accepting the same syntax as the real database.
+//! * [`types`] and [`catalog`] represent declared types and the schema as plain data.
+//! * [`expr`], [`query`] and [`plan`] represent statements after name resolution.
+//! * [`eval`] evaluates expressions, and [`run`] executes statements on an engine's rows.
+//! * [`program`] covers stored procedures, functions and triggers.
+//! * [`storage`] defines the interface that an engine provides to the executor.
 
 pub mod bind;
 pub mod catalog;

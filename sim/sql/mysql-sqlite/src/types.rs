@@ -7,18 +7,19 @@ use rowlock_model::Dialect;
 /// A declared type of a column, or the target of a cast.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum DeclaredType {
-    /// `TINYINT` (1) to `BIGINT` (8); `BOOLEAN` is 1, `INT` is 4.
+    /// An integer type, from `TINYINT` (1 byte) to `BIGINT` (8). `BOOLEAN` has 1 byte and `INT`
+    /// has 4.
     Int {
-        /// How many bytes.
+        /// The size in bytes.
         bytes: u8,
         /// `UNSIGNED`.
         unsigned: bool,
     },
     /// `DECIMAL(precision, scale)`.
     Decimal {
-        /// Digits in all.
+        /// The total number of digits.
         precision: u8,
-        /// Digits after the point.
+        /// The number of digits after the decimal point.
         scale: u8,
         /// `UNSIGNED`.
         unsigned: bool,
@@ -27,21 +28,21 @@ pub enum DeclaredType {
     Float,
     /// `DOUBLE`, `REAL`.
     Double,
-    /// `CHAR(n)`: at most so many characters; trailing spaces are lost.
+    /// `CHAR(n)`: at most `n` characters. Trailing spaces are removed.
     Char(u32),
-    /// `VARCHAR(n)`: at most so many characters.
+    /// `VARCHAR(n)`: at most `n` characters.
     Varchar(u32),
-    /// `TINYTEXT` to `LONGTEXT`: at most so many bytes.
+    /// `TINYTEXT` to `LONGTEXT`, with the maximum length in bytes.
     Text(u32),
-    /// `BINARY(n)`: exactly so many bytes, filled with zeros.
+    /// `BINARY(n)`: exactly `n` bytes, padded with zeros.
     Binary(u32),
-    /// `VARBINARY(n)`: at most so many bytes.
+    /// `VARBINARY(n)`: at most `n` bytes.
     Varbinary(u32),
-    /// `TINYBLOB` to `LONGBLOB`: at most so many bytes.
+    /// `TINYBLOB` to `LONGBLOB`, with the maximum length in bytes.
     Blob(u32),
     /// `DATE`.
     Date,
-    /// `TIME(fsp)`, digits of the fraction.
+    /// `TIME(fsp)`, where `fsp` is the fractional seconds precision.
     Time(u8),
     /// `DATETIME(fsp)`.
     DateTime(u8),
@@ -49,23 +50,23 @@ pub enum DeclaredType {
     Timestamp(u8),
     /// `YEAR`.
     Year,
-    /// `BIT(n)`: so many bits of a number.
+    /// `BIT(n)`: an `n`-bit number.
     Bit(u8),
-    /// `ENUM(..)`, its labels.
+    /// `ENUM(..)`, with its labels.
     Enum(Arc<[Arc<str>]>),
     /// `JSON`.
     Json,
-    /// Any type of SQLite: its name as written decides an affinity and nothing else.
+    /// Any SQLite type. Its name determines only the affinity.
     Sqlite {
-        /// As written; empty if no type was written.
+        /// The type name as written, or empty if none was given.
         name: Arc<str>,
-        /// What values prefer to become ("Datatypes In SQLite", section 3.1).
+        /// The type affinity ("Datatypes In SQLite", section 3.1).
         affinity: Affinity,
     },
 }
 
 impl DeclaredType {
-    /// The affinity, for columns of SQLite; `Blob` (none) for others.
+    /// Returns the affinity of a SQLite type, or `Blob` (no affinity) for other types.
     pub fn affinity(&self) -> Affinity {
         match self {
             DeclaredType::Sqlite { affinity, .. } => *affinity,
@@ -73,7 +74,7 @@ impl DeclaredType {
         }
     }
 
-    /// Whether its values are numbers (MySQL, MariaDB).
+    /// Returns whether this is a numeric type (MySQL, MariaDB).
     pub fn is_number(&self) -> bool {
         matches!(
             self,
@@ -86,7 +87,7 @@ impl DeclaredType {
         )
     }
 
-    /// The name of the type as drivers give it, lower case.
+    /// Returns the lowercase type name that drivers report.
     pub fn name(&self) -> String {
         let name = match self {
             DeclaredType::Int { bytes, unsigned } => {
@@ -132,23 +133,23 @@ impl DeclaredType {
     }
 }
 
-/// The affinities of SQLite ("Datatypes In SQLite", section 3).
+/// SQLite's type affinities ("Datatypes In SQLite", section 3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Affinity {
     /// Numbers become text.
     Text,
     /// Text that looks like a number becomes one.
     Numeric,
-    /// As `Numeric`; casts cut the fraction.
+    /// Like `Numeric`, but casts truncate the fraction.
     Integer,
-    /// As `Numeric`, and integers become floating point.
+    /// Like `Numeric`, but integers become floating point.
     Real,
     /// Nothing is converted.
     Blob,
 }
 
 impl Affinity {
-    /// The affinity of a declared type name (section 3.1, rules 1 to 5).
+    /// Returns the affinity of a declared type name (section 3.1, rules 1 to 5).
     pub fn from_type_name(name: &str) -> Affinity {
         let name = name.to_ascii_uppercase();
         let has = |part: &str| name.contains(part);
@@ -165,69 +166,71 @@ impl Affinity {
         }
     }
 
-    /// Whether values become numbers.
+    /// Returns whether this affinity converts values to numbers.
     pub fn is_numeric(self) -> bool {
         matches!(self, Affinity::Numeric | Affinity::Integer | Affinity::Real)
     }
 }
 
-/// How texts are compared.
+/// A collation: the rules for comparing strings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Collation {
     /// Byte by byte (SQLite's default; `_bin` and binary strings of MySQL).
     #[default]
     Binary,
-    /// SQLite `NOCASE`: ASCII letters without their case.
+    /// SQLite `NOCASE`: case-insensitive for ASCII letters.
     NoCase,
-    /// SQLite `RTRIM`: trailing spaces do not count.
+    /// SQLite `RTRIM`: ignores trailing spaces.
     RTrim,
-    /// `utf8mb4_0900_ai_ci` (MySQL's default): without case and accents; trailing spaces count.
+    /// `utf8mb4_0900_ai_ci` (MySQL's default): case- and accent-insensitive. Trailing spaces are
+    /// significant.
     Utf8mb40900AiCi,
-    /// `utf8mb4_general_ci` (MariaDB's default): without case and accents; trailing spaces do not
-    /// count.
+    /// `utf8mb4_general_ci` (MariaDB's default): case- and accent-insensitive. Ignores trailing
+    /// spaces.
     Utf8mb4GeneralCi,
-    /// `utf8mb4_unicode_ci`: as an older version of Unicode has it; trailing spaces do not count.
+    /// `utf8mb4_unicode_ci`: based on an older Unicode version. Ignores trailing spaces.
     Utf8mb4UnicodeCi,
     /// `utf8mb4_unicode_520_ci`.
     Utf8mb4Unicode520Ci,
-    /// `utf8mb4_bin`: by code point; trailing spaces do not count.
+    /// `utf8mb4_bin`: compares code points. Ignores trailing spaces.
     Utf8mb4Bin,
-    /// `utf8mb3_general_ci`: as `utf8mb4_general_ci`, for characters of the basic plane; others are refused
-    /// when they are stored.
+    /// `utf8mb3_general_ci`: like `utf8mb4_general_ci`, for the Basic Multilingual Plane. Storing
+    /// other characters is unsupported.
     Utf8mb3GeneralCi,
     /// `utf8mb3_unicode_ci`.
     Utf8mb3UnicodeCi,
     /// `utf8mb3_bin`.
     Utf8mb3Bin,
-    /// `latin1_swedish_ci` (the usual one of `latin1`): without case; trailing spaces do not count. Texts
-    /// of such a column are ASCII: others are refused when they are stored.
+    /// `latin1_swedish_ci` (the default for `latin1`): case-insensitive. Ignores trailing spaces.
+    /// Storing non-ASCII text in such a column is unsupported.
     Latin1SwedishCi,
     /// `latin1_bin`.
     Latin1Bin,
-    /// `ascii_general_ci` (the usual one of `ascii`).
+    /// `ascii_general_ci` (the default for `ascii`).
     AsciiGeneralCi,
     /// `ascii_bin`.
     AsciiBin,
 }
 
-/// The rule by which a collation orders texts.
+/// The algorithm by which a collation orders strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CollationOrder {
     /// Byte by byte.
     Bytes,
-    /// Without the case of ASCII letters.
+    /// Ignoring the case of ASCII letters.
     NoCase,
-    /// Without trailing spaces.
+    /// Ignoring trailing spaces.
     RTrim,
-    /// By code point, the shorter text filled with spaces.
+    /// By code point, padding the shorter string with spaces.
     CodePoints,
-    /// By capital letters without accents, filled with spaces.
+    /// By uppercase letters without accents, padding with spaces.
     General,
-    /// By weights of Unicode.
+    /// By Unicode collation weights.
     Unicode {
-        /// With some signs in front of all letters, as an old version has them.
+        /// Whether to use the symbol order of an older Unicode version, which moves some symbols to
+        /// the front.
         old: bool,
-        /// The shorter text is filled with spaces.
+        /// Whether the shorter string is padded with spaces.
         padded: bool,
     },
 }
@@ -253,7 +256,7 @@ const NAMES: [(Collation, &str, &str); 13] = {
 };
 
 impl Collation {
-    /// The collation of columns that name none.
+    /// Returns the default collation for columns that specify none.
     pub fn default_for(dialect: Dialect) -> Collation {
         match dialect {
             Dialect::MySql => Collation::Utf8mb40900AiCi,
@@ -262,7 +265,7 @@ impl Collation {
         }
     }
 
-    /// Its name.
+    /// Returns the collation name.
     pub fn name(self) -> &'static str {
         match self {
             Collation::NoCase => "nocase",
@@ -271,7 +274,7 @@ impl Collation {
         }
     }
 
-    /// Its character set (MySQL).
+    /// Returns the character set (MySQL).
     pub fn charset(self) -> &'static str {
         self.entry().1
     }
@@ -281,7 +284,7 @@ impl Collation {
         found.unwrap_or(&NAMES[0])
     }
 
-    /// How it orders texts.
+    /// Returns the ordering algorithm.
     pub fn order(self) -> CollationOrder {
         match self {
             Collation::Binary => CollationOrder::Bytes,
@@ -308,7 +311,7 @@ impl Collation {
         }
     }
 
-    /// The usual collation of a character set, if it is modelled.
+    /// Returns the default collation of a character set, if it is modeled.
     pub fn default_for_charset(charset: &str, dialect: Dialect) -> Option<Collation> {
         match charset.to_ascii_lowercase().as_str() {
             "utf8mb4" => Some(Collation::default_for(dialect)),
@@ -320,7 +323,7 @@ impl Collation {
         }
     }
 
-    /// The collation called `name`, if it is modelled.
+    /// Looks up a collation by name, if it is modeled.
     pub fn from_name(name: &str, dialect: Dialect) -> Option<Collation> {
         let name = name.to_ascii_lowercase();
         if dialect == Dialect::Sqlite {

@@ -1,7 +1,7 @@
-//! Values as numbers, texts and truth values, and how two of them are compared.
+//! Conversion of values to numbers, strings and booleans, and comparison of values.
 //!
-//! SQLite: "Datatypes In SQLite", sections 3 and 4. MySQL: manual, "Type Conversion in Expression
-//! Evaluation". A boolean that comes as a parameter is the integer 0 or 1 in both.
+//! The rules come from "Datatypes In SQLite", sections 3 and 4, and from the MySQL manual, "Type
+//! Conversion in Expression Evaluation". Both treat a boolean parameter as the integer 0 or 1.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::functions::temporal;
 use crate::plan::expr::Comparison;
 use crate::types::Affinity;
 
-/// A number that a text begins with, as both products read it; 0 if it begins with none. The second
-/// part says whether the whole text is the number (spaces around it do not count).
+/// Parses the numeric prefix of a string as MySQL and SQLite do, or returns 0 if there is none. The
+/// flag is `true` if the whole string is the number, ignoring surrounding whitespace.
 pub fn parse_numeric_prefix(text: &str) -> (Value, bool) {
     let trimmed = text.trim_start_matches(is_space);
     let bytes = trimmed.as_bytes();
@@ -63,7 +63,7 @@ fn is_space(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\n' | '\r' | '\u{b}' | '\u{c}')
 }
 
-/// A value as a floating-point number.
+/// Converts a value to a floating-point number.
 pub fn as_float(value: &Value) -> f64 {
     match value {
         Value::Null | Value::Interval { .. } | Value::Array(_) => 0.0,
@@ -79,7 +79,7 @@ pub fn as_float(value: &Value) -> f64 {
     }
 }
 
-/// A value as an exact number: MySQL reads texts as floating point, which may lose digits.
+/// Converts a value to a decimal. MySQL reads strings as floating point, which may lose digits.
 pub fn as_decimal(value: &Value) -> Decimal {
     match value {
         Value::Bool(b) => Decimal::from(u8::from(*b)),
@@ -108,7 +108,7 @@ fn float_decimal(x: f64) -> Decimal {
     Decimal::from_f64(x).unwrap_or_default()
 }
 
-/// A date or time as MySQL's number of it: 20261130123000.
+/// Converts a date or time to MySQL's numeric form, such as 20261130123000.
 fn temporal_number(value: &Value) -> Decimal {
     let ymd = |days: i64| {
         let (y, m, d) = civil::from_days(days);
@@ -134,7 +134,8 @@ fn temporal_number(value: &Value) -> Decimal {
     }
 }
 
-/// A value as an integer: texts by their first digits, fractions cut (SQLite `CAST`, bit operators).
+/// Converts a value to an integer as SQLite does for `CAST` and bit operators: strings yield their
+/// leading digits and fractions are truncated.
 pub fn as_int_truncated(value: &Value) -> i64 {
     match value {
         Value::Int(i) => *i,
@@ -156,7 +157,7 @@ fn integer_prefix(text: &str) -> i64 {
     }
 }
 
-/// A value as an integer, rounded half away from zero (MySQL).
+/// Converts a value to an integer, rounding half away from zero (MySQL).
 pub fn as_int_rounded(value: &Value) -> Option<i64> {
     match value {
         Value::Int(i) => Some(*i),
@@ -169,7 +170,7 @@ pub fn as_int_rounded(value: &Value) -> Option<i64> {
     }
 }
 
-/// Rounds half away from zero, and gives exactly so many digits.
+/// Rounds half away from zero to exactly `scale` fractional digits.
 pub fn round_decimal(d: Decimal, scale: u8) -> Decimal {
     let mut rounded = d.round_dp_with_strategy(
         u32::from(scale),
@@ -179,7 +180,7 @@ pub fn round_decimal(d: Decimal, scale: u8) -> Decimal {
     rounded
 }
 
-/// Whether a value is true; `None` for NULL.
+/// Returns the truth value of `value`, or `None` for NULL.
 pub fn truth(value: &Value) -> Option<bool> {
     match value {
         Value::Null => None,
@@ -190,7 +191,7 @@ pub fn truth(value: &Value) -> Option<bool> {
     }
 }
 
-/// A floating-point number as SQLite prints it (`%!.15g`).
+/// Formats a floating-point number as SQLite does (`%!.15g`).
 pub fn sqlite_float_text(x: f64) -> String {
     if x.is_infinite() {
         return if x > 0.0 { "Inf" } else { "-Inf" }.to_owned();
@@ -221,8 +222,8 @@ pub fn sqlite_float_text(x: f64) -> String {
     fixed
 }
 
-/// A floating-point number as MySQL prints it: the shortest text that reads back, without a point
-/// for whole numbers.
+/// Formats a floating-point number as MySQL does: the shortest string that round-trips, with no
+/// decimal point for whole numbers.
 pub fn mysql_float_text(x: f64) -> String {
     let magnitude = x.abs();
     if magnitude != 0.0 && !(1e-15..1e15).contains(&magnitude) {
@@ -232,7 +233,7 @@ pub fn mysql_float_text(x: f64) -> String {
     format!("{x}")
 }
 
-/// A value as text, as SQLite converts it.
+/// Converts a value to a string as SQLite does.
 pub fn sqlite_text(value: &Value) -> Arc<str> {
     match value {
         Value::Text(text) => text.clone(),
@@ -243,8 +244,8 @@ pub fn sqlite_text(value: &Value) -> Arc<str> {
     }
 }
 
-/// A value as text, as MySQL converts it. Fractions of times are those of the value; where the type
-/// has more digits the caller prints them.
+/// Converts a value to a string as MySQL does. Fractional seconds depend on the value alone; if the
+/// type has more digits, the caller must print them.
 pub fn mysql_text(value: &Value) -> Arc<str> {
     match value {
         Value::Text(text) => text.clone(),
@@ -258,7 +259,7 @@ pub fn mysql_text(value: &Value) -> Arc<str> {
     }
 }
 
-/// A value with an affinity applied, as when it is stored or compared (SQLite).
+/// Applies a SQLite type affinity to a value, as happens when it is stored or compared.
 pub fn apply_affinity(value: Value, affinity: Affinity) -> Value {
     match (affinity, &value) {
         (_, Value::Bool(b)) => apply_affinity(Value::Int(i64::from(*b)), affinity),
@@ -294,7 +295,8 @@ pub fn apply_affinity(value: Value, affinity: Affinity) -> Value {
     }
 }
 
-/// A floating-point number that is an integer becomes one (section 3, NUMERIC).
+/// Converts a floating-point number to an integer if that is lossless ("Datatypes In SQLite",
+/// section 3, NUMERIC affinity).
 fn lossless_int(value: Value) -> Value {
     match value {
         Value::Float(x) if x.fract() == 0.0 && x.abs() < 9.2e18 && (x as i64) as f64 == x => {
@@ -304,7 +306,7 @@ fn lossless_int(value: Value) -> Value {
     }
 }
 
-/// The order of SQLite's storage classes: NULL, numbers, text, blob.
+/// Returns the sort rank of the value's SQLite storage class: NULL, numbers, text, blob.
 fn storage_class_rank(value: &Value) -> u8 {
     match value {
         Value::Null => 0,
@@ -314,7 +316,7 @@ fn storage_class_rank(value: &Value) -> u8 {
     }
 }
 
-/// Compares two values that are not NULL, or sorts any two: NULL is the smallest.
+/// Compares two values. NULL sorts first, so predicates must handle NULL before calling this.
 pub fn compare(by: Comparison, left: &Value, right: &Value) -> Ordering {
     match (left.is_null(), right.is_null()) {
         (true, true) => return Ordering::Equal,
@@ -349,7 +351,7 @@ pub fn compare(by: Comparison, left: &Value, right: &Value) -> Ordering {
         },
         Comparison::DateTime => match (as_datetime(left), as_datetime(right)) {
             (Some(a), Some(b)) => a.cmp(&b),
-            // A text that is no time is compared as text.
+            // A string that is not a valid datetime is compared as a string.
             _ => mysql_text(left).cmp(&mysql_text(right)),
         },
         Comparison::Time => {
@@ -388,7 +390,7 @@ fn compare_classes(left: &Value, right: &Value, collation: crate::types::Collati
     }
 }
 
-/// Exact, although not every integer is a floating-point number.
+/// Compares an integer with a float exactly, even if the integer is not representable as a float.
 fn compare_int_float(a: i64, b: f64) -> Ordering {
     if b >= 9_223_372_036_854_775_808.0 {
         return Ordering::Less;
@@ -401,7 +403,7 @@ fn compare_int_float(a: i64, b: f64) -> Ordering {
         .then_with(|| compare_floats(0.0, b - truncated as f64))
 }
 
-/// A value as a point in time, if it is one.
+/// Converts a value to a timestamp in microseconds, if it denotes one.
 pub fn as_datetime(value: &Value) -> Option<i64> {
     match value {
         Value::Timestamp(t) | Value::TimestampTz(t) => Some(*t),
@@ -413,7 +415,7 @@ pub fn as_datetime(value: &Value) -> Option<i64> {
     }
 }
 
-/// 20261130 or 20261130123000.
+/// Parses a number such as 20261130 or 20261130123000 as a timestamp.
 fn datetime_from_number(number: i64) -> Option<i64> {
     let (date, time) = match number {
         ..100_000_000 => (number, 0),
@@ -434,7 +436,7 @@ mod tests {
 
     #[test]
     fn formats_floats_like_sqlite() {
-        // From the shell of SQLite 3.40.
+        // Expected values come from the SQLite 3.40 shell.
         for (x, text) in [
             (1.0, "1.0"),
             (0.1, "0.1"),

@@ -1,4 +1,4 @@
-//! Programs on MySQL and MariaDB, with every kind of fault.
+//! Random programs for MySQL and MariaDB, with every kind of fault.
 
 use proptest::prelude::*;
 use rowlock_explorer::Explorer;
@@ -11,7 +11,7 @@ use super::script::{self, Template};
 
 type Client = script::Client<Template>;
 
-/// A program.
+/// A random program for MySQL or MariaDB.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     flavor: Flavor,
@@ -19,7 +19,7 @@ pub(crate) struct Program {
     bounds: Bounds,
 }
 
-/// A table with automatic numbers and an index that is not unique, and a child of `a`.
+/// A table with an auto-increment key and a non-unique index, and a child table of `a`.
 const MORE_TABLES: &str = "\
     CREATE TABLE c (id INT AUTO_INCREMENT PRIMARY KEY, v INT NOT NULL, KEY v (v)); \
     INSERT INTO c (v) VALUES (0), (10); \
@@ -28,7 +28,7 @@ const MORE_TABLES: &str = "\
     INSERT INTO d VALUES (1, 1)";
 
 impl Program {
-    /// The exploration of it.
+    /// Returns an explorer for the program.
     pub(crate) fn explorer(&self) -> Explorer {
         let database = MySql::new(self.flavor);
         let explorer = script::explorer(database, self.bounds.clone()).setup(MORE_TABLES);
@@ -113,7 +113,7 @@ fn client() -> impl Strategy<Value = Client> {
     script::client(isolation, begin, statement())
 }
 
-/// Random programs: two or three sessions, perhaps two of them alike.
+/// Generates programs with two or three sessions, two of which may be identical.
 pub(crate) fn programs() -> impl Strategy<Value = Program> {
     let flavors = prop_oneof![
         2 => Just(Flavor::MYSQL),

@@ -1,4 +1,5 @@
-//! Programs on PostgreSQL that keep times while the clock moves: leases that are taken, renewed and run out.
+//! Random PostgreSQL programs that store timestamps while the clock advances: leases that are
+//! acquired, renewed and expire.
 
 use proptest::prelude::*;
 use rowlock_explorer::Explorer;
@@ -10,7 +11,7 @@ use super::script::{self, Template};
 
 type Client = script::Client<Template>;
 
-/// A program.
+/// A random program that uses leases.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     rows: &'static str,
@@ -22,7 +23,7 @@ const TABLE: &str = "CREATE TABLE lease \
     (id int PRIMARY KEY, n int NOT NULL, until timestamptz, at timestamp DEFAULT now())";
 
 impl Program {
-    /// The exploration of it.
+    /// Returns an explorer for the program.
     pub(crate) fn explorer(&self) -> Explorer {
         let explorer = script::explorer(Postgres::default(), self.bounds.clone())
             .setup(TABLE)
@@ -39,7 +40,7 @@ impl Program {
     }
 }
 
-/// What does the same at any time.
+/// Generates statements that do not depend on absolute time.
 fn relative_time_statement() -> impl Strategy<Value = String> {
     let row = || 1..=2i64;
     prop_oneof![
@@ -69,7 +70,7 @@ fn relative_time_statement() -> impl Strategy<Value = String> {
     ]
 }
 
-/// What shows the time, or goes by it.
+/// Generates statements that expose or depend on absolute time.
 fn absolute_time_statement() -> impl Strategy<Value = String> {
     const STATEMENTS: &[&str] = &[
         "SELECT extract(epoch FROM until)::bigint % 7 FROM lease WHERE id = 1",
@@ -115,14 +116,14 @@ fn programs_of<C: Strategy<Value = Client> + 'static>(
     })
 }
 
-/// Random programs; in every fourth or so somebody sees what time it is.
+/// Generates programs, about a quarter of which observe absolute time.
 pub(crate) fn programs() -> impl Strategy<Value = Program> {
     programs_of(|| {
         client(prop_oneof![14 => relative_time_statement(), 1 => absolute_time_statement()])
     })
 }
 
-/// Programs in which somebody mostly does.
+/// Generates programs, most of which observe absolute time.
 pub(crate) fn absolute_time_programs() -> impl Strategy<Value = Program> {
     programs_of(|| {
         client(prop_oneof![2 => relative_time_statement(), 1 => absolute_time_statement()])

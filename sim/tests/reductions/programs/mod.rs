@@ -1,4 +1,4 @@
-//! Random small programs: a few sessions with a few statements each.
+//! Generators of small random programs, each with a few sessions of a few statements.
 
 pub(crate) mod innodb;
 pub(crate) mod lease;
@@ -16,8 +16,9 @@ use rowlock_postgres::Postgres;
 
 use script::{RandomStatement, Script};
 
-/// A statement of a session. Tables are `a` and `b`, both with rows 1 and 2. What a statement reads
-/// becomes the register of its session, which others write.
+/// A statement of a session. The tables `a` and `b` both have rows 1 and 2. A value that a
+/// statement reads is stored in the session's register, which later statements may write to a
+/// table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Statement {
     Read(Table, i64),
@@ -33,7 +34,7 @@ pub(crate) enum Statement {
     Advisory(&'static str, i64),
 }
 
-/// `a` or `b`; `b` has a unique column besides its key.
+/// The table `a` or `b`. `b` has a unique column in addition to its primary key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Table {
     A,
@@ -51,7 +52,7 @@ impl Table {
 
 type Client = script::Client<Statement>;
 
-/// A program.
+/// A random program for PostgreSQL.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     pub(crate) clients: Vec<Client>,
@@ -99,7 +100,7 @@ impl RandomStatement for Statement {
 }
 
 impl Program {
-    /// The exploration of it.
+    /// Returns an explorer for the program.
     pub(crate) fn explorer(&self) -> Explorer {
         let bounds = Bounds {
             crashes: self.crashes,
@@ -149,7 +150,7 @@ fn statement() -> impl Strategy<Value = Statement> {
     ]
 }
 
-/// As [`statement`], or one that shows the order of rows.
+/// Like [`statement`], but may also generate a scan that exposes the row order.
 fn statement_or_scan() -> impl Strategy<Value = Statement> {
     prop_oneof![
         8 => statement(),
@@ -184,12 +185,12 @@ fn client(statement: impl Strategy<Value = Statement>) -> impl Strategy<Value = 
         )
 }
 
-/// Random SQL programs: two or three sessions, perhaps two of them alike.
+/// Generates SQL programs with two or three sessions, two of which may be identical.
 pub(crate) fn sql() -> impl Strategy<Value = Program> {
     program(|| client(statement()))
 }
 
-/// The same with statements that show the order of rows.
+/// Like `sql`, but includes statements that expose the row order.
 pub(crate) fn sql_with_scans() -> impl Strategy<Value = Program> {
     program(|| client(statement_or_scan()))
 }
@@ -202,7 +203,8 @@ fn program<C: Strategy<Value = Client> + 'static>(
     (clients, crashes).prop_map(|(clients, crashes)| Program { clients, crashes })
 }
 
-/// A program on the toy database: statements by number, with the row for those that take one.
+/// A program for the toy database. Each statement is an index into the statement list and a row
+/// argument.
 #[derive(Clone, Debug)]
 pub(crate) struct ToyProgram {
     pub(crate) rows: u8,
@@ -211,7 +213,7 @@ pub(crate) struct ToyProgram {
     pub(crate) clients: Vec<ToyClient>,
 }
 
-/// Statements, and whether they are run again and again while they claim something.
+/// A client's statements, and whether it repeats them as long as it claims a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ToyClient {
     pub(crate) repeats: bool,
@@ -238,7 +240,7 @@ async fn toy_work(mut worker: Worker, client: Rc<ToyClient>) -> Control<()> {
 }
 
 impl ToyProgram {
-    /// The exploration of it.
+    /// Returns an explorer for the program.
     pub(crate) fn explorer(&self) -> Explorer {
         let explorer = Explorer::new(Toy::new(self.rows).with(self.mutant))
             .allow_no_contention()
@@ -257,7 +259,7 @@ impl ToyProgram {
     }
 }
 
-/// Random programs on the toy database.
+/// Generates programs for the toy database.
 pub(crate) fn toy() -> impl Strategy<Value = ToyProgram> {
     let client = (
         prop::bool::weighted(0.4),

@@ -1,4 +1,4 @@
-//! What a session of a random program does, on whichever database.
+//! The database-independent structure of a session in a random program.
 
 use std::rc::Rc;
 
@@ -8,16 +8,16 @@ use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
 use rowlock_model::verdict::{Bounds, Limits};
 use rowlock_model::{DbError, ErrorClass, Isolation, Session, Value};
 
-/// A statement.
+/// A statement of a random program.
 pub(crate) trait RandomStatement {
-    /// Errors after which a session that retries begins again.
+    /// The error classes after which a retrying session starts over.
     const RETRIED: &'static [ErrorClass];
 
-    /// What is sent, and its arguments; the register is the value that the session read last.
+    /// Returns the SQL and its arguments. `register` is the value that the session read last.
     fn text(&self, register: i64) -> (String, Vec<Value>);
 }
 
-/// The text of a statement; `?` is one more than the value that the session read last.
+/// The text of a statement, in which `?` is bound to the last value read plus one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Template(pub(crate) String);
 
@@ -33,19 +33,19 @@ impl RandomStatement for Template {
     }
 }
 
-/// What a session does.
+/// The statements and transaction behavior of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Script<S> {
-    /// How its transaction begins; without one each statement is its own.
+    /// The statement that begins its transaction, or `None` for autocommit.
     pub(crate) begin: Option<&'static str>,
     pub(crate) rolls_back: bool,
-    /// Whether it begins again when it is refused.
+    /// Whether the session starts over after a retryable error.
     pub(crate) retries: bool,
     pub(crate) statements: Vec<S>,
 }
 
 impl<S: RandomStatement + Clone + 'static> Script<S> {
-    /// The process that does so.
+    /// Returns a process that runs the script.
     pub(crate) fn process(&self, label: String) -> ProcessSpec {
         let shared = Rc::new(self.clone());
         let step = move |worker: Worker, (): ()| Rc::clone(&shared).work(worker);
@@ -90,7 +90,7 @@ impl<S: RandomStatement + Clone + 'static> Script<S> {
     }
 }
 
-/// A session.
+/// A script and the isolation level of its session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Client<S> {
     pub(crate) isolation: Isolation,
@@ -98,13 +98,13 @@ pub(crate) struct Client<S> {
 }
 
 impl<S: RandomStatement + Clone + 'static> Client<S> {
-    /// The process that has it.
+    /// Returns a process that runs the client.
     pub(crate) fn process(&self, label: String) -> ProcessSpec {
         self.script.process(label).isolation(self.isolation)
     }
 }
 
-/// A session of one to three statements.
+/// Generates a client with one to three statements.
 pub(crate) fn client<S: RandomStatement + std::fmt::Debug>(
     isolation: impl Strategy<Value = Isolation>,
     begin: impl Strategy<Value = Option<&'static str>>,
@@ -129,7 +129,7 @@ const SETUP: &str = "CREATE TABLE a (id INT PRIMARY KEY, v INT NOT NULL); \
     CREATE TABLE b (id INT PRIMARY KEY, v INT NOT NULL UNIQUE); \
     INSERT INTO a VALUES (1, 0), (2, 0); INSERT INTO b VALUES (1, 0), (2, 10)";
 
-/// The exploration of a program in SQL, without its sessions.
+/// Returns an explorer for a SQL program, without any clients.
 pub(crate) fn explorer<D: Engine + Clone>(database: D, bounds: Bounds) -> Explorer {
     Explorer::new(database)
         .setup(SETUP)
@@ -145,7 +145,7 @@ pub(crate) fn explorer<D: Engine + Clone>(database: D, bounds: Bounds) -> Explor
         .bounds(bounds)
 }
 
-/// Adds sessions; neighbours that are alike are processes of one kind.
+/// Adds clients. Adjacent identical clients become instances of one process.
 pub(crate) fn with_clients<C: PartialEq>(
     mut explorer: Explorer,
     clients: &[C],
@@ -160,7 +160,8 @@ pub(crate) fn with_clients<C: PartialEq>(
     explorer
 }
 
-/// Two sessions, two that are alike, or three of which two are alike and all are shortened.
+/// Generates two independent clients, two identical ones, or three shortened ones of which two are
+/// identical.
 pub(crate) fn clients<C: Strategy + 'static>(
     client: impl Fn() -> C,
     shorten: fn(&mut C::Value),
@@ -179,7 +180,7 @@ where
     ]
 }
 
-/// Mostly no fault, else one.
+/// Generates a fault budget: usually no fault, otherwise one.
 pub(crate) fn bounds() -> impl Strategy<Value = Bounds> {
     let bounds = prop_oneof![
         6 => Just((0, 0, 0, 0)),

@@ -1,4 +1,4 @@
-//! Programs on SQLite, with every kind of fault.
+//! Random programs for SQLite, with every kind of fault.
 
 use proptest::prelude::*;
 use rowlock_explorer::Explorer;
@@ -7,7 +7,7 @@ use rowlock_sqlite::Sqlite;
 
 use super::script::{self, Script, Template};
 
-/// A program.
+/// A random program for SQLite.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     clients: Vec<Script<Template>>,
@@ -15,7 +15,7 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// The exploration of it.
+    /// Returns an explorer for the program.
     pub(crate) fn explorer(&self) -> Explorer {
         let explorer = script::explorer(Sqlite::default(), self.bounds.clone());
         script::with_clients(explorer, &self.clients, |label, client| {
@@ -77,7 +77,7 @@ fn client() -> impl Strategy<Value = Script<Template>> {
         })
 }
 
-/// Random programs: two or three sessions, perhaps two of them alike.
+/// Generates programs with two or three sessions, two of which may be identical.
 pub(crate) fn programs() -> impl Strategy<Value = Program> {
     let clients = script::clients(client, |client| client.statements.truncate(2));
     (clients, script::bounds()).prop_map(|(clients, bounds)| Program { clients, bounds })

@@ -1,4 +1,5 @@
-//! The advisory form: candidates, the lock of a key, and taking a row under it.
+//! SQL for the advisory strategy: selecting candidates, locking a key, and claiming a row under the
+//! lock.
 
 use std::sync::Arc;
 
@@ -10,22 +11,22 @@ use crate::claim::text::{Arg, SqlWriter, Statement};
 use rowlock_model::Dialect;
 
 impl SqlBuilder<'_> {
-    /// The pieces of the key, checked for the database.
+    /// Returns the parts of the advisory key, validated for the dialect.
     pub(super) fn key(&self) -> Result<Vec<KeyPart>, DeclarationError> {
         let parts = self.table.key_parts()?;
         let backslash = |part: &KeyPart| matches!(part, KeyPart::Text(t) if t.contains('\\'));
         if matches!(self.dialect, Dialect::MySql | Dialect::MariaDb) && parts.iter().any(backslash)
         {
             return Err(DeclarationError::Invalid(
-                "an advisory key on mysql and mariadb has no backslash, whose meaning depends on \
-                 the mode of the server"
+                "an advisory key on mysql and mariadb must not contain a backslash, because \
+                 its meaning depends on the server's SQL mode"
                     .into(),
             ));
         }
         Ok(parts)
     }
 
-    /// The text of the key of a row. Columns that are `NULL` count as empty.
+    /// Writes the expression for a row's key. `NULL` columns count as empty strings.
     fn key_text(&self, w: &mut SqlWriter, parts: &[KeyPart]) {
         let write = |w: &mut SqlWriter, part: &KeyPart| {
             match part {
@@ -38,23 +39,24 @@ impl SqlBuilder<'_> {
         };
         match self.dialect {
             Dialect::Postgres => w.raw("concat(").list(", ", parts, write).raw(")"),
-            // CONCAT_WS leaves out what is NULL.
+            // CONCAT_WS skips NULL arguments.
             Dialect::MySql | Dialect::MariaDb => {
                 w.raw("CONCAT_WS('', ").list(", ", parts, write).raw(")")
             }
-            // `||` makes text of numbers.
+            // `||` converts numbers to text.
             Dialect::Sqlite => w.raw("'' || ").list(" || ", parts, write),
         };
     }
 
-    /// The name of the lock of a row: its key; on MySQL and MariaDB, whose locks belong to the
-    /// server, behind the name of the database, and hashed if that is too long for a name.
+    /// Writes the expression for a row's lock name, which is normally its key. Named locks in MySQL
+    /// and MariaDB are server-wide, so there the key is prefixed with the database name, and hashed
+    /// if it exceeds the length limit.
     fn lock_name(&self, w: &mut SqlWriter, parts: &[KeyPart]) {
         if !matches!(self.dialect, Dialect::MySql | Dialect::MariaDb) {
             return self.key_text(w, parts);
         }
         let full = |w: &mut SqlWriter| {
-            // The connection's character set, whatever those of the columns are.
+            // Convert to the connection's character set, regardless of the columns' character sets.
             w.raw("CAST(CONCAT(LOWER(DATABASE()), '.', ");
             self.key_text(w, parts);
             w.raw(") AS CHAR)");
@@ -68,7 +70,7 @@ impl SqlBuilder<'_> {
         w.raw(", 256))");
     }
 
-    /// Claimable rows in claim order, as id and name of their lock.
+    /// Writes a query for the id and lock name of claimable rows, in claim order.
     fn inner_candidates(&self, w: &mut SqlWriter, parts: &[KeyPart]) {
         let table = self.table;
         w.raw("SELECT ").ident(&table.id).raw(" AS row_id, ");
@@ -79,11 +81,13 @@ impl SqlBuilder<'_> {
         self.order_by(w, "");
     }
 
-    /// The candidates of a claim; with `probe`, without those whose key somebody holds.
+    /// Builds the query for a claim's candidates. With `probe`, it excludes rows whose key is
+    /// locked.
     ///
-    /// On PostgreSQL the probe takes a shared lock for the length of the statement, above the
-    /// ordered select and behind `OFFSET 0`, so that it runs only until the limit is reached. Such a
-    /// lock may for that moment turn away another claimer, who then comes back later.
+    /// On PostgreSQL the probe takes a shared lock for the duration of the statement. It is applied
+    /// outside the ordered subquery, which `OFFSET 0` keeps from being flattened, so it runs only
+    /// until the limit is reached. The shared lock can briefly make another claimer's lock attempt
+    /// fail; that claimer retries later.
     pub(super) fn candidates(&self, parts: &[KeyPart], probe: bool) -> Statement {
         let mut w = self.writer();
         match (self.dialect, probe) {
@@ -115,17 +119,18 @@ impl SqlBuilder<'_> {
         w.finish()
     }
 
-    /// Takes the lock of a key without waiting.
+    /// Builds the statement that tries to lock a key without blocking.
     pub(super) fn lock_key(&self) -> Option<Statement> {
         self.lock_function_call("pg_try_advisory_lock", "GET_LOCK", ", 0", "locked")
     }
 
-    /// Gives the lock of a key back.
+    /// Builds the statement that unlocks a key.
     pub(super) fn unlock_key(&self) -> Option<Statement> {
         self.lock_function_call("pg_advisory_unlock", "RELEASE_LOCK", "", "unlocked")
     }
 
-    /// A call with the lock of a key; `more` are further arguments of the MySQL function.
+    /// Builds a call to a lock function on a key. `extra_args` is appended to the MySQL function's
+    /// arguments.
     fn lock_function_call(
         &self,
         postgres: &str,
@@ -150,7 +155,7 @@ impl SqlBuilder<'_> {
         Some(w.finish())
     }
 
-    /// ` WHERE` the row is the one whose key is locked, and still claimable.
+    /// Writes a `WHERE` clause that matches the row whose key is locked, if it is still claimable.
     fn still_claimable(&self, w: &mut SqlWriter) {
         w.raw(" WHERE ")
             .ident(&self.table.id)
@@ -161,10 +166,11 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// Takes a row: it may have been settled between the choice and the lock.
+    /// Builds the statements that claim a row. They recheck it, because it may have been settled
+    /// between the selection and the lock.
     pub(super) fn take(&self) -> TakeStatements {
         let Some(attempt) = &self.table.attempt else {
-            // Nothing to count: reading is enough, since the lock is held.
+            // With no attempt to increment, a read is enough because the lock is held.
             let mut w = self.writer();
             self.select_row(&mut w);
             self.still_claimable(&mut w);

@@ -1,4 +1,4 @@
-//! What the texts of all forms have in common.
+//! SQL fragments shared by all claim strategies.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use crate::claim::text::{Arg, SqlWriter};
 use crate::claim::token::{Clock, TokenRule};
 use rowlock_model::Dialect;
 
-/// Writes the texts for one table.
+/// Generates the SQL statements for one table.
 pub(super) struct SqlBuilder<'t> {
     pub(super) dialect: Dialect,
     pub(super) table: &'t Table,
     pub(super) options: SqlOptions,
-    /// Lease form: the column that proves which claim this is.
+    /// Lease strategy: the column that holds the fencing token.
     pub(super) fence: Option<&'t Arc<str>>,
     timestamp_type: TimestampType,
 }
@@ -29,8 +29,8 @@ impl<'t> SqlBuilder<'t> {
         let is_lease = options.strategy == ClaimStrategy::Lease;
         if is_lease && options.token == TokenRule::Expiry && options.clock == Clock::Database {
             return Err(DeclarationError::Invalid(
-                "a lease on the database's clock needs a fenced token: its end is not known to \
-                 the client"
+                "a lease on the database clock requires a fencing token, because the client \
+                 does not know its expiry"
                     .into(),
             ));
         }
@@ -52,7 +52,7 @@ impl<'t> SqlBuilder<'t> {
             .locked_until
             .as_ref()
             .ok_or(DeclarationError::Missing {
-                needs: "the lease form",
+                needs: "the lease strategy",
                 role: "locked_until",
             })
     }
@@ -72,10 +72,11 @@ impl<'t> SqlBuilder<'t> {
         w.ident(&self.table.name);
     }
 
-    /// The database's clock, as a value of the instant columns: as the statement began, or `live`,
-    /// when the row is written (PostgreSQL only; the others freeze it).
+    /// Writes the database's current time in the type of the timestamp columns. This is the start
+    /// of the statement or, with `live`, the moment of evaluation (PostgreSQL only; the other
+    /// databases freeze the time per statement).
     fn server_clock(&self, w: &mut SqlWriter, live: bool) {
-        // Not `now()`: that is the start of the transaction, and a handler may run for long.
+        // `now()` would be the start of the transaction, and a handler may run for a long time.
         let postgres = match live {
             true => "clock_timestamp()",
             false => "statement_timestamp()",
@@ -93,14 +94,14 @@ impl<'t> SqlBuilder<'t> {
                 w.raw("TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))")
             }
             (Dialect::MySql | Dialect::MariaDb, _) => w.raw("UTC_TIMESTAMP(6)"),
-            // Milliseconds: what SQLite's clock has.
+            // SQLite's clock has millisecond resolution.
             (Dialect::Sqlite, _) => {
                 w.raw("(CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER) * 1000)")
             }
         };
     }
 
-    /// The present instant, as a value of the instant columns.
+    /// Writes the current time of the configured clock, in the type of the timestamp columns.
     pub(super) fn now(&self, w: &mut SqlWriter) {
         match self.options.clock {
             Clock::Host => {
@@ -110,7 +111,7 @@ impl<'t> SqlBuilder<'t> {
         }
     }
 
-    /// The database's clock and a length of time, given as an interval or in microseconds.
+    /// Writes the database's current time plus a duration, given as an interval or in microseconds.
     pub(super) fn server_clock_plus(
         &self,
         w: &mut SqlWriter,
@@ -130,18 +131,19 @@ impl<'t> SqlBuilder<'t> {
         };
     }
 
-    /// The end of a lease that begins now.
+    /// Writes the expiry of a lease that starts now.
     pub(super) fn expiry(&self, w: &mut SqlWriter) {
         match self.options.clock {
             Clock::Host => {
                 w.arg(Arg::Expiry);
             }
-            // Read when the row is written, so that a wait inside the statement costs nothing.
+            // Read the clock when the row is written, so that a wait within the statement does not
+            // shorten the lease.
             Clock::Database => self.server_clock_plus(w, true, Arg::Lease, Arg::LeaseMicros),
         }
     }
 
-    /// The columns of a claimed row: id, those of the order, counters, payload.
+    /// Returns the columns of a claimed row: id, ordering columns, counters and payload.
     pub(super) fn columns(&self) -> Vec<&'t Arc<str>> {
         let table = self.table;
         let roles = [&table.priority, &table.retry_after, &table.attempt];
@@ -155,14 +157,15 @@ impl<'t> SqlBuilder<'t> {
         columns
     }
 
-    /// The columns that count claims.
+    /// Returns the columns that each claim increments.
     pub(super) fn counter_columns(&self) -> Vec<&'t Arc<str>> {
         let attempt = self.table.attempt.as_ref();
         let fence = self.fence.filter(|fence| Some(*fence) != attempt);
         attempt.into_iter().chain(fence).collect()
     }
 
-    /// The columns of a claimed row after the claim has counted, as they were before it.
+    /// Writes the column list of a claimed row, subtracting the claim's increment from each
+    /// counter.
     pub(super) fn columns_before_claim(&self, w: &mut SqlWriter, alias: &str) {
         let counted = self.counter_columns();
         w.list(", ", self.columns(), |w, column| {
@@ -173,8 +176,8 @@ impl<'t> SqlBuilder<'t> {
         });
     }
 
-    /// Conditions on the group and on being unfinished; the first one begins with `word`. Returns
-    /// the word of the next one.
+    /// Writes the predicates for "in the group and unfinished". The first is prefixed with
+    /// `keyword`. Returns the prefix for the next predicate.
     pub(super) fn unfinished(&self, w: &mut SqlWriter, mut keyword: &'static str) -> &'static str {
         if let Some(group) = &self.table.group {
             w.raw(keyword).ident(group).raw(" = ").arg(Arg::Group);
@@ -187,8 +190,8 @@ impl<'t> SqlBuilder<'t> {
         keyword
     }
 
-    /// Conditions that the row is claimable; the first one begins with `word`. Returns the word of
-    /// the next one.
+    /// Writes the predicates for "claimable". The first is prefixed with `keyword`. Returns the
+    /// prefix for the next predicate.
     pub(super) fn claimable(&self, w: &mut SqlWriter, keyword: &'static str) -> &'static str {
         let table = self.table;
         let mut keyword = self.unfinished(w, keyword);
@@ -199,7 +202,8 @@ impl<'t> SqlBuilder<'t> {
             w.raw(")");
             keyword = " AND ";
         }
-        // A table may have leases and be claimed by row locks as well; then both must be respected.
+        // A table with leases may also be claimed with row locks, so every strategy must respect
+        // leases.
         if let Some(lease) = &table.locked_until
             && !self.mutated(Mutation::ClaimWithoutLease)
         {
@@ -209,7 +213,7 @@ impl<'t> SqlBuilder<'t> {
         keyword
     }
 
-    /// The condition that no lease runs.
+    /// Writes the predicate that the row has no unexpired lease.
     pub(super) fn lease_free(&self, w: &mut SqlWriter, keyword: &str, lease: &str) {
         w.raw(keyword).raw("(").ident(lease).raw(" IS NULL OR ");
         w.ident(lease).raw(" <= ");
@@ -217,7 +221,7 @@ impl<'t> SqlBuilder<'t> {
         w.raw(")");
     }
 
-    /// ` ORDER BY` the claim order, on columns of `alias`.
+    /// Writes the `ORDER BY` clause for claim order, qualifying columns with `alias`.
     pub(super) fn order_by(&self, w: &mut SqlWriter, alias: &str) {
         w.raw(" ORDER BY ");
         w.list(", ", self.table.order_columns(), |w, column| {
@@ -225,7 +229,7 @@ impl<'t> SqlBuilder<'t> {
         });
     }
 
-    /// ` WHERE` the row is the one that is held.
+    /// Writes a `WHERE` clause that matches the claimed row while the claim is held.
     pub(super) fn where_held(&self, w: &mut SqlWriter, by_id_only: bool) {
         w.raw(" WHERE ")
             .ident(&self.table.id)
@@ -240,7 +244,7 @@ impl<'t> SqlBuilder<'t> {
         match self.fence {
             Some(fence) => {
                 w.raw(" AND ").ident(fence).raw(" = ").arg(Arg::Fence);
-                // Given back and not claimed again: the number is still the last holder's.
+                // A released row keeps the last holder's fencing token until it is claimed again.
                 w.raw(" AND ").ident(locked_until).raw(" IS NOT NULL");
             }
             None => {

@@ -1,4 +1,4 @@
-//! The claims of the row-lock form and of the lease form, and the extension of a lease.
+//! SQL for claiming rows under the row-lock and lease strategies, and for renewing a lease.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use crate::claim::text::{IdListStatement, SqlWriter, Statement};
 use rowlock_model::Dialect;
 
 impl SqlBuilder<'_> {
-    /// `SELECT` of the first claimable rows in claim order, locked or not. Of a FIFO queue only the
-    /// head.
+    /// Writes a `SELECT` of the first claimable rows in claim order, optionally locking them. In a
+    /// FIFO queue it selects only the head.
     fn select_claimable(&self, w: &mut SqlWriter, columns: &[&Arc<str>], lock: bool) {
         w.raw("SELECT ").list(", ", columns, |w, column| {
             w.ident(column);
@@ -27,7 +27,7 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// The claim of the row-lock form.
+    /// Builds the claim statement of the row-lock strategy.
     pub(super) fn lock_rows(&self) -> Statement {
         let mut w = self.writer();
         let lock = !self.mutated(Mutation::ClaimWithoutLock);
@@ -35,7 +35,8 @@ impl SqlBuilder<'_> {
         w.finish()
     }
 
-    /// The claim of the lease form: lock, write the lease, answer with the rows as they were.
+    /// Builds the claim of the lease strategy, which locks the rows, writes the lease, and returns
+    /// the rows' previous values.
     pub(super) fn claim_lease(&self, locked_until: &str) -> Result<LeaseClaim, DeclarationError> {
         let subquery = match self.options.mutation {
             Some(Mutation::LimitInSubquery) => Some(("IN", true)),
@@ -48,9 +49,10 @@ impl SqlBuilder<'_> {
                 self.claim_by_subquery(locked_until, operator, lock),
             )),
             (_, Some(_)) => Err(DeclarationError::Invalid(
-                "this mutation is a claim in one statement, of postgres only".into(),
+                "this mutation applies only to the single-statement claim on postgres".into(),
             )),
-            // One writer at a time: nothing changes between the choice and the update.
+            // SQLite has one writer at a time, so nothing can change between the subquery and the
+            // update.
             (Dialect::Sqlite, None) => Ok(LeaseClaim::Single(self.claim_by_subquery(
                 locked_until,
                 "IN",
@@ -60,8 +62,8 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// PostgreSQL. The locking select stands in a CTE, which is run once: behind `IN` it may be run
-    /// again for each row, and the limit with it.
+    /// Builds the claim for PostgreSQL. The locking `SELECT` is in a CTE, which runs once. As an
+    /// `IN` subquery it could be re-run for each row, applying the limit each time.
     fn claim_with_cte(&self, locked_until: &str) -> Statement {
         let (id, columns) = (&self.table.id, self.columns());
         let mut w = self.writer();
@@ -81,7 +83,8 @@ impl SqlBuilder<'_> {
         w.finish()
     }
 
-    /// MySQL and MariaDB: a locking select, then an update of the rows that it locked.
+    /// Builds the claim for MySQL and MariaDB: a locking `SELECT`, then an `UPDATE` of the locked
+    /// rows.
     fn claim_stamped(&self, locked_until: &str) -> LeaseClaim {
         let mut lock = self.writer();
         self.select_claimable(&mut lock, &self.columns(), true);
@@ -101,7 +104,7 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// `UPDATE` that writes a new lease and counts the claim.
+    /// Writes an `UPDATE` that sets a new lease and increments the counters.
     fn stamp(&self, w: &mut SqlWriter, locked_until: &str) {
         w.raw("UPDATE ");
         self.table_name(w);
@@ -113,8 +116,8 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// One update with the choice of the rows behind its condition: right on SQLite, a mistake on
-    /// PostgreSQL.
+    /// Builds a single `UPDATE` that selects its rows in a subquery. This is correct on SQLite and
+    /// a bug on PostgreSQL.
     fn claim_by_subquery(&self, locked_until: &str, operator: &str, lock: bool) -> Statement {
         let id = &self.table.id;
         let mut w = self.writer();
@@ -123,7 +126,7 @@ impl SqlBuilder<'_> {
         w.raw(" ").raw(operator).raw(" (");
         self.select_claimable(&mut w, &[id], lock);
         w.raw(") RETURNING ");
-        // SQLite's RETURNING does not know the alias of the updated table.
+        // SQLite's RETURNING cannot refer to the alias of the updated table.
         let alias = match self.dialect {
             Dialect::Sqlite => "",
             _ => "target",
@@ -132,15 +135,15 @@ impl SqlBuilder<'_> {
         w.finish()
     }
 
-    /// Extends a lease that is held.
+    /// Builds the statement that renews a held lease.
     pub(super) fn extend(&self, locked_until: &str) -> Statement {
         let mut w = self.writer();
         w.raw("UPDATE ");
         self.table_name(&mut w);
         w.raw(" SET ").ident(locked_until).raw(" = ");
         if self.fence.is_some() {
-            // A clock that stepped back must not shorten the lease. With the expiry as the token
-            // the client has to know the new value, and cannot leave it to the server.
+            // A clock that jumped backward must not shorten the lease. When the expiry is the
+            // token, the client must know the new value, so the server cannot compute it.
             w.raw(match self.dialect {
                 Dialect::Sqlite => "max(",
                 _ => "greatest(",
@@ -155,14 +158,16 @@ impl SqlBuilder<'_> {
         w.finish()
     }
 
-    /// Finds the row if its lease is held, and locks it until the end of the transaction.
+    /// Builds a statement that returns the row if its lease is held, and locks it until the
+    /// transaction ends.
     ///
-    /// A select, not an update of the lease to itself: such an update hits 0 rows for a client of
-    /// MySQL that counts changed rows.
+    /// This is a `SELECT` because a no-op `UPDATE` affects 0 rows for a MySQL client that counts
+    /// changed rows.
     pub(super) fn verify(&self, locked_until: &str) -> Statement {
         let mut w = self.writer();
         if self.dialect == Dialect::Sqlite {
-            // Takes the lock of the database; SQLite counts what it matched.
+            // The update takes the database write lock. SQLite counts matched rows, not changed
+            // ones.
             w.raw("UPDATE ");
             self.table_name(&mut w);
             w.raw(" SET ").ident(locked_until).raw(" = ");

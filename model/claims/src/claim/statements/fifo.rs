@@ -1,4 +1,5 @@
-//! FIFO queues: only the first unfinished row is claimed, and only while no other one is in work.
+//! SQL for FIFO queues, in which only the first unfinished row is claimed, and only while no other
+//! row is in flight.
 
 use super::builder::SqlBuilder;
 use crate::claim::mutation::Mutation;
@@ -6,29 +7,29 @@ use crate::claim::table::{ClaimStrategy, DeclarationError};
 use crate::claim::text::{Arg, SqlWriter, Statement};
 use rowlock_model::Dialect;
 
-/// What keeps two claimers of a FIFO queue apart while they look for its head.
+/// The mutual exclusion that claimers of a FIFO queue use while they look for its head.
 ///
-/// Without a guard, a row that is inserted in front of a head in work is the next claimer's head.
-/// SQLite needs none: a claim is one statement, and there is one writer at a time.
+/// Without a guard, a row inserted ahead of an in-flight head would become the next claimer's head.
+/// SQLite needs no guard, because a claim is one statement and there is one writer at a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum FifoGuard {
-    /// A lock on the name of the queue, held until the end of the claim's transaction: an advisory
-    /// lock on PostgreSQL, a named lock on MySQL and MariaDB.
+    /// Locks the queue's name until the claim's transaction ends, with an advisory lock on
+    /// PostgreSQL and a named lock on MySQL and MariaDB.
     #[default]
     Lock,
-    /// MySQL and MariaDB: the unfinished rows are counted twice in one statement, the second time
-    /// leaving out those that are locked; the queue is free if the counts are equal. Needs no lock
-    /// of its own, but a row that is committed between the two counts makes up for one that is in
-    /// work. Offered to show the difference.
+    /// MySQL and MariaDB only: counts the unfinished rows twice in one statement, the second time
+    /// skipping locked rows, and treats the queue as free if the counts are equal. This needs no
+    /// extra lock but is unsafe: a row committed between the two counts masks an in-flight row. It
+    /// exists to demonstrate that race.
     Counts,
 }
 
-/// The statements of a guard, on the connection of the claim.
+/// The statements of a FIFO guard, which run on the claim's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::claim) struct GuardStatements {
-    /// Answers true if the queue is ours. Runs after the transaction has begun.
+    /// Acquires the guard and returns true on success. Runs after the transaction has begun.
     pub(in crate::claim) acquire: Statement,
-    /// Gives the guard back after the transaction; `None`: the transaction's end does.
+    /// Releases the guard after the transaction. `None` if ending the transaction releases it.
     pub(in crate::claim) release: Option<Statement>,
 }
 
@@ -37,9 +38,9 @@ impl SqlBuilder<'_> {
         self.options.fifo.is_some()
     }
 
-    /// The condition that the row is the head of its queue, and (lease form) that no lease of the
-    /// queue runs. Neither sub-select locks: the lock falls on the head alone, so that a head in
-    /// work yields an empty claim.
+    /// Writes the predicate that the row is the head of its queue and, with the lease strategy,
+    /// that the queue has no unexpired lease. Neither subquery locks rows. Only the head is locked,
+    /// so an in-flight head yields an empty claim.
     pub(super) fn head(&self, w: &mut SqlWriter, keyword: &'static str) -> &'static str {
         if !self.is_fifo() {
             return keyword;
@@ -64,7 +65,7 @@ impl SqlBuilder<'_> {
         " AND "
     }
 
-    /// The guard of a FIFO queue.
+    /// Builds the guard statements, if the queue is FIFO and needs a guard.
     pub(super) fn guard(&self) -> Result<Option<GuardStatements>, DeclarationError> {
         let Some(guard) = self.options.fifo else {
             return Ok(None);
@@ -75,15 +76,16 @@ impl SqlBuilder<'_> {
         }
         match (self.dialect, guard) {
             (Dialect::Postgres, FifoGuard::Counts) => reject(
-                "the guard by two counts is one of mysql and mariadb; postgres has a lock for it",
+                "the counts guard is only available on mysql and mariadb; use the lock \
+                 guard on postgres",
             ),
-            // Services that spell one table differently would lock different keys.
+            // Services that spell the same table differently would lock different keys.
             (Dialect::Postgres, FifoGuard::Lock)
                 if self.table.schema.is_none() && !self.mutated(Mutation::FifoKeyAsDescribed) =>
             {
                 reject(
-                    "a FIFO queue on postgres names the schema of its table, so that every \
-                         service locks the same key",
+                    "a FIFO queue on postgres requires the table's schema, so that every \
+                     service locks the same key",
                 )
             }
             (Dialect::Postgres, FifoGuard::Lock) => Ok(Some(GuardStatements {
@@ -131,7 +133,8 @@ impl SqlBuilder<'_> {
     }
 }
 
-/// The named lock of a queue: hashed, because names are short and compared without case.
+/// Writes the name of a queue's named lock. It is hashed because lock names are limited in length
+/// and case-insensitive.
 fn queue_name(w: &mut SqlWriter) {
     w.raw("SHA2(CONCAT(DATABASE(), '.', ").arg(Arg::QueueKey);
     w.raw("), 256)");

@@ -1,7 +1,8 @@
-//! The statements of the claim forms, written once for a table.
+//! SQL generation for the claim strategies. Statements are generated once per table.
 //!
-//! Claimable is: of the group, unfinished, due, and (lease form) free. Claim order is priority,
-//! due instant, id; each part only if the table has the column.
+//! A row is *claimable* if it is in the claimer's group, unfinished, due, and (with the lease
+//! strategy) not leased. *Claim order* is by priority, then due time, then id. Each criterion
+//! applies only if the table has the column.
 
 mod advisory;
 mod builder;
@@ -22,11 +23,12 @@ use rowlock_model::Dialect;
 pub use fifo::FifoGuard;
 pub(super) use fifo::GuardStatements;
 
-/// What the texts of one form depend on besides the table.
+/// The settings, other than the table, that determine the generated SQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SqlOptions {
     pub(super) strategy: ClaimStrategy,
-    /// Lease form: what a settlement must match. The locks of the other forms are proof.
+    /// Lease strategy: the token that a settlement must match. The other strategies prove ownership
+    /// by holding a lock.
     pub(super) token: TokenRule,
     pub(super) clock: Clock,
     pub(super) fifo: Option<FifoGuard>,
@@ -45,8 +47,9 @@ impl SqlOptions {
     }
 }
 
-/// The statements for each kind of settlement: run in one transaction, the last one hits the row
-/// if it is still ours. No statement: nothing is to be written. `None`: the table cannot do it.
+/// The statements for each kind of settlement. Each list runs in one transaction, and its last
+/// statement affects the row only if the claim is still held. An empty list means there is nothing
+/// to write; `None` means the table does not support that settlement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SettlementStatements {
     done: Vec<Statement>,
@@ -56,7 +59,7 @@ pub(super) struct SettlementStatements {
 }
 
 impl SettlementStatements {
-    /// The statements that carry out `settlement`.
+    /// Returns the statements that perform `settlement`.
     pub(super) fn statements(
         &self,
         settlement: Settlement,
@@ -67,19 +70,19 @@ impl SettlementStatements {
             Settlement::Retry => Ok(&self.retry),
             Settlement::RetryAfter(_) => match &self.retry_after {
                 Some(statements) => Ok(statements),
-                None => Err(missing("a retry after some time", "retry_after")),
+                None => Err(missing("a delayed retry", "retry_after")),
             },
             Settlement::DeadLetter => match &self.dead_letter {
                 Some(statements) => Ok(statements),
                 None => Err(DeclarationError::Invalid(
-                    "the table names no place for dead letters".into(),
+                    "the table has no dead-letter group or table".into(),
                 )),
             },
         }
     }
 }
 
-/// The texts of the row-lock form.
+/// The statements of the row-lock strategy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RowLockStatements {
     pub(super) claim: Statement,
@@ -87,54 +90,56 @@ pub(super) struct RowLockStatements {
     pub(super) guard: Option<GuardStatements>,
 }
 
-/// The texts of the lease form.
+/// The statements of the lease strategy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LeaseStatements {
     pub(super) claim: LeaseClaim,
     pub(super) extend: Statement,
-    /// Asks whether the lease is held, and locks the row if it is.
+    /// Checks that the lease is held, and locks the row if it is.
     pub(super) verify: Statement,
     pub(super) settle: SettlementStatements,
     pub(super) guard: Option<GuardStatements>,
 }
 
-/// How the lease form claims.
+/// The statements that claim rows under the lease strategy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LeaseClaim {
-    /// One statement: chooses the rows, writes the lease, answers with the rows as they were.
+    /// A single statement that selects the rows, writes the lease, and returns the rows' previous
+    /// values.
     Single(Statement),
-    /// A transaction: `lock` chooses and locks rows, `stamp` writes their leases. For databases whose
-    /// `UPDATE` returns nothing.
+    /// A transaction in which `lock` selects and locks the rows and `stamp` writes their leases.
+    /// Used for databases without `UPDATE .. RETURNING`.
     Stamped {
-        /// Chooses and locks.
+        /// Selects and locks the rows.
         lock: Statement,
         /// Writes the leases.
         stamp: IdListStatement,
     },
 }
 
-/// The texts of the advisory form.
+/// The statements of the advisory strategy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AdvisoryStatements {
-    /// Rows that may be claimed, as id and key (`row_id`, `row_key`), in claim order.
+    /// Selects the id and key (`row_id`, `row_key`) of claimable rows, in claim order.
     pub(super) candidates: Statement,
-    /// Whether the candidates leave out those whose key somebody holds.
+    /// Whether `candidates` excludes rows whose key is locked.
     pub(super) probes: bool,
-    /// Takes the lock of a key without waiting; `None`: locks are kept in the process.
+    /// Tries to lock a key without blocking. `None` if keys are locked in the process.
     pub(super) lock: Option<Statement>,
-    /// Gives it back; true if it was held.
+    /// Unlocks a key, and returns true if it was held.
     pub(super) unlock: Option<Statement>,
-    /// Takes a row whose key is locked, if it is still claimable.
+    /// Claims a row whose key is locked, if it is still claimable.
     pub(super) take: TakeStatements,
     pub(super) settle: SettlementStatements,
 }
 
-/// How the advisory form takes a row.
+/// The statements that claim one row under the advisory strategy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TakeStatements {
-    /// Counts the attempt, if that is a statement of its own: it hits the row, or the row is gone.
+    /// Increments the attempt, if that needs a separate statement. Affects no row if the row is not
+    /// claimable anymore.
     pub(super) increment: Option<Statement>,
-    /// Answers with the row as it was before it was counted.
+    /// Returns the row with the attempt value from before the increment.
     pub(super) read: Statement,
 }
 
@@ -146,8 +151,8 @@ impl RowLockStatements {
     ) -> Result<RowLockStatements, DeclarationError> {
         if dialect == Dialect::Sqlite {
             return Err(DeclarationError::Invalid(
-                "sqlite has no statements for the row lock form: it locks databases, not rows; \
-                 use the lease form or the advisory form"
+                "sqlite does not support the row lock strategy because it locks whole \
+                 databases, not rows; use the lease or advisory strategy"
                     .into(),
             ));
         }
@@ -198,7 +203,7 @@ impl AdvisoryStatements {
     }
 }
 
-/// The column that proves which claim of a row this is.
+/// Returns the column that holds the fencing token, if the token rule uses one.
 pub(super) fn fence_column(
     table: &Table,
     rule: TokenRule,
@@ -208,7 +213,7 @@ pub(super) fn fence_column(
         TokenRule::Fenced => match table.fence.as_ref().or(table.attempt.as_ref()) {
             Some(column) => Ok(Some(column)),
             None => Err(DeclarationError::Missing {
-                needs: "a fenced token (the safe rule, see `TokenRule`)",
+                needs: "a fencing token (the safe rule, see `TokenRule`)",
                 role: "attempt or fence",
             }),
         },

@@ -1,4 +1,5 @@
-//! What settles a row: with its token (lease form), or under its lock (the others).
+//! SQL for settling a row, either checked by token (lease strategy) or under a lock (the other
+//! strategies).
 
 use std::sync::Arc;
 
@@ -20,12 +21,13 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// Whether settling ends a lease.
+    /// Returns whether a settlement ends a lease.
     fn is_lease(&self) -> bool {
         self.options.strategy == ClaimStrategy::Lease
     }
 
-    /// The column that a settlement counts up. In the other forms the claim has counted.
+    /// Returns the attempt column if the settlement increments it, as in the row-lock strategy. In
+    /// the other strategies the claim increments it.
     fn settlement_counter(&self) -> Option<&Arc<str>> {
         let attempt = self.table.attempt.as_ref();
         attempt.filter(|_| self.options.strategy == ClaimStrategy::RowLock)
@@ -35,7 +37,7 @@ impl SqlBuilder<'_> {
         self.where_held(w, self.mutated(Mutation::SettleWithoutToken));
     }
 
-    /// `UPDATE .. SET first`, and with it the end of the lease, or the count of the attempt.
+    /// Builds `UPDATE .. SET first`, which also clears the lease or increments the attempt.
     fn settle_update(&self, first: Option<&dyn Fn(&mut SqlWriter)>, count: bool) -> Statement {
         let mut w = self.writer();
         w.raw("UPDATE ");
@@ -111,7 +113,7 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// The columns that dead letters keep.
+    /// Writes the list of columns that are copied to the dead-letter table.
     fn dead_letter_columns(&self, w: &mut SqlWriter) {
         let columns = std::iter::once(&self.table.id).chain(&self.table.payload);
         w.list(", ", columns, |w, column| {
@@ -119,7 +121,7 @@ impl SqlBuilder<'_> {
         });
     }
 
-    /// `INSERT INTO dead (columns) SELECT columns FROM `
+    /// Writes `INSERT INTO dead (columns) SELECT columns FROM `.
     fn insert_into(&self, w: &mut SqlWriter, dead: &str) {
         w.raw("INSERT INTO ");
         if let Some(schema) = &self.table.schema {
@@ -132,7 +134,7 @@ impl SqlBuilder<'_> {
         w.raw(" FROM ");
     }
 
-    /// Moves the row to the table of dead letters, in one statement (PostgreSQL).
+    /// Builds a single statement that moves the row to the dead-letter table (PostgreSQL).
     fn move_to(&self, dead: &str) -> Statement {
         let mut w = self.writer();
         w.raw("WITH gone AS (DELETE FROM ");
@@ -146,7 +148,8 @@ impl SqlBuilder<'_> {
         w.finish()
     }
 
-    /// Copies the row to the table of dead letters; the delete follows.
+    /// Builds a statement that copies the row to the dead-letter table. A separate `DELETE`
+    /// follows.
     fn copy_to(&self, dead: &str) -> Statement {
         let mut w = self.writer();
         self.insert_into(&mut w, dead);

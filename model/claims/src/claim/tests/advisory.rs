@@ -1,4 +1,4 @@
-//! The advisory form, call by call.
+//! Call-by-call tests of the advisory strategy.
 
 use super::*;
 use crate::fake::Call;
@@ -28,7 +28,8 @@ fn default_result(sql: &str) -> QueryResult {
     }
 }
 
-/// A server with three jobs, two of them of one key, whose answers may be replaced by `fail`.
+/// Returns a fake server with three jobs, two of which share a key. `fail` can override any
+/// response.
 fn server(mut fail: impl FnMut(&Call) -> Fail + Send + 'static) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         fail(call).unwrap_or_else(|| Ok(default_result(&call.sql)))
@@ -41,7 +42,7 @@ fn open(host: &FakeHost, connections: usize, options: AdvisoryOptions) -> Adviso
     Advisory::open(pool, Dialect::Postgres, table, options).unwrap()
 }
 
-/// The log with statements cut to what they do.
+/// Returns the log with each statement abbreviated to its step name.
 fn steps(host: &FakeHost) -> Vec<String> {
     let kinds = [
         ("row_key", "choose"),
@@ -69,7 +70,7 @@ fn each_key_gets_one_connection_and_one_row() {
     host.run(async {
         let queue = open(&host, 4, AdvisoryOptions::default());
         let mut deliveries = queue.claim(3).await.unwrap();
-        assert_eq!(deliveries.len(), 2, "two rows have one key");
+        assert_eq!(deliveries.len(), 2, "two rows share a key");
         assert_eq!(deliveries[0].job().attempt(), Some(1), "the first delivery");
         assert_eq!(host.open_sessions(), 2);
         for delivery in &mut deliveries {
@@ -77,7 +78,11 @@ fn each_key_gets_one_connection_and_one_row() {
             let again = delivery.settle(Settlement::Ack).await;
             assert_eq!(again, Err(ClaimError::Closed), "settled once");
         }
-        assert_eq!(host.open_sessions(), 2, "kept for the next claim");
+        assert_eq!(
+            host.open_sessions(),
+            2,
+            "connections are kept for the next claim"
+        );
     });
     assert_eq!(
         steps(&host),
@@ -94,7 +99,7 @@ fn each_key_gets_one_connection_and_one_row() {
             "2 ack",
             "2 unlock"
         ],
-        "stored, then unlocked"
+        "the settlement is stored before the unlock"
     );
 }
 
@@ -165,8 +170,8 @@ fn every_failure_at_every_call() {
                     Err(error) => Err(error),
                 };
                 assert_eq!(result, expected, "call {number}");
-                // The lock statement that failed may have locked, an unlock that failed not have
-                // unlocked: such a connection is never used again.
+                // A failed lock may still have locked, and a failed unlock may not have unlocked,
+                // so those connections are never reused.
                 let kept = !gone && !matches!(number, 0 | 2 | 5);
                 assert_eq!(host.open_sessions(), usize::from(kept), "call {number}");
             });
@@ -277,7 +282,7 @@ fn mutations_inject_their_bugs() {
     let (early, _) = run(Mutation::UnlockBeforeSettle, false);
     assert_eq!(early[4..], ["1 unlock", "1 ack"]);
     let (_, kept) = run(Mutation::IgnoreUnlock, true);
-    assert_eq!(kept, 1, "with the lock on it");
+    assert_eq!(kept, 1, "the connection is reused while it holds the lock");
 }
 
 #[test]
@@ -287,7 +292,7 @@ fn keys_of_one_process_exclude_one_another() {
     let held = table.try_lock(&key).unwrap();
     assert!(
         table.clone().try_lock(&key).is_none(),
-        "clones are one table"
+        "clones share one table"
     );
     assert!(table.try_lock(&"b".into()).is_some());
     assert!(KeyTable::new().try_lock(&key).is_some(), "another process");

@@ -1,9 +1,9 @@
-//! FIFO queues and other databases, call by call.
+//! Call-by-call tests of FIFO queues and of dialects other than PostgreSQL.
 
 use super::*;
 use crate::fake::Call;
 
-/// A server that answers as a queue with one row does; `free` says what the guard answers.
+/// Returns a fake server with a one-row queue. `free` is the result of acquiring the guard.
 fn server(free: bool, mut fail: impl FnMut(&Call) -> bool + Send + 'static) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         if fail(call) {
@@ -28,7 +28,7 @@ fn table() -> Table {
     Table::new("job", "id").attempt("attempt").schema("work")
 }
 
-/// The log as first words, without the connect.
+/// Returns the log without the connect, with each statement abbreviated to one word.
 fn steps(host: &FakeHost) -> Vec<String> {
     let kinds = [
         ("INSERT", "copy"),
@@ -91,7 +91,7 @@ fn busy_queue_yields_empty_claim() {
         assert!(queue.claim(1).await.unwrap().is_none());
         assert_eq!(host.open_sessions(), 1);
     });
-    // What was not had is not given back.
+    // A guard that was not acquired is not released.
     assert_eq!(steps(&host), ["SET", "guard", "ROLLBACK"]);
 }
 
@@ -110,10 +110,7 @@ fn a_fifo_queue_is_claimed_at_read_committed() {
         };
         let pool = Pool::new(host.clone(), 1);
         let error = RowLock::open(pool, Dialect::MySql, table(), options).unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "a FIFO queue is claimed at READ COMMITTED"
-        );
+        assert_eq!(error.to_string(), "a FIFO queue requires READ COMMITTED");
     }
 }
 
@@ -150,7 +147,8 @@ fn a_lease_on_mysql_is_stamped_and_committed() {
 
 #[test]
 fn rows_that_the_stamp_misses_are_not_claimed() {
-    // Both rows are locked: the stamp hits both, or none. Anything else claims nothing either.
+    // Both rows are locked, so the update affects both or none. Any other count is an error and
+    // claims nothing.
     for hit in 0..=2 {
         let host = two_rows(hit);
         host.run(async {
@@ -166,7 +164,11 @@ fn rows_that_the_stamp_misses_are_not_claimed() {
                 1 => {
                     let error = claimed.map(ids).unwrap_err();
                     assert!(matches!(error, ClaimError::InvalidData(_)), "{error}");
-                    assert_eq!(host.open_sessions(), 0, "closed, and so rolled back");
+                    assert_eq!(
+                        host.open_sessions(),
+                        0,
+                        "the connection is closed, which rolls back"
+                    );
                 }
                 _ => assert_eq!(ids(claimed.unwrap()), [Value::Int(7), Value::Int(8)]),
             }
@@ -176,7 +178,7 @@ fn rows_that_the_stamp_misses_are_not_claimed() {
     }
 }
 
-/// SQLite answers an update with its rows in any order.
+/// SQLite returns the rows of an `UPDATE` in arbitrary order.
 #[test]
 fn rows_are_delivered_in_claim_order_on_sqlite() {
     let host = FakeHost::new(NOW, |call: &Call| {
@@ -208,7 +210,7 @@ fn rows_are_delivered_in_claim_order_on_sqlite() {
     });
 }
 
-/// A server with two rows, of which an update hits so many.
+/// Returns a fake server with two rows, on which an `UPDATE` reports `hit` affected rows.
 fn two_rows(hit: u64) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         Ok::<QueryResult, DbError>(match call.sql.split(' ').next() {
@@ -235,7 +237,7 @@ fn failed_multi_statement_claim_closes_its_connection() {
             assert_eq!(
                 host.open_sessions(),
                 0,
-                "closing ends transaction and guard"
+                "closing the connection ends the transaction and releases the guard"
             );
         });
     }
@@ -274,7 +276,7 @@ fn old_server_is_rejected() {
             .unwrap_err();
         assert_eq!(
             error.to_string(),
-            "mysql 8.0.0 is too old for the lease form: it needs 8.0.1 or newer"
+            "mysql 8.0.0 is too old for the lease strategy: 8.0.1 or newer is required"
         );
         assert_eq!(error.recovery(), Recovery::GiveUp);
     });
@@ -282,7 +284,7 @@ fn old_server_is_rejected() {
 
 #[test]
 fn renewal_affecting_no_row_is_rechecked_on_mysql() {
-    // A client that counts changed rows is told 0 where the end of the lease is what it was.
+    // A client that counts changed rows sees 0 when the new expiry equals the old one.
     for (dialect, still_there, lost) in [
         (Dialect::MySql, true, false),
         (Dialect::MariaDb, false, true),

@@ -1,4 +1,4 @@
-//! The lease form, call by call.
+//! Call-by-call tests of the lease strategy.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::fake::{Call, FakeResponse};
 
-/// A server with one job, whose answers may be replaced by `fail`.
+/// Returns a fake server with one job. `fail` can override any response.
 fn server(mut fail: impl FnMut(&Call) -> Option<FakeResponse> + Send + 'static) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         fail(call).unwrap_or_else(|| {
@@ -49,7 +49,7 @@ fn is_extension(call: &Call) -> bool {
     call.sql.starts_with("UPDATE") && !call.sql.contains("= NULL")
 }
 
-/// The arguments of the last line of a log.
+/// Returns the bound arguments in a log line.
 fn args(line: &str) -> &str {
     line.split_once(" [")
         .map_or("", |(_, args)| args.trim_end_matches(']'))
@@ -66,11 +66,11 @@ fn claim_and_ack() {
         assert_eq!(delivery.job().attempt(), Some(1), "the first delivery");
         assert_eq!(delivery.job().get("body"), Some(&"mail".into()));
         delivery.ack().await.unwrap();
-        // Settled once, and for good.
+        // A delivery can be settled only once.
         assert_eq!(delivery.ack().await, Err(ClaimError::LeaseLost));
     });
     let log = host.take_log();
-    assert_eq!(log.len(), 3, "connect, claim, settle; nothing at the end");
+    assert_eq!(log.len(), 3, "connect, claim, settle, and nothing on drop");
     assert_eq!(
         args(&log[1]),
         "2026-11-30 12:00:00.25+00, 2026-11-30 12:00:31+00"
@@ -92,7 +92,8 @@ fn a_fenced_token_is_the_count_after_the_claim() {
 fn clock_is_read_after_acquiring_connection() {
     for (mutation, end) in [
         (None, "2026-11-30 12:01:31+00"),
-        // Ended before it begins, had the connection taken longer than the lease.
+        // The lease starts too early, and has already expired if connecting takes longer than the
+        // lease.
         (
             Some(Mutation::ClockBeforeConnection),
             "2026-11-30 12:00:31+00",
@@ -141,7 +142,7 @@ fn a_settlement_without_a_row_is_a_lost_lease() {
     assert_eq!(
         log.len(),
         3,
-        "known to be lost: no further statement, no release: {log:?}"
+        "a lease known to be lost sends no further statement or release: {log:?}"
     );
 }
 
@@ -204,7 +205,7 @@ fn every_failure_at_every_call() {
                     let delivery = &mut deliveries[0];
                     let result = delivery.ack().await;
                     if matches!(result, Err(ClaimError::Database(_))) {
-                        // Held as before: the second try works.
+                        // The delivery is still held, so a second attempt succeeds.
                         delivery.ack().await.unwrap();
                     }
                     result
@@ -213,7 +214,7 @@ fn every_failure_at_every_call() {
             };
             let failure = result.unwrap_err();
             assert_eq!((failure.recovery(), failure), (next, expected));
-            // A lost connection is not used again, any other is.
+            // The connection is reused unless it was lost.
             let open = usize::from(!lost_connection && number > 0);
             assert_eq!(host.open_sessions(), open);
         });
@@ -222,7 +223,7 @@ fn every_failure_at_every_call() {
 
 #[test]
 fn a_fenced_settlement_is_sent_again_on_a_new_connection() {
-    // What the second one hits tells what became of the first one, or does not.
+    // Only a second attempt that affects the row reveals the outcome of the first.
     for (second, expected) in [
         (Ok(affected("DELETE", 1)), Ok(())),
         (Ok(affected("DELETE", 0)), Err(Recovery::MaybeRedelivered)),
@@ -270,7 +271,7 @@ fn heartbeat_renews_by_token_every_half_lease() {
     });
     let log = host.take_log();
     let sent: Vec<&str> = log[2..].iter().map(|line| args(line)).collect();
-    // Ticks at :15.25 and :30.25; the new end, then the id and the end that is held.
+    // Ticks are at :15.25 and :30.25. The arguments are the new expiry, the id and the held expiry.
     assert_eq!(
         sent,
         [
@@ -278,7 +279,7 @@ fn heartbeat_renews_by_token_every_half_lease() {
             "2026-11-30 12:01:01+00, 7, 2026-11-30 12:00:46+00",
             "7, 2026-11-30 12:01:01+00"
         ],
-        "and nothing once it is settled"
+        "no renewal after the settlement"
     );
 }
 
@@ -319,7 +320,7 @@ fn an_extension_that_hits_no_row_loses_the_lease() {
         host.sleep(Duration::from_secs(60)).await;
         assert!(
             host.take_log().is_empty(),
-            "no settlement, no further extension"
+            "no settlement and no further renewal"
         );
     });
 }
@@ -340,7 +341,7 @@ fn a_settlement_waits_for_the_extension_in_flight() {
         delivery.ack().await.unwrap();
         *settled_at.lock().unwrap() = host.now_micros() - NOW;
     });
-    // The extension began at 15 s and took 3.
+    // The renewal started at 15 s and took 3 s.
     assert_eq!(*settled_at.lock().unwrap(), 18 * SECOND);
     let log = host.take_log();
     assert_eq!(args(log.last().unwrap()), "7, 2026-11-30 12:00:46+00");
@@ -391,7 +392,7 @@ fn slow_round_delays_next_tick_without_catching_up() {
         }
         delivery.forget();
     });
-    // A round begins when the one before is done, at once if the tick was missed.
+    // After a missed tick, the next round starts as soon as the previous one ends.
     assert_eq!(*ticks.lock().unwrap(), [16, 36, 56, 76, 96, 116]);
 }
 
@@ -423,7 +424,8 @@ fn result_contradicting_declaration_is_an_error() {
         let error = queue.claim(1).await.unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the table is not as described: column `attempt` has a value that is no integer"
+            "the table does not match its declaration: column `attempt` contains a \
+             non-integer value"
         );
         assert_eq!(error.recovery(), Recovery::GiveUp);
     });

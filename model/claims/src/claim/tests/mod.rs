@@ -1,4 +1,4 @@
-//! Tests of the claim forms with a scripted host: every failure at every call.
+//! Tests of the claim strategies against a scripted host, injecting each failure at each call.
 
 mod advisory;
 mod fifo;
@@ -11,13 +11,13 @@ use super::*;
 use crate::fake::{FakeHost, affected, rows};
 use rowlock_model::{DbError, Dialect, Host, QueryResult, Value};
 
-/// Microseconds in a second.
+/// Microseconds per second.
 const SECOND: i64 = 1_000_000;
 
 /// 2026-11-30 12:00:00.25 UTC.
 const NOW: i64 = 1_796_040_000 * SECOND + 250_000;
 
-/// A table with every role.
+/// Returns a table that uses all the general column roles.
 fn full_table() -> Table {
     Table::new("job", "id")
         .group("kind")
@@ -28,7 +28,7 @@ fn full_table() -> Table {
         .payload(["body"])
 }
 
-/// A table with an id, an attempt and a payload.
+/// Returns a table with id, attempt and payload columns.
 fn small_table() -> Table {
     Table::new("job", "id").attempt("attempt").payload(["body"])
 }

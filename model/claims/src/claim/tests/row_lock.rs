@@ -1,4 +1,4 @@
-//! The row-lock form, call by call.
+//! Call-by-call tests of the row-lock strategy.
 
 use super::*;
 use crate::fake::Call;
@@ -6,7 +6,7 @@ use rowlock_model::Isolation;
 
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 
-/// A server with two jobs, whose answers may be replaced by `fail`.
+/// Returns a fake server with two jobs. `fail` can override any response.
 fn server(
     mut fail: impl FnMut(&Call) -> Option<Result<QueryResult, DbError>> + Send + 'static,
 ) -> FakeHost {
@@ -38,7 +38,7 @@ fn open(host: &FakeHost, table: Table, options: RowLockOptions) -> RowLock<FakeH
     .unwrap()
 }
 
-/// The log without session numbers and arguments, statements cut to two words.
+/// Returns the log without session numbers or arguments, with each statement cut to two words.
 fn steps(host: &FakeHost) -> Vec<String> {
     let cut = |line: String| {
         let words: Vec<&str> = line.split(' ').skip(1).take(2).collect();
@@ -62,7 +62,11 @@ fn a_batch_is_settled_row_by_row_and_committed_once() {
         );
         batch.settle(1, Settlement::Retry).await.unwrap();
         batch.commit().await.unwrap();
-        assert_eq!(host.open_sessions(), 1, "kept for the next claim");
+        assert_eq!(
+            host.open_sessions(),
+            1,
+            "the connection is kept for the next claim"
+        );
     });
     let log = host.take_log();
     assert_eq!(log[0], "1 connect");
@@ -114,10 +118,10 @@ fn a_dropped_batch_closes_its_connection() {
     host.run(async {
         let queue = open(&host, small_table(), RowLockOptions::default());
         drop(queue.claim(1).await.unwrap());
-        assert_eq!(host.open_sessions(), 0, "which rolls back");
+        assert_eq!(host.open_sessions(), 0, "closing the connection rolls back");
         assert!(
             queue.claim(1).await.unwrap().is_some(),
-            "its place in the pool is free"
+            "the pool slot is free again"
         );
     });
 }

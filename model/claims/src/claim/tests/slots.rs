@@ -1,4 +1,4 @@
-//! The slot state machine, one thread.
+//! Single-threaded tests of the slot state machine.
 
 use std::future::Future;
 use std::pin::pin;
@@ -25,11 +25,11 @@ fn settlement_uses_token_left_by_renewal() {
         assert!(settle.as_mut().poll(&mut context).is_pending());
         match succeeded {
             true => extension.succeeded(),
-            // A statement that failed: whether it took effect is not known.
+            // The statement failed, so its outcome is unknown.
             false => drop(extension),
         }
         let Poll::Ready(Ok(settling)) = settle.as_mut().poll(&mut context) else {
-            panic!("the extension is over");
+            panic!("the settlement should be ready once the renewal has ended");
         };
         assert_eq!(settling.token, token(left));
     }
@@ -53,7 +53,7 @@ fn nowait_settlement_uses_held_token() {
     let settling = slots.begin_settle_nowait(key).unwrap();
     assert_eq!(settling.token, token(10));
     extension.succeeded();
-    // The extension ended under a settlement and must not take its place.
+    // The renewal ended during a settlement and must not overwrite its state.
     assert!(slots.held_keys().is_empty());
     drop(settling);
     assert_eq!(slots.held_keys(), [key]);

@@ -1,4 +1,4 @@
-//! The texts, as the servers get them.
+//! Tests of the generated SQL text.
 
 use super::*;
 use crate::claim::settle::Settlement;
@@ -9,7 +9,7 @@ use crate::claim::statements::{
 use crate::claim::text::{Params, Statement};
 use std::time::Duration;
 
-/// The text of a statement for seven rows.
+/// Returns the SQL of a statement with a limit of seven rows.
 fn text(statement: &Statement) -> String {
     let values = Params {
         limit: 7,
@@ -37,7 +37,7 @@ fn expiry() -> SqlOptions {
     }
 }
 
-/// The claim, of databases that have it in one statement.
+/// Returns the SQL of a single-statement claim.
 fn claim(statements: &LeaseStatements) -> String {
     match &statements.claim {
         LeaseClaim::Single(claim) => text(claim),
@@ -45,7 +45,7 @@ fn claim(statements: &LeaseStatements) -> String {
     }
 }
 
-/// The texts of a settlement, with `; ` between them.
+/// Returns the SQL of a settlement's statements, joined with `; `.
 fn texts(settlements: &SettlementStatements, settlement: Settlement) -> String {
     let statements = settlements.statements(settlement).unwrap();
     let texts: Vec<String> = statements.iter().map(text).collect();
@@ -88,11 +88,11 @@ fn unsupported_operations_are_reported() {
     let refused = |settlement| texts.settle.statements(settlement).unwrap_err().to_string();
     assert_eq!(
         refused(Settlement::RetryAfter(Duration::ZERO)),
-        "a retry after some time needs a column `retry_after`"
+        "a delayed retry requires a column with the role `retry_after`"
     );
     assert_eq!(
         refused(Settlement::DeadLetter),
-        "the table names no place for dead letters"
+        "the table has no dead-letter group or table"
     );
     let error = |table: &Table, options| {
         let texts = LeaseStatements::new(Dialect::Postgres, table, options);
@@ -100,15 +100,15 @@ fn unsupported_operations_are_reported() {
     };
     assert_eq!(
         error(&table, expiry()),
-        "the lease form needs a column `locked_until`"
+        "the lease strategy requires a column with the role `locked_until`"
     );
     let leased = table.locked_until("until");
-    assert!(error(&leased, fenced()).starts_with("a fenced token"));
+    assert!(error(&leased, fenced()).starts_with("a fencing token"));
     let on_server = SqlOptions {
         clock: Clock::Database,
         ..expiry()
     };
-    assert!(error(&leased, on_server).starts_with("a lease on the database's clock"));
+    assert!(error(&leased, on_server).starts_with("a lease on the database clock"));
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn mysql_and_mariadb_lock_then_stamp() {
     for dialect in [Dialect::MySql, Dialect::MariaDb] {
         let statements = LeaseStatements::new(dialect, &table, fenced()).unwrap();
         let LeaseClaim::Stamped { lock, stamp } = &statements.claim else {
-            panic!("one statement cannot do it");
+            panic!("expected a two-statement claim");
         };
         assert_eq!(
             text(lock),
@@ -318,7 +318,7 @@ fn sqlite_claims_leases_in_one_update_and_has_no_row_locks() {
     );
     let error = RowLockStatements::new(Dialect::Sqlite, &table, locking()).unwrap_err();
     let error = error.to_string();
-    assert!(error.starts_with("sqlite has no statements for the row lock form"));
+    assert!(error.starts_with("sqlite does not support the row lock strategy"));
 }
 
 #[test]
@@ -380,12 +380,12 @@ fn fifo_queue_locks_only_its_head_under_a_guard() {
     let refused = |dialect, table: &Table, fifo| new(dialect, table, fifo).unwrap_err().to_string();
     assert!(
         refused(Dialect::Postgres, &table, FifoGuard::Counts)
-            .starts_with("the guard by two counts is one of mysql and mariadb")
+            .starts_with("the counts guard is only available on mysql and mariadb")
     );
     let unqualified = Table::new("job", "id");
     assert!(
         refused(Dialect::Postgres, &unqualified, FifoGuard::Lock)
-            .starts_with("a FIFO queue on postgres names the schema")
+            .starts_with("a FIFO queue on postgres requires the table's schema")
     );
 }
 
@@ -442,7 +442,8 @@ fn an_advisory_claim_chooses_locks_and_takes() {
          WHERE \"id\" = $1 AND \"kind\" = $2 \
          RETURNING \"id\", \"attempt\" - 1 AS \"attempt\", \"body\""
     );
-    // The lock is proof; and a retry writes nothing, since the claim has counted.
+    // Holding the lock proves ownership. A retry writes nothing, because the claim already counted
+    // the attempt.
     assert_eq!(
         texts(&statements.settle, Settlement::Ack),
         "DELETE FROM \"job\" WHERE \"id\" = $1"
@@ -486,7 +487,7 @@ fn keys_on_sqlite_are_locked_in_the_process() {
         "SELECT \"id\" AS row_id, '' || 't' || coalesce(\"tenant\", '') AS row_key \
          FROM \"job\" ORDER BY \"id\" LIMIT ?"
     );
-    assert!(!statements.probes, "no lock of the server to ask about");
+    assert!(!statements.probes, "there are no server locks to probe");
     assert_eq!((statements.lock, statements.unlock), (None, None));
 }
 
@@ -505,13 +506,13 @@ fn advisory_keys_are_checked() {
     };
     for (key, why) in [
         ("", "is empty"),
-        ("a{b", "opens a brace and does not close it"),
-        ("a}b", "closes a brace that is not open"),
+        ("a{b", "has an unmatched opening brace"),
+        ("a}b", "has an unmatched closing brace"),
     ] {
         let expected = format!("the advisory key `{key}` {why}");
         assert_eq!(error(Dialect::Postgres, key), expected);
     }
-    assert!(error(Dialect::Postgres, "{}").starts_with("`` is no identifier"));
+    assert!(error(Dialect::Postgres, "{}").starts_with("`` is not a valid postgres identifier"));
     assert!(error(Dialect::MySql, "a\\b").contains("backslash"));
     let both = small_table().advisory_lock("a").locked_until("until");
     assert!(both.validate(Dialect::Postgres).is_err());

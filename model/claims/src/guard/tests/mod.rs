@@ -1,4 +1,5 @@
-//! The guard with a scripted session: every failure at every call, cancellation at every await.
+//! Tests of the guard against a scripted session, injecting each failure at each call and
+//! cancellation at each await.
 
 mod run;
 
@@ -14,7 +15,7 @@ const PID: i64 = 4711;
 
 type Scripted = Result<QueryResult, DbError>;
 
-/// What a server answers to which every lock is free.
+/// Returns the result that a server gives when every lock is free.
 fn default_result(sql: &str) -> QueryResult {
     let result = |column: &str| rows(&[column, "pid"], &[&[Value::Bool(true), PID.into()]]);
     if sql.contains("unlock") {
@@ -26,7 +27,7 @@ fn default_result(sql: &str) -> QueryResult {
     }
 }
 
-/// A server whose answers may be replaced.
+/// Returns a fake server. `other` can override any response.
 fn server(mut other: impl FnMut(&Call) -> Option<Scripted> + Send + 'static) -> FakeHost {
     FakeHost::new(0, move |call: &Call| {
         other(call).unwrap_or_else(|| Ok(default_result(&call.sql)))
@@ -41,12 +42,12 @@ fn connection_lost() -> DbError {
     DbError::connection_lost("postgresql://app:hunter22@db/x is gone")
 }
 
-/// Not from the server, though it carries the server's code.
+/// Returns an error that has the lock timeout's SQLSTATE but does not come from the server.
 fn imposter() -> DbError {
     DbError::new(ErrorClass::Other, "55P03", "a pool has no connection")
 }
 
-/// Proves once, and says whether the proof failed.
+/// Guarded work that checks ownership once. It can ignore a failed check, or fail itself.
 struct CheckOnce {
     host: FakeHost,
     swallow: bool,
@@ -107,8 +108,8 @@ fn acquire_verify_and_release_statements() {
 
 #[test]
 fn every_failure_at_every_call() {
-    // Calls: 0 connect, 1 deadline, 2 lock, 3 proof of the acquisition, 4 proof of the body,
-    // 5 unlock, 6 close.
+    // Calls: 0 connect, 1 deadline, 2 lock, 3 ownership check on acquisition, 4 ownership check in
+    // the body, 5 unlock, 6 close.
     for number in 0..=6 {
         for failure in [timeout(), connection_lost(), imposter()] {
             let fails = failure.clone();
@@ -118,7 +119,7 @@ fn every_failure_at_every_call() {
                 (2, ErrorClass::Contention) => "another writer holds the configuration",
                 (0..=3, _) => "the write guard is not available",
                 (4, _) => "the guarded work failed",
-                _ => "the release of the write guard is not confirmed",
+                _ => "the release of the write guard was not confirmed",
             };
             assert_eq!(error.to_string(), expected, "call {number}");
             let kind = match number {
@@ -128,7 +129,7 @@ fn every_failure_at_every_call() {
             };
             assert!(kind, "call {number}: {error:?}");
             assert_eq!(host.open_sessions(), 0, "call {number}");
-            // What failed was not tried again, and the connection was closed, once.
+            // The failed call was not retried, and the connection was closed exactly once.
             let closes = host
                 .take_log()
                 .iter()
@@ -149,9 +150,9 @@ fn cancellation_at_any_await_closes_the_connection() {
             let mut context = Context::from_waker(Waker::noop());
             (0..polls).any(|_| work.as_mut().poll(&mut context).is_ready())
         };
-        assert_eq!(host.open_sessions(), 0, "cancelled after {polls} polls");
+        assert_eq!(host.open_sessions(), 0, "canceled after {polls} polls");
         if ready {
-            assert!(polls > 7, "an await for each call");
+            assert!(polls > 7, "each call awaits at least once");
             break;
         }
     }
@@ -169,7 +170,7 @@ fn canceled_check_retires_the_guard() {
             let mut context = Context::from_waker(Waker::noop());
             assert!(check.as_mut().poll(&mut context).is_pending());
         }
-        assert_eq!(host.open_sessions(), 0, "with a reply on its way");
+        assert_eq!(host.open_sessions(), 0, "closed with a statement in flight");
         let again = guard.require_ownership(&host).await;
         assert!(matches!(again, Err(GuardError::Ownership(_))));
         let release = guard.release(&host).await;
@@ -198,7 +199,7 @@ fn ownership_check_requires_same_session_and_backend() {
             }
         });
         let log = host.take_log();
-        assert_eq!(log[5..], ["1 close"], "closed once, and not asked again");
+        assert_eq!(log[5..], ["1 close"], "closed once, with no further query");
     }
 }
 
@@ -220,7 +221,7 @@ fn a_release_is_confirmed_by_the_process_that_locked() {
                 let release = guard.release(&host).await;
                 assert!(
                     matches!(release, Err(GuardError::Release(_))),
-                    "and it stays so"
+                    "every release attempt fails"
                 );
             }
         });
@@ -265,7 +266,7 @@ fn ignored_check_failure_is_detected_on_release() {
     ));
 }
 
-/// The whole chain of an error as one text.
+/// Formats an error and all its sources as one string.
 fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -306,7 +307,10 @@ fn mutations_inject_their_bugs() {
         host.run(Guard::acquire(&host, "alpha", options)).unwrap();
         host.take_log()
     };
-    assert!(log(Mutation::FloorDeadline)[1].ends_with("[0]"), "for ever");
+    assert!(
+        log(Mutation::FloorDeadline)[1].ends_with("[0]"),
+        "0 means no timeout"
+    );
     assert!(log(Mutation::ProveByLocking)[3].contains("pg_try_advisory_lock"));
     assert!(!log(Mutation::ProveWithoutPid)[3].contains("pid = "));
     assert!(!log(Mutation::ProveWithoutKind)[3].contains("objsubid"));

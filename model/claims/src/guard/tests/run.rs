@@ -1,15 +1,17 @@
-//! `apply` and `sync`: what is known after every failure of anything.
+//! Tests of the reports that `apply` and `sync` produce after each possible failure.
 
 use std::sync::{Arc, Mutex};
 
 use super::*;
 
-/// What destination, workspace and journal do, all counted together with the session's calls.
+/// A fake destination, workspace and journal. Their calls share one log and one failure index with
+/// the session's calls.
 #[derive(Clone, Default)]
 struct FakeEnvironment {
     done: Arc<Mutex<Vec<String>>>,
     fails_at: Option<usize>,
-    /// Another schema, another published checksum, no reservation.
+    /// This flag and the next two simulate a changed schema, a different published checksum, and a
+    /// write that is already reserved.
     other_schema: bool,
     other_checksum: bool,
     reserved: bool,
@@ -221,7 +223,7 @@ fn failures_are_ambiguous_only_after_the_first_write() {
             assert_eq!(report.reconciliation_required, ambiguous);
             assert!(report.stopped.is_some(), "{name}");
             assert!(!env.log().contains(&"succeed".to_owned()) || name == "succeed");
-            // Every operation is in the record once: done, uncertain, or not sent.
+            // Each operation is reported exactly once: completed, uncertain or skipped.
             let uncertain = report.uncertain.iter();
             let known = report
                 .completed

@@ -1,4 +1,4 @@
-//! How programs begin and end: `CALL`, functions in expressions, triggers.
+//! Entering and leaving stored programs: `CALL`, functions in expressions, and triggers.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use rowlock_sql_mysql_sqlite::parse::ast::{Node, NodeKind, TableName};
 use rowlock_sql_mysql_sqlite::plan::program::{Event, Locals, ProgramKind, TriggerTiming};
 
 impl MySql {
-    /// `CALL`, from its begin or from where it waited.
+    /// Starts or resumes a `CALL`.
     pub(crate) fn call(
         &mut self,
         session: SessionId,
@@ -37,7 +37,7 @@ impl MySql {
             let activation = self.activate(session, &stored, None, arguments, journal);
             journal.program = Some(Box::new(activation));
         }
-        let mut program = journal.program.take().expect("it was begun");
+        let mut program = journal.program.take().expect("the procedure was started");
         let result = self.run_program(session, &mut program);
         if let Err(Interrupt::Wait(waiting)) = result {
             journal.program = Some(program);
@@ -71,7 +71,7 @@ impl MySql {
         })
     }
 
-    /// Notes through which programs an error comes.
+    /// Records the stack trace of an error that leaves a program (MariaDB only).
     fn record_stack_trace(
         &self,
         program: &Activation,
@@ -104,7 +104,8 @@ impl MySql {
         })
     }
 
-    /// Nobody drops a program that is used. On MariaDB that is over with the `CALL`.
+    /// Takes the metadata lock that prevents a program from being dropped while in use. MariaDB
+    /// releases it when the `CALL` ends.
     fn lock_program(
         &mut self,
         session: SessionId,
@@ -122,7 +123,7 @@ impl MySql {
         self.store.unlock_metadata(session, &lock, false);
     }
 
-    /// The values of the variables at the begin: arguments, NULL for what only goes out.
+    /// Evaluates the arguments of a `CALL`. `OUT` parameters start as NULL.
     fn eval_arguments(
         &mut self,
         session: SessionId,
@@ -168,8 +169,8 @@ impl MySql {
         Ok(arguments)
     }
 
-    /// Procedures do not call themselves, not even over others (`max_sp_recursion_depth` is 0); functions
-    /// and triggers never do.
+    /// Rejects direct and indirect recursion. Procedures cannot recurse because
+    /// `max_sp_recursion_depth` is 0, and functions and triggers never can.
     fn check_recursion(
         &self,
         stored: &StoredProgram,
@@ -193,7 +194,8 @@ impl MySql {
         Err(errors::mysql(1424, "HY000", message))
     }
 
-    /// A program at its begin. `values` are its arguments, or the old and new row of a trigger.
+    /// Creates the activation of a program. `values` holds its arguments, or the `OLD` and `NEW`
+    /// rows of a trigger.
     fn activate(
         &self,
         session: SessionId,
@@ -246,7 +248,7 @@ impl MySql {
         }
     }
 
-    /// Begins a program that a statement needs.
+    /// Starts a trigger or function that a statement invokes.
     pub(crate) fn invoke(
         &mut self,
         session: SessionId,
@@ -274,7 +276,7 @@ impl MySql {
         activation.journal.caller_context =
             Some(Rc::new(match journal.caller_context.as_deref() {
                 None => context,
-                // The statement around all of them decides how is read.
+                // The outermost statement determines how reads lock.
                 Some(outer) => CallerContext {
                     tables: outer
                         .tables
@@ -289,13 +291,13 @@ impl MySql {
         Ok(())
     }
 
-    /// Runs the program that a statement needs to its end, and gives the statement its value.
+    /// Runs the invoked trigger or function to completion and passes its result to the statement.
     pub(crate) fn finish_program(
         &mut self,
         session: SessionId,
         journal: &mut StatementJournal,
     ) -> Result<(), Interrupt> {
-        let mut program = journal.program.take().expect("there is one");
+        let mut program = journal.program.take().expect("a program is running");
         let result = self.run_program(session, &mut program);
         if let Err(Interrupt::Wait(waiting)) = result {
             journal.program = Some(program);
@@ -322,7 +324,7 @@ impl MySql {
     }
 }
 
-/// The variable of the program around that an argument is.
+/// Returns the index of the calling program's variable that `arg` names, if any.
 fn local_variable_index(arg: &Node, parsed: &ParsedStatement) -> Option<usize> {
     let NodeKind::Name(names) = &arg.kind else {
         return None;
@@ -334,7 +336,8 @@ fn local_variable_index(arg: &Node, parsed: &ParsedStatement) -> Option<usize> {
 }
 
 impl Handler<'_> {
-    /// The value of a program, which runs if it has not run yet.
+    /// Returns the result of a program, or stops the statement to run the program if it has not run
+    /// yet.
     fn program_result(
         &mut self,
         invocation: impl FnOnce(&mut Self) -> Invocation,
@@ -353,7 +356,7 @@ impl Handler<'_> {
         };
         match entry {
             JournalEntry::Rows(rows) => Ok(rows.first().map_or_else(Vec::new, |row| row.to_vec())),
-            other => panic!("the journal has {other:?} where a program ran"),
+            other => panic!("expected a program result in the journal, found {other:?}"),
         }
     }
 
@@ -373,7 +376,7 @@ impl Handler<'_> {
         Ok(values.into_iter().next().unwrap_or(Value::Null))
     }
 
-    /// Runs the triggers of a table for one row, one after the other.
+    /// Fires the triggers of a table for one row, in order.
     pub(crate) fn fire_triggers(
         &mut self,
         table: &Arc<Table>,

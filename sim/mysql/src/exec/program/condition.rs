@@ -1,4 +1,4 @@
-//! `SIGNAL`, `RESIGNAL`, `GET DIAGNOSTICS`.
+//! Condition statements: `SIGNAL`, `RESIGNAL` and `GET DIAGNOSTICS`.
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Value};
@@ -11,7 +11,7 @@ use rowlock_sql_mysql_sqlite::parse::ast::Node;
 use rowlock_sql_mysql_sqlite::plan::program::{DiagnosticsItem, IntoTarget, Signal};
 
 impl MySql {
-    /// `SIGNAL`, `RESIGNAL`: an error, or a warning.
+    /// Executes `SIGNAL` or `RESIGNAL`, which raises an error or a warning.
     pub(crate) fn signal(
         &mut self,
         session: SessionId,
@@ -66,7 +66,7 @@ impl MySql {
         Err(errors::mysql(number, &state, message).into())
     }
 
-    /// `GET DIAGNOSTICS`.
+    /// Executes `GET DIAGNOSTICS`.
     pub(crate) fn get_diagnostics(
         &mut self,
         session: SessionId,

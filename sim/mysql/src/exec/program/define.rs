@@ -1,4 +1,4 @@
-//! `CREATE` and `DROP` of programs, and the tables that they make a statement lock beforehand.
+//! `CREATE` and `DROP` of stored programs, and prelocking of the tables that programs use.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,12 +22,13 @@ use rowlock_sql_mysql_sqlite::plan::program::{
 use rowlock_sql_mysql_sqlite::plan::{Plan, PlanKind, TableUse};
 use rowlock_sql_mysql_sqlite::{bind, bind_scalar};
 
-/// The name of the metadata lock of a program.
+/// Returns the name of a program's metadata lock.
 pub(crate) fn lock_name(kind: ProgramKind, name: &str) -> Arc<str> {
     mdl::object_lock_name(kind.name(), &name.to_lowercase())
 }
 
-/// Tables that programs use, each once and as strongly as the strongest use.
+/// The tables that programs use, each with its strongest lock mode, and the programs visited so
+/// far.
 #[derive(Debug, Default)]
 struct PrelockSet {
     tables: Vec<(Arc<str>, MdlMode)>,
@@ -44,7 +45,7 @@ impl PrelockSet {
 }
 
 impl MySql {
-    /// `CREATE PROCEDURE` and the like.
+    /// Executes `CREATE PROCEDURE`, `CREATE FUNCTION` or `CREATE TRIGGER`.
     pub(crate) fn create_program(
         &mut self,
         session: SessionId,
@@ -108,7 +109,7 @@ impl MySql {
         Ok(())
     }
 
-    /// Variables of the server that a program sets exist.
+    /// Checks that the system variables that a program sets exist.
     fn check_variables(&self, session: SessionId, program: &Program) -> Result<(), DbError> {
         for instruction in &program.code.instructions {
             let Instruction::Statement(parsed) = instruction else {
@@ -132,7 +133,7 @@ impl MySql {
         Ok(())
     }
 
-    /// `DROP PROCEDURE` and the like.
+    /// Executes `DROP PROCEDURE`, `DROP FUNCTION` or `DROP TRIGGER`.
     pub(crate) fn drop_program(
         &mut self,
         kind: ProgramKind,
@@ -160,8 +161,8 @@ impl MySql {
         Ok(())
     }
 
-    /// What the triggers and functions of a statement need is locked before it begins, whether they come to
-    /// use it or not.
+    /// Returns the metadata locks for the triggers and functions of a statement. They are acquired
+    /// before it starts, whether or not the programs end up using them.
     pub(crate) fn program_locks(
         &self,
         session: SessionId,
@@ -172,7 +173,8 @@ impl MySql {
         prelocks.tables
     }
 
-    /// What functions need, beginning with themselves.
+    /// Returns the metadata locks for calling these functions, starting with the locks on the
+    /// functions themselves.
     pub(crate) fn function_locks(
         &self,
         session: SessionId,
@@ -190,7 +192,7 @@ impl MySql {
         prelocks.tables
     }
 
-    /// The tables that the triggers of a table use, whatever is changed.
+    /// Returns the metadata locks for all triggers of a table, regardless of event.
     pub(crate) fn trigger_locks(
         &self,
         session: SessionId,
@@ -255,7 +257,7 @@ impl MySql {
             ..self.name_resolver(session)
         };
         for parsed in stored.statements.iter().flatten() {
-            // What cannot be planned fails when it runs, if it ever does.
+            // Skip statements that cannot be planned. They fail if they ever run.
             match &parsed.tree.tree {
                 Statement::Control(Control::Call { name, .. }) => {
                     let kind = ProgramKind::Procedure;
@@ -290,7 +292,7 @@ impl MySql {
     }
 }
 
-/// The expressions of a statement of a program that is no query and changes no rows.
+/// Returns the expressions of a `DO` or `SET` statement.
 fn expressions(control: &Control) -> Vec<&Node> {
     match control {
         Control::Do(nodes) => nodes.iter().collect(),
@@ -304,7 +306,7 @@ fn expressions(control: &Control) -> Vec<&Node> {
     }
 }
 
-/// The changes that a statement may make to a row of its target.
+/// Returns the trigger events that a statement may cause on its target table.
 pub(crate) fn trigger_events(plan: &Plan) -> Vec<Event> {
     match &plan.kind {
         PlanKind::Insert(insert) => {

@@ -1,16 +1,17 @@
-//! Stored programs in flight.
+//! Execution of stored programs: procedures, functions and triggers.
 //!
-//! A program that runs is its place in flat code and the values of its variables ([`Activation`]); each of
-//! its statements has a journal of its own ([`Run`]). A `CALL` keeps its program in its own journal, and
-//! so does a statement that fires a trigger or calls a function: it stops as if it waited, the program
-//! runs to its end, and the statement is run again up to there. So a program can wait anywhere.
+//! A running program ([`Activation`]) consists of a program counter into flat code and the values
+//! of its variables. Each of its statements has its own journal ([`Run`]). A `CALL` stores the
+//! activation in its journal. So does a statement that fires a trigger or calls a function: it
+//! stops as if it were waiting, the program runs to completion, and the statement is replayed up to
+//! that point. A program can therefore wait anywhere.
 //!
-//! | question | file |
+//! | Topic | Module |
 //! | --- | --- |
-//! | What does one instruction do? Who handles an error? | `step` |
-//! | `CALL`, functions, triggers: how does a program begin and end? | `call` |
-//! | `CREATE`, `DROP`; which tables are locked beforehand? | `define` |
-//! | `SIGNAL`, `GET DIAGNOSTICS` | `condition` |
+//! | Instructions and condition handlers | `step` |
+//! | Entering and leaving procedures, functions and triggers | `call` |
+//! | `CREATE`, `DROP` and table prelocking | `define` |
+//! | `SIGNAL` and `GET DIAGNOSTICS` | `condition` |
 
 mod call;
 mod condition;
@@ -33,14 +34,14 @@ use rowlock_sql_mysql_sqlite::plan::program::{Instruction, Locals, Program, Prog
 /// A stored program, with the plans of its statements.
 #[derive(Debug)]
 pub struct StoredProgram {
-    /// It.
+    /// The program definition.
     pub program: Arc<Program>,
     /// The statement or expression of each instruction that has one.
     statements: Vec<Option<Rc<ParsedStatement>>>,
 }
 
 impl StoredProgram {
-    /// A program that nobody has run.
+    /// Wraps a program whose statements have not been planned yet.
     pub fn new(program: Arc<Program>) -> StoredProgram {
         let own = |instruction: &Instruction| {
             let parsed = match instruction {
@@ -68,19 +69,19 @@ impl StoredProgram {
     }
 }
 
-/// The statement around a program that is a part of it, as a trigger or function is.
+/// The context of the statement that invoked a trigger or stored function.
 #[derive(Clone, Debug)]
 pub struct CallerContext {
-    /// It locks what it reads in shared mode.
+    /// Whether the invoking statement takes shared locks on the rows that it reads.
     pub takes_shared_locks: bool,
-    /// It is a plain query that is a transaction of its own.
+    /// Whether the invoking statement is a plain query that runs as its own transaction.
     pub is_autocommit_query: bool,
-    /// The tables that it uses: its programs may not change them.
+    /// The tables that the invoking statement uses, which its programs may not modify.
     pub tables: Vec<Arc<str>>,
-    /// The tables that its programs change: they lock what they read of them as if they changed it, unless a
-    /// query of its own reads.
+    /// The tables that the programs modify. Reads of these tables lock as writes do, except in a
+    /// standalone query.
     pub written: Vec<Arc<str>>,
-    /// A trigger or a function.
+    /// Whether the program is a trigger or a function.
     pub kind: ProgramKind,
 }
 
@@ -91,15 +92,15 @@ struct OpenCursor {
     position: usize,
 }
 
-/// A handler at work.
+/// An active condition handler.
 #[derive(Clone, Debug)]
 struct ActiveHandler {
-    /// Where the program goes on afterwards.
+    /// The instruction at which the program resumes after the handler.
     resume_at: usize,
     error: DbError,
 }
 
-/// What a session knows of its last statement, and is to know again after a trigger or function.
+/// The session's counters from its last statement, which are restored after a trigger or function.
 #[derive(Clone, Copy, Debug)]
 struct SavedCounters {
     last_insert_id: i64,
@@ -107,26 +108,26 @@ struct SavedCounters {
     found_rows: i64,
 }
 
-/// A program in flight.
+/// A running stored program.
 #[derive(Clone, Debug)]
 pub struct Activation {
     stored: Rc<StoredProgram>,
     locals: Rc<Locals>,
-    /// Its variables; in a trigger the old and the new row behind them.
+    /// The values of the variables. In a trigger, the `OLD` and `NEW` rows follow them.
     values: Vec<Value>,
-    /// The next instruction.
+    /// The index of the next instruction.
     pc: usize,
-    /// How many instructions it has carried out.
+    /// The number of instructions executed so far.
     steps: u32,
     cursors: Vec<Option<OpenCursor>>,
     active_handlers: Vec<ActiveHandler>,
-    /// The journal of its statement.
+    /// The journal of the current statement.
     pub journal: StatementJournal,
-    /// What its statements answered to the client.
+    /// The result sets that its statements produced for the client.
     results: Vec<QueryResult>,
-    /// Rows affected, as `CALL` reports them.
+    /// The affected row count that `CALL` reports.
     affected: u64,
-    /// The value of a function.
+    /// The return value of a function.
     returned: Option<Value>,
     saved_counters: SavedCounters,
 }
@@ -136,7 +137,8 @@ impl Activation {
         self.stored.program.kind()
     }
 
-    /// Where an error came from, as MariaDB notes it for each program that it passes.
+    /// Returns the stack trace notes that MariaDB adds for each program that an error passes
+    /// through.
     fn stack_trace(&self, database: &str) -> Vec<String> {
         let program = &self.stored.program;
         let line = program.code.line(self.pc);
@@ -145,7 +147,7 @@ impl Activation {
         inner.chain([own]).collect()
     }
 
-    /// Adds it to the digest of a session whose statement waits.
+    /// Adds the activation to the digest of a session whose statement is waiting.
     pub fn digest(&self, digest: &mut Digest) {
         self.stored.program.name.hash(digest);
         self.kind().hash(digest);
@@ -166,17 +168,17 @@ impl Activation {
     }
 }
 
-/// A program that a statement needs before it can go on.
+/// A stored program that must run before a statement can continue.
 #[derive(Debug)]
 pub struct Invocation {
     stored: Rc<StoredProgram>,
     table: Option<Arc<rowlock_sql_mysql_sqlite::catalog::Table>>,
-    /// The arguments, or the old and the new row.
+    /// The function arguments, or the `OLD` and `NEW` rows of a trigger.
     values: Vec<Value>,
 }
 
 impl Invocation {
-    /// A trigger or a function.
+    /// Returns whether the program is a trigger or a function.
     pub fn kind(&self) -> ProgramKind {
         self.stored.program.kind()
     }

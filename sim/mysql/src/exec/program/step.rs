@@ -1,4 +1,4 @@
-//! The instructions of a program, and what becomes of their errors.
+//! The interpreter for the instructions of a stored program, including condition handlers.
 
 use std::cmp::Reverse;
 use std::rc::Rc;
@@ -17,11 +17,12 @@ use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::plan::program::{Instruction, IntoTarget, ProgramKind, TriggerRow};
 use rowlock_sql_mysql_sqlite::value::truth;
 
-/// How many instructions a program may carry out. On a server a loop without an end runs until it is killed.
+/// The maximum number of instructions that a program may execute. On a real server an infinite loop
+/// runs until it is killed.
 const STEPS_MAX: u32 = 1_000_000;
 
 impl MySql {
-    /// Runs a program to its end, or until it waits.
+    /// Runs a program until it completes or waits.
     pub(super) fn run_program(
         &mut self,
         session: SessionId,
@@ -51,7 +52,8 @@ impl MySql {
             program.journal = self.next_journal(&program.journal);
             program.steps += 1;
             if program.steps > STEPS_MAX {
-                let what = format!("a program of more than {STEPS_MAX} steps");
+                let what =
+                    format!("a stored program that executes more than {STEPS_MAX} instructions");
                 return Err(DbError::unsupported(what, None).into());
             }
         }
@@ -62,7 +64,7 @@ impl MySql {
         Ok(())
     }
 
-    /// The journal of the statement after this one.
+    /// Creates the journal for the program's next statement.
     fn next_journal(&self, last: &StatementJournal) -> StatementJournal {
         let mut journal = StatementJournal::new(self.store.now_unrecorded());
         journal.caller_context.clone_from(&last.caller_context);
@@ -71,7 +73,7 @@ impl MySql {
         journal
     }
 
-    /// Carries an instruction out; gives the next one.
+    /// Executes one instruction and returns the index of the next.
     fn execute_instruction(
         &mut self,
         session: SessionId,
@@ -101,7 +103,7 @@ impl MySql {
             Instruction::SetNew(column, _) => {
                 let value = value(program)?;
                 let table = program.locals.table.clone();
-                let table = table.as_ref().expect("only triggers have new rows");
+                let table = table.as_ref().expect("only triggers have a NEW row");
                 let column = table.column(&column.name).ok_or_else(|| {
                     let message = format!("Unknown column '{}' in 'NEW'", column.name);
                     errors::mysql(1054, "42S22", message)
@@ -143,7 +145,7 @@ impl MySql {
             Instruction::Return(_) => {
                 let value = value(program)?;
                 let returns = stored.program.returns.as_ref();
-                let returns = returns.expect("only functions return");
+                let returns = returns.expect("only functions have RETURN");
                 program.returned = Some(self.convert_to_variable(session, returns, value)?);
                 return Ok(stored.program.code.instructions.len());
             }
@@ -156,7 +158,7 @@ impl MySql {
         Ok(next)
     }
 
-    /// Runs a statement of SQL of a program.
+    /// Executes a SQL statement of a program.
     fn execute_program_statement(
         &mut self,
         session: SessionId,
@@ -234,7 +236,7 @@ impl MySql {
         Ok(())
     }
 
-    /// A value as a variable of this type holds it.
+    /// Converts a value to the type of a variable.
     pub(super) fn convert_to_variable(
         &self,
         session: SessionId,
@@ -249,9 +251,9 @@ impl MySql {
 }
 
 impl Activation {
-    /// The handler that gets an error of the present instruction: of the innermost block that has one for
-    /// it the most exact. What took the transaction of the statement around with it, or came from outside,
-    /// no handler gets.
+    /// Returns the most specific handler for an error in the innermost block that has one. Errors
+    /// that come from outside, or that abort the invoking statement's transaction, cannot be
+    /// handled.
     fn find_handler(&self, error: &DbError) -> Option<usize> {
         let from_outside = matches!(
             error.class,
@@ -276,7 +278,7 @@ impl Activation {
         covering.min().map(|(.., at)| at)
     }
 
-    /// The last warning of the present statement, if there is a handler for it.
+    /// Returns the last warning of the current statement and its handler, if there is one.
     fn handled_warning(&self) -> Option<(DbError, usize)> {
         let (code, message) = self.journal.warnings.last()?;
         let warning = errors::mysql(*code, errors::warning_state(*code), message.as_str());
@@ -284,7 +286,7 @@ impl Activation {
         Some((warning, handler))
     }
 
-    /// Goes on in a handler, and afterwards at `back` if it lets the program continue.
+    /// Enters a handler. A `CONTINUE` handler resumes at `resume_at` afterward.
     fn begin_handler(&mut self, handler: usize, error: DbError, resume_at: usize) {
         let handler = &self.stored.program.code.handlers[handler];
         let resume_at = match handler.exits {
@@ -297,7 +299,7 @@ impl Activation {
     }
 }
 
-/// Where a program goes on that survives an error of an instruction.
+/// Returns the instruction at which a program continues after a handled error.
 fn continuation(instruction: &Instruction, at: usize) -> usize {
     match instruction {
         Instruction::JumpUnless { end, .. } => *end,

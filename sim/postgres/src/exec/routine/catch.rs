@@ -1,4 +1,5 @@
-//! Blocks with `EXCEPTION`: a savepoint around their body (manual, "Trapping Errors").
+//! Executes PL/pgSQL blocks with `EXCEPTION`, which run their body inside a savepoint (manual,
+//! "Trapping Errors").
 
 use rowlock_model::{DbError, ErrorClass, Value};
 
@@ -10,7 +11,8 @@ use rowlock_sql_postgres::parse::plpgsql::{Block, Condition, Handler};
 use rowlock_sql_postgres::plan::types::Type;
 
 impl Exec<'_> {
-    /// Runs the body of a block, and its handler if it fails with what one catches.
+    /// Runs the body of a block. If it fails with an error that a handler catches, runs that
+    /// handler.
     pub(super) fn exec_exception_block(
         &mut self,
         frame: &mut Frame<'_>,
@@ -72,7 +74,7 @@ impl Exec<'_> {
         error: DbError,
     ) -> Result<Control, Stop> {
         let handler = block.handlers.iter().find(|h| catches(h, &error));
-        let handler = handler.unwrap_or_else(|| unreachable!("it was caught"));
+        let handler = handler.unwrap_or_else(|| unreachable!("a handler matched this error"));
         let slots = frame.state.slots.len();
         for (name, text) in [("sqlstate", &error.code), ("sqlerrm", &error.message)] {
             let slot = Slot::value(name, Type::Text, Value::Text(text.clone()));
@@ -86,9 +88,9 @@ impl Exec<'_> {
     }
 }
 
-/// Whether a handler catches an error.
+/// Returns whether a handler catches an error.
 fn catches(handler: &Handler, error: &DbError) -> bool {
-    // What is not modelled cannot be survived, and neither can the end of the session.
+    // Neither an unsupported feature nor the end of the session can be caught.
     if matches!(
         error.class,
         ErrorClass::Unsupported | ErrorClass::ConnectionLost

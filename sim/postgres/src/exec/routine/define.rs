@@ -1,4 +1,4 @@
-//! `CREATE FUNCTION` and `DROP FUNCTION`.
+//! Executes `CREATE FUNCTION` and `DROP FUNCTION`.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::storage::catalog::{CatalogRow, Edit, NewName};
 use rowlock_sql_postgres::plan::catalog::Trigger;
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 
-/// The number of a function that another one may replace.
+/// Checks that `new` may replace an existing function, and returns that function's ID.
 fn check_replaceable(known: &Routine, new: &Routine, replace: bool) -> Result<Value, Stop> {
     let error = if !replace {
         let name = &new.name;
@@ -24,13 +24,13 @@ fn check_replaceable(known: &Routine, new: &Routine, replace: bool) -> Result<Va
 }
 
 impl Exec<'_> {
-    /// Makes a function, or replaces it.
+    /// Creates or replaces a function.
     pub(in crate::exec) fn create_routine(
         &mut self,
         new: &Routine,
         replace: bool,
     ) -> Result<(), Stop> {
-        // Whoever waits below does not look again.
+        // The lookup is journaled, so it is not repeated after a wait below.
         let known = self.run.once_value(|| {
             let mut routines = self.schema.routines.values();
             match routines.find(|known| known.has_same_signature(new)) {

@@ -1,4 +1,4 @@
-//! Calls of trigger functions (manual, "Trigger Functions").
+//! Calls trigger functions (manual, "Trigger Functions").
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use rowlock_sql_postgres::plan::catalog::Timing;
 use rowlock_sql_postgres::plan::types::Type;
 
 impl Exec<'_> {
-    /// Calls the function of a trigger: the row that it returns.
+    /// Calls the function of a trigger and returns the row that it returns.
     pub(in crate::exec) fn call_trigger(
         &mut self,
         firing: TriggerContext<'_>,
@@ -46,7 +46,7 @@ impl Exec<'_> {
         Ok(row)
     }
 
-    /// The tables of changed rows that the trigger asks for.
+    /// Returns the transition tables that the trigger declares.
     fn transition_table_slots(&self, firing: TriggerContext<'_>) -> Vec<Slot> {
         let trigger = firing.trigger;
         let of = (firing.table.id, firing.action);
@@ -113,7 +113,7 @@ impl Exec<'_> {
     }
 }
 
-/// `NEW`, `OLD` and `TG_*`.
+/// Builds the trigger variables `NEW`, `OLD` and `TG_*`.
 fn trigger_variables(firing: TriggerContext<'_>) -> Vec<Slot> {
     let trigger = firing.trigger;
     let columns = row_type_columns(firing.table);
@@ -125,7 +125,7 @@ fn trigger_variables(firing: TriggerContext<'_>) -> Vec<Slot> {
         })),
         ..Slot::value(name, Type::Record, Value::Null)
     };
-    // Generated columns are computed after these triggers.
+    // Generated columns are computed after BEFORE triggers.
     let new = firing.new.map(|new| {
         let mut new = new.to_vec();
         for (value, column) in new.iter_mut().zip(&firing.table.columns) {

@@ -1,4 +1,4 @@
-//! The variables of a function in PL/pgSQL.
+//! The call frame of a PL/pgSQL function: variable storage, name lookup and assignment.
 
 use std::sync::Arc;
 
@@ -14,17 +14,17 @@ use rowlock_sql_postgres::plan::types::convert::{Conversion, convert};
 use rowlock_sql_postgres::plan::types::{DeclaredType, Type, output};
 use rowlock_sql_postgres::plan::variables::{Variable, VariableKind, Variables};
 
-/// A row with its columns.
+/// A composite value together with its column descriptions.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Record {
     /// Names and types of the fields.
     pub(super) columns: Arc<[OutputColumn]>,
-    /// The values; `None` is a row that is NULL.
+    /// The field values, or `None` if the row itself is NULL.
     pub(super) row: Option<Row>,
 }
 
 impl Record {
-    /// The output text of the whole row, or NULL.
+    /// Returns the text output of the whole row, or `None` if the row is NULL.
     pub(super) fn text(&self) -> Option<Value> {
         let row = self.row.as_ref()?;
         let fields: Vec<(Value, Type)> = row
@@ -36,40 +36,40 @@ impl Record {
     }
 }
 
-/// What a variable holds.
+/// The value of a variable.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Datum {
-    /// One value.
+    /// A scalar value.
     Value(Value),
-    /// A row; `None` was never assigned to.
+    /// A row, or `None` if the variable has not been assigned.
     Record(Option<Record>),
 }
 
-/// What a variable can hold.
+/// The declared type of a variable.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum SlotType {
-    /// A value of a type.
+    /// A scalar of the given type.
     Value(DeclaredType),
-    /// Any row.
+    /// A `record`, which accepts any row.
     Record,
-    /// A row of these columns.
+    /// A row type with the given columns.
     Row(Arc<[OutputColumn]>),
-    /// Another name for the variable at this place.
+    /// An alias for the variable at this slot index.
     Alias(usize),
-    /// A table of changed rows, with these columns.
+    /// A transition table with the given columns.
     TransitionTable(Arc<[OutputColumn]>),
 }
 
-/// A variable.
+/// A PL/pgSQL variable.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Slot {
-    /// The label of its block, or the function's name.
+    /// The label of the declaring block, or the function name.
     pub(super) qualifier: Option<Arc<str>>,
-    /// Its name; empty for an argument without one.
+    /// The variable name. Empty for an unnamed argument.
     pub(super) name: Arc<str>,
-    /// What it can hold.
+    /// The declared type.
     pub(super) shape: SlotType,
-    /// What it holds.
+    /// The current value.
     pub(super) value: Datum,
     /// `CONSTANT`.
     pub(super) constant: bool,
@@ -78,7 +78,7 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// A variable with a value.
+    /// Creates a scalar variable with an initial value.
     pub(super) fn value(name: &str, ty: Type, value: Value) -> Slot {
         Slot {
             qualifier: None,
@@ -91,33 +91,34 @@ impl Slot {
     }
 }
 
-/// What changes while a function runs.
+/// The mutable state of a running function.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct State {
-    /// The variables in sight, outer ones first.
+    /// The variables in scope, outermost first.
     pub(super) slots: Vec<Slot>,
     /// `ROW_COUNT`.
     pub(super) row_count: u64,
-    /// What `RETURN NEXT` and `RETURN QUERY` have collected.
+    /// The rows accumulated by `RETURN NEXT` and `RETURN QUERY`.
     pub(super) rows: Vec<Row>,
-    /// What `RETURN` was given, with its type.
+    /// The value passed to `RETURN`, with its type.
     pub(super) returned: Option<(Datum, Type)>,
 }
 
-/// A function that runs.
+/// The call frame of a running function.
 pub(super) struct Frame<'r> {
-    /// Which.
+    /// The function being executed.
     pub(super) routine: &'r Routine,
-    /// Its variables.
+    /// The variables and accumulated results.
     pub(super) state: State,
-    /// Errors that handlers around have caught, innermost last.
+    /// The errors caught by enclosing exception handlers, innermost last.
     pub(super) caught: Vec<DbError>,
-    /// How many arguments it has.
+    /// The number of arguments.
     arg_count: usize,
 }
 
 impl<'r> Frame<'r> {
-    /// A function called with these arguments.
+    /// Creates the frame for a call with the given argument values. Output parameters start as
+    /// NULL.
     pub(super) fn for_call(routine: &'r Routine, types: &[Type], args: &[Value]) -> Frame<'r> {
         let mut slots = Vec::new();
         for ((arg, ty), value) in routine.args.iter().zip(types).zip(args) {
@@ -136,7 +137,7 @@ impl<'r> Frame<'r> {
         frame
     }
 
-    /// A function with these arguments.
+    /// Creates a frame from argument slots and adds the `FOUND` variable.
     pub(super) fn new(routine: &'r Routine, args: Vec<Slot>) -> Frame<'r> {
         let count = args.len();
         let mut state = State {
@@ -183,18 +184,18 @@ impl<'r> Frame<'r> {
         Some(self.resolve(at))
     }
 
-    /// The place of a variable.
+    /// Returns the slot index of the named variable.
     pub(super) fn slot_index(&self, name: &str) -> Option<usize> {
         self.find(None, name)
     }
 
-    /// What a variable holds.
+    /// Returns the value of the named variable.
     pub(super) fn value_of(&self, name: &str) -> Option<Datum> {
         let at = self.find(None, name)?;
         Some(self.state.slots[at].value.clone())
     }
 
-    /// The row variable that an expression is nothing but the name of.
+    /// Returns the value of a row variable if `fragment` consists only of its name.
     pub(super) fn row_variable(&self, fragment: &str) -> Option<Datum> {
         let name = fragment.strip_prefix("SELECT")?.trim();
         let plain = name
@@ -210,7 +211,7 @@ impl<'r> Frame<'r> {
         }
     }
 
-    /// The variables as parameters of a statement: their names, types and values.
+    /// Returns the names, types and values of the variables, for use as statement parameters.
     pub(super) fn parameters(&self) -> (Variables, Vec<Type>, Vec<Value>) {
         let mut variables = Variables {
             list: Vec::new(),
@@ -284,7 +285,7 @@ fn row_kind(
     }
 }
 
-/// The columns of a table's rows.
+/// Returns the columns of a table's row type.
 pub(super) fn row_type_columns(table: &Table) -> Arc<[OutputColumn]> {
     table
         .columns
@@ -298,8 +299,8 @@ pub(super) fn row_type_columns(table: &Table) -> Arc<[OutputColumn]> {
 }
 
 impl Exec<'_> {
-    /// A value as one of another type, as an assignment converts it: by a cast, or else by the text of
-    /// the value.
+    /// Converts a value as a PL/pgSQL assignment does: with an assignment cast if one exists,
+    /// otherwise through its text representation.
     pub(super) fn coerce_for_assignment(
         &mut self,
         value: &Value,
@@ -330,7 +331,7 @@ impl Exec<'_> {
         Ok(convert(&text, how(Type::Unknown))?)
     }
 
-    /// Assigns one value to a variable or a field.
+    /// Assigns a scalar to a variable or a record field.
     pub(super) fn assign(
         &mut self,
         frame: &mut Frame<'_>,
@@ -382,7 +383,7 @@ impl Exec<'_> {
                 .into());
             }
             SlotType::Alias(_) | SlotType::TransitionTable(_) => {
-                unreachable!("names mean variables only")
+                unreachable!("assignment targets never resolve to aliases or transition tables")
             }
         };
         let slot = &mut frame.state.slots[at];
@@ -487,7 +488,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Gives a row of a query to the targets of `INTO` or of a loop; `None`: there is no row.
+    /// Assigns a query row to the targets of `INTO` or of a `FOR` loop. `row` is `None` if the
+    /// query returned no row.
     pub(super) fn assign_targets(
         &mut self,
         frame: &mut Frame<'_>,
@@ -528,14 +530,14 @@ fn check_not_constant(slot: &Slot) -> Result<(), Stop> {
     Ok(())
 }
 
-/// The digest of states is that of their text.
+/// Hashes the `Debug` representation of the state.
 impl std::hash::Hash for State {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         format!("{self:?}").hash(state);
     }
 }
 
-/// Shares what never changes.
+/// Copies the column descriptions into a shared, immutable slice.
 pub(super) fn shared_columns(columns: &[OutputColumn]) -> Arc<[OutputColumn]> {
     columns.to_vec().into()
 }

@@ -1,23 +1,24 @@
-//! Functions that users define: calls, and the statements inside.
+//! Executes user-defined functions and the statements inside them.
 //!
-//! A call is a frame of the journal. While it runs, its statements record their effects as any others;
-//! when it has ended, all of that is folded into one entry with its result, so that running the outer
-//! statement again does not run the function again ([`Run::fold`]). A block with `EXCEPTION` is a
-//! frame too: what it did may have been rolled back, and cannot be repeated from the rows that are there.
+//! A call is a frame in the statement journal. While it runs, its statements record their effects
+//! as usual. When it ends, those entries are folded into one that holds its result, so re-executing
+//! the outer statement does not run the function again ([`StatementJournal::fold`]). A block with
+//! `EXCEPTION` is also a frame, because its work may have been rolled back and cannot be replayed
+//! from the current rows.
 //!
-//! Each statement of a volatile function is a command of its own, under a new snapshot in READ
-//! COMMITTED; those of stable and immutable ones see what the calling query sees (manual, "Function
-//! Volatility Categories").
+//! Each statement of a volatile function is a separate command, with a new snapshot in READ
+//! COMMITTED. The statements of stable and immutable functions use the calling query's snapshot
+//! (manual, "Function Volatility Categories").
 //!
-//! | file | question |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `mod.rs` | how is a function called, and a statement of it run |
-//! | `frame.rs` | what are its variables, and how are they assigned to |
-//! | `step.rs` | what do the statements of PL/pgSQL do |
-//! | `catch.rs` | what does a block with `EXCEPTION` do |
-//! | `fire.rs` | how is the function of a trigger called |
-//! | `raise.rs` | what do `RAISE` and `ASSERT` send |
-//! | `define.rs` | how are functions made and dropped |
+//! | this module | calling a function and running its SQL statements |
+//! | `frame` | variables and assignment |
+//! | `step` | PL/pgSQL statements |
+//! | `catch` | blocks with `EXCEPTION` |
+//! | `fire` | calling trigger functions |
+//! | `raise` | `RAISE` and `ASSERT` |
+//! | `define` | creating and dropping functions |
 
 mod catch;
 mod define;
@@ -49,60 +50,60 @@ use rowlock_sql_postgres::plan::variables::Variables;
 use rowlock_sql_postgres::plan::{PlanError, TableLock};
 use rowlock_sql_postgres::plan::{PlanKind, argument_variables};
 
-/// Deeper calls than this are refused: the server's limit is the size of its stack.
+/// The maximum call depth. Deeper calls are unsupported; the server's limit is its stack size.
 const MAX_CALL_DEPTH: usize = 24;
 
-/// How a frame of the journal has ended.
+/// The journal record of a completed frame.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FrameEnd {
     outcome: FrameResult,
-    /// What it has said.
+    /// The notices that the frame raised.
     notices: Vec<Notice>,
-    /// How many scans it noted for SERIALIZABLE.
+    /// The number of scans that the frame recorded for SERIALIZABLE.
     scans: usize,
 }
 
 /// The result of a frame.
 #[derive(Clone, Debug, PartialEq)]
 enum FrameResult {
-    /// Of a function that returns one value.
+    /// The result of a scalar function.
     Value(Value),
-    /// Of a set-returning function.
+    /// The result of a set-returning function.
     Rows(Vec<Row>),
-    /// Of a trigger function.
+    /// The result of a trigger function.
     Row(Option<Row>),
-    /// Of a block with `EXCEPTION` that went well: its variables, and where it goes on.
+    /// A block with `EXCEPTION` that succeeded: its variables, and where control continues.
     Block(State, step::Control),
-    /// Of one that failed: its variables, and the error that is to be handled.
+    /// A block with `EXCEPTION` that failed: its variables, and the error to handle.
     Caught(State, Box<DbError>),
 }
 
-/// A frame that is called.
+/// The result of entering a frame.
 enum FrameEntry {
-    /// It runs now.
+    /// The frame must be executed now.
     Execute(FrameStart),
-    /// It has run before, with this result.
+    /// The frame has already completed with this result.
     Replayed(FrameResult),
 }
 
-/// The begin of a frame.
+/// The state at the start of a frame.
 struct FrameStart {
     entry: usize,
     notices: usize,
     scans: usize,
 }
 
-/// How a statement inside a function is run.
+/// The snapshot under which a statement inside a function runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SnapshotMode {
-    /// As a command of its own.
+    /// Its own, as a separate command.
     Own,
-    /// Under the snapshot of the calling query (stable and immutable functions).
+    /// The calling query's (stable and immutable functions).
     Caller,
 }
 
 impl Exec<'_> {
-    /// Begins a frame, or gives its end if it has run before.
+    /// Begins a frame, or returns its result if it has already completed.
     fn open_frame(&mut self) -> FrameEntry {
         let start = FrameStart {
             entry: self.run.frame_position(),
@@ -122,7 +123,7 @@ impl Exec<'_> {
         FrameEntry::Execute(start)
     }
 
-    /// A frame has ended: nothing of it will be run again.
+    /// Ends a frame, folding its journal entries so that it is never re-executed.
     fn close_frame(&mut self, start: &FrameStart, outcome: FrameResult) {
         let end = FrameEnd {
             outcome,
@@ -132,7 +133,7 @@ impl Exec<'_> {
         self.run.fold(start.entry, Entry::Frame(Rc::new(end)));
     }
 
-    /// Calls a function for one value.
+    /// Calls a function that returns a single value.
     pub(super) fn call_routine(
         &mut self,
         routine: &Arc<Routine>,
@@ -198,7 +199,7 @@ impl Exec<'_> {
         Ok(rows)
     }
 
-    /// Runs a function for one row; `None`: it gives NULL.
+    /// Runs a function that returns one row. `None` means NULL.
     fn call_for_row(
         &mut self,
         routine: &Arc<Routine>,
@@ -218,7 +219,7 @@ impl Exec<'_> {
         }
     }
 
-    /// The rows of a call in `FROM`.
+    /// Returns the rows of a call in `FROM`.
     pub(super) fn routine_rows(
         &mut self,
         routine: &Arc<Routine>,
@@ -255,7 +256,7 @@ impl Exec<'_> {
         self.call_routine(routine, &[], &[]).map(|_| ())
     }
 
-    /// Runs a function, along the search path that it sets.
+    /// Runs a function body under the search path that the function sets.
     fn with_search_path<T>(
         &mut self,
         routine: &Routine,
@@ -289,7 +290,7 @@ impl Exec<'_> {
         self.depth += 1;
         let was_order_independent = self.store.begin_order_sensitive();
         let result = body(self).map_err(|stop| match stop {
-            // A place in the function's text means nothing to the client.
+            // A position in the function's text is meaningless to the client.
             Stop::Error(mut error) => {
                 error.position = None;
                 Stop::Error(error)
@@ -327,7 +328,7 @@ impl Exec<'_> {
         }
     }
 
-    /// The statements of an SQL function, planned, their tables locked.
+    /// Plans the statements of an SQL function and locks their tables.
     fn sql_plans(
         &mut self,
         routine: &Routine,
@@ -412,7 +413,7 @@ impl Exec<'_> {
         Ok(converted)
     }
 
-    /// Plans a statement of a function, with the variables in sight of it.
+    /// Plans a statement of a function, with the given variables in scope.
     fn plan_body_statement(
         &mut self,
         text: &Arc<str>,
@@ -437,19 +438,20 @@ impl Exec<'_> {
         Ok(planned)
     }
 
-    /// A statement has no plan in the present schema: it fails once it has its tables, unless it has run already.
+    /// Handles a statement that cannot be planned in the current schema. It fails after acquiring
+    /// its table locks, unless it has already run.
     fn handle_rejected(&mut self, rejected: PlanError) -> Result<Rc<Planned>, Stop> {
         let at = self.run.frame_position();
         match &self.run.entries()[at..] {
-            // A change of the schema that was made before a wait cannot be planned again, and need not be.
+            // DDL that completed before a wait cannot be planned again, and does not need to be.
             [Entry::Frame(_), ..] => return Ok(Rc::new(Planned::no_change(&self.schema))),
-            // One that had a plan when it began to wait.
+            // The statement had a plan when it started waiting.
             [Entry::Call, ..] if self.run.waits_for_table_since(at + 1) => {
                 self.retry_table_locks(at + 1)
             }
             rest if rest.iter().all(|entry| matches!(entry, Entry::Granted(_))) => {}
             _ => {
-                let feature = "a function that waits after a change of the schema has taken away what it has used";
+                let feature = "a function that waits after DDL has removed an object that it used";
                 return Err(DbError::unsupported(feature, None).into());
             }
         }
@@ -457,8 +459,9 @@ impl Exec<'_> {
         Err(Stop::Error(rejected.error))
     }
 
-    /// If only tables were asked for from this entry of the journal on, that is forgotten: the schema may have
-    /// changed during the wait, and the statement asks again for what it now needs.
+    /// If the journal has only table lock requests from entry `from` on, discards the pending
+    /// request. The schema may have changed during the wait, so the statement requests the locks
+    /// that it needs now.
     fn retry_table_locks(&mut self, from: usize) {
         if self.run.waits_for_table_since(from) {
             self.run.discard_unreplayed();
@@ -477,7 +480,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Runs a statement of a function. Returns how many rows it affected, or found.
+    /// Runs a statement of a function. Returns the number of rows affected or returned.
     fn run_nested_plan(
         &mut self,
         planned: &Planned,
@@ -523,7 +526,9 @@ impl Exec<'_> {
                         exec.finish_ctes(Exec::write_ctes(write), outer)?;
                         count
                     }
-                    PlanKind::Ddl(_) | PlanKind::Do(_) => unreachable!("run or refused above"),
+                    PlanKind::Ddl(_) | PlanKind::Do(_) => {
+                        unreachable!("executed or rejected above")
+                    }
                 };
                 exec.fire_events()?;
                 Ok(count)
@@ -535,9 +540,9 @@ impl Exec<'_> {
         })
     }
 
-    /// Changes the schema from inside a function: a frame, so that it is done once.
+    /// Executes DDL inside a function. It is a frame, so that it runs only once.
     fn nested_ddl(&mut self, planned: &Planned, ddl: &Ddl) -> Result<u64, Stop> {
-        // It may have had no plan, and so no frame, when it began to wait.
+        // The statement may have had no plan, and so no frame, when it started waiting.
         self.retry_table_locks(self.run.frame_position());
         let start = match self.open_frame() {
             FrameEntry::Execute(start) => start,
@@ -555,8 +560,8 @@ impl Exec<'_> {
         Ok(0)
     }
 
-    /// Runs `body` as a statement with facts of its own; those of the outer one come back, whatever
-    /// happens.
+    /// Runs `body` as a statement with its own per-statement state. The outer statement's state is
+    /// restored afterward, even on error.
     pub(super) fn in_statement<T>(
         &mut self,
         info: Rc<super::PlanInfo>,
@@ -588,7 +593,7 @@ impl Exec<'_> {
     }
 }
 
-/// What the statements of a function see.
+/// Returns the snapshot mode for the statements of a function.
 fn snapshot_mode(routine: &Routine) -> SnapshotMode {
     if routine.volatility == Volatility::Volatile {
         SnapshotMode::Own
@@ -597,7 +602,7 @@ fn snapshot_mode(routine: &Routine) -> SnapshotMode {
     }
 }
 
-/// The text of one statement of several.
+/// Returns the text of one statement of a multi-statement body.
 fn statement_text(statement: &Statement) -> Arc<str> {
     statement
         .text
@@ -607,20 +612,20 @@ fn statement_text(statement: &Statement) -> Arc<str> {
 }
 
 impl StatementJournal {
-    /// How many entries were passed in this run.
+    /// Returns the number of journal entries that this execution has passed.
     fn frame_position(&self) -> usize {
         self.entries_consumed()
     }
 }
 
 impl Store {
-    /// Opens a nesting level for a block with `EXCEPTION`.
+    /// Starts the subtransaction of a block with `EXCEPTION`.
     fn open_block(&mut self, session: rowlock_model::schedule::SessionId) {
         self.push_level(session);
         self.session_mut(session).settings.push();
     }
 
-    /// Gives what the block did to the level around it.
+    /// Releases the block's subtransaction into its parent.
     fn close_block(&mut self, session: rowlock_model::schedule::SessionId) {
         let level = (self.xact(session).levels.len() - 1) as u8;
         self.release_level(session);
@@ -635,7 +640,7 @@ impl Store {
     }
 }
 
-/// A row of NULLs.
+/// Returns a row of NULLs.
 fn null_row(columns: &[OutputColumn]) -> Row {
     vec![Value::Null; columns.len()].into()
 }

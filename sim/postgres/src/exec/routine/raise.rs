@@ -1,4 +1,4 @@
-//! `RAISE` (manual, "Errors and Messages").
+//! Executes `RAISE` (PostgreSQL manual, "Errors and Messages").
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ impl Exec<'_> {
     }
 }
 
-/// The format with its `%` replaced.
+/// Replaces each `%` in `format` with the next value.
 fn format_message(format: &str, values: &[String]) -> String {
     let mut out = String::with_capacity(format.len());
     let mut values = values.iter();
@@ -96,7 +96,7 @@ fn format_message(format: &str, values: &[String]) -> String {
     out
 }
 
-/// An SQLSTATE from its text or from the name of a condition.
+/// Parses a SQLSTATE code or a condition name.
 fn parse_sqlstate(text: &str) -> Result<Arc<str>, DbError> {
     let is_state = text.len() == 5
         && text

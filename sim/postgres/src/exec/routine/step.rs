@@ -1,4 +1,5 @@
-//! What the statements of PL/pgSQL do (manual, "PL/pgSQL", "Basic Statements", "Control Structures").
+//! Executes PL/pgSQL statements (PostgreSQL manual, "PL/pgSQL", sections "Basic Statements" and
+//! "Control Structures").
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,19 +20,19 @@ use rowlock_sql_postgres::plan::types::{Type, output};
 use rowlock_sql_postgres::plan::variables::Variables;
 use rowlock_sql_postgres::plan::{PlanKind, variable_type, walk};
 
-/// How many rows of a loop's query are fetched at once: first, and later.
+/// The number of rows that a query loop fetches in its first batch and in later batches.
 const FETCH_BATCH_SIZES: (usize, usize) = (10, 50);
 
-/// Where a function goes on after a statement.
+/// The control flow outcome of a statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Control {
-    /// With the next one.
+    /// Continue with the next statement.
     Next,
-    /// After the loop or block of this label, or after the innermost loop.
+    /// Exit the loop or block with this label, or the innermost loop.
     Exit(Option<Arc<str>>),
-    /// With the next round of the loop.
+    /// Start the next iteration of the loop.
     Continue(Option<Arc<str>>),
-    /// It returns.
+    /// Return from the function.
     Return,
 }
 
@@ -355,7 +356,8 @@ impl Exec<'_> {
         self.assign(frame, target, value, ty)
     }
 
-    /// Assigns what is not simply another row variable to a row variable: NULL, or `ROW(..)`.
+    /// Assigns an expression other than a plain row variable, such as NULL or `ROW(..)`, to a row
+    /// variable.
     fn exec_row_assign(
         &mut self,
         frame: &mut Frame<'_>,
@@ -404,7 +406,7 @@ impl Exec<'_> {
             body,
         } = step
         else {
-            unreachable!("called for this statement only")
+            unreachable!("only called for integer FOR loops")
         };
         let from = self.eval_loop_bound(frame, from, "lower bound")?;
         let to = self.eval_loop_bound(frame, to, "upper bound")?;
@@ -471,7 +473,7 @@ impl Exec<'_> {
         let mut any = false;
         let mut fetched: Vec<Row> = Vec::new();
         let mut batch_size = FETCH_BATCH_SIZES.0;
-        // The body runs between two fetches, while the query is half done.
+        // The loop body runs between fetches, while the query is still in progress.
         let mut run_iterations =
             |exec: &mut Exec<'_>, fetched: &mut Vec<Row>| -> Result<Flow, Stop> {
                 for row in fetched.drain(..) {
@@ -498,7 +500,7 @@ impl Exec<'_> {
         Ok(left)
     }
 
-    /// The plan of a query that yields rows, and its parameters.
+    /// Returns the plan and parameter values of a static or dynamic query.
     fn rows_plan(
         &mut self,
         frame: &mut Frame<'_>,
@@ -569,10 +571,10 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// The row that a function for one row has returned; `None`: it returned NULL.
+    /// Returns the result of a function that returns a single row, or `None` if it returned NULL.
     pub(super) fn returned_row(&mut self, frame: &Frame<'_>) -> Result<Option<Row>, Stop> {
         let Returns::Row(columns) = &frame.routine.returns else {
-            unreachable!("called for functions that return a row")
+            unreachable!("only called for functions that return a row")
         };
         if !frame.routine.outputs.is_empty() {
             let outputs = frame.routine.outputs.iter();
@@ -689,7 +691,7 @@ impl Exec<'_> {
         self.assign_targets(frame, &into.targets, &columns, rows.first())
     }
 
-    /// The first rows of a statement; it goes no further.
+    /// Executes a statement and stops it once it has returned `most` rows.
     fn fetch(
         &mut self,
         frame: &Frame<'_>,
@@ -741,7 +743,8 @@ impl Exec<'_> {
         self.assign_targets(frame, &into.targets, &columns, rows.first())
     }
 
-    /// The plan of a command that is computed, and its parameters.
+    /// Evaluates and plans the command string of `EXECUTE`. Returns the plan and the `USING`
+    /// values.
     fn plan_dynamic(
         &mut self,
         frame: &mut Frame<'_>,
@@ -769,7 +772,8 @@ impl Exec<'_> {
         Ok((self.plan_body_statement(&text, &types, &variables)?, values))
     }
 
-    /// The plan of a piece of SQL with the variables in sight, and their values.
+    /// Plans an SQL fragment with the variables in scope. Returns the plan and the variables'
+    /// values.
     fn plan_fragment(
         &mut self,
         frame: &Frame<'_>,
@@ -800,7 +804,8 @@ impl Exec<'_> {
         Ok(value == Value::Bool(true))
     }
 
-    /// The output text of an expression; `<NULL>` is written by the caller.
+    /// Returns the text output of an expression, or `None` for NULL. The caller substitutes
+    /// `<NULL>`.
     pub(super) fn text_or_null(
         &mut self,
         frame: &mut Frame<'_>,
@@ -818,7 +823,7 @@ impl Exec<'_> {
         Ok(self.text_or_null(frame, text)?.unwrap_or_default())
     }
 
-    /// The value of an expression.
+    /// Evaluates an expression.
     fn eval_fragment(
         &mut self,
         frame: &mut Frame<'_>,
@@ -862,7 +867,8 @@ impl Exec<'_> {
     }
 }
 
-/// What a round of a loop leads to: `None` is the next round.
+/// Maps the outcome of one iteration to the outcome of the loop. `None` means that the loop
+/// continues.
 fn loop_outcome(control: Control, label: Option<&Arc<str>>) -> Option<Control> {
     match control {
         Control::Next | Control::Continue(None) => None,
@@ -873,7 +879,7 @@ fn loop_outcome(control: Control, label: Option<&Arc<str>>) -> Option<Control> {
     }
 }
 
-/// The expression of a `SELECT` that is nothing but one.
+/// Returns the expression of a `SELECT` that has a single target and no other clauses.
 fn as_simple_expr(query: &Query) -> Option<&Expr> {
     let plain = query.with.is_empty()
         && query.sort.is_empty()

@@ -1,4 +1,4 @@
-//! `pg_stat_activity`: the client sessions. Processes of the server itself are left out.
+//! The `pg_stat_activity` view. It lists client sessions only, not background processes.
 
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
@@ -8,10 +8,10 @@ use crate::session::state::{BlockState, SessionState, WaitReason};
 use crate::txn::two_phase::is_dummy_session;
 use crate::{Store, Tag, pid};
 
-/// How much of a text is shown, in bytes (`track_activity_query_size`, less the end of the text).
+/// The maximum displayed query length in bytes: `track_activity_query_size` minus the terminator.
 const MAX_QUERY_LEN: usize = 1_023;
 
-/// The rows, by session; `reader` is the one that looks.
+/// Returns one row per session. `reader` is the session that queries the view.
 pub(super) fn rows(store: &Store, reader: SessionId) -> Vec<Value> {
     store
         .sessions()
@@ -39,7 +39,7 @@ fn row(store: &Store, session: SessionId, is_reader: bool) -> Value {
     row[9] = Value::Int(-1);
     let activity = &state.activity;
     row[10] = Value::TimestampTz(activity.opened_micros);
-    // An error ends the transaction at once, unless a savepoint keeps it.
+    // An error ends the transaction immediately unless a savepoint keeps it open.
     if let Some(transaction) = &state.transaction
         && store.xact(session).is_open()
     {
@@ -72,7 +72,7 @@ fn row(store: &Store, session: SessionId, is_reader: bool) -> Value {
     Value::Array(row.into())
 }
 
-/// `wait_event_type` and `wait_event` (manual, tables 28.4 to 28.13).
+/// Returns `wait_event_type` and `wait_event` (PostgreSQL manual, tables 28.4 to 28.13).
 fn wait_event(
     store: &Store,
     session: SessionId,
@@ -86,7 +86,7 @@ fn wait_event(
         Some(WaitReason::SafeSnapshot) => ("IPC", "SafeSnapshot"),
         Some(WaitReason::Sleep(_)) => ("Timeout", "PgSleep"),
         Some(WaitReason::Lock) => match store.awaited_lock(session) {
-            // Granted already: it runs.
+            // The lock has been granted, so the session counts as running.
             None => return (None, None),
             Some(lock) => {
                 let event = match lock.tag {
@@ -103,7 +103,7 @@ fn wait_event(
     (Some(event.0), Some(event.1))
 }
 
-/// The beginning of a text, as far as it is shown.
+/// Truncates a query to the displayed length.
 fn truncate_query(query: &str) -> &str {
     let mut end = query.len().min(MAX_QUERY_LEN);
     while !query.is_char_boundary(end) {

@@ -1,4 +1,4 @@
-//! `pg_locks`.
+//! The `pg_locks` view, which lists heavyweight locks and SSI predicate locks.
 
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
@@ -8,7 +8,7 @@ use crate::lock::{is_shared, mode_name};
 use crate::txn::two_phase::is_dummy_session;
 use crate::{AdvisoryKey, HeldLock, ReadLock, Store, Tag, pid};
 
-/// The rows, in the server's order as far as it has one.
+/// Returns the rows of the view, in the server's order where that is defined.
 pub(super) fn rows(store: &Store) -> Vec<Value> {
     let locks = store.locks();
     let reads = store.read_locks();
@@ -89,7 +89,7 @@ fn predicate_lock_row(lock: &ReadLock) -> Value {
     Value::Array(row.into())
 }
 
-/// The process that has a lock; a prepared transaction has none.
+/// Returns the `pid` column of a lock, which is NULL for a prepared transaction.
 fn pid_value(session: SessionId, is_prepared: bool) -> Value {
     match is_prepared {
         true => Value::Null,
@@ -97,8 +97,8 @@ fn pid_value(session: SessionId, is_prepared: bool) -> Value {
     }
 }
 
-/// The virtual transaction id. Its second half counts a session's transactions on a server; here it
-/// always is the first, so that states can repeat.
+/// Returns the virtual transaction ID. On a real server its second part counts the session's
+/// transactions. Here it is always 1, so that states can repeat.
 fn virtual_xid(session: SessionId) -> Value {
     Value::text(format!("{}/1", u32::from(session.0) + 3))
 }

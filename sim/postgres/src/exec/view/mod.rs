@@ -1,7 +1,8 @@
-//! The system views that are modelled: `pg_locks`, `pg_prepared_xacts`, `pg_stat_activity`; the catalogs that
-//! list objects (`objects.rs`); and `pgrowlocks`.
+//! The simulated system views: `pg_locks`, `pg_prepared_xacts`, `pg_stat_activity`, the catalogs
+//! that list objects, and `pgrowlocks`.
 //!
-//! Reading one is a volatile read: a statement that waits and goes on sees what it saw.
+//! Reads of these views are volatile and therefore journaled: a statement that blocks and resumes
+//! sees the same rows again.
 
 mod activity;
 mod locks;
@@ -20,7 +21,7 @@ use crate::{LockMode, Prepared, RelId, Tag};
 use rowlock_sql_postgres::plan::catalog::{RelationId, VirtualTable};
 use rowlock_sql_postgres::plan::types::Type;
 
-/// Name, number and columns of each view.
+/// The name, OID and columns of a view.
 type Definition = (&'static str, u32, &'static [(&'static str, Type)]);
 
 const VIEWS: [Definition; 3] = [
@@ -87,10 +88,10 @@ const VIEWS: [Definition; 3] = [
     ),
 ];
 
-/// The number of the only database, as `pg_locks.database` shows it.
+/// The OID of the only database, as shown in `pg_locks.database`.
 const DATABASE_OID: i64 = 5;
 
-/// The view with a name.
+/// Looks up a system view or catalog by name.
 pub(crate) fn view(name: &str) -> Option<Arc<VirtualTable>> {
     let Some((name, _, columns)) = VIEWS.iter().find(|(n, ..)| *n == name) else {
         return objects::catalog(name).map(Arc::new);
@@ -102,14 +103,14 @@ pub(crate) fn view(name: &str) -> Option<Arc<VirtualTable>> {
     }))
 }
 
-/// The number of a view.
+/// Returns the OID of the named view.
 pub(crate) fn view_id(name: &str) -> Option<RelId> {
     let views = VIEWS.iter().map(|(name, id, _)| (*name, *id));
     let (_, id) = views.chain(SHARED_RELATIONS).find(|(n, _)| *n == name)?;
     Some(RelationId(id))
 }
 
-/// The name of a view by its number.
+/// Returns the name of the view with the given OID.
 pub(crate) fn view_name(id: RelId) -> Option<Arc<str>> {
     let views = VIEWS.iter().map(|(name, id, _)| (*name, *id));
     let (name, _) = views.chain(SHARED_RELATIONS).find(|(_, n)| *n == id.0)?;
@@ -117,7 +118,7 @@ pub(crate) fn view_name(id: RelId) -> Option<Arc<str>> {
 }
 
 impl Exec<'_> {
-    /// The rows of a view now.
+    /// Returns the current rows of a view.
     pub(super) fn view_rows(&mut self, view: &VirtualTable) -> Result<Vec<Row>, Stop> {
         uncommitted::mark_observed();
         if view.is_partial {
@@ -141,7 +142,8 @@ impl Exec<'_> {
         Ok(decode_rows(recorded))
     }
 
-    /// Whoever looks at views has them locked, and sees that.
+    /// Registers the locks on the views that the statement reads, so that it sees them in
+    /// `pg_locks`.
     pub(super) fn lock_views(&mut self) {
         let info = Rc::clone(&self.info);
         for view in &info.views {
@@ -171,7 +173,7 @@ fn prepared_row(prepared: &Prepared) -> Value {
     Value::Array(row.into())
 }
 
-/// The rows of a view, as the journal has them.
+/// Decodes the rows of a view from their journaled form.
 fn decode_rows(recorded: Value) -> Vec<Row> {
     let Value::Array(rows) = recorded else {
         unreachable!("a view was recorded as {recorded:?}")

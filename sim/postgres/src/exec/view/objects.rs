@@ -1,5 +1,5 @@
-//! What the system catalogs say of the objects that users have made: enough to ask whether there is one.
-//! The objects of the server itself are left out, and so are the columns that nothing here has.
+//! A subset of the system catalogs, sufficient to test whether a user-defined object exists.
+//! Built-in objects and columns that the simulator has no data for are omitted.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use rowlock_sql_postgres::plan::catalog::{Table, VirtualTable};
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
 use rowlock_sql_postgres::plan::types::Type;
 
-/// Name and columns of a catalog; those of the information schema with it.
+/// The name and columns of a catalog. Names in the information schema are schema-qualified.
 type Definition = (&'static str, &'static [(&'static str, Type)]);
 
 const CATALOGS: [Definition; 17] = [
@@ -118,7 +118,7 @@ const CATALOGS: [Definition; 17] = [
     ),
 ];
 
-/// The catalog of a name.
+/// Looks up a catalog by name.
 pub(super) fn catalog(name: &str) -> Option<VirtualTable> {
     let (name, columns) = CATALOGS.iter().find(|(n, _)| *n == name)?;
     Some(VirtualTable {
@@ -128,7 +128,8 @@ pub(super) fn catalog(name: &str) -> Option<VirtualTable> {
     })
 }
 
-/// The constraints of a table: name, and kind in one letter and in words.
+/// Returns the constraints of a table as tuples of name, `contype` letter and `constraint_type`
+/// text.
 fn constraints(table: &Table) -> Vec<(&Arc<str>, &'static str, &'static str)> {
     let keys = table.indexes.iter().filter(|index| index.constraint);
     let keys = keys.map(|index| match index.primary {
@@ -141,7 +142,7 @@ fn constraints(table: &Table) -> Vec<(&Arc<str>, &'static str, &'static str)> {
     keys.chain(checks).chain(foreign).collect()
 }
 
-/// The letter by which `pg_class` tells what a table is.
+/// Returns the `pg_class.relkind` letter of a table.
 fn relkind(table: &Table) -> &'static str {
     match table {
         Table { view: Some(_), .. } => "v",
@@ -158,7 +159,7 @@ fn row(values: impl IntoIterator<Item = Value>) -> Value {
     Value::Array(values.into_iter().collect())
 }
 
-/// The rows of a catalog.
+/// Builds the rows of the named catalog.
 fn rows(schema: &Schema, name: &str) -> Vec<Value> {
     let text = |s: &Arc<str>| Value::Text(Arc::clone(s));
     let id = |id: u32| Value::Int(i64::from(id));
@@ -285,12 +286,13 @@ fn rows(schema: &Schema, name: &str) -> Vec<Value> {
                 ])
             })
             .collect(),
-        other => unreachable!("{other} is no catalog"),
+        other => unreachable!("unknown catalog {other}"),
     }
 }
 
 impl Exec<'_> {
-    /// The rows of a catalog, as the statement found them.
+    /// Returns the rows of a catalog. They are journaled, so a resumed statement sees the same
+    /// rows.
     pub(super) fn catalog_rows(&mut self, name: &str) -> Result<Value, Stop> {
         if self.uses_transaction_snapshot() {
             let what = format!("reading {name} above READ COMMITTED");

@@ -1,4 +1,5 @@
-//! `pgrowlocks`: who has locked which rows of a table, read from the rows themselves.
+//! The `pgrowlocks` function, which lists the locked rows of a table and their lockers from the
+//! tuple headers.
 
 use rowlock_model::{Row, Value};
 
@@ -8,7 +9,7 @@ use crate::{LockMode, LockedRow, errors, pid};
 use rowlock_sql_postgres::plan::catalog::Relation;
 
 impl Exec<'_> {
-    /// The rows of `pgrowlocks` for the table of this name.
+    /// Returns the result of `pgrowlocks` for the named table.
     pub(in crate::exec) fn row_locks(&mut self, name: &Value) -> Result<Vec<Row>, Stop> {
         let Value::Text(name) = name else {
             // The function is strict.

@@ -1,10 +1,10 @@
-//! The snapshot of a SERIALIZABLE transaction.
+//! Starts SERIALIZABLE transactions and decides whether a read-only snapshot is safe.
 //!
-//! A READ ONLY transaction remembers the writers that run beside it. When each has ended without
-//! a conflict out to a transaction that committed before the snapshot, the snapshot is *safe*: no
-//! anomaly can involve the transaction, and it stops taking part. If one has, the snapshot is
-//! *unsafe* for good. `READ ONLY DEFERRABLE` waits until one or the other is known, and takes a new
-//! snapshot if it is unsafe.
+//! A READ ONLY transaction records the writers that are concurrent with it. If all of them end
+//! without a conflict out to a transaction that committed before the snapshot, the snapshot is
+//! *safe*: the transaction cannot be part of an anomaly and leaves SSI. If any has such a conflict,
+//! the snapshot is permanently *unsafe*. `READ ONLY DEFERRABLE` waits for the outcome and takes a
+//! new snapshot if it is unsafe.
 
 use rowlock_model::schedule::SessionId;
 
@@ -13,8 +13,8 @@ use crate::storage::object::name;
 use crate::{Store, Xid};
 
 impl Store {
-    /// The transaction of a session has taken its snapshot, which sees the commits up to `csn`.
-    /// Nothing is kept of it if the snapshot is safe by itself.
+    /// Registers a transaction that has taken a snapshot of the commits up to `csn`. Nothing is
+    /// tracked if the snapshot is safe from the start.
     pub(crate) fn ssi_begin(
         &mut self,
         session: SessionId,
@@ -80,7 +80,8 @@ impl Store {
         ssi.possibly_unsafe.extend(pairs);
     }
 
-    /// Names the transaction ids in progress in the footprint: a snapshot and a commit compare them.
+    /// Adds the transaction IDs in progress to the footprint, because snapshots and commits compare
+    /// them.
     pub(super) fn ssi_record_xids(&mut self) {
         if self.world.footprint.is_on() {
             for session in self.sessions() {
@@ -89,7 +90,7 @@ impl Store {
         }
     }
 
-    /// `DEFERRABLE`: whether the session waits to learn whether its snapshot is safe.
+    /// Returns whether a `DEFERRABLE` session is waiting to learn if its snapshot is safe.
     #[inline]
     pub(crate) fn waits_for_safe_snapshot(&self, session: SessionId) -> bool {
         self.ssi()
@@ -97,7 +98,8 @@ impl Store {
             .is_some_and(|x| x.waits_for_safe_snapshot)
     }
 
-    /// `DEFERRABLE`: what is known of the snapshot of a waiting session; `None` while nothing is.
+    /// Returns whether the snapshot of a waiting `DEFERRABLE` session is safe, or `None` if that is
+    /// undecided.
     pub(crate) fn snapshot_safety(&self, session: SessionId) -> Option<bool> {
         let ssi = self.ssi();
         let Some(xact) = ssi.active_xact(session) else {
@@ -113,7 +115,8 @@ impl Store {
         (!open).then_some(true)
     }
 
-    /// The sessions for whose ends a session waits, ascending.
+    /// Returns the sessions whose transactions a `DEFERRABLE` session waits for, in ascending
+    /// order.
     pub(crate) fn safe_snapshot_blockers(&self, session: SessionId) -> Vec<SessionId> {
         let ssi = self.ssi();
         let Some(xact) = ssi.active_xact(session) else {
@@ -125,7 +128,7 @@ impl Store {
         blockers
     }
 
-    /// The session's transaction takes no part any more, though it goes on.
+    /// Removes the session's transaction from SSI tracking while it continues to run.
     pub(crate) fn ssi_leave(&mut self, session: SessionId) {
         if self.sxact(session).is_some() {
             self.ssi_end(session, None);

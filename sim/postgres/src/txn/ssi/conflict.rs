@@ -1,8 +1,9 @@
-//! Read-write conflicts between transactions, and the structure that is dangerous.
+//! Records rw-conflicts and detects dangerous structures (Cahill, Röhm and Fekete, "Serializable
+//! Isolation for Snapshot Databases").
 //!
-//! `reader -> writer` says that the reader has not seen what the writer wrote, so it comes first in
-//! any serial order. If some `Tin -> Tpivot -> Tout` exists and Tout is the first of the three to
-//! commit, there may be none.
+//! `reader -> writer` means that the reader did not see the writer's change, so the reader must
+//! come first in any serial order. If there is a path `Tin -> Tpivot -> Tout` and `Tout` commits
+//! first of the three, no serial order may exist.
 
 use rowlock_model::DbError;
 
@@ -10,8 +11,9 @@ use super::SxactId;
 use crate::{Store, errors};
 
 impl Store {
-    /// Notes a new conflict that transaction `me`, one of the two, has found. If it completes a
-    /// dangerous structure, somebody must fail: `me` at once, or the pivot later.
+    /// Records a new conflict found by transaction `me`, which is one of the two. If the conflict
+    /// completes a dangerous structure, either `me` fails immediately or the pivot is doomed to
+    /// fail later.
     pub(super) fn flag_conflict(
         &mut self,
         reader: SxactId,
@@ -25,7 +27,8 @@ impl Store {
             }
             let pivot = self.ssi().find(writer);
             if pivot.is_prepared() {
-                // Unless some program sees transaction ids, they are no part of the state, and no answer may depend on them.
+                // Transaction IDs are part of the state only if a program observes them. Otherwise
+                // no result may depend on them.
                 let xid = pivot
                     .xid
                     .filter(|_| self.world.is_exact())
@@ -38,11 +41,11 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the new conflict `reader -> writer` completes a dangerous structure.
+    /// Returns whether the new conflict `reader -> writer` completes a dangerous structure.
     fn is_dangerous(&self, reader: SxactId, writer: SxactId) -> bool {
         let ssi = self.ssi();
         let (r, w) = (ssi.find(reader), ssi.find(writer));
-        // The writer is a pivot whose Tout is forgotten as a transaction, but committed first.
+        // The writer is a pivot whose Tout committed first and has since been removed.
         if w.is_committed() && w.conflict_out {
             return true;
         }

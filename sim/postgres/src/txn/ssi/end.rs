@@ -1,4 +1,4 @@
-//! The end of a SERIALIZABLE transaction, and what may be forgotten then.
+//! Commit and rollback of SERIALIZABLE transactions, and cleanup of the SSI state that they leave.
 
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
@@ -7,8 +7,9 @@ use super::{Phase, Ssi, SxactId, top_xid};
 use crate::{Store, Xid, errors};
 
 impl Store {
-    /// Before a commit: fails if the transaction was marked as a victim; marks pivots in progress of
-    /// which this transaction is now the Tout that commits first.
+    /// Runs the pre-commit check (`PreCommit_CheckForSerializationFailure` on the server). Fails if
+    /// the transaction is doomed. Otherwise dooms the pivots in progress for which it is the Tout
+    /// that commits first.
     pub(crate) fn ssi_prepare(&mut self, session: SessionId) -> Result<(), DbError> {
         let Some(me) = self.sxact(session) else {
             return Ok(());
@@ -46,7 +47,7 @@ impl Store {
         Ok(())
     }
 
-    /// A session's transaction is prepared, and somebody else stands for it from now on.
+    /// Transfers the SSI state of a prepared transaction to its dummy session.
     pub(crate) fn ssi_transfer(&mut self, from: SessionId, to: SessionId, xid: Xid) {
         let Some(me) = self.sxact(from) else {
             return;
@@ -66,15 +67,16 @@ impl Store {
         ssi.xacts.insert(at, own);
     }
 
-    /// Whether a prepared transaction wrote is not remembered: it is taken to have.
+    /// Marks a prepared transaction as a writer. Whether it wrote is not retained, so it is assumed
+    /// to have.
     pub(crate) fn ssi_mark_wrote(&mut self, session: SessionId) {
         if let Some(id) = self.sxact(session) {
             self.ssi_mut().find_mut(id).wrote = true;
         }
     }
 
-    /// The session's transaction ends: `committed` has the number of its commit (0 if it wrote
-    /// nothing), or nothing if it is rolled back.
+    /// Ends the session's transaction. `committed` is its commit sequence number (0 if it wrote
+    /// nothing), or `None` for a rollback.
     pub(crate) fn ssi_end(&mut self, session: SessionId, committed: Option<u64>) {
         if !self.ssi_in_use() {
             return;
@@ -108,17 +110,16 @@ impl Store {
         }
         ssi.update_reader_safety(me, commits);
         if commits {
-            // Behind those that are in progress, the last to commit is the last.
+            // Committed transactions follow those in progress, in commit order.
             let at = ssi.xacts.iter().position(|x| x.id == me);
             let own = ssi
                 .xacts
-                .remove(at.unwrap_or_else(|| unreachable!("it was found")));
+                .remove(at.unwrap_or_else(|| unreachable!("the transaction was found above")));
             ssi.xacts.push(own);
         } else {
             ssi.remove(me);
         }
-        // The server looks for what it can forget when the last transaction with the oldest snapshot
-        // ends.
+        // The server cleans up when the last transaction with the oldest snapshot ends.
         let mut active = ssi.xacts.iter().filter(|x| !x.is_committed());
         if active.all(|x| x.xmin > xmin) {
             ssi.remove_finished();
@@ -127,7 +128,7 @@ impl Store {
 }
 
 impl Ssi {
-    /// At a commit, conflicts that can decide nothing any more are dropped.
+    /// Drops, at commit, the conflicts that cannot affect any future decision.
     fn prune_conflicts(&mut self, me: SxactId, now: u64) {
         let own = self.find(me);
         let counts = !own.read_only;
@@ -155,7 +156,8 @@ impl Ssi {
         }
     }
 
-    /// READ ONLY transactions beside a writer that ends learn what that means for their snapshots.
+    /// Updates the snapshot safety of the READ ONLY transactions that are concurrent with an ending
+    /// writer.
     fn update_reader_safety(&mut self, me: SxactId, commits: bool) {
         let own = self.find(me);
         if own.declared_read_only {
@@ -182,8 +184,9 @@ impl Ssi {
         }
     }
 
-    /// Forgets committed transactions that overlap none in progress; if only READ ONLY ones are in
-    /// progress, nobody can conflict with what was read, and only writes are kept.
+    /// Removes the committed transactions that overlap no transaction in progress. If only READ
+    /// ONLY transactions are in progress, no write can conflict with past reads, so only
+    /// information about writes is kept.
     fn remove_finished(&mut self) {
         let active = self.xacts.iter().filter(|x| !x.is_committed());
         let oldest = active.clone().map(|x| x.xmin).min();

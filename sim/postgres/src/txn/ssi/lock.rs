@@ -1,18 +1,18 @@
-//! SIREAD locks: what a transaction has read. They block nobody.
+//! SIREAD (predicate) locks, which record a transaction's reads and never block.
 //!
-//! A lock on something that a coarser lock of the transaction covers is not taken. More than two row
-//! locks on a page become a lock on the page; more than 31 row and page locks on a relation become a
-//! lock on the relation.
+//! A lock is not taken if a coarser lock of the same transaction covers it. More than two tuple
+//! locks on a page are promoted to a page lock. More than 31 tuple and page locks on a relation are
+//! promoted to a relation lock.
 
 use super::{SxactId, Target};
 use crate::storage::object::name;
 use crate::{RelId, Store};
 use rowlock_sql_postgres::plan::catalog::Table;
 
-/// How many row locks on one page are kept as such (`max_pred_locks_per_page`).
+/// The maximum number of tuple locks on a page before promotion (`max_pred_locks_per_page`).
 const MAX_LOCKS_PER_PAGE: usize = 2;
-/// How many row and page locks on one relation are kept as such (`max_pred_locks_per_relation` at
-/// its default, with the default `max_pred_locks_per_transaction`).
+/// The maximum number of tuple and page locks on a relation before promotion, with the defaults of
+/// `max_pred_locks_per_relation` and `max_pred_locks_per_transaction`.
 const MAX_LOCKS_PER_RELATION: usize = 31;
 
 impl Store {
@@ -27,7 +27,8 @@ impl Store {
         if self.is_covered(id, target) {
             return;
         }
-        // Ancestors count the new lock already; the coarsest that has too many is locked instead.
+        // Count the new lock against its page and relation, and promote to the coarsest level that
+        // exceeds its limit.
         let page = self
             .page_of_target(target)
             .filter(|_| matches!(target, Target::Tuple(..)));
@@ -66,7 +67,7 @@ impl Store {
         locks.insert(at, target);
     }
 
-    /// Whether a transaction has this lock, or a coarser one.
+    /// Returns whether a transaction holds this lock or a coarser one that covers it.
     fn is_covered(&self, id: SxactId, target: Target) -> bool {
         let locks = &self.ssi().find(id).locks;
         let has = |target: Target| locks.binary_search(&target).is_ok();
@@ -99,7 +100,8 @@ impl Store {
         }
     }
 
-    /// A table is written anew: who has read a part of it or of its indexes has read all of it.
+    /// Handles a table rewrite by promoting every lock on the table or its indexes to a lock on the
+    /// whole table.
     pub(crate) fn ssi_table_rewritten(&mut self, table: &Table) {
         self.ssi_record_conflicts(true);
         for at in 0..self.ssi().xacts.len() {

@@ -1,14 +1,16 @@
-//! Pages of indexes that are no B-trees, as SIREAD locks see them.
+//! Models the pages of hash and GIN indexes for SIREAD locks.
 //!
-//! *Hash*: a key is in the page of its bucket. How many buckets there are at first follows from how many
-//! rows the server takes the table to have; there is one more whenever there are more than 307 rows for
-//! each, which takes rows of an old one, and its locks with them.
+//! *Hash*: a key belongs to the page of its bucket. The initial bucket count follows from the
+//! server's row estimate for the table. A bucket is added whenever there are more than 307 rows per
+//! bucket. It takes over rows from an existing bucket and inherits that bucket's locks.
 //!
-//! *GIN*: the elements of the indexed arrays are entries in leaves, in their order; an element of
-//! very many rows has a tree of its own, whose root stands for it. With `fastupdate`, new rows wait in
-//! a list that every search reads too: the first page of the index stands for that list.
+//! *GIN*: the elements of the indexed arrays are stored in order in leaf pages. An element with
+//! very many rows has its own posting tree, which is represented by its root. With `fastupdate`,
+//! new rows go to a pending list that every search also reads. The first page of the index
+//! represents that list.
 //!
-//! Manual: 13.2.3, 72 "Hash Indexes", 70 "GIN Indexes".
+//! See the PostgreSQL manual, section 13.2.3 and chapters 72, "Hash Indexes", and 70, "GIN
+//! Indexes".
 
 use std::collections::BTreeMap;
 
@@ -21,33 +23,34 @@ use crate::{RelId, Store, compare_values};
 use rowlock_engine::hash::hash_text;
 use rowlock_sql_postgres::plan::catalog::IndexMethod;
 
-/// Rows a bucket, on average, before there is one more.
+/// The average number of rows per bucket above which a bucket is added.
 const ROWS_PER_BUCKET: usize = 307;
 
-/// The page of a GIN index that stands for its list of new rows.
+/// The GIN page that represents the pending list.
 const PENDING_LIST_PAGE: u32 = 0;
-/// The number of the first entry leaf.
+/// The page number of the first leaf of the entry tree.
 const FIRST_LEAF: u32 = 1;
-/// Trees of single elements have numbers from here on.
+/// The first page number used for posting trees.
 const FIRST_TREE: u32 = 1 << 31;
-/// How many entries fit on one leaf, and how many are left on one when it is split.
+/// The maximum number of entries on a leaf. The next constant is the number that remain after a
+/// split.
 const MAX_LEAF_ENTRIES: usize = 290;
 const ENTRIES_AFTER_SPLIT: usize = 145;
-/// Places of rows are kept with an element while they need no more bytes.
+/// The maximum size in bytes of a posting list that is stored inline with its element.
 const MAX_POSTING_LIST_BYTES: usize = 2_690;
-/// Rows that the places of a page's rows cost one byte more for.
+/// The number of rows per heap page. Each page costs one extra byte in a posting list.
 const ROWS_PER_PAGE: usize = 200;
 
-/// What a search in an index looks for.
+/// The range or keys that an index search covers.
 #[derive(Clone, Debug)]
 pub(crate) enum IndexSearch {
-    /// The entries of a B-tree between two ranks.
+    /// The B-tree entries in a range of ranks.
     Ranks(std::ops::Range<usize>),
     /// Keys of a hash index, or elements of a GIN index.
     Keys(Vec<Value>),
 }
 
-/// The bucket of a hash among so many buckets.
+/// Maps a hash value to one of `buckets` buckets.
 fn bucket(hash: u32, buckets: u32) -> u32 {
     let mask = buckets.next_power_of_two() - 1;
     let bucket = hash & mask;
@@ -58,22 +61,23 @@ fn bucket(hash: u32, buckets: u32) -> u32 {
     }
 }
 
-/// How many buckets a hash index is made with for so many rows.
+/// Returns the initial bucket count of a hash index for `rows` rows.
 pub(crate) fn initial_bucket_count(rows: usize) -> u32 {
     (rows / ROWS_PER_BUCKET).max(2).next_power_of_two() as u32
 }
 
-/// How many there are for so many rows.
+/// Returns the bucket count of a hash index that started with `first` buckets and now has `rows`
+/// rows.
 fn buckets(first: u32, rows: usize) -> u32 {
     first.max(rows.div_ceil(ROWS_PER_BUCKET) as u32)
 }
 
-/// The hash by which a value is put into a bucket, as the server computes it for the type.
+/// Hashes a value with the server's hash function for its type.
 fn hash(value: &Value) -> Result<u32, DbError> {
     let hash = match value {
         Value::Bool(b) => hash_text(&u32::from(*b).to_le_bytes()),
         Value::Int(n) => {
-            // An eight-byte integer has the hash of a four-byte one of the same value.
+            // An eight-byte integer hashes like a four-byte integer of the same value.
             let (low, high) = (*n as u32, (*n >> 32) as u32);
             let folded = low ^ if *n >= 0 { high } else { !high };
             hash_text(&folded.to_le_bytes())
@@ -87,7 +91,7 @@ fn hash(value: &Value) -> Result<u32, DbError> {
     Ok(hash as u32)
 }
 
-/// An element, ordered.
+/// An array element with index ordering.
 #[derive(Clone, Debug)]
 struct Element(Value);
 
@@ -111,7 +115,7 @@ impl Ord for Element {
     }
 }
 
-/// The elements of an indexed array.
+/// Returns the non-null elements of an indexed array.
 fn elements(key: &Value) -> Vec<Value> {
     match key {
         Value::Array(items) => items.iter().filter(|v| !v.is_null()).cloned().collect(),
@@ -120,13 +124,13 @@ fn elements(key: &Value) -> Vec<Value> {
 }
 
 impl Store {
-    /// How an index is organised, as a session sees it.
+    /// Returns the access method of an index as the session sees it.
     fn method_of(&self, session: SessionId, index: RelId) -> IndexMethod {
         self.index_method_for(Some(session), index)
     }
 
-    /// The number of a page as the server would give it: in a B-tree, the metapage and the root have
-    /// numbers too.
+    /// Converts a page index to the server's block number. In a B-tree, the metapage and the root
+    /// also take numbers.
     pub(super) fn page_number(&self, rel: RelId, page: u32) -> u32 {
         if self.world.find(Key::Index(rel)).is_none() {
             return page;
@@ -147,7 +151,7 @@ impl Store {
         found.map_or(IndexMethod::BTree, |i| i.method)
     }
 
-    /// The pages of an index that a search looks at, or nothing if the index has none yet.
+    /// Returns the index pages that a search reads, or `None` if the index has no pages yet.
     pub(super) fn pages_searched(
         &self,
         session: SessionId,
@@ -175,7 +179,7 @@ impl Store {
         }))
     }
 
-    /// The pages to which a new entry of an index goes.
+    /// Returns the index pages that a new entry is written to.
     pub(super) fn pages_written(
         &self,
         session: SessionId,
@@ -190,7 +194,7 @@ impl Store {
                     .partition_point(|entry| shape.compare(&entry.key, key).is_lt());
                 Ok(vec![self.leaf_of(index, rank)])
             }
-            // NULL is no key of a hash index.
+            // Hash indexes do not store NULL.
             IndexMethod::Hash { .. } if key[0].is_null() => Ok(Vec::new()),
             IndexMethod::Hash { buckets } => self.bucket_pages(index, buckets, key),
             IndexMethod::Gin { fast_update: true } => Ok(vec![PENDING_LIST_PAGE]),
@@ -207,7 +211,8 @@ impl Store {
             .collect()
     }
 
-    /// The pages of elements: the tree of one that has its own, else the leaf where it is or would be.
+    /// Returns the GIN pages of some elements: the posting tree of an element that has one,
+    /// otherwise the leaf where it is or would be stored.
     fn entry_pages(&self, index: RelId, wanted: &[Value]) -> Vec<u32> {
         let mut rows: BTreeMap<Element, usize> = BTreeMap::new();
         for entry in &self.index(index).entries {
@@ -235,8 +240,8 @@ impl Store {
         pages
     }
 
-    /// An entry was added to a hash index: if that made one more bucket, who has read the old one has
-    /// read it too.
+    /// Handles the bucket split that a new hash index entry may cause. Locks on the old bucket are
+    /// copied to the new one.
     pub(super) fn ssi_split_bucket(&mut self, session: SessionId, index: RelId) {
         let IndexMethod::Hash { buckets: first } = self.method_of(session, index) else {
             return;

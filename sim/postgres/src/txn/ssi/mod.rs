@@ -1,22 +1,23 @@
-//! SERIALIZABLE: who read what, who overwrote whose reads, and who must fail for it.
+//! Serializable Snapshot Isolation (SSI): tracks predicate locks and rw-conflicts, and aborts
+//! transactions that form a dangerous structure.
 //!
-//! | file | question |
+//! | file | contents |
 //! | --- | --- |
-//! | `mod.rs` | what is kept about each transaction; how it enters the fingerprint |
-//! | `begin.rs` | when is a snapshot safe for a read-only transaction |
-//! | `lock.rs` | SIREAD locks: granularity and promotion |
-//! | `read.rs`, `write.rs` | what does a read, a write look at |
-//! | `conflict.rs` | which structure of conflicts is dangerous, and who is the victim |
-//! | `end.rs` | commit, rollback, and what may be forgotten then |
-//! | `page.rs` | on which page is a row, an index entry |
-//! | `method.rs` | on which page is an entry of a hash or GIN index |
+//! | `mod.rs` | per-transaction state and its digest |
+//! | `begin.rs` | safe snapshots for read-only transactions |
+//! | `lock.rs` | SIREAD lock granularity and promotion |
+//! | `read.rs`, `write.rs` | conflict checks for reads and writes |
+//! | `conflict.rs` | dangerous structures and victim selection |
+//! | `end.rs` | commit, rollback and cleanup |
+//! | `page.rs` | page placement of rows and index entries |
+//! | `method.rs` | page placement in hash and GIN indexes |
 //!
-//! The rules are told in the README beside the parent module.
+//! The rules are described in the crate's README.
 //!
-//! FOOTPRINTS. What a transaction reads is written under a name for (session, table) and read by
-//! those who write the table; what it writes likewise, so that two reads commute, and two writes. A
-//! step that makes or removes a conflict between transactions, or ends one, writes the one name for
-//! all conflicts, which every step of a SERIALIZABLE transaction reads.
+//! In footprints, a transaction's reads of a table write a per-session, per-table name that writers
+//! of the table read. Its writes are handled symmetrically. Two reads therefore commute, and so do
+//! two writes. A step that adds or removes a conflict or ends a transaction writes a single name
+//! for all conflicts, which every step of a SERIALIZABLE transaction reads.
 
 mod begin;
 mod conflict;
@@ -38,25 +39,25 @@ use crate::storage::object::name;
 use crate::{Object, RelId, Store, VersionId, Xid};
 use rowlock_engine::world::{Digest, Slot, World};
 
-/// What names a transaction here, also after its end.
+/// Identifies a SERIALIZABLE transaction, even after it has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct SxactId(u64);
 
 pub(crate) use self::method::{IndexSearch, initial_bucket_count};
 
-/// What a SIREAD lock is on. A page is one of a table or the leaf of an index.
+/// The target of a SIREAD lock. A page is a heap page or an index leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Target {
-    /// All of a table or index, also what is not there yet.
+    /// A whole table or index, including future rows.
     Relation(RelId),
-    /// A page of it.
+    /// One page of a table or index.
     Page(RelId, u32),
     /// A row version.
     Tuple(RelId, VersionId),
 }
 
 impl Target {
-    /// The table or index.
+    /// Returns the table or index of the target.
     pub(crate) fn relation(self) -> RelId {
         match self {
             Target::Relation(rel) | Target::Page(rel, _) | Target::Tuple(rel, _) => rel,
@@ -64,74 +65,77 @@ impl Target {
     }
 }
 
-/// How far a transaction has got.
+/// The lifecycle phase of a SERIALIZABLE transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {
     /// In progress.
     Active,
-    /// It has passed the check of its commit, or was prepared with `PREPARE TRANSACTION`.
+    /// Passed the pre-commit check, or prepared with `PREPARE TRANSACTION`.
     Prepared,
-    /// Committed; kept while a transaction that overlaps it is in progress.
+    /// Committed. Retained while any overlapping transaction is in progress.
     Committed,
 }
 
-/// A SERIALIZABLE transaction that has taken its snapshot.
+/// A SERIALIZABLE transaction that has taken its snapshot, like the server's `SERIALIZABLEXACT`.
 ///
-/// Instants are numbers of one sequence that grows with each prepared and each committed
-/// transaction; only their order counts.
+/// The `*_at` fields are logical times from a counter that advances at each prepare and each
+/// commit. Only their order matters.
 #[derive(Clone, Debug)]
 pub(crate) struct Sxact {
     id: SxactId,
     session: SessionId,
-    /// The session that began it: another one than `session` if it was prepared.
+    /// The session that started the transaction. Differs from `session` once the transaction is
+    /// prepared.
     origin_session: SessionId,
     phase: Phase,
-    /// Declared READ ONLY before its snapshot, or committed without having written.
+    /// Whether it was declared READ ONLY before its snapshot, or committed without writing.
     read_only: bool,
-    /// Declared READ ONLY before its snapshot.
+    /// Whether it was declared READ ONLY before its snapshot.
     declared_read_only: bool,
-    /// It has come to a write, successful or not.
+    /// Whether it has attempted a write, successful or not.
     wrote: bool,
-    /// To be rolled back at the next opportunity.
+    /// Whether it must be aborted at the next opportunity.
     doomed: bool,
-    /// READ ONLY: a concurrent writer has committed that makes its snapshot unsafe.
+    /// For READ ONLY: whether the commit of a concurrent writer made its snapshot unsafe.
     is_unsafe: bool,
-    /// READ ONLY: every concurrent writer has ended without doing so.
+    /// For READ ONLY: whether all concurrent writers ended without making its snapshot unsafe.
     is_safe: bool,
-    /// It waits for its snapshot to be safe or unsafe (`DEFERRABLE`).
+    /// Whether it is waiting to learn if its snapshot is safe (`DEFERRABLE`).
     waits_for_safe_snapshot: bool,
-    /// It had a conflict out to a transaction that committed before it did.
+    /// Whether it had a conflict out to a transaction that committed before it.
     conflict_out: bool,
-    /// The earliest instant of such a commit.
+    /// The logical time of the earliest such commit.
     earliest_out: u64,
-    /// The commits that its snapshot sees.
+    /// The commit sequence number of its snapshot.
     csn: u64,
-    /// The instant of the last commit before its snapshot.
+    /// The logical time of the last commit before its snapshot.
     snapshot_at: u64,
-    /// The instant at which it was prepared.
+    /// The logical time at which it was prepared.
     prepared_at: u64,
-    /// The instant of its commit.
+    /// The logical time at which it committed.
     committed_at: u64,
-    /// The oldest transaction id that was in progress at its snapshot.
+    /// The oldest transaction ID in progress when it took its snapshot.
     xmin: Xid,
-    /// The next transaction id at its end.
+    /// The next transaction ID at the time it ended.
     finished_before: Xid,
-    /// The number of its commit, if it wrote anything: who made a committed version is told by it.
+    /// Its commit sequence number, if it wrote anything. Used to find the writer of a committed
+    /// version.
     commit_csn: Option<u64>,
-    /// Its transaction id, for messages.
+    /// Its transaction ID, for messages.
     xid: Option<Xid>,
-    /// Its SIREAD locks, ascending.
+    /// Its SIREAD locks, sorted.
     locks: Vec<Target>,
 }
 
-/// All of it.
+/// The complete SSI state of a server.
 #[derive(Clone, Debug, Default)]
 pub struct Ssi {
-    /// Transactions in progress by session, then committed ones by their commit.
+    /// The transactions in progress, ordered by session, followed by the committed ones in commit
+    /// order.
     xacts: Vec<Sxact>,
-    /// Read-write conflicts: the first has read what the second has overwritten.
+    /// The rw-conflicts, as pairs of a reader and the writer that overwrote its read.
     conflicts: Vec<(SxactId, SxactId)>,
-    /// READ ONLY transactions in progress, each with a concurrent writer that may yet make its
+    /// Pairs of a READ ONLY transaction in progress and a concurrent writer that may still make its
     /// snapshot unsafe.
     possibly_unsafe: Vec<(SxactId, SxactId)>,
 }
@@ -139,15 +143,15 @@ pub struct Ssi {
 /// A SIREAD lock, for `pg_locks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLock {
-    /// The session whose transaction has it; it may have committed.
+    /// The session whose transaction holds the lock. The transaction may have committed.
     pub session: SessionId,
-    /// It was prepared, so that it is the session's no more.
+    /// Whether the transaction was prepared and is therefore detached from the session.
     pub is_prepared: bool,
     /// The table or index.
     pub relation: RelId,
-    /// The page; nothing if the whole relation is locked.
+    /// The page, or `None` if the whole relation is locked.
     pub page: Option<u32>,
-    /// The row on the page; nothing if the whole page is locked.
+    /// The item on the page, or `None` if the whole page is locked.
     pub item: Option<u32>,
 }
 
@@ -155,18 +159,18 @@ impl Ssi {
     fn find(&self, id: SxactId) -> &Sxact {
         match self.xacts.iter().find(|x| x.id == id) {
             Some(xact) => xact,
-            None => panic!("{id:?} is forgotten"),
+            None => panic!("{id:?} is not tracked"),
         }
     }
 
     fn find_mut(&mut self, id: SxactId) -> &mut Sxact {
         match self.xacts.iter_mut().find(|x| x.id == id) {
             Some(xact) => xact,
-            None => panic!("{id:?} is forgotten"),
+            None => panic!("{id:?} is not tracked"),
         }
     }
 
-    /// The transaction that a session has in progress.
+    /// Returns the session's transaction in progress.
     fn active_xact(&self, session: SessionId) -> Option<&Sxact> {
         self.xacts
             .iter()
@@ -177,27 +181,27 @@ impl Ssi {
         self.conflicts.contains(&(reader, writer))
     }
 
-    /// Those who have read what `writer` has overwritten.
+    /// Returns the transactions with a conflict out to `writer`.
     fn readers_of(&self, writer: SxactId) -> impl Iterator<Item = &Sxact> {
         let conflicts = self.conflicts.iter().filter(move |(_, w)| *w == writer);
         conflicts.map(|(r, _)| self.find(*r))
     }
 
-    /// Those who have overwritten what `reader` has read.
+    /// Returns the transactions with a conflict in from `reader`.
     fn writers_of(&self, reader: SxactId) -> impl Iterator<Item = &Sxact> {
         let conflicts = self.conflicts.iter().filter(move |(r, _)| *r == reader);
         conflicts.map(|(_, w)| self.find(*w))
     }
 
-    /// Takes a transaction out with all that belongs to it.
+    /// Removes a transaction with its locks and conflicts.
     fn remove(&mut self, id: SxactId) {
         self.xacts.retain(|x| x.id != id);
         self.conflicts.retain(|(r, w)| *r != id && *w != id);
         self.possibly_unsafe.retain(|(r, w)| *r != id && *w != id);
     }
 
-    /// The canonical content: transactions by their place, instants by their order, transaction ids
-    /// by what they are compared with.
+    /// Returns a canonical digest. Transactions are identified by position, and logical times and
+    /// transaction IDs by their relative order.
     pub(crate) fn digest(&self, world: &World<Object>) -> Option<u128> {
         if self.xacts.is_empty() {
             return None;
@@ -209,15 +213,16 @@ impl Ssi {
             instants.extend([xact.snapshot_at, xact.prepared_at, xact.committed_at]);
             instants.push(xact.earliest_out);
         }
-        // What begins or ends from now on is compared with what is kept.
+        // Include the current time, because future transactions are compared with the retained
+        // ones.
         let counters = world.counters();
         instants.push(counters.instant);
         instants.sort_unstable();
         instants.dedup();
         instants.retain(|at| *at != 0);
-        // 0 stands for an instant that has not come.
+        // 0 means that the event has not happened yet.
         let instant = |at: u64| (at != 0).then(|| instants.partition_point(|i| *i < at));
-        // Only how transaction ids compare with each other counts.
+        // Only the relative order of transaction IDs matters.
         let mut xids: Vec<Xid> = Vec::new();
         for xact in &self.xacts {
             xids.push(if xact.is_committed() {
@@ -264,7 +269,7 @@ impl Sxact {
         self.phase == Phase::Committed
     }
 
-    /// Prepared or committed.
+    /// Returns whether the transaction is prepared or committed.
     fn is_prepared(&self) -> bool {
         self.phase != Phase::Active
     }
@@ -289,7 +294,7 @@ impl Sxact {
         if let Some(csn) = self.commit_csn {
             let recent = &Store::server_in(world).recent;
             for (_, versions) in recent.iter().filter(|(at, _)| *at == csn) {
-                // They are kept in the order of their slots, which says nothing.
+                // The versions are stored in slot order, which is not canonical.
                 let named = versions.iter().map(|id| match world.read(*id) {
                     Object::Version(version) => (Store::rank(world, *id), version.table.0),
                     _ => (Store::rank(world, *id), 0),
@@ -313,7 +318,7 @@ impl Sxact {
     }
 }
 
-/// The transaction id of a session's transaction, if it has one.
+/// Returns the top-level transaction ID of a session, if it has one.
 fn top_xid(world: &World<Object>, session: SessionId) -> Option<Xid> {
     let level = Store::xact_in(world, session).levels.first()?;
     if level.has_own_xid {
@@ -323,7 +328,7 @@ fn top_xid(world: &World<Object>, session: SessionId) -> Option<Xid> {
     }
 }
 
-/// Where the object is: the third that a store creates.
+/// The slot of the SSI object, which is the third that a store creates.
 pub(crate) const SLOT: Slot = Slot(2);
 
 impl Store {
@@ -331,31 +336,33 @@ impl Store {
     pub(crate) fn ssi(&self) -> &Ssi {
         match self.world.read(SLOT) {
             Object::Ssi(ssi) => ssi,
-            other => other.panic_wrong_kind("what SERIALIZABLE keeps"),
+            other => other.panic_wrong_kind("the SSI state"),
         }
     }
 
     fn ssi_mut(&mut self) -> &mut Ssi {
         match self.world.write(SLOT) {
             Object::Ssi(ssi) => ssi,
-            other => other.panic_wrong_kind("what SERIALIZABLE keeps"),
+            other => other.panic_wrong_kind("the SSI state"),
         }
     }
 
-    /// Whether any SERIALIZABLE transaction is in progress (after its snapshot), or kept.
+    /// Returns whether any SERIALIZABLE transaction has taken its snapshot and is still in progress
+    /// or retained.
     #[inline]
     pub(crate) fn ssi_in_use(&self) -> bool {
         !self.ssi().xacts.is_empty()
     }
 
-    /// The SERIALIZABLE transaction that a session has in progress, if its checks still matter.
+    /// Returns the session's SERIALIZABLE transaction in progress, if it is still subject to
+    /// checks.
     #[inline]
     fn sxact(&self, session: SessionId) -> Option<SxactId> {
         self.ssi().active_xact(session).map(|x| x.id)
     }
 
-    /// Before a fingerprint: what the digest says about row versions and transaction ids may have
-    /// changed without it.
+    /// Invalidates the SSI digest before a fingerprint. It refers to row versions and transaction
+    /// IDs, which can change without a write to the SSI state.
     pub(crate) fn ssi_touch(&mut self) {
         if self.ssi_in_use() {
             self.world.touch(SLOT);
@@ -370,7 +377,7 @@ impl Store {
         }
     }
 
-    /// All SIREAD locks, for `pg_locks`: by session, then by what they are on.
+    /// Returns all SIREAD locks for `pg_locks`, ordered by session and then by target.
     pub fn read_locks(&self) -> Vec<ReadLock> {
         let mut locks = Vec::new();
         for xact in &self.ssi().xacts {

@@ -1,8 +1,8 @@
-//! Pages: where row versions and index entries lie.
+//! Computes the pages on which row versions and index entries are stored.
 //!
-//! The place is computed from what is there, by sizes as a server would lay it out on pages of 8 KB,
-//! so that it needs no state. It is exact for tables of one page, and for larger ones that only
-//! grow.
+//! Locations are derived from the current contents and their sizes, laid out on 8 KB pages as on a
+//! server, so no extra state is needed. The result is exact for single-page tables and for larger
+//! tables that only grow.
 
 use rowlock_model::{Row, Value};
 
@@ -10,27 +10,27 @@ use crate::storage::object::Key;
 use crate::{Heap, Object, RelId, Store, VersionId};
 
 const PAGE: usize = 8192;
-/// Larger tables are taken to have rows of equal size.
+/// Tables with more versions than this are assumed to have rows of equal size.
 const MAX_EXACT_LAYOUT_ROWS: usize = 1000;
 const PAGE_HEADER: usize = 24;
 const LINE_POINTER: usize = 4;
 const ROW_HEADER: usize = 24;
-/// What an index page has at its end.
+/// The size of the special space at the end of an index page.
 const INDEX_SPECIAL: usize = 16;
 const ENTRY_HEADER: usize = 8;
 
-/// How far a table is filled: its last page.
+/// The fill level of a table's last page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PageFill {
-    /// The number of the page.
+    /// The page number.
     pub page: u32,
-    /// How many rows were put on it.
+    /// The number of rows placed on the page.
     pub items: u32,
     used: usize,
 }
 
 impl PageFill {
-    /// Up to the last of some rows, given by place.
+    /// Computes the fill level from rows that are sorted by location.
     pub(crate) fn from_rows(rows: &[((u32, u32), Row)]) -> PageFill {
         let Some(((page, items), _)) = rows.last() else {
             return PageFill::default();
@@ -43,7 +43,7 @@ impl PageFill {
         }
     }
 
-    /// With one more row, of so many bytes.
+    /// Returns the fill level after adding a row of `size` bytes.
     pub(crate) fn with_row(self, size: usize) -> PageFill {
         let used = self.used.max(PAGE_HEADER) + size;
         match used > PAGE && self.items > 0 {
@@ -62,12 +62,12 @@ impl PageFill {
 }
 
 impl Store {
-    /// The page of its table on which a version lies.
+    /// Returns the heap page of a version.
     pub(super) fn page_of(&self, version: VersionId) -> u32 {
         self.tuple_location(version).0
     }
 
-    /// Page, and item on it, of a version.
+    /// Returns the page and item number of a version.
     pub(crate) fn tuple_location(&self, version: VersionId) -> (u32, u32) {
         let heap = self.heap(self.version(version).table);
         if heap.items.len() > MAX_EXACT_LAYOUT_ROWS {
@@ -80,7 +80,7 @@ impl Store {
         found.map_or((0, 0), |(_, place)| place)
     }
 
-    /// The versions of a table that is not large, with page and item of each.
+    /// Lays out the versions of a small table and yields each with its page and item number.
     fn page_layout<'s>(
         &'s self,
         heap: &'s Heap,
@@ -97,7 +97,7 @@ impl Store {
         })
     }
 
-    /// Whether two versions of a table lie on one page.
+    /// Returns whether two versions of a table are on the same page.
     pub(crate) fn is_on_same_page(&self, version: VersionId, new: VersionId) -> bool {
         let heap = self.heap(self.version(version).table);
         if heap.items.len() > MAX_EXACT_LAYOUT_ROWS {
@@ -105,7 +105,7 @@ impl Store {
         }
         let sizes = heap.items.iter().map(|id| self.version(*id).size);
         if PAGE_HEADER + sizes.sum::<usize>() <= PAGE {
-            // There is no other page.
+            // The table has only one page.
             return true;
         }
         let places = self.page_layout(heap);
@@ -114,7 +114,7 @@ impl Store {
         page() == page()
     }
 
-    /// The leaf of an index, from 0, on which the entry of this rank lies, or would.
+    /// Returns the zero-based index leaf on which the entry of this rank is or would be stored.
     #[inline]
     pub(crate) fn leaf_of(&self, index: RelId, rank: usize) -> u32 {
         let entries = &self.index(index).entries;
@@ -128,18 +128,18 @@ impl Store {
             return 0;
         }
         let capacity = (room / size).max(1);
-        // Leaves split at the right end are left nine tenths full.
+        // Splitting the rightmost leaf leaves it 90% full.
         let filled = (capacity * 9 / 10).max(1);
         let last = (entries.len() - 1) / filled;
         (rank / filled).min(last) as u32
     }
 
-    /// The ranks of the entries whose keys start with `prefix`.
+    /// Returns the ranks of the entries whose keys start with `prefix`.
     pub(crate) fn span(&self, index: RelId, prefix: &[Value]) -> std::ops::Range<usize> {
         self.index(index).span(prefix)
     }
 
-    /// The ranks from the first to the last of the entries of these versions.
+    /// Returns the smallest range of ranks that covers the entries of these versions.
     pub(crate) fn span_of(&self, index: RelId, versions: &[VersionId]) -> std::ops::Range<usize> {
         let entries = self.index(index).entries.iter();
         let mut ranks = entries
@@ -151,7 +151,7 @@ impl Store {
         first..last + 1
     }
 
-    /// The table of a table or index.
+    /// Returns the table of an index, or `rel` itself if it is a table.
     pub(super) fn table_of(&self, rel: RelId) -> RelId {
         match self.world.find(Key::Index(rel)).map(|s| self.world.read(s)) {
             Some(Object::Index(index)) => index.spec.table,
@@ -160,13 +160,13 @@ impl Store {
     }
 }
 
-/// What a row takes on its page.
+/// Returns the number of bytes that a row occupies on its page.
 pub(crate) fn row_size(row: &[Value]) -> usize {
     let data: usize = row.iter().map(value_size).sum();
     align(ROW_HEADER + data) + LINE_POINTER
 }
 
-/// What a value takes, roughly: its declared type is not known here.
+/// Returns the approximate stored size of a value. Its declared type is not known here.
 #[inline]
 fn value_size(value: &Value) -> usize {
     match value {

@@ -1,8 +1,9 @@
-//! What a read of a SERIALIZABLE transaction leaves behind and looks at.
+//! Takes SIREAD locks and checks for outgoing conflicts when a SERIALIZABLE transaction reads.
 //!
-//! All of a sequential scan is done when it begins. A search in an index is done at once too; the
-//! rows that it found are fetched page by page, as a bitmap of them is read. A statement that waits and is run again must not do it again, since its own
-//! writes may have dropped locks meanwhile; its journal counts the scans.
+//! A sequential scan is processed entirely when it starts. An index search is also processed at
+//! once, but its rows are fetched page by page, as in a bitmap scan. A statement that is rerun
+//! after a wait must not repeat this, because its own writes may have dropped locks in the
+//! meantime. The journal counts the scans for that purpose.
 
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
@@ -12,8 +13,9 @@ use crate::storage::object::name;
 use crate::{Creation, RelId, Snapshot, StatementJournal, Store, VersionId, errors};
 
 impl Store {
-    /// Whether a scan by the session must be noted: the transaction is SERIALIZABLE, takes part
-    /// still, and has not done this scan in an earlier run of the statement.
+    /// Returns the session's transaction if this scan must be tracked: the transaction is
+    /// SERIALIZABLE, has not left SSI, and did not perform the scan in an earlier execution of the
+    /// statement.
     fn tracked_reader(&mut self, run: &mut StatementJournal) -> Option<SxactId> {
         if !self.ssi_in_use() {
             return None;
@@ -30,7 +32,8 @@ impl Store {
         Some(id)
     }
 
-    /// A sequential scan of a table begins.
+    /// Locks the table and checks all of its versions for conflicts at the start of a sequential
+    /// scan.
     pub(crate) fn ssi_scan(
         &mut self,
         run: &mut StatementJournal,
@@ -49,7 +52,7 @@ impl Store {
         Ok(())
     }
 
-    /// A search in an index begins: what it looks at in the index itself.
+    /// Locks the index pages that a search reads.
     pub(crate) fn ssi_search(
         &mut self,
         run: &mut StatementJournal,
@@ -66,13 +69,14 @@ impl Store {
                     self.acquire_predicate_lock(id, Target::Page(index, page));
                 }
             }
-            // Nothing finer is there yet.
+            // The index has no pages yet, so lock all of it.
             None => self.acquire_predicate_lock(id, Target::Relation(index)),
         }
         Ok(())
     }
 
-    /// The rows that a search in an index has found are fetched: all at once, or those of one page.
+    /// Checks and locks the rows that an index search found, either all of them or those of one
+    /// page.
     pub(crate) fn ssi_fetch(
         &mut self,
         run: &mut StatementJournal,
@@ -97,7 +101,8 @@ impl Store {
         Ok(())
     }
 
-    /// Reading a table depends on what others write there without having committed.
+    /// Records in the footprint that reading a table depends on other sessions' uncommitted writes
+    /// to it.
     fn record_read(&mut self, session: SessionId, table: RelId) {
         if !self.world.footprint.is_on() {
             return;
@@ -107,8 +112,8 @@ impl Store {
         }
     }
 
-    /// Whether an index scan stops before it comes to this version: an earlier one of the same chain
-    /// on the page (HOT) is visible.
+    /// Returns whether an index scan stops before this version because an earlier version in the
+    /// same HOT chain is visible.
     fn follows_visible_hot_version(
         &self,
         session: SessionId,
@@ -127,8 +132,9 @@ impl Store {
         false
     }
 
-    /// The reader comes to a version. If it does not see it, or sees it though another transaction
-    /// has ended it, that transaction comes after the reader.
+    /// Checks a version that the reader encounters for a conflict out. If the version is invisible,
+    /// or visible but updated or deleted by another transaction, that transaction must be ordered
+    /// after the reader.
     fn check_conflict_out(
         &mut self,
         me: SxactId,
@@ -161,7 +167,8 @@ impl Store {
         }
     }
 
-    /// The SERIALIZABLE transaction whose commit has this number, if the snapshot misses it.
+    /// Returns the SERIALIZABLE transaction with commit sequence number `at`, if the snapshot does
+    /// not see that commit.
     fn concurrent_committer(&self, at: u64, snapshot: u64) -> Option<SxactId> {
         if at <= snapshot {
             return None;
@@ -170,14 +177,14 @@ impl Store {
         xacts.find(|x| x.commit_csn == Some(at)).map(|x| x.id)
     }
 
-    /// The reader has not seen what a concurrent writer wrote.
+    /// Handles a reader that did not see the write of a concurrent transaction.
     fn handle_conflict_out(&mut self, me: SxactId, writer: SxactId) -> Result<(), DbError> {
         let (reader_xact, writer_xact) = (self.ssi().find(me), self.ssi().find(writer));
         if writer_xact.doomed {
             return Ok(());
         }
-        // A reader that writes nothing can come first, unless the writer comes after somebody whom
-        // the reader has seen.
+        // A read-only reader can be ordered first, unless the writer has a conflict out to a
+        // transaction that the reader has seen.
         let comes_first = reader_xact.read_only
             && writer_xact.is_committed()
             && (!writer_xact.conflict_out || reader_xact.snapshot_at < writer_xact.earliest_out);

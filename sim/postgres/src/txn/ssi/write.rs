@@ -1,4 +1,4 @@
-//! What a write of a SERIALIZABLE transaction looks at: the SIREAD locks of others.
+//! Checks the writes of a SERIALIZABLE transaction against the SIREAD locks of other transactions.
 
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
@@ -8,8 +8,8 @@ use crate::storage::object::name;
 use crate::{RelId, Store, VersionId, errors};
 
 impl Store {
-    /// A row is about to be inserted: those who have read the whole table are concerned. What they
-    /// have read in indexes is looked at when the entries are added.
+    /// Checks an insert against relation-level locks. Index locks are checked when the index
+    /// entries are added.
     pub(crate) fn ssi_insert(&mut self, session: SessionId, table: RelId) -> Result<(), DbError> {
         let Some(id) = self.tracked_writer(session, table)? else {
             return Ok(());
@@ -17,7 +17,7 @@ impl Store {
         self.check_conflict_in(id, Target::Relation(table))
     }
 
-    /// A version is about to be updated or deleted.
+    /// Checks an update or delete against the locks on the tuple, its page and its table.
     pub(crate) fn ssi_change(
         &mut self,
         session: SessionId,
@@ -32,8 +32,8 @@ impl Store {
         };
         let page = self.page_of(version);
         self.check_conflict_in(id, Target::Tuple(table, version))?;
-        // From now on the own write lock says more. A savepoint may be rolled back, and the write
-        // with it.
+        // The write lock now supersedes the transaction's own SIREAD lock. This does not apply in a
+        // subtransaction, whose write may be rolled back.
         if self.xact(session).levels.len() == 1 {
             let tuple = Target::Tuple(table, version);
             if self.ssi().find(id).locks.contains(&tuple) {
@@ -44,9 +44,8 @@ impl Store {
         self.check_conflict_in(id, Target::Relation(table))
     }
 
-    /// An entry is about to be added to an index for a version, or was refused because its key is
-    /// taken. A version that stays on the page of the old one, with equal keys, has no entries of
-    /// its own.
+    /// Checks for conflicts when an index entry is about to be added, or was rejected as a
+    /// duplicate. A HOT version has no index entries of its own and is skipped.
     pub(crate) fn ssi_index_insert(
         &mut self,
         session: SessionId,
@@ -69,7 +68,7 @@ impl Store {
         Ok(())
     }
 
-    /// A table is about to be emptied or dropped: everybody who has read any of it is concerned.
+    /// Checks a truncate or drop against every lock on any part of the table.
     pub(crate) fn ssi_truncate(&mut self, session: SessionId, table: RelId) -> Result<(), DbError> {
         let Some(id) = self.tracked_writer(session, table)? else {
             return Ok(());
@@ -90,7 +89,8 @@ impl Store {
         Ok(())
     }
 
-    /// The transaction that writes, if it takes part.
+    /// Registers a write and returns the writing transaction if SSI tracks it. Fails if the
+    /// transaction is doomed.
     fn tracked_writer(
         &mut self,
         session: SessionId,
@@ -115,11 +115,11 @@ impl Store {
         Ok(Some(id))
     }
 
-    /// Flags a conflict with everybody else who has a lock on `target`.
+    /// Flags a conflict with every other transaction that holds a lock on `target`.
     fn check_conflict_in(&mut self, me: SxactId, target: Target) -> Result<(), DbError> {
         let writer_xact = self.ssi().find(me);
-        // A reader that has committed counts if it was not over for this transaction's snapshot,
-        // going by the oldest transaction in progress then.
+        // A committed reader counts if it had not finished before the xmin of this transaction's
+        // snapshot.
         let readers: Vec<SxactId> = self
             .ssi()
             .xacts

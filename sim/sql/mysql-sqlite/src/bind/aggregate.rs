@@ -1,4 +1,4 @@
-//! Aggregates and window functions.
+//! Binds aggregate function calls.
 
 use rowlock_model::{DbError, Dialect, Value};
 
@@ -102,7 +102,7 @@ impl Binder<'_> {
         Ok((aggregate, result))
     }
 
-    /// In which numbers an aggregate computes, and the type of its value.
+    /// Returns the kind of arithmetic that an aggregate uses, and its result type.
     fn aggregate_type(&self, kind: AggregateKind, arg: &Ty) -> (Arithmetic, Ty) {
         let plain = |kind| rules::default_type(kind, self.dialect);
         if self.is_sqlite() {
@@ -158,7 +158,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A sort key over an expression of the present level.
+    /// Binds a sort key over an expression of the current level.
     pub(super) fn order_key(&mut self, key: &crate::parse::ast::Order) -> Result<SortKey, DbError> {
         let mut typed = self.expr(&key.expr)?;
         if !typed.ty.sorts_as_text() {
@@ -169,7 +169,7 @@ impl Binder<'_> {
     }
 }
 
-/// A sort key with its directions.
+/// Builds a sort key with the direction and NULL ordering of `key`.
 pub(super) fn sort_key(
     by: SortBy,
     comparison: Comparison,
@@ -179,7 +179,7 @@ pub(super) fn sort_key(
         by,
         comparison,
         descending: key.descending,
-        // NULLs are the smallest values in both products.
+        // NULL sorts first by default in both MySQL and SQLite.
         nulls_flipped: key.nulls_first.is_some_and(|first| first == key.descending),
     }
 }

@@ -1,4 +1,5 @@
-//! Calls of functions, aggregates and window functions.
+//! Binds function calls: dispatches to aggregates, window functions, engine functions and pure
+//! functions.
 
 use rowlock_model::{DbError, Dialect};
 
@@ -19,7 +20,7 @@ impl Binder<'_> {
             return self.window(call, &name, over, node.at);
         }
         let several = call.args.len() > 1;
-        // ANY_VALUE is no aggregate: outside of groups it is the value itself.
+        // `ANY_VALUE` is not a true aggregate: without grouping it returns its argument.
         let is_ungrouped_any_value = name == "ANY_VALUE"
             && (self.levels.is_empty() || self.level().no_aggregates || !self.level().grouped);
         if let Some(kind) = aggregate_kind(&name, self.dialect)
@@ -33,10 +34,10 @@ impl Binder<'_> {
             || !call.order.is_empty()
             || call.separator.is_some()
         {
-            return errors::unsupported("this form of a call", call.name.at);
+            return errors::unsupported("this function call syntax", call.name.at);
         }
         if call.filter.is_some() {
-            return errors::unsupported("FILTER of a function that is no aggregate", call.name.at);
+            return errors::unsupported("FILTER on a non-aggregate function", call.name.at);
         }
         if let Some(host) = self.host_call(call, &name, node.at)? {
             return Ok(host);
@@ -172,7 +173,7 @@ impl Binder<'_> {
             H::GetLock | H::ReleaseLock | H::IsFreeLock | H::IsUsedLock
         );
         if takes_name && maria {
-            // Names are texts there.
+            // MariaDB requires lock names to be strings.
             let given = &args[0].ty;
             if !matches!(
                 given.kind,

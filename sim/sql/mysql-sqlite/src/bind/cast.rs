@@ -1,4 +1,4 @@
-//! Casts, and declared types.
+//! Binds `CAST` expressions and resolves type and collation names.
 
 use rowlock_model::{DbError, Dialect};
 
@@ -46,7 +46,7 @@ impl Binder<'_> {
                 rules::default_type(Kind::Unsigned, dialect),
             ),
             "CHAR" | "BINARY" if ty.numbers.is_empty() => {
-                // Without a length nothing is cut.
+                // Without a length, the value is never truncated.
                 let (declared, kind) = match ty.name.as_str() {
                     "CHAR" => (DeclaredType::Varchar(u32::MAX), Kind::Text),
                     _ => (DeclaredType::Varbinary(u32::MAX), Kind::Bytes),
@@ -75,7 +75,7 @@ impl Binder<'_> {
         if matches!(inner.ty.kind, Kind::Time(_))
             && matches!(ty.kind, Kind::Date | Kind::DateTime(_))
         {
-            return errors::unsupported("a time of day as a point in time", at);
+            return errors::unsupported("converting a TIME value to a date or datetime", at);
         }
         let mut ty = ty;
         ty.coercibility = 4;
@@ -94,7 +94,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A type of MySQL.
+    /// Resolves a MySQL type name.
     pub(super) fn mysql_type(&self, ty: &TypeName) -> Result<DeclaredType, DbError> {
         let first = ty.numbers.first().copied();
         let second = ty.numbers.get(1).copied();

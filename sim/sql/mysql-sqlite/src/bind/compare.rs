@@ -1,4 +1,4 @@
-//! Comparisons of values and of rows, `IN`, `ANY` and `ALL`.
+//! Binds scalar and row comparisons, `IN`, `ANY` and `ALL`.
 
 use rowlock_model::{DbError, Dialect, Value};
 
@@ -17,7 +17,7 @@ impl Binder<'_> {
         rules::comparison(&left.ty, &right.ty, self.dialect)
     }
 
-    /// The fields of a row, or the one expression.
+    /// Binds the fields of a row constructor. Any other expression is treated as a single field.
     pub(super) fn row_fields(&mut self, node: &Node) -> Result<Vec<TypedExpr>, DbError> {
         match &node.kind {
             NodeKind::Row(items) => items.iter().map(|item| self.expr(item)).collect(),
@@ -44,7 +44,7 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<TypedExpr, DbError> {
         if let (NodeKind::Row(_), NodeKind::Subquery(_)) = (&left.kind, &right.kind) {
-            return errors::unsupported("comparing a row with a sub-select", at);
+            return errors::unsupported("comparing a row with a subquery", at);
         }
         if matches!(left.kind, NodeKind::Row(_)) || matches!(right.kind, NodeKind::Row(_)) {
             let (left, right) = (self.row_fields(left)?, self.row_fields(right)?);
@@ -67,7 +67,7 @@ impl Binder<'_> {
         Ok(self.predicate(self.comparison_expr(op, left, right), at))
     }
 
-    /// MySQL refuses to compare a date with a text literal that is none.
+    /// Rejects comparing a date with a string literal that is not a valid date, as MySQL does.
     fn check_date(&self, date: &TypedExpr, text: &TypedExpr) -> Result<(), DbError> {
         let word = match date.ty.kind {
             Kind::Date => "DATE",
@@ -146,7 +146,7 @@ impl Binder<'_> {
                 item = self.in_numeric_context(item);
             }
             let by = match self.is_sqlite() {
-                // The affinity of the left side is applied to both ("Expressions", section 10).
+                // The left operand's affinity applies to both sides ("Expressions", section 10).
                 true => {
                     let affinity = left.ty.affinity.filter(|a| *a != Affinity::Blob);
                     Comparison::StorageClass {
@@ -195,7 +195,7 @@ impl Binder<'_> {
         Ok(self.predicate(any, at))
     }
 
-    /// A sub-select of `width` columns (any number if 0).
+    /// Binds a subquery that must return `width` columns, or any number if `width` is 0.
     pub(super) fn subplan(
         &mut self,
         query: &ast::Query,

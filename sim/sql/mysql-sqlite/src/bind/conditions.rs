@@ -1,4 +1,5 @@
-//! What may become bounds of an index, and which columns an entry is read for.
+//! Extracts the predicates that can bound an index scan, and records the columns read from each
+//! range-table entry.
 
 use crate::plan::expr::{Compare, Comparison, Expr, Match};
 use crate::plan::query::{
@@ -7,7 +8,7 @@ use crate::plan::query::{
 };
 use crate::plan::walk;
 
-/// Fills in the conditions of every entry of a source.
+/// Computes the key conditions of every entry in a source.
 pub(super) fn extract_key_conditions(source: &mut Source) {
     let count = source.range.len();
     for number in 0..count {
@@ -15,7 +16,8 @@ pub(super) fn extract_key_conditions(source: &mut Source) {
         for (i, conjunct) in source.filter.iter().enumerate() {
             collect_from_conjunct(source, number, conjunct, Some(i), &mut found);
         }
-        // A row that is not there is NULL: a condition that takes NULL says nothing about the rows that are.
+        // An outer join fills a missing row with NULLs, so a predicate that accepts NULL cannot
+        // restrict the scan.
         let nullable = source.from.as_ref().map_or(0, nullable_entries);
         if nullable & (1 << number) != 0 {
             found.retain(rejects_null);
@@ -27,7 +29,7 @@ pub(super) fn extract_key_conditions(source: &mut Source) {
     }
 }
 
-/// Notes which columns each entry is read for; run on the whole query.
+/// Records the columns read from each entry. Must be called on the whole query.
 pub(super) fn record_used_columns(query: &mut Query) {
     let mut used = Vec::new();
     walk::query(query, 0, &mut |expr, depth| {
@@ -47,7 +49,7 @@ pub(super) fn record_used_columns(query: &mut Query) {
     }
 }
 
-/// Notes columns that are read.
+/// Marks columns as read.
 pub(super) fn mark_columns_used(source: &mut Source, used: &[(usize, u32)]) {
     for (entry, column) in used {
         if let Some(entry) = source.range.get_mut(*entry) {
@@ -77,7 +79,7 @@ fn collect_from_joins(source: &Source, number: usize, from: &From, out: &mut Vec
         for conjunct in on {
             collect_from_conjunct(source, number, conjunct, None, &mut found);
         }
-        // To the outer joins below it, `ON` is what `WHERE` is to all.
+        // For the outer joins nested below it, `ON` behaves like `WHERE`.
         if (nullable_entries(left) | nullable_entries(right)) & (1 << number) != 0 {
             found.retain(rejects_null);
         }
@@ -85,7 +87,7 @@ fn collect_from_joins(source: &Source, number: usize, from: &From, out: &mut Vec
     }
 }
 
-/// The entries that an outer join may leave without a row, as a bit set.
+/// Returns the bit set of entries that an outer join can NULL-extend.
 pub fn nullable_entries(from: &From) -> u64 {
     match from {
         From::Entry(_) => 0,
@@ -99,7 +101,7 @@ pub fn nullable_entries(from: &From) -> u64 {
     }
 }
 
-/// Whether a condition is never true of NULL.
+/// Returns whether a condition is never true for NULL.
 fn rejects_null(condition: &KeyCondition) -> bool {
     let rejects = |op: KeyOp| !matches!(op, KeyOp::IsNull | KeyOp::Is);
     let arms = condition.arms.iter();
@@ -108,7 +110,7 @@ fn rejects_null(condition: &KeyCondition) -> bool {
         && arms.flatten().all(|(op, _)| rejects(*op))
 }
 
-/// The entries below a join, as a bit set.
+/// Returns the bit set of entries in a join tree.
 pub fn join_entries(from: &From) -> u64 {
     match from {
         From::Entry(entry) => 1 << entry,
@@ -116,7 +118,7 @@ pub fn join_entries(from: &From) -> u64 {
     }
 }
 
-/// What is compared in a condition on an entry.
+/// The part of an entry that a condition compares.
 enum KeyTarget {
     Column(usize),
     Rowid,
@@ -148,7 +150,7 @@ fn key_target(source: &Source, number: usize, expr: &Expr) -> Option<KeyTarget> 
     }
 }
 
-/// An expression over entry 0 as one over another entry.
+/// Rewrites an expression over entry 0 to refer to entry `number`.
 pub fn rebase_to_entry(expr: &Expr, number: u32) -> Expr {
     let mut expr = expr.clone();
     walk::expr(&mut expr, 0, &mut |inner, depth| {
@@ -327,8 +329,9 @@ fn collect_from_conjunct(
     }
 }
 
-/// `EXISTS (SELECT .. FROM t WHERE t.a = b AND ..)` as `b IN (SELECT a FROM t WHERE ..)`, if that column is all that
-/// the sub-select reads from outside: the column, how it is compared, the sub-select.
+/// Rewrites `EXISTS (SELECT .. FROM t WHERE t.a = b AND ..)` as `b IN (SELECT a FROM t WHERE
+/// ..)`, if `b` is the subquery's only outer reference. Returns the outer column, the comparison
+/// rule and the new subquery.
 fn exists_to_in(plan: &SubPlan, number: usize) -> Option<(Expr, Comparison, SubPlan)> {
     let Body::Select(select) = &plan.query.body else {
         return None;
@@ -392,7 +395,7 @@ fn exists_to_in(plan: &SubPlan, number: usize) -> Option<(Expr, Comparison, SubP
     Some((outer, by, plan))
 }
 
-/// `a = 1 OR a = 2` is `a IN (1, 2)`.
+/// Converts `a = 1 OR a = 2` to `a IN (1, 2)`.
 fn or_to_in_list(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCondition> {
     let mut first: Option<(&Expr, Comparison)> = None;
     let mut operands = Vec::new();
@@ -416,7 +419,7 @@ fn or_to_in_list(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCo
     builder.condition(expr, KeyOp::In, operands, by)
 }
 
-/// Comparisons of one column, joined by `OR`: `a < 1 OR a BETWEEN 3 AND 4`.
+/// Converts a disjunction of comparisons on one column, such as `a < 1 OR a BETWEEN 3 AND 4`.
 fn or_to_ranges(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCondition> {
     let mut arms = Vec::new();
     let mut operands = Vec::new();
@@ -458,7 +461,8 @@ fn or_to_ranges(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCon
     Some(condition)
 }
 
-/// Comparisons with constants of several columns, joined by `OR`: `a = 1 OR b = 2 AND c = 3`.
+/// Converts a disjunction that compares several columns with constants, such as
+/// `a = 1 OR b = 2 AND c = 3`.
 fn or_to_index_union(
     source: &Source,
     number: usize,
@@ -515,7 +519,8 @@ fn or_to_index_union(
     })
 }
 
-/// A comparison as `column, how, operator, value`; `BETWEEN` is two.
+/// Decomposes a comparison into its column, comparison rule, operator and value. `BETWEEN` yields
+/// two.
 fn comparisons(expr: &Expr) -> Option<Vec<(&Expr, Comparison, KeyOp, &Expr)>> {
     match expr {
         Expr::Compare { op, by, sides } => {

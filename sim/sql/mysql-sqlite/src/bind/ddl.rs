@@ -1,4 +1,4 @@
-//! Changes of the schema.
+//! Binds DDL statements.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ impl Binder<'_> {
                 if_not_exists,
                 replaces,
             } => {
-                // SQLite looks at the query of a view when it is used.
+                // SQLite validates a view's query only when the view is used.
                 if !self.is_sqlite() {
                     let bound = self.query(query)?;
                     self.rename_columns(bound.columns, columns, name.name.at)?;
@@ -138,7 +138,7 @@ impl Binder<'_> {
                     let ddl = Ddl::Redefine { table, change };
                     return Ok((PlanKind::Ddl(Box::new(ddl)), Vec::new(), "ALTER TABLE"));
                 }
-                // Indexes go before the columns that they are on, and come after them.
+                // Drop indexes before their columns, and add indexes after their columns.
                 let mut in_order: Vec<&AlterAction> = actions.iter().collect();
                 in_order.sort_by_key(|action| action_rank(action));
                 let mut bound = Vec::new();
@@ -189,16 +189,13 @@ impl Binder<'_> {
             | Statement::Update(_)
             | Statement::Delete(_)
             | Statement::Control(_) => {
-                return errors::unsupported(
-                    "this statement as a change of the schema",
-                    self.offset,
-                );
+                return errors::unsupported("this statement as DDL", self.offset);
             }
         };
         Ok((PlanKind::Ddl(Box::new(ddl)), Vec::new(), tag))
     }
 
-    /// `ALTER TABLE` of SQLite, which has one action.
+    /// Binds SQLite's `ALTER TABLE`, which takes a single action.
     fn redefinition(
         &self,
         table: &Table,
@@ -227,7 +224,7 @@ impl Binder<'_> {
                 quoted: self.text[to.at..].starts_with(['"', '`', '[']),
             },
             [AlterAction::RenameTo(name)] => Redefinition::Rename(name.name.name.clone()),
-            _ => return errors::unsupported("this action of ALTER TABLE", self.offset),
+            _ => return errors::unsupported("this ALTER TABLE action", self.offset),
         })
     }
 
@@ -283,7 +280,7 @@ impl Binder<'_> {
                 if extended.checks.len() > table.checks.len()
                     || extended.foreign_keys.len() > table.foreign_keys.len()
                 {
-                    return errors::unsupported("a constraint of an added column", def.name.at);
+                    return errors::unsupported("a constraint on an added column", def.name.at);
                 }
                 let indexes = extended
                     .indexes
@@ -356,7 +353,10 @@ impl Binder<'_> {
             AlterAction::RenameColumn(_, to)
                 if !self.is_sqlite() && table.column(&to.name).is_some() =>
             {
-                return errors::unsupported("a new name that another column has", to.at);
+                return errors::unsupported(
+                    "renaming a column to the name of another column",
+                    to.at,
+                );
             }
             AlterAction::RenameColumn(name, to) => {
                 vec![Alter::RenameColumn(position(self, name)?, to.name.clone())]
@@ -422,7 +422,7 @@ impl Binder<'_> {
         })
     }
 
-    /// What SQLite says where something is to be made for a table that is not there.
+    /// Returns SQLite's error for creating an object on a table that does not exist.
     fn no_such_main_table(&self, name: &ast::Ident) -> DbError {
         errors::sqlite(1, format!("no such table: main.{}", name.name)).at(name.at)
     }
@@ -432,7 +432,7 @@ impl Binder<'_> {
     }
 }
 
-/// When an action of `ALTER TABLE` has its turn.
+/// Returns the rank that determines the order in which `ALTER TABLE` actions are applied.
 fn action_rank(action: &AlterAction) -> u8 {
     match action {
         AlterAction::DropForeignKey(_) => 0,

@@ -1,8 +1,10 @@
-//! Conditions that MySQL computes while it plans: those of `WHERE` that call functions of user locks and read no row.
+//! Handles the `WHERE` predicates that MySQL evaluates during optimization: those that call
+//! user-lock functions and read no row.
 //!
-//! All sub-selects of a statement are planned before anything is read, so a `GET_LOCK` in the `WHERE` of the second
-//! one waits before the first one is run. (MySQL 9.7 says so in `EXPLAIN`, which takes the lock: the condition is gone.
-//! `SLEEP` and `RAND` are computed for each row.) MariaDB computes them when the sub-select is run.
+//! MySQL optimizes all subqueries of a statement before reading anything, so a `GET_LOCK` in the
+//! second subquery's `WHERE` waits before the first subquery runs. On MySQL 9.7, `EXPLAIN` shows
+//! this: it acquires the lock, and the predicate is absent from the plan. `SLEEP` and `RAND` are
+//! evaluated per row. MariaDB evaluates these predicates when the subquery runs.
 
 use rowlock_model::Dialect;
 
@@ -12,7 +14,7 @@ use crate::plan::query::{Body, Conjunct, OutputColumn, Query, Source, SubPlan, S
 use crate::plan::walk;
 
 impl Binder<'_> {
-    /// Puts such conditions of a query into sub-selects that are run first, once.
+    /// Moves such predicates into subqueries that run once, before the rest of the statement.
     pub(super) fn hoist_const_conditions(&mut self, source: &mut Source) {
         if self.dialect != Dialect::MySql || source.from.is_none() {
             return;
@@ -45,7 +47,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The conditions in the order in which they are computed: those of outer levels first.
+    /// Takes the hoisted predicates in evaluation order, outer levels first.
     pub(super) fn take_const_subqueries(&mut self) -> Vec<SubPlan> {
         let mut early = std::mem::take(&mut self.const_subqueries);
         early.sort_by_key(|(levels, _)| *levels);

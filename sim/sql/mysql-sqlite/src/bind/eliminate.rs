@@ -1,5 +1,5 @@
-//! Table elimination (MariaDB): the inner side of an outer join that nobody reads, and of which there is at most
-//! one row, changes no result. It is not joined at all, and so not locked.
+//! Table elimination (MariaDB). The inner side of an outer join cannot affect the result if it is
+//! never read and matches at most one row. It is then not joined, and therefore not locked.
 
 use super::conditions::join_entries;
 use crate::catalog::Index;
@@ -9,7 +9,7 @@ use crate::plan::query::{
 };
 use crate::plan::walk;
 
-/// Leaves out of a query what it does not need.
+/// Eliminates unneeded tables from a query.
 pub(super) fn eliminate_in_query(query: &mut Query) {
     let Body::Select(select) = &mut query.body else {
         return;
@@ -28,8 +28,8 @@ pub(super) fn eliminate_in_query(query: &mut Query) {
     }
 }
 
-/// Leaves out of a source what neither it nor the rest of the statement needs; `needed` are the entries that
-/// the rest reads or writes, as a bit set.
+/// Eliminates the tables that neither the source nor the rest of the statement needs. `needed` is
+/// the bit set of entries that the rest reads or writes.
 pub(super) fn eliminate_in_source(source: &mut Source, mut needed: u64) {
     let Some(mut from) = source.from.take() else {
         return;
@@ -47,7 +47,8 @@ pub(super) fn eliminate_in_source(source: &mut Source, mut needed: u64) {
     let mut joins = Vec::new();
     collect(&from, &mut joins);
     let is_unused = |inner: u64| {
-        // What the condition of another join reads is kept, even if that one goes.
+        // Keep the entries that another join's condition reads, even if that join is also
+        // eliminated.
         let others = joins.iter().filter(|join| join.inner & !inner != 0);
         let elsewhere = others.fold(needed, |all, join| all | join.uses);
         elsewhere & inner == 0 && matches_at_most_one_row(&source.range, inner)
@@ -70,10 +71,10 @@ fn has_candidate(from: Option<&From>) -> bool {
     }
 }
 
-/// A join as its condition sees it.
+/// The entries that a join covers and that its condition reads.
 struct JoinInfo {
     outer: bool,
-    /// The entries that go with it: of an outer join its inner side, of another one both.
+    /// The entries removed with the join: the inner side of an outer join, otherwise both sides.
     inner: u64,
     /// The entries that its condition reads.
     uses: u64,
@@ -115,8 +116,8 @@ fn remove(from: &mut From, unused: &[u64]) {
     }
 }
 
-/// `ON` finds at most one row of these entries: its conditions fix all columns of a unique index of each, with
-/// what is outside or fixed already.
+/// Returns whether `ON` matches at most one row of these entries: for each, it equates all columns
+/// of a unique index with values that come from outside or are already bound.
 fn matches_at_most_one_row(range: &[RangeEntry], inner: u64) -> bool {
     let mut free = inner;
     loop {
@@ -149,7 +150,7 @@ fn has_bound_unique_key(entry: &RangeEntry, free: u64) -> bool {
     table.indexes.iter().any(is_fixed_by)
 }
 
-/// The entries of its level that a condition reads, also in its sub-selects.
+/// Returns the entries of its own level that a predicate reads, including through subqueries.
 fn referenced_entries(conjunct: &Conjunct) -> u64 {
     let mut found = conjunct.uses;
     walk::expr(&mut conjunct.expr.clone(), 0, &mut |expr, depth| {

@@ -1,4 +1,4 @@
-//! Expressions.
+//! Binds scalar expressions and infers their types.
 
 use rowlock_model::{DbError, Dialect, Value};
 
@@ -13,7 +13,7 @@ use crate::types::{Collation, DeclaredType};
 use crate::value::as_decimal;
 
 impl Binder<'_> {
-    /// An expression of one column.
+    /// Binds a single-column expression.
     pub(super) fn expr(&mut self, node: &Node) -> Result<TypedExpr, DbError> {
         let at = node.at;
         match &node.kind {
@@ -211,7 +211,10 @@ impl Binder<'_> {
                 let (expr, amount) = (self.expr(expr)?, self.expr(amount)?);
                 let ty = rules::date_add(&expr.ty, &amount.ty, *unit, self.dialect);
                 if matches!((expr.ty.kind, ty.kind), (Kind::Time(_), Kind::DateTime(_))) {
-                    return errors::unsupported("a time of day as a point in time", at);
+                    return errors::unsupported(
+                        "converting a TIME value to a date or datetime",
+                        at,
+                    );
                 }
                 let add = Expr::DateAdd {
                     sides: Box::new((expr.expr, amount.expr)),
@@ -224,7 +227,10 @@ impl Binder<'_> {
                 let unit = Expr::Const(Value::Int(*unit as i64));
                 let (from, to) = (self.expr(from)?, self.expr(to)?);
                 if matches!(from.ty.kind, Kind::Time(_)) || matches!(to.ty.kind, Kind::Time(_)) {
-                    return errors::unsupported("a time of day as a point in time", at);
+                    return errors::unsupported(
+                        "converting a TIME value to a date or datetime",
+                        at,
+                    );
                 }
                 let args = vec![unit, from.expr, to.expr];
                 let call = Expr::Call {
@@ -273,7 +279,7 @@ impl Binder<'_> {
         TypedExpr { expr, ty, at }
     }
 
-    /// A condition.
+    /// Gives an expression the type of a predicate.
     pub(super) fn predicate(&self, expr: Expr, at: usize) -> TypedExpr {
         self.typed(expr, rules::boolean(self.dialect), at)
     }
@@ -292,7 +298,7 @@ impl Binder<'_> {
     }
 
     fn unary(&mut self, op: Unary, inner: &Node, at: usize) -> Result<TypedExpr, DbError> {
-        // The smallest integer is written with a minus in front of a number that is none.
+        // `i64::MIN` is written as a minus sign before a literal that does not fit in an `i64`.
         if let (Unary::Negate, NodeKind::Integer(text)) = (op, &inner.kind)
             && text == "9223372036854775808"
         {
@@ -309,7 +315,7 @@ impl Binder<'_> {
                 Value::Float(x) => Some(Value::Float(-x)),
                 _ => None,
             };
-            // Of a number that is negative already MySQL makes a decimal.
+            // MySQL returns a decimal when it negates an already negative constant.
             let is_double_negation =
                 self.dialect == Dialect::MySql && matches!(value, Value::Int(i) if *i < 0);
             if let (Some(value), false) = (negative, is_double_negation) {
@@ -355,14 +361,14 @@ impl Binder<'_> {
         Ok(self.typed(expr, ty, at))
     }
 
-    /// The value of an `ENUM` as the number that it is where numbers are wanted, and in an order; so are
-    /// literals like `0x1f`.
+    /// Converts an `ENUM` value to its index, as numeric contexts and sorting require. Also
+    /// converts literals such as `0x1f` to numbers.
     pub(super) fn in_numeric_context(&self, operand: TypedExpr) -> TypedExpr {
         if let Expr::Const(Value::Bytes(bytes)) = &operand.expr
             && !self.is_sqlite()
             && bytes.len() <= 7
         {
-            // MariaDB takes x'1f' for a text, and so does everybody _binary 'x'.
+            // MariaDB treats x'1f' as a string, and both servers treat _binary 'x' as one.
             let literal = self.text.get(operand.at..).unwrap_or_default();
             let is_text = literal.starts_with('_')
                 || self.dialect == Dialect::MariaDb && literal.starts_with(['x', 'X']);
@@ -382,7 +388,7 @@ impl Binder<'_> {
                 .chain(labels)
                 .collect(),
         };
-        // MySQL computes with it in floating point.
+        // MySQL uses floating-point arithmetic for the index.
         let ty = match self.dialect {
             Dialect::MariaDb => rules::int(2, self.dialect),
             _ => rules::default_type(Kind::Double, self.dialect),
@@ -464,7 +470,7 @@ fn bytes_to_int(bytes: &[u8]) -> i64 {
     bytes.iter().fold(0, |n, byte| n << 8 | i64::from(*byte))
 }
 
-/// A literal like `0x1f` that goes into a column of numbers is one (MySQL).
+/// Converts a literal such as `0x1f` to a number if it is assigned to a numeric column (MySQL).
 pub(super) fn coerce_hex_literal(ty: &DeclaredType, value: &mut Expr) {
     let is_number = matches!(
         ty,

@@ -1,4 +1,4 @@
-//! `FROM`: the range table and the joins.
+//! Binds the `FROM` clause into a range table and a join tree.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::plan::walk;
 use crate::types::{Affinity, Collation, DeclaredType};
 
 impl Binder<'_> {
-    /// All items of a `FROM`, joined.
+    /// Binds all items of a `FROM` clause and joins them.
     pub(super) fn from(&mut self, items: &[TableRef]) -> Result<Option<From>, DbError> {
         let mut joined: Option<From> = None;
         for item in items {
@@ -123,7 +123,7 @@ impl Binder<'_> {
         })
     }
 
-    /// The columns by which two sides are joined naturally.
+    /// Returns the columns of a natural join: those common to both sides.
     fn common_columns(
         &mut self,
         left: std::ops::Range<usize>,
@@ -190,7 +190,7 @@ impl Binder<'_> {
         .at(column.at))
     }
 
-    /// Adds an entry; names must differ on MySQL.
+    /// Adds a range-table entry. MySQL requires aliases to be unique.
     pub(super) fn add_entry(&mut self, entry: RangeEntry) -> Result<usize, DbError> {
         let clash = !self.is_sqlite()
             && self
@@ -218,7 +218,7 @@ impl Binder<'_> {
         Ok(number)
     }
 
-    /// A table, view or common table expression by its name.
+    /// Resolves a name to a table, view or common table expression.
     fn named_relation(
         &mut self,
         name: &TableName,
@@ -266,7 +266,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The entry of a stored table.
+    /// Creates the range-table entry for a stored table.
     pub(super) fn table_entry(&self, table: &Arc<Table>, alias: Arc<str>, at: usize) -> RangeEntry {
         let columns = table.columns.iter().map(|column| OutputColumn {
             name: column.name.clone(),
@@ -276,7 +276,7 @@ impl Binder<'_> {
         entry(alias, RangeKind::Table(Arc::clone(table)), columns, at)
     }
 
-    /// Positions of the indexes that hints name.
+    /// Resolves index hints to index positions.
     fn hints(&self, table: &Table, hints: &[Hint]) -> Result<Vec<IndexHint>, DbError> {
         let mut bound = Vec::new();
         for hint in hints {
@@ -335,7 +335,7 @@ impl Binder<'_> {
         Ok(self.materialize(bound, name, columns, at))
     }
 
-    /// An entry over a query that is computed once for each run of the query around it.
+    /// Creates an entry for a query that is materialized once per execution of the enclosing query.
     fn materialize(
         &mut self,
         query: Query,
@@ -368,7 +368,7 @@ impl Binder<'_> {
             };
             return Err(errors::sqlite(1, message).at(name.at));
         };
-        // What it is asked for, and where in it.
+        // The arguments are the document and a path within it.
         if args.len() > 2 {
             let message = format!("too many arguments on {}() - max 2", name.name);
             return Err(errors::sqlite(1, message).at(name.at));
@@ -400,15 +400,15 @@ impl Binder<'_> {
     fn view(&mut self, view: &View, alias: Arc<str>, at: usize) -> Result<RangeEntry, DbError> {
         let parsed = crate::parse::parse(&view.query, self.dialect);
         let Some(Ok(parsed)) = parsed.into_iter().next() else {
-            return errors::unsupported("a view whose text is no query", at);
+            return errors::unsupported("a view whose definition is not a query", at);
         };
         let ast::Statement::Query(tree) = &parsed.tree else {
-            return errors::unsupported("a view whose text is no query", at);
+            return errors::unsupported("a view whose definition is not a query", at);
         };
         let hidden = std::mem::take(&mut self.levels);
         let ctes = std::mem::take(&mut self.ctes);
         self.levels.push(Level::default());
-        // Columns without a name are called like their text.
+        // Unnamed columns are named after their source text.
         let text = std::mem::replace(&mut self.text, Arc::clone(&parsed.text));
         let bound = self.query(tree);
         self.text = text;
@@ -432,8 +432,8 @@ impl Binder<'_> {
         Ok(self.materialize(bound, alias, columns, at))
     }
 
-    /// The columns of a query that stands in `FROM`: what is computed into a temporary table has the
-    /// types of its columns.
+    /// Returns the columns of a query in `FROM`. If it is materialized, they have the types of the
+    /// temporary table's columns.
     pub(super) fn derived_columns(&self, query: &Query) -> Vec<OutputColumn> {
         let merged = match &query.body {
             Body::Select(select) => {
@@ -454,7 +454,7 @@ impl Binder<'_> {
         columns
     }
 
-    /// Columns under the names of a column list.
+    /// Renames columns according to a column list.
     pub(super) fn rename_columns(
         &self,
         mut columns: Vec<OutputColumn>,
@@ -488,11 +488,11 @@ impl Binder<'_> {
         Ok(columns)
     }
 
-    /// A condition as its conjuncts.
+    /// Binds a predicate and splits it into conjuncts.
     pub(super) fn conjuncts(&mut self, node: &ast::Node) -> Result<Vec<Conjunct>, DbError> {
         let typed = self.expr(node)?;
         if walk::calls_random(&typed.expr) {
-            // How often it is drawn depends on the way to the rows.
+            // The number of random draws would depend on the access path.
             return errors::unsupported("a random value in WHERE or ON", node.at);
         }
         Ok(match typed.expr {
@@ -502,7 +502,7 @@ impl Binder<'_> {
     }
 }
 
-/// An entry without locks, hints and conditions.
+/// Creates an entry without locks, hints or conditions.
 fn entry(
     alias: Arc<str>,
     kind: RangeKind,

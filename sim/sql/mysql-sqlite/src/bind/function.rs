@@ -1,4 +1,5 @@
-//! Pure functions: which there are, how many arguments they take, and the types of their values.
+//! Binds calls to pure functions: resolves the name, checks the argument count and infers the
+//! result type.
 
 use rowlock_model::{DbError, Dialect, Value};
 
@@ -14,16 +15,16 @@ use crate::plan::expr::{Binary, CastTarget, Compare, Expr};
 use crate::plan::query::{Kind, Ty};
 use crate::types::DeclaredType;
 
-/// A function, its least and most arguments, and the type of its value.
+/// A function with its minimum and maximum argument counts and its result type.
 type Signature = (Function, usize, usize, Ty);
 
-/// As many arguments as one likes.
+/// The maximum argument count of a variadic function.
 const VARIADIC: usize = usize::MAX;
 
-/// Functions that MySQL has no more: they are in a component that is not installed by itself.
+/// Functions that MySQL has moved to a component that is not installed by default.
 const REMOVED_FROM_MYSQL: [&str; 3] = ["MD5", "SHA", "SHA1"];
 
-/// Functions that exist and are not modelled.
+/// Functions that exist on the servers but are not modeled.
 const UNSUPPORTED: [&str; 130] = [
     "STR_TO_DATE",
     "FORMAT",
@@ -234,7 +235,7 @@ impl Binder<'_> {
         let united = matches!(function, F::Greatest | F::Least | F::Coalesce)
             && matches!(ty.kind, Kind::Date | Kind::DateTime(_));
         if (needs_day || united) && !self.is_sqlite() && args.iter().any(is_time) {
-            return errors::unsupported("a time of day as a point in time", at);
+            return errors::unsupported("converting a TIME value to a date or datetime", at);
         }
         if json::takes_type_mask(function) {
             return self.json_call_with_mask(function, args, ty, call);
@@ -245,7 +246,7 @@ impl Binder<'_> {
         }
         let scaled = function == F::UnixTimestamp && matches!(ty.kind, Kind::Decimal(_));
         let args = match (function, self.is_sqlite()) {
-            // Compared and given in one common type.
+            // The arguments are compared and returned in a common type.
             (F::Greatest | F::Least | F::Coalesce | F::Elt, false) => self.convert_all(args, &ty),
             (_, false) if matches!(ty.kind, Kind::Text) => {
                 args.into_iter().map(with_fractional_digits).collect()
@@ -271,8 +272,8 @@ impl Binder<'_> {
         Ok(self.typed(expr, ty, at))
     }
 
-    /// A function that takes values into a document: the first argument says what each of the others
-    /// is.
+    /// Binds a function that puts SQL values into a JSON document. Prepends a mask that gives the
+    /// kind of each argument.
     fn json_call_with_mask(
         &self,
         function: Function,
@@ -396,12 +397,12 @@ impl Binder<'_> {
             .or_else(|| mysql_json_function(name, &types, self.dialect))
     }
 
-    /// Whether `NOW()` is described as a `TIMESTAMP` (MariaDB since 11.7).
+    /// Returns whether `NOW()` has the type `TIMESTAMP` (MariaDB 11.7 and later).
     pub(super) fn now_is_timestamp(&self) -> bool {
         self.catalog.now_is_timestamp()
     }
 
-    /// Values of several types as ones of their common type.
+    /// Converts values to their common type, and returns that type too.
     pub(super) fn unify_values(&self, values: Vec<TypedExpr>) -> (Vec<Expr>, Ty) {
         let mut ty = values
             .iter()
@@ -416,7 +417,7 @@ impl Binder<'_> {
         (self.convert_all(values, &ty), ty)
     }
 
-    /// Values as ones of `ty`.
+    /// Converts values to `ty`.
     fn convert_all(&self, values: Vec<TypedExpr>, ty: &Ty) -> Vec<Expr> {
         let convert = |value: TypedExpr| match conversion(&value.ty, ty) {
             Some(declared) => Expr::Cast {
@@ -470,7 +471,8 @@ impl Binder<'_> {
         Ok(self.typed(expr, ty, call.name.at))
     }
 
-    /// `datetime(x, modifiers..)`: without argument, and for `'now'`, the clock comes first.
+    /// Binds a SQLite date and time function. A missing or `'now'` time value is replaced with the
+    /// statement's clock.
     fn sqlite_time(&self, function: Function, args: Vec<TypedExpr>, at: usize) -> TypedExpr {
         let mut args: Vec<Expr> = args.into_iter().map(|arg| arg.expr).collect();
         let position = usize::from(function == Function::SqliteStrftime);
@@ -486,7 +488,7 @@ impl Binder<'_> {
     }
 }
 
-/// What a value is to a JSON function: a document (`j`), a truth value (`b`), another value (`v`).
+/// Classifies an argument of a JSON function: document (`j`), boolean (`b`) or other value (`v`).
 fn json_arg_kind(expr: &Expr, ty: &Ty) -> char {
     use Function as F;
     match expr {
@@ -528,7 +530,7 @@ fn json_arg_kind(expr: &Expr, ty: &Ty) -> char {
     }
 }
 
-/// A time whose type has digits of the second, as the text that it becomes: with all of them.
+/// Converts a temporal value with fractional seconds to text, keeping all the digits of its type.
 pub(super) fn with_fractional_digits(value: TypedExpr) -> Expr {
     match value.ty.kind {
         Kind::DateTime(fsp) | Kind::Time(fsp) if fsp > 0 => Expr::Call {
@@ -539,13 +541,13 @@ pub(super) fn with_fractional_digits(value: TypedExpr) -> Expr {
     }
 }
 
-/// What makes a value of type `from` one of type `to`; `None` if it is one.
+/// Returns the cast that converts type `from` to `to`, or `None` if none is needed.
 pub(super) fn conversion(from: &Ty, to: &Ty) -> Option<DeclaredType> {
     if from.kind == to.kind || from.kind == Kind::Null {
         return None;
     }
     match to.kind {
-        // The text of a point in time has the digits of its type.
+        // The text form of a temporal value has as many fractional digits as its type.
         Kind::Text => Some(DeclaredType::Varchar(u32::MAX)),
         Kind::Bytes => Some(DeclaredType::Varbinary(u32::MAX)),
         Kind::Double => Some(DeclaredType::Double),
@@ -650,7 +652,7 @@ fn mysql_string_function(
         "TRIM" => (F::Trim, 1, 2, text(chars(0))),
         "LTRIM" => (F::TrimLeft, 1, 1, text(chars(0))),
         "RTRIM" => (F::TrimRight, 1, 1, text(chars(0))),
-        // As the parser calls them.
+        // The parser generates these names for `TRIM(LEADING ..)` and `TRIM(TRAILING ..)`.
         "LEADING TRIM" => (F::TrimLeft, 1, 2, text(chars(0))),
         "TRAILING TRIM" => (F::TrimRight, 1, 2, text(chars(0))),
         "REPLACE" => (
@@ -707,7 +709,7 @@ fn mysql_string_function(
             }
             ty
         }),
-        // MySQL has no such function any more, see `GONE`.
+        // Not built into MySQL; see `REMOVED_FROM_MYSQL`.
         "MD5" if dialect == Dialect::MariaDb => (F::Md5, 1, 1, rules::text(32, dialect)),
         "SHA1" | "SHA" if dialect == Dialect::MariaDb => (F::Sha1, 1, 1, rules::text(40, dialect)),
         "CRC32" => {
@@ -717,7 +719,7 @@ fn mysql_string_function(
             }
             (F::Crc32, 1, 1, ty)
         }
-        // A length of NULL means different things on MySQL and MariaDB: only literals.
+        // MySQL and MariaDB treat a NULL length differently, so only literals are supported.
         "SHA2"
             if matches!(
                 exprs.get(1).map(|arg| &arg.expr),
@@ -814,7 +816,8 @@ fn mysql_time_function(
     })
 }
 
-/// The digits after the point of the second that a value has as a time.
+/// Returns the fractional seconds precision of the first argument when converted to a temporal
+/// value.
 fn temporal_scale(args: &[Ty]) -> u8 {
     match args.first().map(|ty| ty.kind) {
         Some(Kind::DateTime(fsp) | Kind::Time(fsp)) => fsp,
@@ -835,7 +838,7 @@ fn mysql_json_function(name: &str, args: &[Ty], dialect: Dialect) -> Option<Sign
             ty
         }
         true => {
-            // The document may grow by what is put into it, and be printed with more spaces.
+            // The document may grow by the inserted values and by added spaces.
             let longer = |sum: u32, ty: &Ty| sum.saturating_add(ty.width.chars).saturating_add(8);
             let first = args
                 .first()
@@ -872,7 +875,7 @@ fn mysql_json_function(name: &str, args: &[Ty], dialect: Dialect) -> Option<Sign
     })
 }
 
-/// MariaDB's functions on texts promise no more than it takes in a packet.
+/// Limits a result length to the maximum packet size on MariaDB, as its string functions do.
 fn limit_to_packet_size(chars: u32, dialect: Dialect) -> u32 {
     match dialect {
         Dialect::MariaDb => chars.min(0x100_0000),
@@ -880,7 +883,7 @@ fn limit_to_packet_size(chars: u32, dialect: Dialect) -> u32 {
     }
 }
 
-/// A text, or bytes if an argument is.
+/// Returns a string type, which is binary if any argument is.
 fn string_result_type(args: &[Ty], chars: u32, dialect: Dialect) -> Ty {
     let bytes = args.iter().any(|ty| ty.kind == Kind::Bytes);
     let mut ty = rules::default_type(if bytes { Kind::Bytes } else { Kind::Text }, dialect);
@@ -910,8 +913,8 @@ fn common_type(args: &[Ty], dialect: Dialect) -> Ty {
         )
 }
 
-/// The type of `GREATEST` and `LEAST`: MariaDB compares a number and a text as numbers, a time and a
-/// text as times.
+/// Returns the type of `GREATEST` and `LEAST`. MariaDB compares a string with a number numerically,
+/// and with a temporal value temporally.
 fn extremum_type(args: &[Ty], dialect: Dialect) -> Ty {
     let ty = common_type(args, dialect);
     if dialect != Dialect::MariaDb || ty.kind != Kind::Text {
@@ -934,7 +937,7 @@ fn extremum_type(args: &[Ty], dialect: Dialect) -> Ty {
     }
 }
 
-/// The type of `ABS(x)`.
+/// Returns the type of `ABS(x)`.
 fn abs_type(arg: &Ty, dialect: Dialect) -> Ty {
     match arg.kind {
         Kind::Int | Kind::Unsigned => rules::integer(
@@ -951,7 +954,7 @@ fn abs_type(arg: &Ty, dialect: Dialect) -> Ty {
     }
 }
 
-/// The number that a time is.
+/// Returns the type of a temporal value in a numeric context.
 fn temporal_numeric_type(arg: &Ty, dialect: Dialect) -> Ty {
     match arg.kind {
         Kind::Time(fsp) | Kind::DateTime(fsp) if fsp > 0 => {
@@ -961,7 +964,7 @@ fn temporal_numeric_type(arg: &Ty, dialect: Dialect) -> Ty {
     }
 }
 
-/// The type of `ROUND(x, n)` and `TRUNCATE(x, n)`.
+/// Returns the type of `ROUND(x, n)` and `TRUNCATE(x, n)`.
 fn round_type(arg: &Ty, digits: Option<&Ty>, dialect: Dialect) -> Ty {
     match arg.kind {
         Kind::Int | Kind::Unsigned => {
@@ -988,7 +991,7 @@ fn round_type(arg: &Ty, digits: Option<&Ty>, dialect: Dialect) -> Ty {
     }
 }
 
-/// The type of `FLOOR(x)` and `CEIL(x)`.
+/// Returns the type of `FLOOR(x)` and `CEIL(x)`.
 fn floor_type(arg: &Ty, dialect: Dialect) -> Ty {
     match arg.kind {
         Kind::Int | Kind::Unsigned | Kind::Decimal(_) if dialect == Dialect::MySql => {

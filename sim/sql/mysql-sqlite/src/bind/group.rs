@@ -1,4 +1,4 @@
-//! Grouping: expressions over rows become expressions over groups.
+//! Binds grouped queries by rewriting expressions over rows into expressions over groups.
 
 use rowlock_model::{DbError, Dialect};
 
@@ -8,7 +8,7 @@ use crate::plan::expr::{Aggregate, AggregateKind, Arithmetic, Comparison, Expr};
 use crate::plan::query::{RangeKind, Representative, Source};
 use crate::plan::walk;
 
-/// What is rewritten from rows to groups.
+/// The grouping keys and aggregates that expressions are rewritten against.
 pub(super) struct GroupContext<'a> {
     pub(super) keys: Vec<(Expr, Comparison)>,
     pub(super) aggregates: Vec<Aggregate>,
@@ -17,8 +17,8 @@ pub(super) struct GroupContext<'a> {
 }
 
 impl Binder<'_> {
-    /// Rewrites one expression of a grouped query. Columns that are no keys become values of the
-    /// row that stands for the group, where the product allows that.
+    /// Rewrites one expression of a grouped query. Where the server allows it, a non-key column
+    /// takes its value from the group's representative row.
     pub(super) fn rewrite_for_groups(
         &self,
         expr: &mut Expr,
@@ -91,7 +91,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `ONLY_FULL_GROUP_BY`: a column beside aggregates must be determined by the keys.
+    /// Enforces `ONLY_FULL_GROUP_BY`: a nonaggregated column must be functionally dependent on the
+    /// grouping keys.
     fn check_functional_dependency(
         &self,
         column: &Expr,
@@ -146,7 +147,7 @@ impl Binder<'_> {
         Err(error.at(at))
     }
 
-    /// What `WITH ROLLUP` does not go with.
+    /// Rejects invalid uses of `GROUPING` and `WITH ROLLUP`.
     pub(super) fn check_rollup(
         &self,
         select: &crate::parse::ast::Select,
@@ -178,19 +179,16 @@ impl Binder<'_> {
             return Err(errors::mysql(1221, "HY000", message).at(select.at));
         }
         if has_windows && self.dialect == Dialect::MariaDb {
-            return errors::unsupported("window functions WITH ROLLUP", select.at);
+            return errors::unsupported("window functions combined with WITH ROLLUP", select.at);
         }
         let is_bare = |a: &Aggregate| a.kind == AggregateKind::First;
         if regroup.aggregates.iter().any(is_bare) {
-            return errors::unsupported(
-                "WITH ROLLUP beside columns that are not grouped",
-                select.at,
-            );
+            return errors::unsupported("WITH ROLLUP with nonaggregated columns", select.at);
         }
         Ok(())
     }
 
-    /// Which row stands for a group.
+    /// Chooses the row that represents a group.
     pub(super) fn representative(&self, aggregates: &[Aggregate]) -> Representative {
         if !self.is_sqlite() {
             return Representative::First;
@@ -204,7 +202,7 @@ impl Binder<'_> {
     }
 }
 
-/// An expression as it reads from `depth` levels further in.
+/// Returns the expression as seen from a subquery `depth` levels deeper.
 fn shift_levels(expr: &Expr, depth: u32) -> Expr {
     let mut expr = expr.clone();
     walk::expr(&mut expr, 0, &mut |inner, inside| {

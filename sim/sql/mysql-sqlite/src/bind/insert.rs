@@ -1,4 +1,4 @@
-//! `INSERT`, and what it does about duplicates.
+//! Binds `INSERT` and `REPLACE`, including upsert clauses.
 
 use std::sync::Arc;
 
@@ -69,7 +69,7 @@ impl Binder<'_> {
         }
         if let Some((alias, names)) = &insert.new_alias {
             new.alias = alias.name.clone();
-            // Names are for the inserted columns, in their order.
+            // The aliases apply to the inserted columns, in order.
             for (name, column) in names.iter().zip(&columns) {
                 new.columns[*column].name = name.name.clone();
             }
@@ -97,7 +97,8 @@ impl Binder<'_> {
         Ok((bound, output))
     }
 
-    /// The columns that are given, the place of the rowid among them, and how many values a row has.
+    /// Returns the target columns, the position of the rowid among them, and the number of values
+    /// per row.
     fn insert_columns(
         &mut self,
         table: &Arc<Table>,
@@ -123,7 +124,7 @@ impl Binder<'_> {
                         let message = format!("Column '{shown}' specified twice");
                         return Err(errors::mysql(1110, "42000", message).at(name.at));
                     }
-                    return errors::unsupported("a column given twice", name.at);
+                    return errors::unsupported("a column specified twice", name.at);
                 }
                 Some(TargetColumn::Column(column))
                     if table.columns[column].generated.is_some() && self.is_sqlite() =>
@@ -153,7 +154,7 @@ impl Binder<'_> {
         width: usize,
         own: &crate::plan::query::RangeEntry,
     ) -> Result<InsertSource, DbError> {
-        // MySQL lets values read columns of the row that were assigned before.
+        // MySQL allows a value to refer to columns assigned earlier in the same row.
         if !self.is_sqlite() {
             self.level().range.push(own.clone());
         }

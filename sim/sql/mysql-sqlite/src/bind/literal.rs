@@ -1,4 +1,4 @@
-//! Literals and variables.
+//! Binds literals and user variables.
 
 use std::str::FromStr;
 
@@ -92,7 +92,7 @@ impl Binder<'_> {
         self.typed(expr, ty, at)
     }
 
-    /// `VALUES(c)` in `ON DUPLICATE KEY UPDATE`: the column of entry 1.
+    /// Binds `VALUES(c)` in `ON DUPLICATE KEY UPDATE` to the column of entry 1.
     pub(super) fn values_of(
         &mut self,
         column: &ast::Ident,

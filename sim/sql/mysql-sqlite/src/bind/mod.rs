@@ -1,4 +1,5 @@
-//! From syntax trees to plans: names are resolved, and what types decide is decided.
+//! The binder: turns syntax trees into plans by resolving names and making all type-dependent
+//! decisions.
 
 mod aggregate;
 mod call;
@@ -38,19 +39,20 @@ use crate::plan::{Plan, PlanKind, TableUse};
 pub use conditions::{join_entries, nullable_entries, rebase_to_entry};
 use names::Level;
 
-/// Resolves the names of a statement that is no control statement. The values of its parameters
-/// decide their types, as they do on a server.
+/// Binds any statement other than a control statement. As on a real server, the parameter values
+/// determine the parameter types.
 ///
 /// # Errors
-/// What the server says of a wrong statement; `unsupported` for what is not modelled.
+/// Returns the server's error for an invalid statement, or `unsupported` for a feature that is not
+/// modeled.
 pub fn bind(parsed: &Parsed, catalog: &dyn Catalog, params: &[Value]) -> Result<Plan, DbError> {
     let mut binder = Binder::new(parsed, catalog, params);
     let (kind, columns, tag) = binder.statement(&parsed.tree)?;
     Ok(binder.finish(kind, columns, tag))
 }
 
-/// The tables that a wrong statement has named before it turns out wrong. MySQL and MariaDB lock tables before they
-/// look at their columns.
+/// Returns the tables that an invalid statement references before binding fails. MySQL and MariaDB
+/// lock tables before they resolve columns.
 pub fn referenced_tables(
     parsed: &Parsed,
     catalog: &dyn Catalog,
@@ -66,10 +68,11 @@ pub fn referenced_tables(
     binder.tables
 }
 
-/// As [`lower`], for a statement of a trigger of `table`: the columns of `NEW` and `OLD` are parameters.
+/// Like [`bind`], for a statement in a trigger on `table`. The columns of `NEW` and `OLD` become
+/// parameters.
 ///
 /// # Errors
-/// As [`lower`].
+/// See [`bind`].
 pub fn bind_in_trigger(
     parsed: &Parsed,
     catalog: &dyn Catalog,
@@ -81,10 +84,10 @@ pub fn bind_in_trigger(
     Ok(binder.finish(kind, columns, tag))
 }
 
-/// Resolves the names of an expression of a control statement (`SET @x = ..`, `DO ..`).
+/// Binds an expression in a control statement (`SET @x = ..`, `DO ..`).
 ///
 /// # Errors
-/// As [`lower`].
+/// See [`bind`].
 pub fn bind_scalar(
     node: &ast::Node,
     parsed: &Parsed,
@@ -101,21 +104,21 @@ pub fn bind_scalar(
     })
 }
 
-/// An expression that stands alone.
+/// A bound standalone expression.
 #[derive(Debug)]
 pub struct BoundScalar {
-    /// It.
+    /// The expression.
     pub expr: Expr,
-    /// The tables that its sub-selects use.
+    /// The tables that its subqueries use.
     pub tables: Vec<(Arc<Table>, TableUse)>,
     /// The stored functions that it calls.
     pub functions: Vec<Arc<Program>>,
 }
 
-/// What lowering a statement gives: the plan, its columns and tag.
+/// The result of binding a statement: the plan, its output columns and its command tag.
 type BoundStatement = (PlanKind, Vec<OutputColumn>, &'static str);
 
-/// A common table expression that is visible.
+/// A common table expression that is in scope.
 #[derive(Clone, Debug)]
 struct VisibleCte {
     name: Arc<str>,
@@ -123,7 +126,7 @@ struct VisibleCte {
     columns: Vec<OutputColumn>,
 }
 
-/// In which clause names are looked up, for messages.
+/// The clause being bound, for error messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Clause {
     #[default]
@@ -150,7 +153,7 @@ impl Clause {
     }
 }
 
-/// The state of lowering one statement.
+/// The state for binding one statement.
 struct Binder<'c> {
     catalog: &'c dyn Catalog,
     dialect: Dialect,
@@ -159,10 +162,10 @@ struct Binder<'c> {
     end: usize,
     params: Vec<Kind>,
     param_count: usize,
-    /// The levels around the present place, innermost last.
+    /// The enclosing query levels, innermost last.
     levels: Vec<Level>,
     ctes: Vec<VisibleCte>,
-    /// Derived tables and common table expressions of the query being lowered, for each query.
+    /// The derived tables and common table expressions of each query being bound.
     withs: Vec<Vec<Cte>>,
     tables: Vec<(Arc<Table>, TableUse)>,
     /// See [`Plan::reads_virtual`].
@@ -170,21 +173,21 @@ struct Binder<'c> {
     subplans: u32,
     cte_count: u32,
     clause: Clause,
-    /// What MariaDB calls the list of fields at hand.
+    /// MariaDB's name for the current field list, for error messages.
     field_list_name: &'static str,
-    /// Inside a statement that changes data.
+    /// Whether the binder is inside a data-modifying statement.
     in_write: bool,
-    /// Inside `EXISTS`: nobody sees the columns of `*`.
+    /// Whether the binder is inside `EXISTS`, where the columns of `*` are unused.
     in_exists: bool,
     /// See [`Plan::views`].
     views: Vec<(Arc<str>, usize)>,
     /// See [`Plan::warnings`].
     warnings: Vec<(u16, String)>,
-    /// The variables of the program around the statement.
+    /// The variables of the enclosing stored program.
     scope: Option<Arc<Scope>>,
     /// See [`Plan::functions`].
     functions: Vec<Arc<Program>>,
-    /// See [`Plan::early`]; with the number of levels around each.
+    /// See [`Plan::early`]. Each subquery is paired with its nesting depth.
     const_subqueries: Vec<(usize, SubPlan)>,
     /// The table of the trigger that the statement belongs to (SQLite).
     trigger: Option<Arc<Table>>,
@@ -235,7 +238,7 @@ impl<'c> Binder<'c> {
             S::Insert(insert) => self.insert(insert),
             S::Update(update) => self.update(update),
             S::Delete(delete) => self.delete(delete),
-            S::Control(_) => errors::unsupported("a control statement as a plan", self.offset),
+            S::Control(_) => errors::unsupported("planning a control statement", self.offset),
             other => self.ddl(other),
         }
     }
@@ -255,7 +258,7 @@ impl<'c> Binder<'c> {
         }
     }
 
-    /// A clause as messages call it.
+    /// Returns the name of a clause as it appears in error messages.
     fn clause_name(&self, clause: Clause) -> &'static str {
         match (self.dialect, clause) {
             (Dialect::MariaDb, Clause::Fields) => self.field_list_name,
@@ -279,14 +282,14 @@ impl<'c> Binder<'c> {
         CteId(self.cte_count - 1)
     }
 
-    /// MySQL warns of something that a later version will not have.
+    /// Adds a deprecation warning, on MySQL only.
     pub(super) fn warn_deprecated(&mut self, code: u16, message: &str) {
         if self.dialect == Dialect::MySql {
             self.warnings.push((code, message.to_owned()));
         }
     }
 
-    /// Notes that the statement touches a table.
+    /// Records that the statement uses a table.
     fn record_table_use(&mut self, table: &Arc<Table>, usage: TableUse) {
         match self.tables.iter_mut().find(|(t, _)| t.id == table.id) {
             Some((_, held)) => *held = (*held).max(usage),
@@ -294,7 +297,7 @@ impl<'c> Binder<'c> {
         }
     }
 
-    /// Runs `body` inside a new level.
+    /// Runs `body` in a new query level.
     fn in_level<T>(
         &mut self,
         level: Level,
@@ -309,7 +312,7 @@ impl<'c> Binder<'c> {
         result
     }
 
-    /// Runs `body` with names looked up in `clause`.
+    /// Runs `body` with `clause` as the current clause.
     fn in_clause<T>(
         &mut self,
         clause: Clause,
@@ -321,12 +324,14 @@ impl<'c> Binder<'c> {
         result
     }
 
-    /// The innermost level.
+    /// Returns the innermost query level.
     ///
     /// # Panics
-    /// If there is none.
+    /// Panics if there is no level.
     fn level(&mut self) -> &mut Level {
-        self.levels.last_mut().expect("inside a level")
+        self.levels
+            .last_mut()
+            .expect("the binder should be inside a query level")
     }
 }
 

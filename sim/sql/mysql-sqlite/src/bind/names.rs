@@ -1,4 +1,4 @@
-//! Levels of names, and looking names up.
+//! Query scopes and name resolution.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::plan::query::{Kind, RangeEntry, RangeKind};
 use crate::plan::trigger::{Side, parameter};
 use crate::types::{Affinity, DeclaredType};
 
-/// Whether a table of the server has a column that is not modelled.
+/// Returns whether `column` exists in the real server's system table but is not modeled.
 fn is_unsupported_column(kind: &RangeKind, column: &str) -> bool {
     match kind {
         RangeKind::Virtual(table) => {
@@ -25,41 +25,41 @@ fn is_unsupported_column(kind: &RangeKind, column: &str) -> bool {
     }
 }
 
-/// The names of one level.
+/// The name scope of one query level.
 #[derive(Debug, Default)]
 pub(super) struct Level {
-    /// The range table so far.
+    /// The range table built so far.
     pub(super) range: Vec<RangeEntry>,
-    /// Columns that `USING` has merged into an earlier one: entry and column, hidden from
-    /// unqualified names and `*`.
+    /// The columns that `USING` merged into an earlier column, as (entry, column). They are hidden
+    /// from unqualified names and `*`.
     pub(super) merged: Vec<(usize, usize)>,
     /// Aliases of the select list, with their expressions.
     pub(super) aliases: Vec<(Arc<str>, TypedExpr)>,
-    /// Whether names are looked up among aliases, and whether before columns.
+    /// `None` if aliases are not visible; otherwise, whether they take precedence over columns.
     pub(super) alias_first: Option<bool>,
-    /// Aggregates met so far.
+    /// The aggregates found so far.
     pub(super) aggregates: Vec<Aggregate>,
     /// `WINDOW name AS (..)`.
     pub(super) named_windows: Vec<(Ident, Over)>,
-    /// Window functions may stand here: it is a `SELECT`.
+    /// Whether window functions are allowed, which is only in a `SELECT`.
     pub(super) allows_windows: bool,
-    /// Windows met so far.
+    /// The window functions found so far.
     pub(super) windows: Vec<Window>,
-    /// Inside the arguments of an aggregate, or where none may stand.
+    /// Whether aggregates are forbidden here, for example in the arguments of another aggregate.
     pub(super) no_aggregates: bool,
-    /// It has a `GROUP BY`.
+    /// Whether the query has a `GROUP BY`.
     pub(super) grouped: bool,
-    /// Entries whose unqualified columns are hidden (`excluded`, `new`).
+    /// Entries whose columns are only visible when qualified (`excluded`, `new`).
     pub(super) only_qualified: Vec<usize>,
 }
 
 impl Binder<'_> {
-    /// The relation called so, or the server's error.
+    /// Resolves a relation name, or returns the server's error.
     pub(super) fn relation(&mut self, name: &TableName) -> Result<Relation, DbError> {
         let schema = name.schema.as_ref().map(|s| &*s.name);
         match self.catalog.relation(schema, &name.name.name) {
             Some(relation) => Ok(relation),
-            // The server has many more than are modelled.
+            // The real server has many more system tables than are modeled.
             None if !self.is_sqlite()
                 && matches!(
                     &*schema
@@ -96,12 +96,14 @@ impl Binder<'_> {
         .at(name.name.at)
     }
 
-    /// The stored table called so.
+    /// Resolves a name that must refer to a stored table.
     pub(super) fn table(&mut self, name: &TableName) -> Result<Arc<Table>, DbError> {
         match self.relation(name)? {
             Relation::Table(table) => Ok(table),
-            Relation::View(_) => errors::unsupported("a view as a target", name.name.at),
-            Relation::Virtual(_) => errors::unsupported("changing this table", name.name.at),
+            Relation::View(_) => {
+                errors::unsupported("a view as the target of a statement", name.name.at)
+            }
+            Relation::Virtual(_) => errors::unsupported("modifying a system table", name.name.at),
         }
     }
 
@@ -119,12 +121,12 @@ impl Binder<'_> {
         .at(at)
     }
 
-    /// A column reference of one to three parts.
+    /// Resolves a column reference of one to three parts.
     pub(super) fn column_ref(&mut self, parts: &[Ident], at: usize) -> Result<TypedExpr, DbError> {
         let Some((column, qualifier)) = parts.split_last() else {
             return errors::unsupported("an empty name", at);
         };
-        // A database in front says nothing more: there is one.
+        // A database qualifier can be ignored because there is only one database.
         let qualifier = qualifier.last();
         if let Some(typed) = self.local_variable(qualifier, column, at)? {
             return Ok(typed);
@@ -148,7 +150,7 @@ impl Binder<'_> {
         Err(self.no_such_column(&shown.join("."), at))
     }
 
-    /// A column of the row that fired a trigger.
+    /// Resolves a column of the row that fired a trigger.
     fn trigger_column(
         &self,
         qualifier: Option<&Ident>,
@@ -221,8 +223,8 @@ impl Binder<'_> {
         let mut found: Option<TypedExpr> = None;
         for (i, entry) in level.range.iter().enumerate() {
             match qualifier {
-                // Aliases of tables depend on case on MySQL; one spelling in two cases is rare and
-                // would be an error there only.
+                // Table aliases are case-sensitive on MySQL. Using one alias in two different cases
+                // is rare, and is an error only there.
                 Some(qualifier) if !self.same_table_name(&entry.alias, &qualifier.name) => continue,
                 None if level.only_qualified.contains(&i) => continue,
                 _ => {}
@@ -243,7 +245,7 @@ impl Binder<'_> {
                     at,
                 },
                 None if is_unsupported_column(&entry.kind, &column.name) => {
-                    let what = format!("the column {} of this table of the server", column.name);
+                    let what = format!("the column {} of this system table", column.name);
                     return errors::unsupported(what, at);
                 }
                 None => continue,
@@ -270,7 +272,7 @@ impl Binder<'_> {
         Ok(self.find_rowid(level, levels_up, qualifier, column, at))
     }
 
-    /// `rowid`, `oid`, `_rowid_` of a rowid table, if no column is called so.
+    /// Resolves `rowid`, `oid` or `_rowid_` on a rowid table that has no column of that name.
     fn find_rowid(
         &self,
         level: &Level,

@@ -1,4 +1,5 @@
-//! Stored programs: their types, their variables in expressions, and calls of functions.
+//! Binds stored programs: their declared types, references to their variables, and calls to stored
+//! functions.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ use crate::plan::program::{Code, Instruction, Program, ProgramKind, TriggerClaus
 use crate::types::Collation;
 
 impl Binder<'_> {
-    /// `CREATE PROCEDURE` and the like: types are resolved, the names in statements are when they run.
+    /// Binds `CREATE PROCEDURE`, `FUNCTION` or `TRIGGER`. Types are resolved now; names in the body
+    /// are resolved at run time.
     pub(super) fn create_program(
         &mut self,
         code: &Arc<Code>,
@@ -61,7 +63,7 @@ impl Binder<'_> {
         Ok((ddl, tag))
     }
 
-    /// The table of a trigger, which has the columns that the trigger mentions.
+    /// Resolves a trigger's table and checks that it has every column that the trigger references.
     fn trigger_table(&mut self, on: &TriggerClause) -> Result<Arc<Table>, DbError> {
         let table = match self.relation(&on.table)? {
             Relation::Table(table) if !table.temporary => table,
@@ -86,7 +88,7 @@ impl Binder<'_> {
         Ok(table)
     }
 
-    /// Whether a name is that of a variable of the program.
+    /// Returns whether a name refers to a variable of the stored program.
     pub(super) fn is_variable(&self, names: &[Ident]) -> bool {
         match (names, &self.scope) {
             ([name], Some(scope)) => scope.find(&name.name).is_some(),
@@ -94,8 +96,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A variable of the program, or a column of the old or new row of its trigger. Variables come before
-    /// columns (MySQL manual, "Local Variable Scope and Resolution").
+    /// Resolves a program variable, or a column of a trigger's `OLD` or `NEW` row. Variables take
+    /// precedence over columns (MySQL manual, "Local Variable Scope and Resolution").
     pub(super) fn local_variable(
         &mut self,
         qualifier: Option<&Ident>,
@@ -136,7 +138,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A call of a stored function, if there is one of this name.
+    /// Binds a call to a stored function, if one of that name exists.
     pub(super) fn stored_function(
         &mut self,
         args: Vec<TypedExpr>,

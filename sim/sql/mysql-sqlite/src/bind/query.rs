@@ -1,4 +1,4 @@
-//! Queries.
+//! Binds queries: common table expressions, set operations, `VALUES`, `ORDER BY` and `LIMIT`.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::plan::expr::Expr;
 use crate::plan::query::{Body, Cte, CteBody, OutputColumn, Query, SortBy, SortKey};
 
 impl Binder<'_> {
-    /// A query; opens a level.
+    /// Binds a query in a new level.
     pub(super) fn query(&mut self, query: &ast::Query) -> Result<Query, DbError> {
         let ctes = self.ctes.len();
         self.withs.push(Vec::new());
@@ -44,7 +44,7 @@ impl Binder<'_> {
                 right,
             } => {
                 let left = self.set_operand(left, &[], query.at)?;
-                // A locking clause belongs to the query in front of it.
+                // A locking clause applies to the `SELECT` that directly precedes it.
                 let locks = match **right {
                     ast::Body::Select(_) => &query.locks[..],
                     _ => &[],
@@ -73,7 +73,7 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// `LIMIT`: a number, a parameter or a variable on MySQL, any expression on SQLite.
+    /// Binds `LIMIT`. MySQL accepts a number, parameter or variable; SQLite accepts any expression.
     pub(super) fn limit(&mut self, node: &Node) -> Result<Expr, DbError> {
         let is_count = match &node.kind {
             NodeKind::Integer(_) | NodeKind::Param(_) => true,
@@ -89,7 +89,7 @@ impl Binder<'_> {
         Ok(typed?.expr)
     }
 
-    /// The common table expressions in front of a statement.
+    /// Binds the `WITH` clause of a statement.
     pub(super) fn with_clause(
         &mut self,
         list: &[ast::Cte],
@@ -107,7 +107,7 @@ impl Binder<'_> {
                 } if reads_itself => {
                     if !cte.query.order.is_empty() || cte.query.limit.is_some() {
                         return errors::unsupported(
-                            "ORDER BY and LIMIT of a recursive query",
+                            "ORDER BY or LIMIT in a recursive query",
                             cte.query.at,
                         );
                     }
@@ -157,7 +157,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// An arm of a set operation, as a query of its own.
+    /// Binds one operand of a set operation as a separate query.
     fn set_operand(
         &mut self,
         body: &ast::Body,
@@ -236,14 +236,14 @@ impl Binder<'_> {
         Ok(plain_query(body, columns, sort))
     }
 
-    /// An order or limit around a query in parentheses.
+    /// Applies an outer `ORDER BY` or `LIMIT` to a parenthesized query.
     fn wrap_parenthesized(&mut self, inner: Query, query: &ast::Query) -> Result<Query, DbError> {
         let columns = inner.columns.clone();
         let by = columns
             .iter()
             .map(|c| rules::same_type_comparison(&c.ty, self.dialect))
             .collect();
-        // UNION ALL with nothing.
+        // Represent it as a `UNION ALL` with an empty query.
         let empty = Query {
             limit: Some(Expr::Const(Value::Int(0))),
             ..plain_query(
@@ -263,7 +263,7 @@ impl Binder<'_> {
         Ok(plain_query(body, columns, sort))
     }
 
-    /// `ORDER BY` over the columns of a result: names and positions only.
+    /// Binds an `ORDER BY` over result columns, which accepts only names and positions.
     pub(super) fn sort_by_columns(
         &mut self,
         order: &[ast::Order],
@@ -300,7 +300,7 @@ impl Binder<'_> {
         Ok(sort)
     }
 
-    /// A position in `ORDER BY` or `GROUP BY`.
+    /// Resolves an ordinal position in `ORDER BY` or `GROUP BY`.
     pub(super) fn position(
         &self,
         text: &str,
@@ -376,7 +376,7 @@ pub(super) fn plain_query(body: Body, columns: Vec<OutputColumn>, sort: Vec<Sort
     }
 }
 
-/// Whether a query reads a table called `name`.
+/// Returns whether a query reads a table called `name`.
 fn references_table(query: &ast::Query, name: &str) -> bool {
     fn in_ref(item: &ast::TableRef, name: &str) -> bool {
         match item {

@@ -1,4 +1,5 @@
-//! What the types of operands decide: how values are compared, and in which numbers is computed.
+//! Type inference rules: how operand types determine the comparison rule, the kind of arithmetic
+//! and the result type.
 
 use rowlock_model::{Dialect, Value};
 
@@ -6,7 +7,7 @@ use crate::plan::expr::{Arithmetic, Binary, Comparison, Expr, IntervalUnit};
 use crate::plan::query::{Kind, Ty, Width};
 use crate::types::{Affinity, Collation, DeclaredType};
 
-/// An expression with what is known of it.
+/// A bound expression with its type and source position.
 #[derive(Clone, Debug)]
 pub(crate) struct TypedExpr {
     pub(crate) expr: Expr,
@@ -25,7 +26,7 @@ impl TypedExpr {
     }
 }
 
-/// The type of a value that is no column.
+/// Returns the default type of a computed value of the given kind.
 pub(crate) fn default_type(kind: Kind, dialect: Dialect) -> Ty {
     Ty {
         kind,
@@ -43,7 +44,7 @@ pub(crate) fn default_type(kind: Kind, dialect: Dialect) -> Ty {
     }
 }
 
-/// The width of a value that has the widest type of its kind.
+/// Returns the width of the widest type of a kind.
 fn default_width(kind: Kind) -> Width {
     let (bytes, digits, chars) = match kind {
         Kind::Int => (8, 20, 21),
@@ -71,8 +72,8 @@ fn fraction_chars(fsp: u8) -> u32 {
     }
 }
 
-/// An integer of so many digits, as a function or operator gives it. MySQL's functions give `BIGINT`;
-/// MariaDB's `INT` where every value is sure to fit.
+/// Returns the type of a computed integer with `digits` digits. MySQL uses `BIGINT`; MariaDB uses
+/// `INT` if every value is guaranteed to fit.
 pub(crate) fn integer(unsigned: bool, digits: u32, chars: u32, dialect: Dialect) -> Ty {
     let kind = match unsigned {
         true => Kind::Unsigned,
@@ -90,8 +91,8 @@ pub(crate) fn integer(unsigned: bool, digits: u32, chars: u32, dialect: Dialect)
     ty
 }
 
-/// An integer of a width that the function has, whatever its digits: `INT` on MariaDB, `BIGINT` on
-/// MySQL.
+/// Returns the type of a function's fixed-width integer result: `INT` on MariaDB and `BIGINT` on
+/// MySQL, regardless of the digit count.
 pub(crate) fn int(chars: u32, dialect: Dialect) -> Ty {
     let mut ty = integer(false, chars.saturating_sub(1).max(1), chars, dialect);
     if dialect == Dialect::MariaDb {
@@ -100,7 +101,7 @@ pub(crate) fn int(chars: u32, dialect: Dialect) -> Ty {
     ty
 }
 
-/// A truth value.
+/// Returns the type of a predicate.
 pub(crate) fn boolean(dialect: Dialect) -> Ty {
     if dialect == Dialect::Sqlite {
         return default_type(Kind::Any, dialect);
@@ -110,7 +111,7 @@ pub(crate) fn boolean(dialect: Dialect) -> Ty {
     ty
 }
 
-/// The type of an integer literal.
+/// Returns the type of an integer literal.
 pub(crate) fn literal(value: &Value, dialect: Dialect) -> Ty {
     let text = value.to_string();
     let digits = text.trim_start_matches('-').len() as u32;
@@ -121,7 +122,7 @@ pub(crate) fn literal(value: &Value, dialect: Dialect) -> Ty {
     integer(false, digits, chars, dialect)
 }
 
-/// What `CAST(x AS SIGNED)` is on MariaDB: as wide as `x`.
+/// Returns the type of `CAST(x AS SIGNED)` on MariaDB, which is as wide as `x`.
 pub(crate) fn cast_signed(from: &Ty, dialect: Dialect) -> Ty {
     let digits = match from.kind {
         Kind::Int | Kind::Unsigned | Kind::Decimal(_) => integer_digits(from).max(1),
@@ -135,7 +136,7 @@ pub(crate) fn cast_signed(from: &Ty, dialect: Dialect) -> Ty {
     integer(false, digits, chars, dialect)
 }
 
-/// In which numbers `-x` computes, and its type.
+/// Returns the kind of arithmetic for `-x`, and its result type.
 pub(crate) fn negation(operand: &Ty, dialect: Dialect) -> (Arithmetic, Ty) {
     if dialect == Dialect::Sqlite {
         return (Arithmetic::Dynamic, default_type(Kind::Any, dialect));
@@ -161,7 +162,7 @@ pub(crate) fn negation(operand: &Ty, dialect: Dialect) -> (Arithmetic, Ty) {
     }
 }
 
-/// The type of `date + INTERVAL amount unit`.
+/// Returns the type of `date + INTERVAL amount unit`.
 pub(crate) fn date_add(date: &Ty, amount: &Ty, unit: IntervalUnit, dialect: Dialect) -> Ty {
     let more = match (unit, amount.kind) {
         (IntervalUnit::Microsecond, _) => 6,
@@ -174,12 +175,12 @@ pub(crate) fn date_add(date: &Ty, amount: &Ty, unit: IntervalUnit, dialect: Dial
         Kind::Date => default_type(Kind::DateTime(more), dialect),
         Kind::DateTime(fsp) => default_type(Kind::DateTime(fsp.max(more)), dialect),
         Kind::Time(_) if unit.is_whole_days() && dialect == Dialect::MySql => {
-            // Of the present day.
+            // The time is taken to be on the current date.
             default_type(Kind::DateTime(scale_of(date.kind)), dialect)
         }
         Kind::Time(fsp) => default_type(Kind::Time(fsp.max(more)), dialect),
         _ => {
-            // A text that looks like a date or a time.
+            // The result is a string formatted as a date or datetime.
             let mut ty = text(29, dialect);
             ty.declared = Some(DeclaredType::Char(29));
             ty
@@ -187,7 +188,8 @@ pub(crate) fn date_add(date: &Ty, amount: &Ty, unit: IntervalUnit, dialect: Dial
     }
 }
 
-/// The type of `MIN(x)` and `MAX(x)`: that of `x`, but integers that are computed are `BIGINT`.
+/// Returns the type of `MIN(x)` and `MAX(x)`: the type of `x`, except that computed integers are
+/// `BIGINT`.
 pub(crate) fn min_max_type(operand: &Ty, dialect: Dialect) -> Ty {
     let mut ty = operand.clone();
     match (operand.kind, dialect) {
@@ -198,7 +200,7 @@ pub(crate) fn min_max_type(operand: &Ty, dialect: Dialect) -> Ty {
         }
         (Kind::Null, Dialect::MariaDb) => ty.kind = Kind::Bytes,
         (Kind::Text, _) => {
-            // MySQL gives the labels of an ENUM as CHAR, MariaDB as VARCHAR.
+            // MySQL returns ENUM labels as CHAR, MariaDB as VARCHAR.
             if let Some(DeclaredType::Enum(_)) = operand.declared {
                 ty.declared = match dialect {
                     Dialect::MySql => Some(DeclaredType::Char(operand.width.chars)),
@@ -211,7 +213,8 @@ pub(crate) fn min_max_type(operand: &Ty, dialect: Dialect) -> Ty {
     ty
 }
 
-/// The type of `LAG(x)` and the like: that of `x` as an expression.
+/// Returns the type of `LAG(x)` and similar window functions: the type of `x` as a computed
+/// expression.
 pub(crate) fn value_window_type(operand: &Ty, dialect: Dialect) -> Ty {
     let mut ty = operand.clone();
     if dialect == Dialect::Sqlite {
@@ -226,7 +229,8 @@ pub(crate) fn value_window_type(operand: &Ty, dialect: Dialect) -> Ty {
     ty
 }
 
-/// The type of `@a := x`: that of `x`, but an integer is as wide as that of a function.
+/// Returns the type of `@a := x`: the type of `x`, except that integers get the width of a function
+/// result.
 pub(crate) fn assignment_type(operand: &Ty, dialect: Dialect) -> Ty {
     match operand.kind {
         Kind::Int | Kind::Unsigned => {
@@ -237,7 +241,7 @@ pub(crate) fn assignment_type(operand: &Ty, dialect: Dialect) -> Ty {
     }
 }
 
-/// A decimal of so many digits, `scale` of them after the point.
+/// Returns a decimal type with precision `digits` and scale `scale`.
 pub(crate) fn decimal(digits: u32, scale: u8, dialect: Dialect) -> Ty {
     let mut ty = default_type(Kind::Decimal(scale), dialect);
     ty.width.digits = digits;
@@ -245,14 +249,14 @@ pub(crate) fn decimal(digits: u32, scale: u8, dialect: Dialect) -> Ty {
     ty
 }
 
-/// A text of at most so many characters.
+/// Returns a string type of at most `chars` characters.
 pub(crate) fn text(chars: u32, dialect: Dialect) -> Ty {
     let mut ty = default_type(Kind::Text, dialect);
     ty.width.chars = chars;
     ty
 }
 
-/// The digits that an integer or decimal has before its point.
+/// Returns the number of digits before the decimal point.
 pub(crate) fn integer_digits(ty: &Ty) -> u32 {
     ty.width.digits.saturating_sub(u32::from(scale_of(ty.kind)))
 }
@@ -264,8 +268,8 @@ fn scale_of(kind: Kind) -> u8 {
     }
 }
 
-/// The type that a column of a derived table or common table expression has which is computed into a
-/// temporary table: MySQL takes the narrower integer there.
+/// Returns the type of a column of a derived table or common table expression that is materialized
+/// in a temporary table. MySQL uses a narrower integer type there.
 pub(crate) fn materialized_type(ty: &Ty, dialect: Dialect) -> Ty {
     let mut ty = ty.clone();
     match ty.kind {
@@ -285,7 +289,7 @@ pub(crate) fn materialized_type(ty: &Ty, dialect: Dialect) -> Ty {
     ty
 }
 
-/// The type of a column.
+/// Returns the type of a column.
 pub(crate) fn column_type(declared: &DeclaredType, collation: Collation) -> Ty {
     let kind = match declared {
         DeclaredType::Int { unsigned: true, .. } => Kind::Unsigned,
@@ -353,7 +357,8 @@ fn column_width(declared: &DeclaredType, kind: Kind) -> Width {
         DeclaredType::Float => width.bytes = 4,
         DeclaredType::Char(chars) | DeclaredType::Varchar(chars) => width.chars = *chars,
         DeclaredType::Binary(bytes) | DeclaredType::Varbinary(bytes) => width.chars = *bytes,
-        // A client is told of four bytes a character for each byte.
+        // The length reported to the client is four times the capacity in bytes, at four bytes per
+        // character.
         DeclaredType::Text(bytes) => width.chars = bytes.saturating_mul(4),
         DeclaredType::Blob(bytes) => width.chars = *bytes,
         DeclaredType::Enum(labels) => {
@@ -365,8 +370,8 @@ fn column_width(declared: &DeclaredType, kind: Kind) -> Width {
     width
 }
 
-/// The collation of a comparison of two texts: the one that insists more strongly; the left one on a
-/// tie (SQLite, "Datatypes", section 7.1).
+/// Returns the collation for comparing two strings: the one with the lower coercibility, or the
+/// left one on a tie (SQLite, "Datatypes", section 7.1).
 pub(crate) fn collation(left: &Ty, right: &Ty) -> Collation {
     match right.coercibility < left.coercibility {
         true => right.collation,
@@ -374,7 +379,7 @@ pub(crate) fn collation(left: &Ty, right: &Ty) -> Collation {
     }
 }
 
-/// How values of the two types are compared.
+/// Returns the rule for comparing values of the two types.
 pub(crate) fn comparison(left: &Ty, right: &Ty, dialect: Dialect) -> Comparison {
     let collation = collation(left, right);
     if dialect == Dialect::Sqlite {
@@ -409,7 +414,8 @@ pub(crate) fn comparison(left: &Ty, right: &Ty, dialect: Dialect) -> Comparison 
     }
 }
 
-/// The affinity that SQLite applies to both sides of a comparison ("Datatypes", section 4.2).
+/// Returns the affinity that SQLite applies to both sides of a comparison ("Datatypes", section
+/// 4.2).
 fn sqlite_affinity(left: Option<Affinity>, right: Option<Affinity>) -> Option<Affinity> {
     match (left, right) {
         (Some(left), Some(right)) => match left.is_numeric() || right.is_numeric() {
@@ -424,7 +430,7 @@ fn sqlite_affinity(left: Option<Affinity>, right: Option<Affinity>) -> Option<Af
     }
 }
 
-/// How values of one type are compared with each other (grouping, sorting, `DISTINCT`).
+/// Returns the rule for comparing values of the same type, for grouping, sorting and `DISTINCT`.
 pub(crate) fn same_type_comparison(ty: &Ty, dialect: Dialect) -> Comparison {
     if dialect == Dialect::Sqlite {
         return Comparison::StorageClass {
@@ -436,8 +442,8 @@ pub(crate) fn same_type_comparison(ty: &Ty, dialect: Dialect) -> Comparison {
     comparison(ty, ty, dialect)
 }
 
-/// In which numbers a binary operator computes, and the type of its value (MySQL manual, "Arithmetic
-/// Operators"; the widths as the servers describe their results).
+/// Returns the kind of arithmetic for a binary operator, and its result type (MySQL manual,
+/// "Arithmetic Operators"). The widths match the servers' result metadata.
 pub(crate) fn arithmetic(
     op: Binary,
     left: &Ty,
@@ -508,7 +514,7 @@ pub(crate) fn arithmetic(
     (numbers, integer(unsigned, digits, chars, dialect))
 }
 
-/// What an operand is to arithmetic.
+/// Returns the kind that an operand has in arithmetic.
 fn numeric_kind(kind: Kind) -> Kind {
     match kind {
         Kind::Text | Kind::Bytes | Kind::Json | Kind::Double | Kind::Any | Kind::Null => {
@@ -521,7 +527,7 @@ fn numeric_kind(kind: Kind) -> Kind {
     }
 }
 
-/// The type of a value that is one of several (`CASE`, `COALESCE`, the arms of `UNION`).
+/// Returns the common type of two alternatives (`CASE`, `COALESCE`, the operands of `UNION`).
 pub(crate) fn common_type(left: &Ty, right: &Ty, dialect: Dialect) -> Ty {
     use Kind as K;
     if dialect == Dialect::Sqlite {
@@ -552,7 +558,7 @@ pub(crate) fn common_type(left: &Ty, right: &Ty, dialect: Dialect) -> Ty {
         K::Decimal(_) => ty.width.digits + u32::from(scale > 0) + 1,
         _ => ty.width.chars,
     };
-    // Types that no kind tells apart.
+    // Preserve the declared types that `Kind` does not distinguish.
     ty.declared = match (&left.declared, &right.declared) {
         (Some(DeclaredType::Timestamp(a)), Some(DeclaredType::Timestamp(b))) => {
             Some(DeclaredType::Timestamp(*a.max(b)))
@@ -565,7 +571,7 @@ pub(crate) fn common_type(left: &Ty, right: &Ty, dialect: Dialect) -> Ty {
     ty
 }
 
-/// The kind of a value that is of either type, and the bytes of a number.
+/// Returns the common kind of two types and, for numbers, its size in bytes.
 fn common_kind(left: &Ty, right: &Ty, dialect: Dialect) -> (Kind, u8) {
     use Kind as K;
     let bytes = left.width.bytes.max(right.width.bytes);
@@ -580,7 +586,7 @@ fn common_kind(left: &Ty, right: &Ty, dialect: Dialect) -> (Kind, u8) {
             K::Decimal(a)
         }
         (K::Double, K::Double) => return (K::Double, bytes),
-        // A `FLOAT` stays one beside integers, except beside `INT`.
+        // `FLOAT` combined with an integer type stays `FLOAT`, except with `INT`.
         (K::Double, K::Int | K::Unsigned) => {
             let single = left.width.bytes == 4 && right.width.bytes != 4;
             return (K::Double, if single { 4 } else { 8 });
@@ -603,8 +609,8 @@ fn common_kind(left: &Ty, right: &Ty, dialect: Dialect) -> (Kind, u8) {
     (kind, bytes)
 }
 
-/// An integer that is signed or unsigned: MySQL takes the next wider type where the unsigned one is not
-/// the narrower, MariaDB a decimal.
+/// Returns the common type of a signed and an unsigned integer. MySQL takes the next wider type
+/// unless the unsigned one is narrower; MariaDB takes a decimal.
 fn mixed_signs(signed: &Ty, unsigned: &Ty, dialect: Dialect) -> (Kind, u8) {
     if dialect == Dialect::MariaDb {
         return (Kind::Decimal(0), 0);

@@ -1,4 +1,4 @@
-//! `SELECT`: its columns, its groups, what sorts it and what it locks.
+//! Binds `SELECT`: the select list, grouping, ordering and locking clauses.
 
 use std::sync::Arc;
 
@@ -73,7 +73,7 @@ impl Binder<'_> {
             None => None,
         };
         let mut targets = items;
-        // MySQL forgets the order of a query that has one row.
+        // MySQL discards the ORDER BY of a query that returns a single row.
         let has_one_row = select.group.is_empty() && !self.level().aggregates.is_empty();
         let sort = match has_one_row && self.dialect == Dialect::MySql {
             true => Vec::new(),
@@ -112,7 +112,7 @@ impl Binder<'_> {
         check_database_filters(&source)?;
         let explicit = !select.group.is_empty();
         if !explicit && level.aggregates.is_empty() && self.dialect != Dialect::Sqlite {
-            // Without groups `HAVING` asks of each row, and chooses no index.
+            // Without grouping, `HAVING` filters each row but is not used to choose an index.
             let having = parts.having.take();
             source
                 .filter
@@ -176,7 +176,7 @@ impl Binder<'_> {
                 representative,
             });
         }
-        // What goes through a temporary table comes out with the types of its columns.
+        // Values that pass through a temporary table take the types of its columns.
         let mut columns = columns;
         let temporary = (select.distinct && grouping.is_none()) || !windows.is_empty();
         if temporary && !self.is_sqlite() {
@@ -236,7 +236,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// A select list: the targets and the columns of the answer.
+    /// Binds a select list. Returns the target expressions and the result columns.
     pub(super) fn select_list(
         &mut self,
         items: &[SelectItem],
@@ -273,8 +273,9 @@ impl Binder<'_> {
         Ok((targets, columns))
     }
 
-    /// The name of a column without an alias: SQLite names a plain column as the table does, MySQL
-    /// as written; everything else is called by its text.
+    /// Returns the name of a result column that has no alias. SQLite names a plain column as
+    /// declared in the table, MySQL as written in the query. Other expressions are named by their
+    /// source text.
     fn column_name(&mut self, node: &Node, typed: &TypedExpr) -> Arc<str> {
         if let NodeKind::Name(parts) = &node.kind
             && let Some(last) = parts.last()
@@ -354,7 +355,7 @@ impl Binder<'_> {
                 && !table.unsupported_columns.is_empty()
                 && !self.in_exists
             {
-                return errors::unsupported("all columns of this table of the server", at);
+                return errors::unsupported("selecting all columns of this system table", at);
             }
             for (c, column) in entry.columns.iter().enumerate() {
                 if qualifier.is_none() && level.merged.contains(&(i, c)) {
@@ -418,7 +419,7 @@ impl Binder<'_> {
         for key in &query.order {
             let number = match &key.expr.kind {
                 NodeKind::Integer(text) => Some(text.clone()),
-                // MariaDB takes every integer literal for a position.
+                // MariaDB treats every integer literal as a column position.
                 NodeKind::Bool(false) if self.dialect == Dialect::MariaDb => Some("0".to_owned()),
                 NodeKind::Unary(Unary::Negate, inner) if self.dialect == Dialect::MariaDb => {
                     match &inner.kind {
@@ -452,7 +453,7 @@ impl Binder<'_> {
                     Some(position) => position,
                     None if distinct => {
                         return errors::unsupported(
-                            "DISTINCT with an order over other expressions",
+                            "DISTINCT with ORDER BY expressions that are not in the select list",
                             key.expr.at,
                         );
                     }
@@ -469,7 +470,7 @@ impl Binder<'_> {
     }
 }
 
-/// The pieces of a select before grouping is resolved.
+/// The parts of a `SELECT` before grouping is resolved.
 struct SelectParts {
     from: Option<crate::plan::query::From>,
     filter: Vec<Conjunct>,
@@ -478,7 +479,8 @@ struct SelectParts {
     targets: Vec<TypedExpr>,
 }
 
-/// Tables of the server that have rows of one database only are asked for that one.
+/// Checks that a query on a system table that only has rows for the simulated database filters on
+/// that database.
 fn check_database_filters(source: &Source) -> Result<(), DbError> {
     for entry in &source.range {
         let RangeKind::Virtual(table) = &entry.kind else {
@@ -501,7 +503,7 @@ fn check_database_filters(source: &Source) -> Result<(), DbError> {
         };
         if !entry.conditions.iter().any(names) {
             let what = format!(
-                "{} without `{} = ..`, of all databases",
+                "querying {} across all databases (without `{} = ..`)",
                 table.name, table.columns[column].0
             );
             return errors::unsupported(what, entry.position);
@@ -510,7 +512,7 @@ fn check_database_filters(source: &Source) -> Result<(), DbError> {
     Ok(())
 }
 
-/// Whether an expression has the value of this window function.
+/// Returns whether an expression uses the window function at `index`.
 fn reads_window(expr: &Expr, index: usize) -> bool {
     let mut reads = false;
     walk::expr(&mut expr.clone(), 0, &mut |part, depth| {
@@ -520,7 +522,8 @@ fn reads_window(expr: &Expr, index: usize) -> bool {
     reads
 }
 
-/// Whether an expression reads a column of its level: others are computed once.
+/// Returns whether an expression reads a column of its own level. Other expressions are evaluated
+/// only once.
 fn reads_rows(expr: &Expr) -> bool {
     let mut reads = false;
     let mut expr = expr.clone();

@@ -1,4 +1,4 @@
-//! `CREATE TABLE`: columns, constraints, indexes.
+//! Binds `CREATE TABLE`: columns, constraints and indexes.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ impl Binder<'_> {
         }
         if let Some(like) = &create.like {
             let Relation::Table(model) = self.relation(like)? else {
-                return errors::unsupported("LIKE of a view", like.name.at);
+                return errors::unsupported("CREATE TABLE .. LIKE on a view", like.name.at);
             };
             table = Table {
                 name: table.name,
@@ -91,7 +91,8 @@ impl Binder<'_> {
         if let Some(query) = &create.query {
             let query = self.query(query)?;
             for (at, column) in query.columns.iter().enumerate() {
-                // What both define is defined by the table, and stands where the query has it.
+                // A column that both the table and the query define keeps the table's definition
+                // but takes the query's position.
                 if let Some(defined) = table.column(&column.name).filter(|_| !self.is_sqlite()) {
                     let defined = table.columns.remove(defined);
                     table.columns.push(defined);
@@ -136,7 +137,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A column without what its definition says of the table (keys, checks).
+    /// Binds a column definition, excluding its table-level effects (keys and checks).
     pub(super) fn column(
         &mut self,
         def: &ColumnDef,
@@ -157,7 +158,7 @@ impl Binder<'_> {
         if let Some(written) = &def.ty {
             self.warn_deprecated_type(written, &ty);
         }
-        // MariaDB keeps documents as texts.
+        // MariaDB stores JSON documents as text.
         let is_json =
             self.dialect == Dialect::MariaDb && def.ty.as_ref().is_some_and(|ty| ty.name == "JSON");
         let collation = match &ty {
@@ -221,7 +222,7 @@ impl Binder<'_> {
         Ok(column)
     }
 
-    /// Character sets of which MySQL warns.
+    /// Adds MySQL's warning for a deprecated character set.
     fn warn_deprecated_charset(&mut self, charset: &str) {
         const UTF8: &str = "'utf8' is currently an alias for the character set UTF8MB3, but will be an \
                             alias for UTF8MB4 in a future release. Please consider using UTF8MB4 in \
@@ -235,7 +236,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Display widths and the like, of which MySQL warns.
+    /// Adds MySQL's warnings for deprecated type attributes, such as display widths.
     fn warn_deprecated_type(&mut self, written: &ast::TypeName, ty: &DeclaredType) {
         const WIDTH: &str =
             "Integer display width is deprecated and will be removed in a future release.";
@@ -265,7 +266,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The types that a `STRICT` table may have ("STRICT Tables", section 2).
+    /// Checks that a column's type is allowed in a `STRICT` table ("STRICT Tables", section 2).
     fn check_strict_type(
         &self,
         table: &Table,
@@ -282,7 +283,7 @@ impl Binder<'_> {
         match ty.name.to_ascii_uppercase().as_str() {
             "INT" | "INTEGER" | "REAL" | "TEXT" | "BLOB" if ty.numbers.is_empty() => Ok(()),
             "ANY" if ty.numbers.is_empty() => {
-                // Nothing is converted.
+                // Values of type ANY are never converted.
                 column.ty = DeclaredType::Sqlite {
                     name: ty.name.as_str().into(),
                     affinity: Affinity::Blob,
@@ -296,8 +297,8 @@ impl Binder<'_> {
         }
     }
 
-    /// The expression of a generated column. It may not read the rowid, which is not known when the
-    /// row is made.
+    /// Binds the expression of a generated column. It must not read the rowid, which is not yet
+    /// known when the row is built.
     fn generated_expr(
         &mut self,
         table: &Table,
@@ -315,13 +316,13 @@ impl Binder<'_> {
             true
         });
         match reads_rowid {
-            true => errors::unsupported("a generated column over the rowid", def.name.at),
+            true => errors::unsupported("a generated column that reads the rowid", def.name.at),
             false => Ok(expr),
         }
     }
 
-    /// An expression of the schema over a row, whose value must always be the same. `place` is where it stands,
-    /// as SQLite names it.
+    /// Binds a schema expression over a row and rejects it if it is nondeterministic. `place` names
+    /// its context in SQLite's error message.
     pub(super) fn deterministic_expr(
         &mut self,
         table: &Table,
@@ -336,13 +337,13 @@ impl Binder<'_> {
         Ok(expr)
     }
 
-    /// An expression without columns.
+    /// Binds an expression that has no column references.
     pub(super) fn constant(&mut self, node: &Node) -> Result<Expr, DbError> {
         let typed = self.in_level(Level::default(), |l| l.expr(node))?;
         Ok(typed.expr)
     }
 
-    /// An expression over the columns of a table, as entry 0.
+    /// Binds an expression over the columns of `table`, as entry 0.
     pub(super) fn row_expr(&mut self, table: &Table, node: &Node) -> Result<Expr, DbError> {
         let table = Arc::new(table.clone());
         let entry = self.table_entry(&table, table.name.clone(), node.at);
@@ -386,7 +387,7 @@ impl Binder<'_> {
             return Err(errors::sqlite(1, message).at(create.name.name.at));
         }
         if !self.is_sqlite() {
-            // The clustered index comes first, then unique keys, then others, as InnoDB orders them.
+            // InnoDB orders the clustered index first, then unique indexes, then the rest.
             table
                 .indexes
                 .sort_by_key(|index| (!index.primary, !index.unique));
@@ -447,7 +448,7 @@ impl Binder<'_> {
                     }
                     self.constraint(table, &Constraint::Check(name, node.clone()))?;
                 }
-                // MySQL before 9 parses and ignores REFERENCES of a column.
+                // MySQL before version 9 parses but ignores a column-level REFERENCES.
                 ColumnOption::References(_) if self.dialect == Dialect::MySql => {
                     return errors::unsupported("REFERENCES in a column definition", def.name.at);
                 }
@@ -542,7 +543,7 @@ impl Binder<'_> {
             None => format!("{}_ibfk_{number}", table.name).into(),
         };
         if !self.is_sqlite() {
-            // InnoDB needs an index over the columns and makes one if there is none.
+            // InnoDB requires an index on the foreign key columns and creates one if none exists.
             let leads = |index: &Index| {
                 let keys = index.keys.iter().map(IndexKey::column);
                 keys.take(columns.len())
@@ -645,14 +646,14 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// How much of a column is indexed; `None` is all of it.
+    /// Returns the indexed prefix length of a column, or `None` for the whole column.
     fn key_prefix(
         &mut self,
         column: &Column,
         key: &IndexedColumn,
         unique: bool,
     ) -> Result<Option<u32>, DbError> {
-        // The longest key of InnoDB has 3072 bytes.
+        // InnoDB's maximum key length is 3072 bytes.
         const MAX_KEY_BYTES: u32 = 3_072;
         let at = key.expr.at;
         let (whole, is_long) = match &column.ty {
@@ -679,9 +680,10 @@ impl Binder<'_> {
                     _ => MAX_KEY_BYTES,
                 }))
             }
-            None if self.dialect == Dialect::MariaDb => {
-                errors::unsupported("a unique index on a whole TEXT or BLOB", at)
-            }
+            None if self.dialect == Dialect::MariaDb => errors::unsupported(
+                "a unique index on a TEXT or BLOB column without a prefix length",
+                at,
+            ),
             None => {
                 let message = format!(
                     "BLOB/TEXT column '{}' used in key specification without a key length",
@@ -692,7 +694,7 @@ impl Binder<'_> {
         }
     }
 
-    /// An index over columns or expressions of a table.
+    /// Binds an index on columns or expressions of a table.
     pub(super) fn index(
         &mut self,
         table: &Table,
@@ -763,7 +765,7 @@ pub(super) fn create_table_ddl(
     }
 }
 
-/// The stored column that a column of a query is, if it is one as it stands.
+/// Returns the table column that a result column directly refers to, if any.
 fn source_column(query: &crate::plan::query::Query, at: usize) -> Option<&Column> {
     use crate::plan::query::{Body, RangeKind};
     let Body::Select(select) = &query.body else {
@@ -783,13 +785,14 @@ fn source_column(query: &crate::plan::query::Query, at: usize) -> Option<&Column
     }
 }
 
-/// The name of the next index that a constraint makes on SQLite.
+/// Returns SQLite's name for the next index created by a constraint.
 fn autoindex_name(table: &Table) -> Arc<str> {
     let count = table.indexes.iter().filter(|i| !i.name.is_empty()).count();
     format!("sqlite_autoindex_{}_{}", table.name, count + 1).into()
 }
 
-/// MySQL calls an index without a name like its first column, with a number if that is taken.
+/// Names each unnamed index after its first column, with a numeric suffix if that name is taken, as
+/// MySQL does.
 pub(super) fn name_indexes(table: &mut Table) {
     for i in 0..table.indexes.len() {
         if !table.indexes[i].name.is_empty() {
@@ -809,7 +812,7 @@ pub(super) fn name_indexes(table: &mut Table) {
     }
 }
 
-/// Conditions without a name have numbers, in the order of the statement.
+/// Numbers the unnamed `CHECK` constraints in statement order.
 fn name_checks(table: &mut Table, dialect: Dialect) {
     let mut checks: Vec<&mut Check> = table.checks.iter_mut().collect();
     checks.sort_by_key(|check| check.at);
@@ -824,10 +827,10 @@ fn name_checks(table: &mut Table, dialect: Dialect) {
     }
 }
 
-/// The type of a column that a query makes on MySQL.
+/// Returns the type of a column created from a query result on MySQL.
 fn declared_type_for(ty: &crate::plan::query::Ty) -> DeclaredType {
     use crate::plan::query::Kind as K;
-    // What is short enough is an INT.
+    // Sufficiently short integers become INT.
     let bytes = if (1..10).contains(&ty.width.chars) {
         4
     } else {

@@ -1,4 +1,4 @@
-//! Window functions: which window, which rows of it.
+//! Binds window functions, their window specifications and their frames.
 
 use rowlock_model::{DbError, Dialect};
 
@@ -10,7 +10,7 @@ use crate::parse::ast::{Call, Ident, NodeKind, Over};
 use crate::plan::expr::{AggregateKind, Expr, FrameBound, Window, WindowFrame, WindowKind};
 use crate::plan::query::Kind;
 
-/// How a window without a name is called.
+/// MySQL's name for an unnamed window in error messages.
 const UNNAMED: &str = "<unnamed window>";
 
 impl Binder<'_> {
@@ -22,14 +22,14 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<TypedExpr, DbError> {
         self.check_window_context(name, at)?;
-        // There are none inside of another one.
+        // Window functions cannot be nested.
         self.level().allows_windows = false;
         let window = self.window_call(call, name, over, at);
         self.level().allows_windows = true;
         window
     }
 
-    /// Window functions stand in the list of a `SELECT` and in its `ORDER BY`.
+    /// Checks that a window function appears in the select list or the `ORDER BY` of a `SELECT`.
     fn check_window_context(&mut self, name: &str, at: usize) -> Result<(), DbError> {
         let clause = self.clause;
         let in_valid_clause = matches!(clause, Clause::Fields | Clause::Order);
@@ -111,7 +111,7 @@ impl Binder<'_> {
         })
     }
 
-    /// The function, its arguments, and the type of its value.
+    /// Returns the window function, its bound arguments and its result type.
     fn window_kind(
         &mut self,
         call: &Call,
@@ -132,7 +132,7 @@ impl Binder<'_> {
             "FIRST_VALUE" => (WindowKind::FirstValue, Kind::Any, 1..=1),
             "LAST_VALUE" => (WindowKind::LastValue, Kind::Any, 1..=1),
             "NTH_VALUE" => (WindowKind::NthValue, Kind::Any, 2..=2),
-            // MariaDB tells them with ten digits, unless they are asked for in binary.
+            // MariaDB returns these with ten digits, except in the binary protocol.
             "PERCENT_RANK" | "CUME_DIST" if self.dialect == Dialect::MariaDb => {
                 return errors::unsupported(format!("the window function {name}"), at);
             }
@@ -160,7 +160,7 @@ impl Binder<'_> {
                 return Ok((WindowKind::Aggregate(Box::new(aggregate)), Vec::new(), ty));
             }
         };
-        // The third argument of LAG and LEAD is not in MariaDB's grammar.
+        // MariaDB's grammar has no third argument for LAG and LEAD.
         if self.dialect == Dialect::MariaDb && call.args.len() == 3 {
             let at = self.text[..call.args[2].at].rfind(',').unwrap_or(at);
             return Err(errors::syntax(self.dialect, &self.text, at, at + 1));
@@ -198,7 +198,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A window with what it takes from the one that it refers to.
+    /// Resolves a window specification, inheriting from the named window that it refers to.
     fn resolve_window(&mut self, over: &Over) -> Result<Over, DbError> {
         let Some(base) = &over.base else {
             return Ok(over.clone());
@@ -258,7 +258,10 @@ impl Binder<'_> {
             ));
         }
         if found.frame.is_some() {
-            return errors::unsupported("a window made from one with a frame", base.at);
+            return errors::unsupported(
+                "a window that inherits from a window with a frame",
+                base.at,
+            );
         }
         Ok(Over {
             base: None,
@@ -271,7 +274,7 @@ impl Binder<'_> {
         })
     }
 
-    /// The windows of a `WINDOW` clause.
+    /// Registers the windows of a `WINDOW` clause.
     pub(super) fn named_windows(&mut self, windows: &[(Ident, Over)]) -> Result<(), DbError> {
         for (at, (name, _)) in windows.iter().enumerate() {
             let twice = windows[..at]
@@ -311,7 +314,7 @@ impl Binder<'_> {
         .at(name.at)
     }
 
-    /// The frame of a window, if it can be one.
+    /// Validates and returns the frame of a window.
     fn frame(&mut self, over: &Over) -> Result<WindowFrame, DbError> {
         let Some(frame) = over.frame else {
             return Ok(WindowFrame::default());
@@ -377,7 +380,7 @@ impl Binder<'_> {
         let typed = self.expr(&key.expr)?;
         match typed.ty.kind {
             Kind::Int | Kind::Unsigned | Kind::Decimal(_) | Kind::Double => Ok(frame),
-            _ => errors::unsupported("a range of values that are no numbers", key.expr.at),
+            _ => errors::unsupported("a RANGE frame over non-numeric values", key.expr.at),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! `INSERT`, `REPLACE`, `UPDATE`, `DELETE`.
+//! Binds `UPDATE` and `DELETE`, and the assignments and `RETURNING` clauses that they share with
+//! `INSERT`.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::plan::query::{Body, OutputColumn, Query, RangeKind, SortKey, Source};
 use crate::plan::walk;
 use crate::plan::{Assignment, Delete, PlanKind, TableUse, Update};
 
-/// Which column of a table a name in an `INSERT` or `SET` list is.
+/// The column that a name in an `INSERT` column list or a `SET` list refers to.
 pub(super) enum TargetColumn {
     Column(usize),
     Rowid,
@@ -33,7 +34,7 @@ impl Binder<'_> {
         rowid.then_some(TargetColumn::Rowid)
     }
 
-    /// `SET` lists of one or more tables.
+    /// Binds a `SET` list over one or more tables.
     pub(super) fn assignments(
         &mut self,
         set: &[ast::Assignment],
@@ -47,7 +48,7 @@ impl Binder<'_> {
             }
             let NodeKind::Row(values) = &assignment.value.kind else {
                 return errors::unsupported(
-                    "assigning a sub-select to several columns",
+                    "assigning a subquery to several columns",
                     assignment.value.at,
                 );
             };
@@ -74,9 +75,13 @@ impl Binder<'_> {
         let mut found = None;
         let sqlite = self.is_sqlite();
         let only = self.level().only_qualified.clone();
-        let range = &self.levels.last().expect("inside a level").range;
+        let range = &self
+            .levels
+            .last()
+            .expect("the binder should be inside a query level")
+            .range;
         for (i, entry) in range.iter().enumerate() {
-            // SQLite assigns to the target only.
+            // SQLite assigns only to the target table.
             if (sqlite && i > 0) || only.contains(&i) {
                 continue;
             }
@@ -141,7 +146,7 @@ impl Binder<'_> {
         Ok((Some(exprs), columns))
     }
 
-    /// The filter of a write.
+    /// Binds the `WHERE` clause of an `UPDATE` or `DELETE`.
     pub(super) fn filter(
         &mut self,
         filter: Option<&Node>,
@@ -203,7 +208,7 @@ impl Binder<'_> {
         let mut targets: Vec<usize> = set.iter().map(|a| a.entry).collect();
         targets.sort_unstable();
         targets.dedup();
-        // RETURNING reads the target only.
+        // RETURNING sees only the target table.
         let rest = self.level().range.split_off(1.min(count));
         let (returning, output) = self.returning(update.returning.as_deref(), update.at)?;
         self.level().range.extend(rest);
@@ -288,7 +293,8 @@ impl Binder<'_> {
         Ok(targets)
     }
 
-    /// The source of a write: conditions found, targets noted.
+    /// Builds the source of an `UPDATE` or `DELETE`: extracts its key conditions and records its
+    /// target tables.
     fn write_source(
         &mut self,
         from: Option<crate::plan::query::From>,
@@ -346,7 +352,7 @@ impl Binder<'_> {
         Ok(source)
     }
 
-    /// MySQL does not let a sub-select read the table that the statement changes.
+    /// Rejects a subquery that reads the table being modified, as MySQL does.
     fn reject_target_subqueries(
         &mut self,
         exprs: &[&Expr],
@@ -411,7 +417,7 @@ impl Binder<'_> {
     }
 }
 
-/// Columns of level 0 that expressions read.
+/// Returns the level-0 columns that the expressions read.
 fn referenced_columns(exprs: &[&Expr]) -> Vec<(usize, u32)> {
     let mut used = Vec::new();
     for expr in exprs {
@@ -431,7 +437,8 @@ fn referenced_columns(exprs: &[&Expr]) -> Vec<(usize, u32)> {
     used
 }
 
-/// Whether a query reads one of the tables without a materialised derived table in between.
+/// Returns whether a query reads one of the tables directly, rather than through a materialized
+/// derived table.
 fn reads_directly(query: &Query, ids: &[crate::catalog::TableId]) -> bool {
     match &query.body {
         Body::Select(select) => select.source.range.iter().any(|entry| match &entry.kind {

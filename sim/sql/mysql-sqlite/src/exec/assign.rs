@@ -1,6 +1,6 @@
-//! Converting a value to the type of a column: what an `INSERT` or `UPDATE` of MySQL stores, and its
-//! errors in strict mode (MySQL manual, "Server SQL Modes", strict mode). SQLite applies an affinity
-//! and never refuses.
+//! Converts values to column types for `INSERT` and `UPDATE`. In strict mode, MySQL rejects values
+//! that do not fit (MySQL manual, "Server SQL Modes"). SQLite applies the column's affinity and
+//! never rejects a value.
 
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Dialect, Value};
@@ -18,7 +18,7 @@ use crate::value::{
     round_decimal,
 };
 
-/// What went wrong when a value was converted, and what is stored where that is allowed.
+/// A failed conversion: the error, and the fallback value that is stored outside strict mode.
 #[derive(Debug)]
 struct ConversionError {
     number: u16,
@@ -27,10 +27,11 @@ struct ConversionError {
     fallback: Value,
 }
 
-/// The value that a column stores for `value`; row is counted from 1, for messages.
+/// Converts `value` to the type of `column`. `row` is the 1-based row number for error messages.
 ///
 /// # Errors
-/// 1264, 1265, 1292, 1366, 1406 and the like in strict mode; outside of it the nearest value is stored.
+/// In strict mode, returns errors such as 1264, 1265, 1292, 1366 and 1406. Otherwise, the nearest
+/// valid value is stored.
 pub fn coerce_for_storage(
     column: &Column,
     value: Value,
@@ -47,7 +48,7 @@ pub fn coerce_for_storage(
     let charset = column.collation.charset();
     if matches!(charset, "latin1" | "ascii") && value.as_str().is_some_and(|text| !text.is_ascii())
     {
-        let what = format!("a text in {charset} that is not ASCII");
+        let what = format!("non-ASCII text in a {charset} column");
         return Err(DbError::unsupported(what, None));
     }
     if charset == "utf8mb3"
@@ -55,7 +56,7 @@ pub fn coerce_for_storage(
             .as_str()
             .is_some_and(|text| text.chars().any(|c| c as u32 > 0xFFFF))
     {
-        let what = "a character outside of the basic plane in utf8mb3";
+        let what = "a character outside the Basic Multilingual Plane in utf8mb3";
         return Err(DbError::unsupported(what, None));
     }
     match to_type(&column.ty, value, dialect) {
@@ -69,7 +70,8 @@ pub fn coerce_for_storage(
     }
 }
 
-/// The value of `CAST(value AS type)`: what cannot be converted is NULL or the nearest value.
+/// Implements `CAST(value AS type)`. A value that cannot be converted becomes NULL or the nearest
+/// valid value.
 pub(crate) fn convert(
     declared: &DeclaredType,
     value: Value,
@@ -87,7 +89,7 @@ pub(crate) fn convert(
     })
 }
 
-/// A value as so many bits: a text is the number that its bytes make.
+/// Converts a value to `BIT(bits)`. The bytes of a string are read as a big-endian number.
 fn to_bit(value: &Value, bits: u8) -> Result<Value, ConversionError> {
     let max_value = i64::MAX.unsigned_abs() >> 63_u8.saturating_sub(bits);
     let number = match value {
@@ -112,7 +114,7 @@ fn to_type(
     value: Value,
     dialect: Dialect,
 ) -> Result<Value, ConversionError> {
-    // MySQL rounds what is finer than the type, MariaDB cuts it.
+    // MySQL rounds excess fractional seconds; MariaDB truncates them.
     let fit = |micros: i64, fsp: u8| match dialect {
         Dialect::MariaDb => temporal::truncate(micros, fsp),
         _ => temporal::round(micros, fsp),
@@ -125,7 +127,8 @@ fn to_type(
             unsigned,
         } => to_decimal(&value, *precision, *scale, *unsigned).map_err(|error| {
             match (error.number, dialect, &value) {
-                // MySQL does not cut a text to the number that it begins with.
+                // MySQL rejects such a string as incorrect instead of truncating it to its numeric
+                // prefix.
                 (1265, Dialect::MySql, Value::Text(text)) => ConversionError {
                     number: 1366,
                     sqlstate: "HY000",
@@ -241,7 +244,8 @@ fn invalid_temporal(what: &str, value: &Value) -> ConversionError {
     }
 }
 
-/// A text that is not a number all through: 1366 if it begins with none, 1265 if with one.
+/// Converts a value to a decimal. A string that is not entirely numeric gives error 1265 if it has
+/// a numeric prefix, and 1366 otherwise.
 fn parse_exact(value: &Value, what: &str) -> Result<Decimal, ConversionError> {
     let Value::Text(text) = value else {
         return Ok(as_decimal(value));
@@ -345,7 +349,8 @@ fn to_float(value: &Value, what: &str) -> Result<f64, ConversionError> {
     Ok(as_float(value))
 }
 
-/// At most `length` characters; spaces beyond are cut without an error.
+/// Converts text to at most `length` characters. Excess trailing spaces are dropped without an
+/// error.
 fn fit_to_length(text: &str, length: u32) -> Result<Value, ConversionError> {
     let end = text.char_indices().nth(length as usize);
     match end {

@@ -1,4 +1,5 @@
-//! What a scan has asked for, kept so that it can be asked later of rows that it has not seen.
+//! Captures the predicate of a scan, so that it can later be evaluated against rows that the scan
+//! did not see.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -17,33 +18,34 @@ use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::query::{SortBy, SortKey, SubPlan, SubPlanId};
 use crate::plan::walk;
 
-/// An expression in which all but the row of the scan is replaced by its value, as far as it has one.
+/// An expression in which everything except the scanned row is replaced by its value, where
+/// possible.
 #[derive(Debug)]
 struct RowExpr {
-    /// `None` if it needs a number of the row that is none of its columns.
+    /// `None` if the expression needs a rowid that is not one of the row's columns.
     expr: Option<Expr>,
-    /// What it reads of the row.
+    /// The columns of the row that it reads.
     columns: Vec<usize>,
 }
 
-/// The conditions of a scan.
+/// The captured predicate of a scan.
 #[derive(Debug)]
 pub(super) struct CapturedPredicate {
     dialect: Dialect,
     entry: usize,
     rowid_alias: Option<usize>,
     predicates: Vec<RowExpr>,
-    /// How many rows are wanted, if they are not joined with others, and in which order.
+    /// The row limit, if the table is not joined with others. The next field is the sort order.
     limit: Option<u64>,
     order: Vec<(SortKey, RowExpr)>,
-    /// The keys of the last row that is wanted, if there were so many.
+    /// The sort keys of the last row within the limit, if the limit was reached.
     last_keys: Option<Vec<Value>>,
-    /// The rows of sub-selects that are run once.
+    /// The results of uncorrelated subqueries.
     subquery_results: Vec<(SubPlanId, Rc<[Row]>)>,
 }
 
 impl<S: Storage> Executor<'_, S> {
-    /// What the scan of an entry is about to ask for.
+    /// Captures the predicate of the scan that is about to run on `entry`.
     pub(super) fn capture_predicate(
         &mut self,
         request: &ReadRequest<'_>,
@@ -111,8 +113,8 @@ impl<S: Storage> Executor<'_, S> {
     }
 }
 
-/// Whether something that is not of the scan's own row has one value during the scan, and asking for it changes
-/// nothing.
+/// Returns whether an expression outside the scanned row is constant during the scan and has no
+/// side effects.
 fn is_stable(expr: &Expr) -> bool {
     use HostFunction as F;
     match expr {
@@ -136,7 +138,8 @@ fn is_stable(expr: &Expr) -> bool {
 }
 
 impl CapturedPredicate {
-    /// The scan is over, or waits, and has given the rows in `read`. Those behind its limit are taken out.
+    /// Builds the trace condition once the scan has finished or blocked after returning the rows in
+    /// `read`. Removes the rows beyond the limit from `read`.
     pub(super) fn into_condition<R>(
         mut self,
         once: &FxHashMap<SubPlanId, Rc<[Row]>>,
@@ -160,14 +163,14 @@ impl CapturedPredicate {
         let keys = read.iter().map(|row| self.keys(&row.values));
         let mut keys: Vec<Vec<Value>> = keys.collect::<Option<_>>()?;
         keys.sort_by(|a, b| self.compare(a, b));
-        // `MIN` asks for the first row too, but goes on behind a NULL.
+        // `MIN` also asks for the first row, but continues past a NULL.
         keys.into_iter()
             .nth(index)
             .filter(|last| last[..] != [Value::Null])
     }
 
     fn observe_row(&self, row: &Row) -> PredicateResult {
-        // Among rows that sort the same, any is a right answer.
+        // Among rows with equal sort keys, any one is a correct result.
         if self.compare_to_last(row).is_some_and(Ordering::is_ge) {
             return None;
         }
@@ -198,7 +201,8 @@ impl CapturedPredicate {
         orders.fold(Ordering::Equal, Ordering::then)
     }
 
-    /// What an expression comes to for a row, if that decides it.
+    /// Evaluates an expression for a row. Returns `None` if the row alone does not determine the
+    /// result.
     fn eval_on_row<T>(
         &self,
         part: &RowExpr,
@@ -218,7 +222,7 @@ impl CapturedPredicate {
 }
 
 fn undetermined() -> Stop {
-    DbError::unsupported("more than the row here", None).into()
+    DbError::unsupported("a predicate that depends on more than the row", None).into()
 }
 
 impl Host for &CapturedPredicate {

@@ -1,4 +1,4 @@
-//! Evaluation of expressions.
+//! Expression evaluation.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -15,20 +15,20 @@ use crate::plan::query::{Cte, SubPlan};
 use crate::types::{Affinity, Collation};
 use crate::value::{apply_affinity, compare, mysql_text, sqlite_text, truth};
 
-/// A row as expressions see it.
+/// A row as seen by expressions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Tuple {
-    /// Its values.
+    /// The column values.
     pub values: Row,
-    /// Its rowid (SQLite).
+    /// The rowid (SQLite).
     pub rowid: i64,
 }
 
-/// The rows that are current at a level, and the levels around it.
+/// The current rows of one query level, linked to the enclosing levels.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'f> {
-    /// The current row of each range-table entry; `None` where an outer join left it out, or where
-    /// nothing was read yet.
+    /// The current row of each range-table entry. `None` if an outer join NULL-extended it or no
+    /// row has been read yet.
     pub rows: &'f [Option<Tuple>],
     /// The keys and aggregates of the current group.
     pub group: &'f [Value],
@@ -36,12 +36,12 @@ pub struct Frame<'f> {
     pub windows: &'f [Value],
     /// The common table expressions and derived tables of the query at this level.
     pub with: &'f [Cte],
-    /// The level around this one.
+    /// The enclosing level.
     pub outer: Option<&'f Frame<'f>>,
 }
 
 impl<'f> Frame<'f> {
-    /// A level without rows.
+    /// Creates a frame without rows.
     pub fn empty(outer: Option<&'f Frame<'f>>) -> Frame<'f> {
         Frame {
             rows: &[],
@@ -52,7 +52,7 @@ impl<'f> Frame<'f> {
         }
     }
 
-    /// A level with rows only.
+    /// Creates a frame that has only rows.
     pub fn from_rows(rows: &'f [Option<Tuple>], outer: Option<&'f Frame<'f>>) -> Frame<'f> {
         Frame {
             rows,
@@ -68,7 +68,7 @@ impl<'f> Frame<'f> {
         for _ in 0..level {
             match frame.outer {
                 Some(outer) => frame = outer,
-                None => panic!("an expression reaches out of its statement"),
+                None => panic!("expression refers to a query level outside its statement"),
             }
         }
         frame
@@ -79,15 +79,16 @@ impl<'f> Frame<'f> {
     }
 }
 
-/// What evaluation needs: the session, and a way to run sub-selects.
+/// The evaluation environment: the session, and the ability to run subqueries.
 pub trait Env: Host {
-    /// Whose rules hold where values decide.
+    /// Returns the dialect, for rules that depend on runtime values.
     fn dialect(&self) -> Dialect;
 
-    /// The rows of a sub-select; at most two of a scalar one, at most one of `EXISTS`.
+    /// Runs a subquery. Returns at most two rows for a scalar subquery and at most one for
+    /// `EXISTS`.
     ///
     /// # Errors
-    /// Those of the query; waits.
+    /// Fails if the query fails or must wait.
     fn subquery(&mut self, plan: &SubPlan, frame: &Frame<'_>) -> Result<Rc<[Row]>, Stop>;
 }
 
@@ -98,21 +99,21 @@ fn bool_value(b: Option<bool>) -> Value {
     }
 }
 
-/// Whether a condition is true.
+/// Returns whether a predicate evaluates to true.
 ///
 /// # Errors
-/// As [`eval`].
+/// See [`eval`].
 pub fn eval_predicate<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<bool, Stop> {
     Ok(truth(&eval(expr, frame, env)?) == Some(true))
 }
 
-/// The value of an expression.
+/// Evaluates an expression.
 ///
 /// # Errors
-/// What the server says; waits inside sub-selects and functions.
+/// Returns the server's error, or a wait from a subquery or function.
 ///
 /// # Panics
-/// If the expression does not belong to the frame.
+/// Panics if the expression does not belong to the frame.
 pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value, Stop> {
     match expr {
         Expr::Const(value) => Ok(value.clone()),
@@ -345,7 +346,7 @@ fn or(a: Option<bool>, b: Option<bool>) -> Option<bool> {
     }
 }
 
-/// The outcome of a comparison; `None` is NULL.
+/// Applies a comparison operator. Returns `None` for NULL.
 pub fn eval_comparison(op: Compare, by: Comparison, left: &Value, right: &Value) -> Option<bool> {
     if left.is_null() || right.is_null() {
         let both = left.is_null() && right.is_null();
@@ -386,7 +387,7 @@ fn compare_rows<E: Env>(
         return Ok(bool_value(Some(same == (op == Compare::Is))));
     }
     if matches!(op, Compare::Eq | Compare::Ne) {
-        // Not `try_fold`: an unknown part does not end it, a later one may still be false.
+        // `try_fold` would stop at an unknown field, but a later field may still be false.
         let mut equal = Some(true);
         for (l, r, by) in &pairs {
             equal = and(equal, eval_comparison(Compare::Eq, *by, l, r));

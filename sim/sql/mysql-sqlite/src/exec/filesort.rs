@@ -1,19 +1,21 @@
-//! Sorts of which only the first rows are wanted, and which of equal rows they give first.
+//! Top-N sorting (filesort with a priority queue), including the order in which it returns ties.
 //!
-//! MariaDB keeps the first rows in a queue of one row more than the limit, the largest at its top. What comes
-//! when the queue is full takes the place of the row at the top; so of equal rows it is not the first ones that
-//! are kept. What is left is sorted in the order of the places in which the rows were put.
+//! MariaDB keeps the first rows in a max-heap that holds one row more than the limit. When the heap
+//! is full, each new row replaces the row at the top, so the earliest of several equal rows are not
+//! necessarily kept. The remaining rows are then sorted, starting from the order of their buffer
+//! slots.
 
 use std::cmp::Ordering;
 
-/// The first `limit` of `rows`, and the one that is kept beside them, as the queue leaves them: not sorted.
+/// Returns the first `limit` rows plus the one extra row that the queue holds, unsorted, in slot
+/// order.
 pub(super) fn top_n<T>(rows: Vec<T>, limit: u64, compare: impl Fn(&T, &T) -> Ordering) -> Vec<T> {
     let size = usize::try_from(limit.saturating_add(1)).unwrap_or(usize::MAX);
     if rows.len() <= size {
         return rows;
     }
     let mut slots: Vec<T> = Vec::with_capacity(size);
-    // A heap of numbers of places.
+    // A heap of slot indexes.
     let mut heap: Vec<usize> = Vec::with_capacity(size);
     for row in rows {
         if slots.len() < size {
@@ -28,7 +30,7 @@ pub(super) fn top_n<T>(rows: Vec<T>, limit: u64, compare: impl Fn(&T, &T) -> Ord
     slots
 }
 
-/// The last number of the heap goes up as long as it is larger than what is above it.
+/// Moves the last element of the heap up while it is larger than its parent.
 fn sift_up(heap: &mut [usize], compare: impl Fn(usize, usize) -> Ordering) {
     let mut at = heap.len() - 1;
     while at > 0 {
@@ -41,7 +43,7 @@ fn sift_up(heap: &mut [usize], compare: impl Fn(usize, usize) -> Ordering) {
     }
 }
 
-/// The top goes down as long as something below it is larger.
+/// Moves the root down while one of its children is larger.
 fn sift_down(heap: &mut [usize], compare: impl Fn(usize, usize) -> Ordering) {
     let mut at = 0;
     loop {
@@ -63,7 +65,8 @@ fn sift_down(heap: &mut [usize], compare: impl Fn(usize, usize) -> Ordering) {
 mod tests {
     use super::top_n;
 
-    /// Rows `(id, v)` and what MariaDB 10.11 answered to `SELECT id .. ORDER BY v LIMIT n`.
+    /// Each case has rows `(id, v)` and MariaDB 10.11's result for
+    /// `SELECT id .. ORDER BY v LIMIT n`.
     #[test]
     fn tie_order_matches_server() {
         let cases: [(&[i32], u64, &[usize]); 6] = [

@@ -1,4 +1,4 @@
-//! Groups and aggregates.
+//! Executes grouping and aggregate functions.
 
 use std::cmp::Ordering;
 
@@ -16,27 +16,28 @@ use crate::value::{
     as_decimal, as_float, compare, mysql_text, parse_numeric_prefix, round_decimal, sqlite_text,
 };
 
-/// One row as an aggregate saw it.
+/// The input that one row contributes to an aggregate.
 #[derive(Clone, Debug)]
 pub(super) struct AggregateInput {
     args: Vec<Value>,
     order: Vec<Value>,
 }
 
-/// A group while it is collected.
+/// A group being accumulated.
 #[derive(Clone)]
 struct Group {
     keys: Vec<Value>,
-    /// How many of the keys it is for: the others are summed over (`WITH ROLLUP`).
+    /// The number of leading keys that define the group. `WITH ROLLUP` aggregates over the rest.
     level: usize,
-    /// For each aggregate, the rows that it counts.
+    /// The input rows of each aggregate.
     inputs: Vec<Vec<AggregateInput>>,
-    /// For each row of the group, the values of columns that stand for it.
+    /// The values of the nonaggregated columns, for each row of the group.
     bare_values: Vec<Vec<Value>>,
 }
 
 impl<'e, S: Storage> Executor<'e, S> {
-    /// The groups of a source, each as its keys and then its aggregates.
+    /// Groups the rows of a source. Returns each group as its keys followed by its aggregate
+    /// values.
     pub(super) fn groups(
         &mut self,
         grouping: &Grouping,
@@ -54,7 +55,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         if !grouping.has_group_by {
             groups.push(new_group(Vec::new()));
         }
-        // Rows come in the order of the only aggregate: its value is the first.
+        // The rows arrive sorted for the only aggregate, so the first one has its value.
         let first_only = !request.order.is_empty() && choice.sorted;
         self.join(request, choice, outer, &mut |executor, current| {
             let frame = Frame {
@@ -90,7 +91,8 @@ impl<'e, S: Storage> Executor<'e, S> {
             Ok(!first_only || groups[index].inputs[0].is_empty())
         })?;
         if self.dialect != Dialect::MySql || grouping.rollup {
-            // SQLite and MariaDB sort to group; MySQL keeps the order of first rows, unless it sums over groups.
+            // SQLite and MariaDB group by sorting. MySQL keeps groups in order of first appearance,
+            // except with ROLLUP.
             groups.sort_by(|a, b| {
                 let pairs = a.keys.iter().zip(&b.keys).zip(&grouping.keys);
                 pairs
@@ -108,7 +110,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             .collect())
     }
 
-    /// What an aggregate keeps of a row; `None` if the row does not count.
+    /// Evaluates an aggregate's input for one row. Returns `None` if the aggregate ignores the row.
     pub(super) fn aggregate_input(
         &mut self,
         aggregate: &Aggregate,
@@ -150,7 +152,8 @@ impl<'e, S: Storage> Executor<'e, S> {
                 let at = group.inputs[i]
                     .iter()
                     .position(|s| compare(aggregate.by, &s.args[0], &results[i]).is_eq());
-                // Rows whose value is NULL are not sampled; they come into play only if all are.
+                // Rows with a NULL value have no aggregate input; they matter only if all values
+                // are NULL.
                 match at {
                     Some(at) => self.row_for_input(&group.bare_values, &group.inputs[i], at),
                     None => group.bare_values.last(),
@@ -173,7 +176,8 @@ impl<'e, S: Storage> Executor<'e, S> {
         values
     }
 
-    /// The row that gave a sample: as many rows as samples unless NULLs were left out.
+    /// Returns the row that produced the input at `at`. Rows and inputs correspond one to one
+    /// unless NULLs were skipped.
     fn row_for_input<'g>(
         &self,
         bare_values: &'g [Vec<Value>],
@@ -186,7 +190,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
     }
 
-    /// The value of an aggregate over what it counts.
+    /// Computes an aggregate over its inputs.
     pub(super) fn aggregate(
         &self,
         aggregate: &Aggregate,
@@ -233,7 +237,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             AggregateKind::Min => min_or_max(&inputs, aggregate, Ordering::Less),
             AggregateKind::Max => min_or_max(&inputs, aggregate, Ordering::Greater),
             AggregateKind::First => inputs.first().map_or(Value::Null, first),
-            // It is known of the group, not of its rows.
+            // The value depends on the group, not on its rows, and is filled in later.
             AggregateKind::Grouping => Value::Null,
             AggregateKind::GroupConcat => self.concat(&inputs),
         }
@@ -248,7 +252,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             Arithmetic::Dynamic => {
                 let ints: Option<i64> = values.clone().try_fold(0_i64, |sum, value| match value {
                     Value::Int(i) => sum.checked_add(*i),
-                    // A text that is an integer counts as one.
+                    // Text that is a valid integer counts as an integer.
                     Value::Text(text) => match parse_numeric_prefix(text) {
                         (Value::Int(i), true) => sum.checked_add(i),
                         _ => None,
@@ -293,11 +297,12 @@ impl<'e, S: Storage> Executor<'e, S> {
     }
 }
 
-/// `WITH ROLLUP`: behind the groups that share their first keys, one for all of their rows.
+/// Implements `WITH ROLLUP`: adds a super-aggregate group after each run of groups with a common
+/// key prefix.
 fn add_rollup_groups(groups: Vec<Group>, grouping: &Grouping, dialect: Dialect) -> Vec<Group> {
     let count = grouping.keys.len();
     let mut all = Vec::new();
-    // For each number of first keys, the rows since it changed.
+    // For each key prefix length, the rows accumulated since that prefix last changed.
     let mut open: Vec<Option<Group>> = vec![None; count];
     let same = |a: &Group, b: &Group, level: usize| {
         let pairs = a.keys.iter().zip(&b.keys).zip(&grouping.keys);
@@ -339,7 +344,7 @@ fn add_rollup_groups(groups: Vec<Group>, grouping: &Grouping, dialect: Dialect) 
         all.extend(open[level].take());
     }
     if all.is_empty() && dialect == Dialect::MySql {
-        // The sum over everything is there without rows as well.
+        // MySQL returns the grand total even for empty input.
         all.push(Group {
             keys: vec![Value::Null; count],
             level: 0,
@@ -364,7 +369,7 @@ fn average(arithmetic: Arithmetic, inputs: &[AggregateInput]) -> Value {
     }
 }
 
-/// By Welford's recurrence, as the servers do.
+/// Computes the variance with Welford's algorithm, as the servers do.
 fn variance(inputs: &[AggregateInput], of_sample: bool) -> Option<f64> {
     let (mut count, mut mean, mut squares) = (0.0, 0.0, 0.0);
     for sample in inputs {

@@ -1,4 +1,4 @@
-//! `INSERT`: its rows, what they are checked for, and what happens to duplicates.
+//! Executes `INSERT`: builds the rows, checks their constraints and handles duplicates.
 
 use rowlock_model::{Dialect, Row, Value};
 
@@ -99,7 +99,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         Ok(())
     }
 
-    /// The rows of the source, one value a given column.
+    /// Returns the source rows, with one value per target column.
     fn source_rows(&mut self, insert: &Insert) -> Result<Vec<Vec<Expr>>, Stop> {
         Ok(match &insert.source {
             InsertSource::Values(rows) => rows.clone(),
@@ -118,7 +118,8 @@ impl<'e, S: Storage> Executor<'e, S> {
         })
     }
 
-    /// The row that a source row asks for; `None` if a constraint refused and it is skipped.
+    /// Builds the row to insert from a source row. Returns `None` if it violates a constraint and
+    /// is skipped.
     fn new_row(
         &mut self,
         insert: &Insert,
@@ -205,7 +206,8 @@ impl<'e, S: Storage> Executor<'e, S> {
         value
     }
 
-    /// A value for the rowid of SQLite: an integer, or NULL for a new one.
+    /// Converts a value to a SQLite rowid: an integer, or `None` for NULL, which requests a new
+    /// rowid.
     pub(super) fn to_rowid(&self, value: &Value) -> Result<Option<i64>, Stop> {
         match value {
             Value::Null => Ok(None),
@@ -214,7 +216,8 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
     }
 
-    /// `ON CONFLICT DO ..`, `ON DUPLICATE KEY UPDATE`: the row afterwards, if it was changed.
+    /// Applies `ON CONFLICT DO ..` or `ON DUPLICATE KEY UPDATE`. Returns the resulting row, if it
+    /// was updated.
     fn upsert(
         &mut self,
         insert: &Insert,
@@ -279,7 +282,8 @@ impl<'e, S: Storage> Executor<'e, S> {
     }
 }
 
-/// What MySQL stores for NULL in a column that takes none, where that is no error.
+/// Returns the implicit default that MySQL stores for NULL in a `NOT NULL` column when this is not
+/// an error.
 pub(super) fn implicit_default(ty: &DeclaredType) -> Value {
     match ty {
         DeclaredType::Int { .. } | DeclaredType::Year | DeclaredType::Bit(_) => Value::Int(0),

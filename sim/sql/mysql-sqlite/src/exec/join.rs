@@ -1,4 +1,4 @@
-//! Nested loops over the entries of a source.
+//! Executes joins as nested loops over the entries of a source.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use crate::plan::query::{Cte, From, Join, RangeKind, SortKey, Source, SubqueryKi
 /// The current row of every entry.
 #[derive(Clone, Debug)]
 pub(super) struct CurrentRows<R> {
-    /// As expressions see them.
+    /// The rows as seen by expressions.
     pub(super) tuples: Vec<Option<Tuple>>,
-    /// As the engine knows them; only of stored tables.
+    /// The rows as returned by the engine, for stored tables only.
     pub(super) stored: Vec<Option<StoredRow<R>>>,
-    /// Of each outer join: whether the present outer row has a partner.
+    /// For each outer join, whether the current outer row has a match.
     matched: Vec<bool>,
 }
 
-/// What is asked of a source.
+/// A request to read a source.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadRequest<'p> {
     pub(super) source: &'p Source,
@@ -32,25 +32,26 @@ pub(super) struct ReadRequest<'p> {
     pub(super) with: &'p [Cte],
 }
 
-/// One step of the loops.
+/// One step of the nested loops.
 #[derive(Debug)]
 enum JoinStep<'p> {
-    /// Conditions without rows, before anything is read.
+    /// Predicates that need no rows, evaluated before anything is read.
     Filter(Vec<&'p Expr>),
-    /// For each row of the entry that passes.
+    /// Scans an entry and continues with each row that satisfies the predicates.
     Scan(usize, Vec<&'p Expr>),
-    /// The inner side of an outer join begins; where it ends, and its entries.
+    /// Starts the inner side of an outer join: the join's number, the index of its end step, and
+    /// its entries.
     OuterBegin(usize, usize, u64),
-    /// It ends: its number, and conditions of `WHERE` on it.
+    /// Ends the inner side of an outer join: the join's number, and the `WHERE` predicates on it.
     OuterEnd(usize, Vec<&'p Expr>),
 }
 
-/// What is done with each joined row; `false` stops.
+/// The callback for each joined row. Returning `false` stops the join.
 pub(super) type Sink<'s, 'e, S> = dyn FnMut(&mut Executor<'e, S>, &mut CurrentRows<<S as Storage>::RowId>) -> Result<bool, Stop>
     + 's;
 
 impl<'e, S: Storage> Executor<'e, S> {
-    /// Asks the engine how a source is read.
+    /// Asks the engine to choose the join order and access paths for a source.
     pub(super) fn choose(
         &mut self,
         request: &ReadRequest<'_>,
@@ -82,7 +83,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         exprs.iter().map(|expr| eval(expr, frame, self)).collect()
     }
 
-    /// Calls `sink` with every joined row that passes the conditions, until it says to stop.
+    /// Calls `sink` with every joined row that satisfies the predicates, until it returns `false`.
     pub(super) fn join(
         &mut self,
         request: &ReadRequest<'_>,
@@ -259,7 +260,8 @@ impl<'e, S: Storage> Executor<'e, S> {
         result
     }
 
-    /// Goes on with each row of an open scan that passes: of the step `at`, for the entry `number`.
+    /// Fetches the rows of an open scan of entry `number`, and runs the step after `at` for each
+    /// one that satisfies the predicates.
     fn fetch(
         &mut self,
         context: &JoinContext<'_>,
@@ -297,7 +299,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         Ok(true)
     }
 
-    /// The rows of an entry that is no stored table.
+    /// Returns the rows of an entry that is not a stored table.
     fn computed_rows(
         &mut self,
         context: &JoinContext<'_>,
@@ -327,7 +329,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     }
 }
 
-/// What the loops are about.
+/// The inputs that are shared by all steps of a join.
 #[derive(Debug)]
 struct JoinContext<'p> {
     request: &'p ReadRequest<'p>,
@@ -348,7 +350,7 @@ impl<'p> JoinContext<'p> {
     }
 }
 
-/// The tuple of a stored row.
+/// Converts a stored row to a tuple.
 pub(super) fn to_tuple<R>(row: &StoredRow<R>) -> Tuple {
     Tuple {
         values: Arc::clone(&row.values),
@@ -361,7 +363,7 @@ pub(super) fn set_current_row<R>(current: &mut CurrentRows<R>, entry: usize, row
     current.stored[entry] = Some(row);
 }
 
-/// The order of a part of a join: where its first entry stands in the engine's order.
+/// Returns the position of a join subtree's first entry in the engine's join order.
 fn rank(from: &From, choice: &AccessPlan) -> usize {
     match from {
         From::Entry(entry) => {
@@ -377,7 +379,7 @@ fn rank(from: &From, choice: &AccessPlan) -> usize {
     }
 }
 
-/// Appends the steps of a join; conditions of inner joins are handed up.
+/// Appends the steps for a join tree. Inner join conditions are passed up in `conjuncts`.
 fn plan_steps<'p>(
     from: &'p From,
     choice: &AccessPlan,
@@ -410,7 +412,7 @@ fn plan_steps<'p>(
             steps[begin] = JoinStep::OuterBegin(nest, end, entries);
         }
         From::Join { .. } => {
-            // Flatten inner joins, so that the engine's order holds between all of them.
+            // Flatten inner joins so that the engine's join order applies across all of them.
             let mut parts = Vec::new();
             flatten(from, &mut parts, conjuncts);
             parts.sort_by_key(|part| rank(part, choice));
@@ -437,7 +439,7 @@ fn flatten<'p>(from: &'p From, parts: &mut Vec<&'p From>, conjuncts: &mut Vec<(&
     }
 }
 
-/// The entries that are bound after a step.
+/// Returns the entries that a step binds.
 fn bound_by(step: &JoinStep<'_>) -> u64 {
     match step {
         JoinStep::Scan(entry, _) => 1 << entry,
@@ -445,8 +447,8 @@ fn bound_by(step: &JoinStep<'_>) -> u64 {
     }
 }
 
-/// Puts a condition at the first step from `begin` on, outside of outer joins that begin there,
-/// where everything that it reads is bound.
+/// Attaches a predicate to the first step, at or after `begin`, where all the entries that it reads
+/// are bound. Steps within an outer join that starts in that range are skipped.
 fn attach<'p>(steps: &mut [JoinStep<'p>], begin: usize, expr: &'p Expr, uses: u64) {
     let mut bound: u64 = steps[..begin].iter().map(bound_by).fold(0, |a, b| a | b);
     let mut depth = 0;
@@ -468,5 +470,5 @@ fn attach<'p>(steps: &mut [JoinStep<'p>], begin: usize, expr: &'p Expr, uses: u6
             JoinStep::OuterBegin(..) => {}
         }
     }
-    panic!("a condition reads an entry that is not joined");
+    panic!("predicate reads an entry that is not joined");
 }

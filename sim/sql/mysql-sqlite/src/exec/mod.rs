@@ -1,8 +1,7 @@
-//! Running planned statements over the rows of an engine.
+//! The executor: runs bound statements against a storage engine.
 //!
-//! Joins are nested loops in the order that the engine chose (`join`); groups, windows, sorts and set
-//! operations are computed on what the loops give (`select`); writes change row by row
-//! (`write`).
+//! Joins are nested loops in the order that the engine chooses (`join`). Grouping, windows, sorting
+//! and set operations work on the joined rows (`select`). Writes are applied row by row (`write`).
 
 pub mod assign;
 mod condition;
@@ -28,17 +27,18 @@ use crate::plan::{Plan, PlanKind};
 use eval::{Env, Frame, eval};
 use storage::{Host, ReadContext, Stop, Storage};
 
-/// What a statement answered, before it is put into a reply.
+/// The result of a statement, before it is converted for the client.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome {
     /// The rows of a query or of `RETURNING`.
     pub rows: Vec<Row>,
-    /// Rows found by an `UPDATE` (what `CLIENT_FOUND_ROWS` counts); equal to `changed` elsewhere.
+    /// The rows matched by an `UPDATE`, as counted with `CLIENT_FOUND_ROWS`. Equal to `changed` for
+    /// other statements.
     pub matched: u64,
-    /// Rows inserted, changed or deleted, as the product counts them.
+    /// The rows inserted, updated or deleted, as the server counts them.
     pub changed: u64,
-    /// What `FOUND_ROWS()` tells of a query: its rows with those that the offset skipped, or all if it was to
-    /// count them (`SQL_CALC_FOUND_ROWS`).
+    /// The value of `FOUND_ROWS()` after a query: the rows returned plus those skipped by the
+    /// offset, or all rows with `SQL_CALC_FOUND_ROWS`.
     pub found: u64,
 }
 
@@ -48,20 +48,20 @@ pub struct Executor<'e, S: Storage> {
     /// The engine.
     pub storage: &'e mut S,
     dialect: Dialect,
-    /// Sub-selects that do not depend on rows around them.
+    /// The cached results of uncorrelated subqueries.
     subplans: FxHashMap<SubPlanId, Rc<[Row]>>,
-    /// Common table expressions and derived tables of the queries that run.
+    /// The materialized common table expressions and derived tables of the running queries.
     ctes: FxHashMap<CteId, Rc<[Row]>>,
     read_context: ReadContext,
-    /// See [`Outcome::found`]; of the query that ended last, which is the outermost.
+    /// See [`Outcome::found`]. Set by the last query to finish, which is the outermost.
     found: u64,
 }
 
-/// How many rounds a recursive common table expression may have (`cte_max_recursion_depth`).
+/// The iteration limit for a recursive common table expression (`cte_max_recursion_depth`).
 const MAX_RECURSION_DEPTH: usize = 1_000;
 
 impl<'e, S: Storage> Executor<'e, S> {
-    /// An executor for one run of one statement.
+    /// Creates an executor for one execution of one statement.
     pub fn new(storage: &'e mut S, dialect: Dialect) -> Executor<'e, S> {
         Executor {
             storage,
@@ -73,13 +73,13 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
     }
 
-    /// Runs a query or a write.
+    /// Runs a query or a data-modifying statement.
     ///
     /// # Errors
-    /// What the server says; waits.
+    /// Returns the server's error, or a wait.
     ///
     /// # Panics
-    /// If the plan changes the schema: that is the engine's.
+    /// Panics on a DDL plan, which the engine must execute itself.
     pub fn run(&mut self, plan: &Plan) -> Result<Outcome, Stop> {
         for condition in &plan.const_subqueries {
             self.subquery(condition, &Frame::empty(None))?;
@@ -96,22 +96,22 @@ impl<'e, S: Storage> Executor<'e, S> {
             PlanKind::Insert(insert) => self.insert(insert),
             PlanKind::Update(update) => self.update(update),
             PlanKind::Delete(delete) => self.delete(delete),
-            PlanKind::Ddl(_) => panic!("the engine changes the schema"),
+            PlanKind::Ddl(_) => panic!("DDL must be executed by the engine"),
         }
     }
 
-    /// The rows of a query that stands alone.
+    /// Runs a top-level query and returns its rows.
     ///
     /// # Errors
-    /// What the server says; waits.
+    /// Returns the server's error, or a wait.
     pub fn rows(&mut self, query: &Query) -> Result<Vec<Row>, Stop> {
         self.query(query, None, None)
     }
 
-    /// The rows of a query whose rows go into a table.
+    /// Runs a query whose rows will be stored in a table.
     ///
     /// # Errors
-    /// What the server says; waits.
+    /// Returns the server's error, or a wait.
     pub fn rows_to_store(&mut self, query: &Query) -> Result<Vec<Row>, Stop> {
         self.read_context.in_write = true;
         let rows = self.query(query, None, None);
@@ -119,33 +119,33 @@ impl<'e, S: Storage> Executor<'e, S> {
         rows
     }
 
-    /// The value of an expression without columns.
+    /// Evaluates an expression that has no column references.
     ///
     /// # Errors
-    /// What the server says; waits.
+    /// Returns the server's error, or a wait.
     pub fn value(&mut self, expr: &Expr) -> Result<Value, Stop> {
         eval(expr, &Frame::empty(None), self)
     }
 
-    /// The value of an expression of a `SET` or `DO`.
+    /// Evaluates an expression of a `SET` or `DO` statement.
     ///
     /// # Errors
-    /// As [`value`](Self::value).
+    /// See [`value`](Self::value).
     pub fn value_in_set(&mut self, expr: &Expr) -> Result<Value, Stop> {
         self.read_context.in_set = true;
         self.value(expr)
     }
 
-    /// The value of an expression over the columns of one row (entry 0).
+    /// Evaluates an expression over the columns of one row (entry 0).
     ///
     /// # Errors
-    /// As [`value`](Self::value).
+    /// See [`value`](Self::value).
     pub fn value_for_row(&mut self, expr: &Expr, row: eval::Tuple) -> Result<Value, Stop> {
         let rows = [Some(row)];
         eval(expr, &Frame::from_rows(&rows, None), self)
     }
 
-    /// The rows of a common table expression or derived table that is visible in `frame`.
+    /// Returns the rows of a common table expression or derived table that is in scope in `frame`.
     fn cte(&mut self, id: CteId, frame: &Frame<'_>) -> Result<Rc<[Row]>, Stop> {
         if let Some(rows) = self.ctes.get(&id) {
             return Ok(Rc::clone(rows));
@@ -157,7 +157,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
             match defining_frame.outer {
                 Some(outer) => defining_frame = outer,
-                None => panic!("{id:?} is read outside of its query"),
+                None => panic!("{id:?} is read outside its query"),
             }
         };
         self.read_context.depth += 1;
@@ -192,7 +192,11 @@ impl<'e, S: Storage> Executor<'e, S> {
                 return Err(crate::errors::mysql(3636, "HY000", message).into());
             }
             if iteration > MAX_RECURSION_DEPTH {
-                return Err(DbError::unsupported("this many rounds of recursion", None).into());
+                return Err(DbError::unsupported(
+                    "a recursive query with this many iterations",
+                    None,
+                )
+                .into());
             }
             self.ctes.insert(cte.id, last.into());
             let new = self.query(next, Some(defining_frame), None);
@@ -262,7 +266,7 @@ impl<S: Storage> Env for Executor<'_, S> {
         }
         let max_rows = match plan.kind {
             SubqueryKind::Exists => Some(1),
-            // A second row is an error on MySQL, not looked for by SQLite.
+            // A second row is an error on MySQL; SQLite does not look for one.
             SubqueryKind::Scalar if self.dialect == Dialect::Sqlite => Some(1),
             SubqueryKind::Scalar => Some(2),
             SubqueryKind::Rows => None,

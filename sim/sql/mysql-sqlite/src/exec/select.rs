@@ -1,4 +1,4 @@
-//! Queries over joined rows: targets, `DISTINCT`, order, limit, set operations.
+//! Executes queries over joined rows: projection, `DISTINCT`, sorting, limits and set operations.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::plan::expr::{AggregateKind, Comparison, Expr};
 use crate::plan::query::{Body, KeyOp, Query, RangeKind, Select, SetOp, SortBy, SortKey};
 use crate::value::{as_int_rounded, compare};
 
-/// A row of targets: the visible ones, and those that only the order needs.
+/// A projected row: the visible targets, followed by those needed only for sorting.
 type Targets = Vec<Value>;
 
 impl<'e, S: Storage> Executor<'e, S> {
-    /// The rows of a query, at most `most`.
+    /// Runs a query and returns at most `max_rows` rows.
     pub(super) fn query(
         &mut self,
         query: &Query,
@@ -77,7 +77,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         let all = rows.len() as u64;
         let sets = matches!(query.body, Body::Set { .. }) && self.dialect == Dialect::MariaDb;
         self.found = match limit {
-            // MariaDB has collected all rows of a set operation.
+            // MariaDB materializes all rows of a set operation.
             Some(limit) if !query.calc_found_rows && !sets => all.min(limit.saturating_add(offset)),
             _ => all,
         };
@@ -96,7 +96,8 @@ impl<'e, S: Storage> Executor<'e, S> {
             .collect())
     }
 
-    /// Calls `sink` with each row of a query, as soon as it is read where nothing stands between.
+    /// Calls `sink` with each row of a query. Rows are streamed as they are read if no operation
+    /// needs to buffer them.
     pub(super) fn for_each_row(
         &mut self,
         query: &Query,
@@ -155,7 +156,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         Ok(())
     }
 
-    /// The value of `LIMIT` or `OFFSET`; `None` is no limit.
+    /// Evaluates `LIMIT` or `OFFSET`. `None` means no limit.
     pub(super) fn eval_limit(
         &mut self,
         expr: &Expr,
@@ -164,7 +165,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         let value = eval(expr, frame, self)?;
         let sqlite = self.dialect == Dialect::Sqlite;
         match &value {
-            // A negative limit of SQLite is none, a negative offset is 0.
+            // On SQLite, a negative limit means no limit, and a negative offset means 0.
             Value::Int(i) => match u64::try_from(*i) {
                 Ok(count) => Ok(Some(count)),
                 Err(_) if sqlite => Ok(None),
@@ -198,7 +199,8 @@ impl<'e, S: Storage> Executor<'e, S> {
         let streams = plain
             && select.distinct.is_none()
             && !semijoin::uses_hash_semijoin(select, self.dialect);
-        // The engine may deliver the order itself only if nothing stands between.
+        // The engine can provide the order only if no grouping or other buffering step follows the
+        // scan.
         let order: Vec<SortKey> = match streams {
             true => query
                 .sort
@@ -207,7 +209,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 .collect(),
             false => Vec::new(),
         };
-        // The smallest or largest value of an index is found at its end.
+        // The minimum or maximum of an indexed column is read from one end of the index.
         let min_max_key = self.min_max_sort_key(select);
         let order = min_max_key.clone().map_or(order, |key| vec![key]);
         let purposes = vec![Purpose::Read; select.source.range.len()];
@@ -284,7 +286,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         })
     }
 
-    /// Groups and windows over joined rows.
+    /// Evaluates grouping and window functions over the joined rows.
     fn grouped_rows(
         &mut self,
         select: &Select,
@@ -293,7 +295,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         choice: &AccessPlan,
         outer: Option<&Frame<'_>>,
     ) -> Result<Vec<Targets>, Stop> {
-        // What each output row is computed from: rows of the source, or the values of a group.
+        // The input of each output row: either source rows or the values of a group.
         let mut inputs = Vec::new();
         match &select.grouping {
             Some(grouping) => {
@@ -333,8 +335,9 @@ impl<'e, S: Storage> Executor<'e, S> {
         Ok(rows)
     }
 
-    /// The order in which the first row has the value of the only aggregate, a `MIN` or `MAX` of a column
-    /// of one table whose conditions are equalities (MySQL manual, "Aggregate Functions").
+    /// Returns the sort key under which the first row holds the value of the only aggregate.
+    /// Applies to `MIN` or `MAX` of a column of a single table whose predicates are all equalities
+    /// (MySQL manual, "Aggregate Functions").
     fn min_max_sort_key(&self, select: &Select) -> Option<SortKey> {
         if self.dialect == Dialect::Sqlite || !select.windows.is_empty() {
             return None;
@@ -394,7 +397,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     }
 }
 
-/// A sort key with its target put in.
+/// Replaces a sort key's target position with the target expression.
 fn resolve_sort_key(key: &SortKey, select: &Select) -> SortKey {
     let by = match &key.by {
         SortBy::Target(target) => SortBy::Expr(select.targets[*target].clone()),
@@ -432,7 +435,7 @@ fn rows_equal(by: &[Comparison], a: &[Value], b: &[Value]) -> bool {
         .all(|(by, (a, b))| compare(*by, a, b) == Ordering::Equal)
 }
 
-/// The first of each set of equal rows.
+/// Removes duplicate rows, keeping the first of each.
 pub(super) fn distinct_rows(rows: Vec<Row>, by: &[Comparison]) -> Vec<Row> {
     let mut kept: Vec<Row> = Vec::new();
     for row in rows {
@@ -443,7 +446,7 @@ pub(super) fn distinct_rows(rows: Vec<Row>, by: &[Comparison]) -> Vec<Row> {
     kept
 }
 
-/// A set operation. SQLite sorts the rows of all but `UNION ALL`.
+/// Applies a set operation. SQLite sorts the result of every operation except `UNION ALL`.
 fn apply_set_op(
     op: SetOp,
     all: bool,

@@ -1,16 +1,19 @@
-//! `EXISTS` as a join: what MySQL does with it, and what that means for the order of rows.
+//! Detects when MySQL executes `EXISTS` as a hash semijoin, which affects the order of rows.
 
 use rowlock_model::Dialect;
 
 use crate::plan::expr::Expr;
 use crate::plan::query::{Body, KeyOp, RangeKind, Select, SubPlan};
 
-/// Whether rows leave a query in no order of an index, because an `EXISTS` or `NOT EXISTS` of its `WHERE`
-/// is a hash join: MySQL makes a semijoin or an antijoin of it, and joins by hash where the inner table
-/// has no index that begins with the column that is compared (MySQL manual, "Optimizing IN and EXISTS
-/// Subquery Predicates with Semijoin Transformations", "Hash Join Optimization"; MySQL 9.7
-/// says `Hash antijoin` in `EXPLAIN FORMAT=TREE`). Then `ORDER BY` sorts, and every candidate is read,
-/// and locked, before the first row is returned. MariaDB runs the sub-select for each row.
+/// Returns whether an `EXISTS` or `NOT EXISTS` in the `WHERE` clause becomes a hash join, so that
+/// rows do not arrive in index order.
+///
+/// MySQL converts the predicate to a semijoin or antijoin, and uses a hash join if no index of the
+/// inner table starts with the compared column (MySQL manual, "Optimizing IN and EXISTS Subquery
+/// Predicates with Semijoin Transformations" and "Hash Join Optimization"; MySQL 9.7 shows
+/// `Hash antijoin` in `EXPLAIN FORMAT=TREE`). `ORDER BY` then requires a sort, and every candidate
+/// row is read and locked before the first is returned. MariaDB runs the subquery once per row
+/// instead.
 pub(super) fn uses_hash_semijoin(select: &Select, dialect: Dialect) -> bool {
     dialect == Dialect::MySql
         && select.source.filter.iter().any(|conjunct| {
@@ -22,7 +25,7 @@ pub(super) fn uses_hash_semijoin(select: &Select, dialect: Dialect) -> bool {
         })
 }
 
-/// Whether a sub-select is joined by a hash.
+/// Returns whether a subquery is executed as a hash join.
 fn is_hash_joined(plan: &SubPlan) -> bool {
     let Body::Select(inner) = &plan.query.body else {
         return false;
@@ -36,8 +39,7 @@ fn is_hash_joined(plan: &SubPlan) -> bool {
     if inner.grouping.is_some() || plan.query.limit.is_some() {
         return false;
     }
-    // What the other side of an equality reads is of the outer level if it is neither constant nor
-    // of this one.
+    // The join conditions are the equalities whose other side is a column of the outer level.
     let mut joins = entry.conditions.iter().filter(|condition| {
         let [operand] = &condition.operands[..] else {
             return false;

@@ -1,37 +1,38 @@
-//! What an engine offers to the executor ([`crate::exec`]).
+//! The interface that a storage engine implements for the executor ([`super::run`]).
 //!
-//! # PROTOCOL
+//! # Protocol
 //!
-//! Before a `SELECT`, `UPDATE` or `DELETE` reads its tables, [`Storage::choose`] is asked once for each
-//! execution of its [`Source`]: in which order entries are joined, and how each is reached. Then, for
-//! every entry and every combination of the entries before it:
+//! Before a `SELECT`, `UPDATE` or `DELETE` reads its tables, the executor calls [`Storage::choose`]
+//! once per execution of its [`Source`] to get the join order and each entry's access path. Then,
+//! for every entry and every combination of rows from the entries before it:
 //!
 //! ```text
 //! cursor = open(scan)                        bounds are evaluated
 //! loop {
-//!     candidate = next(cursor)?              locked as the scan says, or tentative
-//!     the conjuncts that can be decided now are evaluated on the candidate
-//!     if they fail: reject(cursor)           READ COMMITTED gives the lock back here
+//!     candidate = next(cursor)?              locked as the scan specifies, or tentative
+//!     evaluate the conjuncts that are decidable now on the candidate
+//!     if they fail: reject(cursor)           READ COMMITTED releases the lock here
 //!     else if tentative:
-//!         row = confirm(cursor)?             locks, may wait; the newest version
-//!         and the conjuncts are evaluated again on it
-//!     the row goes on
+//!         row = confirm(cursor)?             locks, may wait; returns the latest version
+//!         evaluate the conjuncts again on that row
+//!     pass the row to the next step
 //! }
 //! ```
 //!
-//! A candidate is *tentative* when the engine shows a version that it has not locked: InnoDB's
-//! semi-consistent read shows the last committed version of a row that another transaction has locked.
-//! Whoever stops early ([`LIMIT`], `EXISTS`) does not call `next` again; nothing is locked ahead.
+//! A candidate is *tentative* when the engine returns a version that it has not locked: InnoDB's
+//! semi-consistent read returns the last committed version of a row that another transaction has
+//! locked. When the executor stops early ([`LIMIT`], `EXISTS`), it does not call `next` again, so
+//! no further rows are locked.
 //!
-//! # WAITING
+//! # Waiting
 //!
-//! Every call may return [`Stop::Wait`]. The executor then returns at once, without calling anything
-//! else, and the engine runs the same plan again when the wait is over. The executor is deterministic:
-//! it makes the same calls with the same arguments as long as it gets the same answers. An engine that
-//! keeps a journal of the answers of a statement (also of [`Host`] calls) can therefore answer the
-//! repeated calls from it and go on live where it stopped.
+//! Any call may return [`Stop::Wait`]. The executor then returns immediately without making further
+//! calls, and the engine runs the same plan again when the wait ends. The executor is
+//! deterministic: it makes the same calls with the same arguments as long as it receives the same
+//! results. An engine that journals a statement's results (including those of [`Host`] calls) can
+//! therefore replay the repeated calls from the journal and resume real execution where it stopped.
 //!
-//! [`LIMIT`]: crate::plan::query::Query::limit
+//! [`LIMIT`]: super::query::Query::limit
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -46,12 +47,12 @@ use crate::plan::query::{LockClause, RangeEntry, SortKey, Source};
 use crate::plan::{Upsert, UpsertTarget};
 use rowlock_engine::trace::ScanPredicate;
 
-/// Why a statement did not go on.
+/// The reason that a statement stopped before completing.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Stop {
-    /// It has to wait; the engine knows for what.
+    /// The statement must wait. The engine tracks the cause.
     Wait,
-    /// It failed. What that undoes is the engine's matter.
+    /// The statement failed. The engine decides how much to roll back.
     Error(Box<DbError>),
 }
 
@@ -64,24 +65,24 @@ impl From<DbError> for Stop {
 /// A row of a stored table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StoredRow<R> {
-    /// How the engine finds it again.
+    /// The engine's identifier for the row.
     pub id: R,
-    /// Its values, one a column.
+    /// The values, one per column.
     pub values: Row,
-    /// Its rowid (SQLite); 0 where there is none.
+    /// The rowid (SQLite), or 0 if there is none.
     pub rowid: i64,
 }
 
-/// What a scan gives.
+/// A row returned by a scan.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Candidate<R> {
     /// The row.
     pub row: StoredRow<R>,
-    /// It is not locked yet: see the protocol in [the module](self).
+    /// Whether the row is not locked yet; see the protocol in [the module](self).
     pub tentative: bool,
 }
 
-/// What a statement does with the rows of an entry.
+/// How a statement uses the rows of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
     /// A query, or an entry that is only read.
@@ -92,74 +93,75 @@ pub enum Purpose {
     Delete,
 }
 
-/// In what a source is read; decides about locks of entries without a locking clause.
+/// The context in which a source is read. It determines the locks for entries without a locking
+/// clause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReadContext {
-    /// Inside a statement that changes data: its own source, or a sub-select of it.
+    /// Inside a data-modifying statement: its own source, or one of its subqueries.
     pub in_write: bool,
-    /// Inside `SET @x = (SELECT ..)` or another statement that is no query.
+    /// Inside `SET @x = (SELECT ..)` or another non-query statement.
     pub in_set: bool,
-    /// Inside a sub-select or derived table, that many levels.
+    /// The nesting depth in subqueries and derived tables.
     pub depth: u32,
 }
 
-/// A source about to be read.
+/// The input to access path selection for a source.
 #[derive(Debug)]
 pub struct SourcePlan<'p> {
-    /// It.
+    /// The source.
     pub source: &'p Source,
-    /// What happens to each entry.
+    /// How each entry is used.
     pub purposes: &'p [Purpose],
     /// For each entry and each of its [`RangeEntry::conditions`]: the values of the operands, if the
     /// condition is constant.
     pub constants: &'p [Vec<Option<Vec<Value>>>],
-    /// `ORDER BY`, if the rows are wanted in an order and nothing (grouping, distinct, windows) stands
-    /// between; keys over [`crate::plan::query::SortBy::Target`] are resolved to their expressions.
+    /// The `ORDER BY` keys, if no grouping, `DISTINCT` or window function intervenes. Keys on a
+    /// [`super::query::SortBy::Target`] are resolved to their expressions.
     pub order: &'p [SortKey],
-    /// `LIMIT` plus `OFFSET`, if rows beyond are not wanted and nothing but the order stands between.
+    /// `LIMIT` plus `OFFSET`, if later rows are not needed and nothing but sorting intervenes.
     pub limit: Option<u64>,
-    /// Where it stands.
+    /// The read context.
     pub read_context: ReadContext,
 }
 
-/// How a source is read.
+/// The join order and access paths chosen for a source.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AccessPlan {
-    /// The entries in the order in which they are joined: each once. Entries on the inner side of an
-    /// outer join must come after those on its outer side.
+    /// The join order, listing each entry once. Entries on the inner side of an outer join must
+    /// come after those on its outer side.
     pub order: Vec<usize>,
-    /// How each entry is reached, by its number in the range table. Ignored for entries that are no
+    /// The access path of each entry, by range-table position. Ignored for entries that are not
     /// stored tables.
     pub access: Vec<AccessPath>,
-    /// Rows come in the order that [`SourcePlan::order`] asks for: no sort is needed, and reading may
-    /// stop at the limit.
+    /// Whether rows arrive in the order of [`SourcePlan::order`], so that no sort is needed and
+    /// reading can stop at the limit.
     pub sorted: bool,
-    /// The conditions exclude each other: no table is looked at.
+    /// Whether the predicates are contradictory ("Impossible WHERE"), so that no table is read.
     pub impossible: bool,
 }
 
-/// How the rows of a stored table are reached.
+/// The access path for a stored table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessPath {
-    /// Through which index: a position in [`Table::indexes`], `None` for the rowid tree of SQLite or
-    /// a hidden clustered index.
+    /// The index to scan: a position in [`Table::indexes`], or `None` for SQLite's rowid tree or a
+    /// hidden clustered index.
     pub index: Option<usize>,
     /// The conditions that bound the scan: positions in [`RangeEntry::conditions`]. Empty for a scan of
     /// the whole index.
     pub conditions: Vec<usize>,
-    /// Backwards.
+    /// Whether the scan runs backward.
     pub reverse: bool,
-    /// The rows are looked up in the clustered index as well; otherwise the index covers the query.
+    /// Whether each row is also looked up in the clustered index. False for a covering index.
     pub lookup: bool,
-    /// The order needs columns of the clustered key behind those of the index.
+    /// Whether the sort order relies on the clustered key columns appended to the index.
     pub uses_index_extension: bool,
-    /// Rows are found through several indexes, each for some arms of the only condition in `conditions`
-    /// ([`KeyCondition::union`](crate::plan::query::KeyCondition::union)): the index of each arm. Empty otherwise.
+    /// For an index merge: the index for each disjunct of the only condition in `conditions`
+    /// ([`KeyCondition::union`](super::query::KeyCondition::union)). Empty otherwise.
     pub merge_indexes: Vec<Option<usize>>,
 }
 
 impl AccessPath {
-    /// Every row, in the order of the table.
+    /// Returns a full table scan, in table order.
     pub fn full_scan() -> AccessPath {
         AccessPath {
             index: None,
@@ -177,59 +179,61 @@ impl AccessPath {
 pub struct Scan<'p> {
     /// The entry in the range table.
     pub entry: &'p RangeEntry,
-    /// Its number.
+    /// The entry's position in the range table.
     pub number: usize,
-    /// Its table.
+    /// The table.
     pub table: &'p Arc<Table>,
-    /// How it is reached, as [`Storage::choose`] said.
+    /// The access path that [`Storage::choose`] selected.
     pub access: &'p AccessPath,
     /// The values of the operands of each condition in [`Access::conditions`]; a NULL operand of a
     /// comparison other than [`crate::plan::query::KeyOp::Is`] matches nothing.
     pub bounds: Vec<Vec<Value>>,
-    /// What happens to its rows.
+    /// How the rows are used.
     pub purpose: Purpose,
     /// The locking clause that covers it.
     pub lock: Option<LockClause>,
-    /// Where it stands.
+    /// The read context.
     pub read_context: ReadContext,
 }
 
-/// How an inserted row went.
+/// The outcome of inserting a row.
 #[derive(Clone, Debug, PartialEq)]
 pub enum InsertOutcome<R> {
-    /// It is there, with the values as stored (the automatic number filled in).
+    /// The row was inserted. Holds the stored values, including any auto-increment value.
     Done(StoredRow<R>),
-    /// A constraint refused it, and the action says to skip it.
+    /// The row violated a constraint and was skipped, as the conflict action requires.
     Skipped,
-    /// Rows were in the way and are deleted; the row is there. The number of rows deleted.
+    /// The row was inserted after deleting conflicting rows. Also holds the number of deleted rows.
     Replaced(StoredRow<R>, u64),
-    /// A unique index has an equal row, which an upsert clause handles: the clause's number, and the
-    /// row in the way, locked.
+    /// The row has a duplicate in a unique index, and an upsert clause handles it. Holds the
+    /// clause's index and the conflicting row, which is locked.
     Conflict(usize, StoredRow<R>),
 }
 
 /// A row to be inserted.
 #[derive(Clone, Debug)]
 pub struct NewRow {
-    /// Its values, converted to the columns' types. A NULL in an automatic column asks for a number.
+    /// The values, converted to the column types. NULL in an auto-increment column requests a
+    /// generated value.
     pub values: Vec<Value>,
-    /// The rowid that was asked for (SQLite).
+    /// The explicitly requested rowid (SQLite).
     pub rowid: Option<i64>,
 }
 
-/// The rows of an engine.
+/// Row access, as implemented by a storage engine.
 pub trait Storage: Host {
-    /// What names a stored row.
+    /// Identifies a stored row.
     type RowId: Clone + Debug + PartialEq;
     /// The position of a scan.
     type Cursor: Debug;
 
-    /// Whether somebody wants to know what is read.
+    /// Returns whether reads are being traced.
     fn is_traced(&self) -> bool {
         false
     }
 
-    /// A scan has ended or has to wait: what it has asked for, and the rows of those that it gave that are read.
+    /// Records a scan that has finished or must wait, with its predicate and the returned rows that
+    /// count as read.
     fn trace_scan(
         &mut self,
         _: &Self::Cursor,
@@ -239,48 +243,50 @@ pub trait Storage: Host {
     ) {
     }
 
-    /// Decides how a source is read.
+    /// Chooses the join order and access paths for a source.
     ///
     /// # Errors
-    /// What the server says of a hint that cannot be followed.
+    /// Returns the server's error for an index hint that cannot be honored.
     fn choose(&mut self, plan: &SourcePlan<'_>) -> Result<AccessPlan, Stop>;
 
-    /// Begins a scan.
+    /// Opens a scan.
     ///
     /// # Errors
-    /// Those of the server; waits.
+    /// Returns the server's error, or a wait.
     fn open(&mut self, scan: &Scan<'_>) -> Result<Self::Cursor, Stop>;
 
-    /// The next row.
+    /// Returns the next row of a scan.
     ///
     /// # Errors
-    /// Those of the server; waits.
+    /// Returns the server's error, or a wait.
     fn next(&mut self, cursor: &mut Self::Cursor) -> Result<Option<Candidate<Self::RowId>>, Stop>;
 
-    /// The candidate that `next` gave last did not pass the conditions.
+    /// Reports that the last candidate from `next` did not satisfy the predicates.
     ///
     /// # Errors
-    /// Those of the server.
+    /// Returns the server's error.
     fn reject(&mut self, cursor: &mut Self::Cursor) -> Result<(), Stop>;
 
-    /// The tentative candidate that `next` gave last passed: it is locked now. `None` if it is gone.
+    /// Locks the last tentative candidate from `next`, which satisfied the predicates. Returns
+    /// `None` if the row has been deleted.
     ///
     /// # Errors
-    /// Those of the server; waits.
+    /// Returns the server's error, or a wait.
     fn confirm(
         &mut self,
         cursor: &mut Self::Cursor,
     ) -> Result<Option<StoredRow<Self::RowId>>, Stop>;
 
-    /// An `INSERT` begins that has so many rows of `VALUES`.
+    /// Announces an `INSERT` with `rows` rows in its `VALUES` list.
     fn begin_insert(&mut self, rows: usize) {
         let _ = rows;
     }
 
-    /// Inserts a row. `or` is the action of the statement, `upserts` its clauses in order.
+    /// Inserts a row. `or` is the statement's conflict action, and `upserts` are its upsert clauses
+    /// in order.
     ///
     /// # Errors
-    /// Constraints that refuse; waits.
+    /// Returns a constraint violation, or a wait.
     fn insert(
         &mut self,
         table: &Arc<Table>,
@@ -289,11 +295,12 @@ pub trait Storage: Host {
         upserts: &[Upsert],
     ) -> Result<InsertOutcome<Self::RowId>, Stop>;
 
-    /// Gives a row new values. `changed` are the columns that were assigned, rowid changes come as
-    /// `rowid`. `None` if a constraint refused and the action says to skip the row.
+    /// Updates a row. `changed` lists the assigned columns; a rowid change is passed in
+    /// `new.rowid`. Returns `None` if the row violates a constraint and the conflict action skips
+    /// it.
     ///
     /// # Errors
-    /// Constraints that refuse; waits.
+    /// Returns a constraint violation, or a wait.
     fn update(
         &mut self,
         table: &Arc<Table>,
@@ -303,10 +310,10 @@ pub trait Storage: Host {
         or: Option<ConflictAction>,
     ) -> Result<Option<StoredRow<Self::RowId>>, Stop>;
 
-    /// Deletes a row; `false` if a constraint refused and `ignore` says to skip it.
+    /// Deletes a row. Returns `false` if a constraint prevents it and `ignore` is set.
     ///
     /// # Errors
-    /// Constraints that refuse; waits.
+    /// Returns a constraint violation, or a wait.
     fn delete(
         &mut self,
         table: &Arc<Table>,
@@ -314,43 +321,44 @@ pub trait Storage: Host {
         ignore: bool,
     ) -> Result<bool, Stop>;
 
-    /// The newest version of a row that this statement may have changed since it was read; `None` if
-    /// it is gone.
+    /// Returns the latest version of a row that this statement may have changed since reading it,
+    /// or `None` if it was deleted.
     fn reread(
         &mut self,
         table: &Arc<Table>,
         row: &StoredRow<Self::RowId>,
     ) -> Option<StoredRow<Self::RowId>>;
 
-    /// All rows of a view of the engine.
+    /// Returns all rows of a virtual table.
     ///
     /// # Errors
-    /// `unsupported`.
+    /// Returns `unsupported` if the table is not modeled.
     fn virtual_rows(&mut self, table: &VirtualTable) -> Result<Vec<Row>, Stop>;
 
-    /// The rows of a function about the schema.
+    /// Returns the rows of a table-valued function that describes the schema.
     ///
     /// # Errors
-    /// `unsupported`.
+    /// Returns `unsupported` if the function is not modeled.
     fn function_rows(&mut self, function: TableFunction, _: &[Value]) -> Result<Vec<Row>, Stop> {
         Err(DbError::unsupported(format!("the function {function:?} in FROM"), None).into())
     }
 
-    /// A constraint with this action refused a row; gives what the statement ends with. SQLite
-    /// decides by the action what is undone.
+    /// Reports a constraint violation with the given conflict action, and returns the statement's
+    /// outcome. SQLite uses the action to decide how much to roll back.
     fn on_constraint_violation(&mut self, _action: ConflictAction, error: DbError) -> Stop {
         error.into()
     }
 
-    /// Whether rows of an update or delete of `table` must all be found before the first is changed,
-    /// because the change moves rows within what is scanned. `changed` are the assigned columns.
+    /// Returns whether an update or delete on `table` must collect all rows before modifying any,
+    /// because the change moves rows within the scanned index. `changed` lists the assigned
+    /// columns.
     fn must_collect_first(&self, table: &Table, access: &AccessPath, changed: &[usize]) -> bool;
 
-    /// Runs the triggers of a table for a change of one row. Gives the new row as `BEFORE` triggers left it,
-    /// if there are any.
+    /// Fires a table's triggers for one row change. Returns the new row as modified by `BEFORE`
+    /// triggers, if there are any.
     ///
     /// # Errors
-    /// Those of their statements; waits.
+    /// Returns an error or a wait from the triggers' statements.
     fn fire_triggers(
         &mut self,
         table: &Arc<Table>,
@@ -362,91 +370,97 @@ pub trait Storage: Host {
         Ok(None)
     }
 
-    /// Whether the smallest and the largest value of a column are looked up at an end of an index, if there is
-    /// one for it.
+    /// Returns whether `MIN` and `MAX` of a column are read from one end of an index, if a suitable
+    /// index exists.
     fn optimizes_min_max(&self, table: &Table, column: usize) -> bool {
         let _ = (table, column);
         true
     }
 
-    /// How a query that sorts one table for the sake of a limit treats equal rows.
+    /// Returns how a single-table `ORDER BY .. LIMIT` query orders ties.
     fn tie_order(&self) -> TieOrder {
         TieOrder::ScanOrder
     }
 
-    /// Whether an update or delete that sorts for the sake of a limit takes equal rows by
+    /// Returns whether an update or delete with `ORDER BY .. LIMIT` breaks ties by
     /// [`Storage::position`].
     fn breaks_write_ties_by_position(&self) -> bool {
         false
     }
 
-    /// Where a row stands, as the sort sees it: bytes that are compared.
+    /// Returns a row's position as the bytes that the sort compares.
     fn position(&self, _table: &Arc<Table>, _row: &StoredRow<Self::RowId>) -> Vec<u8> {
         Vec::new()
     }
 }
 
-/// Which of equal rows a sort gives first, if only the first rows are wanted.
+/// The order in which a top-N sort returns rows with equal keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TieOrder {
-    /// The one that was found first.
+    /// The order in which the scan found them.
     #[default]
     ScanOrder,
-    /// Those that a queue of the first rows keeps, in the order of their places in it (MariaDB 10.11).
+    /// The rows that the priority queue keeps, in slot order (MariaDB 10.11).
     Queue,
-    /// Those that such a queue keeps, by [`Storage::position`] (MariaDB 11.8).
+    /// The rows that the priority queue keeps, ordered by [`Storage::position`] (MariaDB 11.8).
     QueueByPosition,
 }
 
-/// What expressions ask of the session and the server.
+/// The session and server state that expressions can access.
 pub trait Host {
-    /// The value of `?`, numbered from 0.
+    /// Returns the value of a `?` placeholder, numbered from 0.
     ///
     /// # Errors
-    /// It is missing.
+    /// Fails if the parameter is missing.
     fn param(&self, index: usize) -> Result<Value, Stop>;
 
-    /// Calls a function of the server.
+    /// Calls a function that the engine implements.
     ///
     /// # Errors
-    /// Those of the function; waits.
+    /// Returns the function's error, or a wait.
     fn call(&mut self, function: HostFunction, args: &[Value]) -> Result<Value, Stop>;
 
     /// Calls a stored function.
     ///
     /// # Errors
-    /// Those of its statements; waits.
+    /// Returns an error or a wait from the function's statements.
     fn call_user_function(&mut self, name: &str, args: &[Value]) -> Result<Value, Stop> {
         let _ = args;
-        Err(DbError::unsupported(format!("the stored function {name} here"), None).into())
+        Err(DbError::unsupported(
+            format!("calling the stored function {name} in this context"),
+            None,
+        )
+        .into())
     }
 
-    /// `@name`.
+    /// Reads `@name`.
     fn user_variable(&mut self, name: &str) -> Value;
 
-    /// `@name := value`.
+    /// Assigns `@name := value`.
     fn set_user_variable(&mut self, name: &str, value: Value);
 
-    /// `@@name`.
+    /// Reads `@@name`.
     ///
     /// # Errors
-    /// It does not exist.
+    /// Fails if the variable does not exist.
     fn system_variable(&mut self, name: &str, global: bool) -> Result<Value, Stop>;
 
-    /// A warning of the statement (MySQL); others ignore it.
+    /// Adds a warning to the statement (MySQL). Other engines ignore it.
     fn warn(&mut self, code: u16, message: String);
 
-    /// The name of the database that has the tables, for messages.
+    /// Returns the name of the database that holds the tables, for messages.
     fn database_name(&self) -> &str {
         "main"
     }
 
-    /// Whether invalid values are errors when stored (MySQL's strict mode, without `IGNORE`).
+    /// Returns whether storing an invalid value is an error (MySQL's strict mode, without
+    /// `IGNORE`).
     fn is_strict(&self) -> bool;
 }
 
 impl UpsertTarget {
-    /// Whether a clause with this target handles a duplicate in `index` (`None`: of the rowid).
+    /// Returns whether a clause with this target handles a duplicate in `index`, where `None` means
+    /// the rowid.
     pub fn handles(self, index: Option<usize>) -> bool {
         match self {
             UpsertTarget::Any => true,

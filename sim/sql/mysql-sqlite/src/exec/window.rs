@@ -1,4 +1,4 @@
-//! Window functions.
+//! Executes window functions.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -15,11 +15,11 @@ use crate::plan::expr::{FrameBound, Window, WindowFrame, WindowKind};
 use crate::plan::query::{Cte, SortBy, SortKey};
 use crate::value::{as_decimal, as_int_rounded, compare};
 
-/// A row that windows are computed for: rows of the source, or the values of a group.
+/// An input row for window functions: either source rows or the values of a group.
 pub(super) type WindowInput = (Vec<Option<Tuple>>, Vec<Value>);
 
 impl<'e, S: Storage> Executor<'e, S> {
-    /// The values of all windows, for each input.
+    /// Computes the value of every window function for each input row.
     pub(super) fn windows(
         &mut self,
         windows: &[Window],
@@ -156,11 +156,11 @@ impl<'e, S: Storage> Executor<'e, S> {
     }
 }
 
-/// What is known of an input: the values of its partition, of its order, of the arguments, and what an aggregate
-/// keeps of it.
+/// The precomputed values of an input row: partition keys, sort keys, arguments and aggregate
+/// input.
 type RowKeys = (Vec<Value>, Vec<Value>, Vec<Value>, Option<AggregateInput>);
 
-/// The rows of a partition in their order.
+/// The rows of a partition, in sort order.
 struct Partition<'k> {
     rows: &'k [usize],
     order: &'k [SortKey],
@@ -168,7 +168,7 @@ struct Partition<'k> {
 }
 
 impl Partition<'_> {
-    /// The rows that the order does not tell from one, with it.
+    /// Returns the range of a row's peers: the rows with equal sort keys, including itself.
     fn peers(&self, row: usize) -> Range<usize> {
         let is_peer = |other: &usize| {
             let (a, b) = (&self.keys[self.rows[row]].1, &self.keys[*other].1);
@@ -180,7 +180,7 @@ impl Partition<'_> {
         start..end
     }
 
-    /// The places of the rows that the frame of a row has.
+    /// Returns the range of rows in a row's frame.
     fn frame(&self, frame: &WindowFrame, row: usize) -> Range<usize> {
         let count = self.rows.len();
         let peers = match frame.by_rows {
@@ -217,13 +217,13 @@ impl Partition<'_> {
         start.min(end)..end
     }
 
-    /// The value of the only key of the order; `None` if it is NULL.
+    /// Returns the value of the single sort key, or `None` if it is NULL.
     fn sort_value(&self, at: usize) -> Option<Decimal> {
         let value = self.keys[self.rows[at]].1.first()?;
         (!value.is_null()).then(|| as_decimal(value))
     }
 
-    /// How far a row is behind another one, in the direction of the order.
+    /// Returns the difference between two rows' sort values, in the direction of the sort.
     fn distance(&self, from: usize, to: usize) -> Option<Decimal> {
         let distance = self.sort_value(to)? - self.sort_value(from)?;
         Some(match self.order[0].descending {
@@ -243,7 +243,7 @@ fn distance(bound: FrameBound) -> Decimal {
     }
 }
 
-/// In which of `parts` parts a row is, from 1: the first ones are larger by one row.
+/// Returns a row's 1-based `NTILE` bucket. The first buckets get one extra row if needed.
 fn ntile_bucket(at: usize, count: usize, parts: usize) -> i64 {
     let (size, larger) = (count / parts, count % parts);
     let in_larger = larger * (size + 1);

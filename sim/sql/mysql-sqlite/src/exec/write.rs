@@ -1,4 +1,5 @@
-//! `INSERT`, `REPLACE`, `UPDATE`, `DELETE`, row by row.
+//! Executes `UPDATE` and `DELETE` row by row, and the constraint checks that they share with
+//! `INSERT` and `REPLACE`.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::plan::{Assignment, Delete, Update};
 use crate::value::{as_int_truncated, truth};
 
 impl<'e, S: Storage> Executor<'e, S> {
-    /// A value as a column stores it.
+    /// Converts a value to the type of a column.
     pub(super) fn coerce_to_column(
         &mut self,
         table: &Table,
@@ -41,7 +42,8 @@ impl<'e, S: Storage> Executor<'e, S> {
         })?)
     }
 
-    /// `NOT NULL` and `CHECK`. `false` if the row is to be skipped.
+    /// Computes generated columns and checks `NOT NULL` and `CHECK` constraints. Returns `false` if
+    /// the row must be skipped.
     pub(super) fn check_constraints(
         &mut self,
         table: &Table,
@@ -123,7 +125,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         Ok(true)
     }
 
-    /// A condition does not hold: the row is left out if the statement says so.
+    /// Handles a constraint violation: skips the row under `IGNORE`, and fails otherwise.
     fn handle_violation(
         &mut self,
         or: Option<ConflictAction>,
@@ -141,7 +143,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         Ok(false)
     }
 
-    /// Computes the generated columns. One may be over another one, whichever comes first.
+    /// Computes the generated columns. One may depend on another, in any declaration order.
     fn compute_generated_columns(
         &mut self,
         table: &Table,
@@ -201,8 +203,9 @@ impl<'e, S: Storage> Executor<'e, S> {
         Ok(())
     }
 
-    /// The new values of a row, and the columns that were assigned. MySQL evaluates assignments one
-    /// after the other on the changing row, SQLite all on the old one. `None` skips the row.
+    /// Computes the new values of a row and the list of assigned columns. MySQL evaluates
+    /// assignments in order on the changing row; SQLite evaluates all of them on the old row.
+    /// Returns `None` if the row is skipped.
     pub(super) fn apply_assignments(
         &mut self,
         change: &RowUpdate<'_>,
@@ -327,7 +330,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         let target = update.targets.first().copied().unwrap_or(0);
         let changed: Vec<usize> = update.set.iter().filter_map(|a| a.column).collect();
         let collect = !single
-            // With an order, the rows are found first, even if an index gives it.
+            // With ORDER BY, all rows are collected first, even if an index provides the order.
             || !update.sort.is_empty()
             || self.storage.must_collect_first(
                 stored_table(&update.source.range[target].kind),
@@ -395,7 +398,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         if self.dialect != Dialect::Sqlite && new.values[..] == row.values[..] {
             return self.fire_after(table, Event::Update, Some(&row.values), Some(&new.values));
         }
-        // MariaDB takes a row that `IGNORE` skips for one that was updated, as far as triggers go.
+        // MariaDB fires the update triggers even for a row that `IGNORE` skips.
         let skipped =
             (update.or.is_some() && self.dialect == Dialect::MariaDb).then(|| new.values.clone());
         let updated = self.storage.update(table, &row, new, &changed, update.or)?;
@@ -479,7 +482,8 @@ impl<'e, S: Storage> Executor<'e, S> {
             return Ok(());
         };
         let table = stored_table(&delete.source.range[target].kind);
-        // A row that is found twice, or that went with another one, is deleted once.
+        // A row that is found twice, or was already deleted along with another row, is deleted only
+        // once.
         let Some(row) = self.storage.reread(table, &row) else {
             return Ok(());
         };
@@ -521,7 +525,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
     }
 
-    /// All rows of a source before any is changed, in order, at most `limit`.
+    /// Collects up to `limit` rows of a source, in sort order, before any of them is modified.
     pub(super) fn collect_rows(
         &mut self,
         request: &ReadRequest<'_>,
@@ -571,14 +575,14 @@ impl<'e, S: Storage> Executor<'e, S> {
     }
 }
 
-/// A row that was found, and what it is sorted by.
+/// A collected row with its sort keys.
 struct CollectedRow<R> {
     keys: Vec<Value>,
     position: Vec<u8>,
     current: CurrentRows<R>,
 }
 
-/// One row to be changed.
+/// The update to apply to one row.
 pub(super) struct RowUpdate<'p> {
     pub(super) table: &'p Arc<Table>,
     pub(super) entry: usize,
@@ -591,11 +595,11 @@ pub(super) struct RowUpdate<'p> {
 fn stored_table(kind: &RangeKind) -> &Arc<Table> {
     match kind {
         RangeKind::Table(table) => table,
-        _ => panic!("only stored tables are changed"),
+        _ => panic!("only stored tables can be modified"),
     }
 }
 
-/// The types of the values of a `STRICT` table ("STRICT Tables", section 2).
+/// Checks the value types of a row in a `STRICT` table ("STRICT Tables", section 2).
 fn check_types(table: &Table, values: &[Value]) -> Result<(), Stop> {
     if !table.strict {
         return Ok(());
@@ -627,7 +631,7 @@ fn check_types(table: &Table, values: &[Value]) -> Result<(), Stop> {
     Ok(())
 }
 
-/// The `rowid` that an assignment on SQLite gives.
+/// Converts an assigned value to a SQLite rowid.
 fn new_rowid(value: &Value) -> Result<i64, Stop> {
     match value {
         Value::Int(i) => Ok(*i),

@@ -1,4 +1,4 @@
-//! Operators on numbers, dates and intervals, and conversions.
+//! Arithmetic, bitwise and date operators, and `CAST` conversions.
 
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Dialect, Value};
@@ -44,7 +44,7 @@ pub(crate) fn unary(op: Unary, arithmetic: Arithmetic, value: &Value) -> Result<
     }
 }
 
-/// A value as 64 bits (MySQL's bit operators).
+/// Converts a value to the 64-bit operand of MySQL's bit operators.
 fn to_bits(value: &Value) -> u64 {
     match value {
         Value::Int(i) => *i as u64,
@@ -66,7 +66,7 @@ fn unsigned_value(bits: u64) -> Value {
     }
 }
 
-/// A value as SQLite's arithmetic sees it: an integer or a floating-point number.
+/// Converts a value to an operand of SQLite's arithmetic: an integer or a floating-point number.
 fn to_numeric(value: &Value) -> Value {
     match value {
         Value::Int(_) | Value::Float(_) => value.clone(),
@@ -106,7 +106,8 @@ fn shift(bits: u64, by: u64, left: bool) -> u64 {
     }
 }
 
-/// SQLite: integers as long as they fit, else floating point.
+/// Applies an operator by SQLite's rules: integer arithmetic unless it overflows, floating point
+/// otherwise.
 fn sqlite_binary(op: Binary, left: &Value, right: &Value) -> Value {
     match op {
         Binary::Concat => {
@@ -175,7 +176,7 @@ fn sqlite_shift(value: i64, by: i64) -> i64 {
     }
 }
 
-/// MySQL: `BIGINT` and `BIGINT UNSIGNED`.
+/// Applies an operator in MySQL's `BIGINT` or `BIGINT UNSIGNED` arithmetic.
 fn integer_binary(op: Binary, left: &Value, right: &Value, unsigned: bool) -> Result<Value, Stop> {
     let whole = |value: &Value| round_decimal(as_decimal(value), 0).to_i128().unwrap_or(0);
     let (a, b) = (whole(left), whole(right));
@@ -217,7 +218,7 @@ fn decimal_binary(op: Binary, left: &Value, right: &Value, scale: u8) -> Result<
         _ => return Err(DbError::unsupported("this operator on decimals", None).into()),
     };
     match result {
-        // It does not look further than it has digits.
+        // The server computes no digits beyond the result's scale, so the quotient is truncated.
         Some(result) if op == Binary::Divide && scale == 0 => Ok(Value::Decimal(result.trunc())),
         Some(result) => Ok(Value::Decimal(round_decimal(result, scale))),
         None => Err(out_of_range("DECIMAL")),
@@ -260,7 +261,7 @@ pub(crate) fn date_add(
         None => return Value::Null,
     };
     let months = |count: i64| {
-        // Beyond a hundred thousand years there is no date.
+        // An offset of 100,000 years or more cannot produce a valid date.
         let count = Some(count).filter(|count| count.abs() < 1_200_000)?;
         Some(temporal::add_months(begin, count) - begin)
     };
@@ -283,7 +284,7 @@ pub(crate) fn date_add(
         return Value::Null;
     };
     if time_of_day.is_some() {
-        // 838:59:59 is the longest time.
+        // 838:59:59 is the maximum `TIME` value.
         return match end.abs() <= 3_020_399_999_999 {
             true => Value::Time(end),
             false => Value::Null,
@@ -298,7 +299,7 @@ pub(crate) fn date_add(
             let days = end.div_euclid(civil::DAY_MICROS);
             i32::try_from(days).map_or(Value::Null, Value::Date)
         }
-        // A text stays a text.
+        // A string argument produces a string result.
         Value::Text(text) if unit.is_whole_days() && !text.contains(':') => {
             Value::text(civil::date(end.div_euclid(civil::DAY_MICROS)))
         }
@@ -328,7 +329,7 @@ pub(crate) fn cast(value: Value, to: &CastTarget, dialect: Dialect) -> Result<Va
     }
 }
 
-/// `CAST` of SQLite ("SQL Language Expressions", section 13).
+/// Implements SQLite's `CAST` ("SQL Language Expressions", section 13).
 fn sqlite_cast(value: Value, affinity: Affinity) -> Value {
     match affinity {
         Affinity::Text => Value::Text(sqlite_text(&value)),

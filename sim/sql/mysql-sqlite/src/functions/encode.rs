@@ -1,4 +1,5 @@
-//! Functions of MySQL and MariaDB between texts and bytes: hexadecimal digits, base 64, `uuid`.
+//! MySQL and MariaDB functions that convert between strings and bytes: hexadecimal, Base64 and
+//! UUIDs.
 
 use base64::alphabet;
 use base64::engine::Engine as _;
@@ -10,10 +11,10 @@ use crate::errors;
 use crate::exec::storage::Stop;
 use crate::value::{as_int_rounded, mysql_text};
 
-/// Calls one of them; no argument is NULL.
+/// Evaluates one of these functions. No argument may be NULL.
 ///
 /// # Errors
-/// What MySQL says of a text that is no `uuid`.
+/// Returns MySQL's error 1411 if the argument is not a valid UUID.
 pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
     let text = || mysql_text(&args[0]);
     let swapped = args.get(1).and_then(as_int_rounded).unwrap_or(0) != 0;
@@ -27,7 +28,7 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
                 return Err(incorrect_string_value(&text(), "uuid_to_bin"));
             };
             bytes(match swapped {
-                // The parts of the time, the highest first.
+                // Reorder the time fields so that the most significant comes first.
                 true => [&uuid[6..8], &uuid[4..6], &uuid[..4], &uuid[8..]].concat(),
                 false => uuid,
             })
@@ -64,7 +65,7 @@ fn bytes(bytes: Vec<u8>) -> Value {
     Value::Bytes(bytes.into())
 }
 
-/// The bytes of hexadecimal digits; an odd number of them has a zero in front.
+/// Decodes hexadecimal digits. An odd number of digits is padded with a leading zero.
 pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
     let digit = |c: char| c.to_digit(16).and_then(|d| u8::try_from(d).ok());
     let digits: Option<Vec<u8>> = text.chars().map(digit).collect();
@@ -80,7 +81,8 @@ pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
     )
 }
 
-/// The bytes of a `uuid` as MySQL takes it: with dashes, without, or with dashes in braces.
+/// Parses a UUID in a format that MySQL accepts: with dashes, without dashes, or with dashes inside
+/// braces.
 fn parse_uuid(text: &str) -> Option<Vec<u8>> {
     let inner = text.strip_prefix('{').and_then(|t| t.strip_suffix('}'));
     let has_dashes = |text: &str| {
@@ -95,13 +97,13 @@ fn parse_uuid(text: &str) -> Option<Vec<u8>> {
     unhex(&digits)
 }
 
-/// In lines of 76 characters, as the servers do.
+/// Encodes as Base64 in lines of 76 characters, as the servers do.
 fn to_base64(bytes: &[u8]) -> String {
     let lines = bytes.chunks(57).map(|line| STANDARD.encode(line));
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Blanks do not count, nor do the bits that are left over in the last digit.
+/// Decodes Base64, ignoring whitespace and trailing bits in the last digit.
 fn from_base64(text: &str) -> Option<Vec<u8>> {
     const LENIENT: GeneralPurpose = GeneralPurpose::new(
         &alphabet::STANDARD,
@@ -111,7 +113,8 @@ fn from_base64(text: &str) -> Option<Vec<u8>> {
     LENIENT.decode(digits).ok()
 }
 
-/// `SUBSTRING_INDEX(x, separator, n)`: what is before the n-th separator, or behind the n-th from the end.
+/// Implements `SUBSTRING_INDEX(x, separator, n)`: the text before the n-th separator or, for
+/// negative `n`, after the n-th separator from the end.
 pub(crate) fn substring_index(text: &str, separator: &str, count: i64) -> String {
     if separator.is_empty() || count == 0 {
         return String::new();

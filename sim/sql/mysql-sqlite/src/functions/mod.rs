@@ -1,4 +1,4 @@
-//! Pure functions.
+//! Built-in scalar functions whose result depends only on their arguments.
 
 pub(crate) mod arithmetic;
 pub(crate) mod encode;
@@ -29,8 +29,7 @@ use crate::value::{
 };
 use numeric::eval_numeric;
 
-/// A pure function: its value depends on its arguments only. NULL if an argument is, except where
-/// said otherwise.
+/// A pure function. Unless noted otherwise, it returns NULL if any argument is NULL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Function {
     /// `ABS(x)`.
@@ -43,27 +42,27 @@ pub enum Function {
     Ceil,
     /// `SIGN(x)`.
     Sign,
-    /// `COALESCE(..)`, `IFNULL(a, b)`: the first that is not NULL.
+    /// `COALESCE(..)`, `IFNULL(a, b)`: the first non-NULL argument.
     Coalesce,
-    /// `GREATEST(..)`, scalar `MAX` of SQLite.
+    /// `GREATEST(..)`, and SQLite's scalar `MAX`.
     Greatest,
-    /// `LEAST(..)`, scalar `MIN` of SQLite.
+    /// `LEAST(..)`, and SQLite's scalar `MIN`.
     Least,
-    /// `CONCAT(..)` of MySQL: NULL if any is.
+    /// `CONCAT(..)`. On MySQL, returns NULL if any argument is NULL.
     Concat,
-    /// `CONCAT_WS(sep, ..)`: NULLs are left out.
+    /// `CONCAT_WS(sep, ..)`: skips NULLs.
     ConcatWs,
     /// `LENGTH(x)`: bytes (MySQL), characters (SQLite).
     ByteLength,
-    /// `CHAR_LENGTH(x)`; `LENGTH` of SQLite.
+    /// `CHAR_LENGTH(x)`, and SQLite's `LENGTH`.
     CharLength,
-    /// `SHA2(x, 256)`: of the bytes of the text, in hexadecimal.
+    /// `SHA2(x, 256)`: the hexadecimal digest of the string's bytes.
     Sha256,
-    /// `MD5(x)`: of the bytes of the text, in hexadecimal.
+    /// `MD5(x)`: the hexadecimal digest of the string's bytes.
     Md5,
-    /// `SHA1(x)`: of the bytes of the text, in hexadecimal.
+    /// `SHA1(x)`: the hexadecimal digest of the string's bytes.
     Sha1,
-    /// `CRC32(x)`: of the bytes of the text (IEEE 802.3).
+    /// `CRC32(x)`: the IEEE 802.3 checksum of the string's bytes.
     Crc32,
     /// `LOWER(x)`.
     Lower,
@@ -97,22 +96,22 @@ pub enum Function {
     Hex,
     /// `TYPEOF(x)` (SQLite).
     TypeOf,
-    /// `FIELD(x, ..)`: the position of x among the others, 0 if it is not there.
+    /// `FIELD(x, ..)`: the position of `x` among the other arguments, or 0 if it is absent.
     Field,
-    /// The place of an `ENUM`'s value among its labels, which follow it, from 1.
+    /// The 1-based index of an `ENUM` value. The arguments are the value, followed by the labels.
     EnumIndex,
     /// `FIND_IN_SET(x, list)`.
     FindInSet,
     /// `ELT(n, ..)`.
     Elt,
-    /// `TIMESTAMPDIFF(unit, a, b)`; the unit is the first argument, by its number in
-    /// [`crate::plan::expr::IntervalUnit`]'s order.
+    /// `TIMESTAMPDIFF(unit, a, b)`. The first argument is the unit's ordinal in
+    /// [`super::expr::IntervalUnit`].
     TimestampDiff,
     /// `UNIX_TIMESTAMP(x)`.
     UnixTimestamp,
     /// `FROM_UNIXTIME(x)`.
     FromUnixtime,
-    /// `DATE(x)` of MySQL.
+    /// `DATE(x)` (MySQL).
     Date,
     /// `YEAR(x)`.
     Year,
@@ -128,17 +127,17 @@ pub enum Function {
     Second,
     /// `DATEDIFF(a, b)`.
     DateDiff,
-    /// `datetime(x, modifiers..)` of SQLite.
+    /// `datetime(x, modifiers..)` (SQLite).
     SqliteDateTime,
-    /// `date(x, modifiers..)` of SQLite.
+    /// `date(x, modifiers..)` (SQLite).
     SqliteDate,
-    /// `time(x, modifiers..)` of SQLite.
+    /// `time(x, modifiers..)` (SQLite).
     SqliteTime,
-    /// `julianday(x, modifiers..)` of SQLite.
+    /// `julianday(x, modifiers..)` (SQLite).
     SqliteJulianDay,
-    /// `unixepoch(x, modifiers..)` of SQLite.
+    /// `unixepoch(x, modifiers..)` (SQLite).
     SqliteUnixEpoch,
-    /// `strftime(format, x, modifiers..)` of SQLite.
+    /// `strftime(format, x, modifiers..)` (SQLite).
     SqliteStrftime,
     /// `TRUNCATE(x, n)`.
     Truncate,
@@ -162,11 +161,11 @@ pub enum Function {
     Space,
     /// `BIN(x)`.
     Binary,
-    /// `QUOTE(x)`: of NULL it is the word.
+    /// `QUOTE(x)`: returns the string `NULL` for NULL.
     Quote,
-    /// `unicode(x)` of SQLite.
+    /// `unicode(x)` (SQLite).
     Unicode,
-    /// `TIME(x)` of MySQL.
+    /// `TIME(x)` (MySQL).
     Time,
     /// `TIMESTAMP(x)`.
     Timestamp,
@@ -186,13 +185,13 @@ pub enum Function {
     Microsecond,
     /// `DATE_FORMAT(x, format)`.
     DateFormat,
-    /// The text of a time with so many digits of the second.
+    /// Formats a temporal value with the given fractional seconds precision.
     TimeText,
-    /// `json(x)` of SQLite.
+    /// `json(x)` (SQLite).
     Json,
     /// `JSON_EXTRACT(x, path, ..)`.
     JsonExtract,
-    /// `->` of SQLite.
+    /// `->` (SQLite).
     JsonArrow,
     /// `->>`, `JSON_UNQUOTE(JSON_EXTRACT(x, path))`.
     JsonExtractText,
@@ -224,7 +223,7 @@ pub enum Function {
     JsonValue,
     /// `SUBSTRING_INDEX(x, separator, n)`.
     SubstringIndex,
-    /// `UNHEX(x)`: NULL if there is something else than digits.
+    /// `UNHEX(x)`: NULL if the argument contains a non-hexadecimal character.
     Unhex,
     /// `TO_BASE64(x)`.
     ToBase64,
@@ -239,7 +238,7 @@ pub enum Function {
 }
 
 impl Function {
-    /// The name that messages of the JSON functions have.
+    /// Returns the name of a JSON function as it appears in error messages.
     fn json_name(self) -> &'static str {
         match self {
             Function::JsonExtract | Function::JsonArrow | Function::JsonExtractText => {
@@ -291,7 +290,8 @@ fn as_text(value: &Value, dialect: Dialect) -> std::sync::Arc<str> {
     }
 }
 
-/// How arguments of `GREATEST` and the like are compared: they have one type already.
+/// Compares two arguments of `GREATEST` or `LEAST`, which have already been converted to a common
+/// type.
 fn compare_extremum_args(dialect: Dialect, a: &Value, b: &Value) -> Ordering {
     let by = match (dialect, a) {
         (Dialect::Sqlite, _) => Comparison::StorageClass {
@@ -307,10 +307,10 @@ fn compare_extremum_args(dialect: Dialect, a: &Value, b: &Value) -> Ordering {
     compare(by, a, b)
 }
 
-/// Calls a function.
+/// Evaluates a function.
 ///
 /// # Errors
-/// `unsupported` for arguments that are not modelled.
+/// Returns `unsupported` for arguments that are not modeled.
 pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Value, Stop> {
     match function {
         Function::Coalesce => {
@@ -423,7 +423,7 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         Function::Trim | Function::TrimLeft | Function::TrimRight
             if dialect != Dialect::Sqlite && args.len() == 2 && !text(1).is_empty() =>
         {
-            // The text as a whole, as often as it stands there.
+            // MySQL strips repeated occurrences of the whole string, not individual characters.
             let (all, cut) = (text(0), text(1));
             let mut rest = &*all;
             if function != Function::TrimRight {
@@ -478,7 +478,7 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
             if as_datetime(&args[0]).is_none_or(|micros| micros < 0)
                 && !matches!(args[0], Value::Time(_)) =>
         {
-            // What is no time, or before 1970.
+            // The argument is not a valid datetime, or is before 1970.
             match dialect {
                 Dialect::MariaDb => Value::Null,
                 _ => Value::Int(0),
@@ -495,8 +495,8 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         | Function::DateDiff => mysql_time::extract_part(function, args),
         Function::FromUnixtime => {
             let seconds = as_decimal(&args[0]);
-            // Before 1970, and after the last time of a TIMESTAMP, there is none; a second argument
-            // says that the first second is none either.
+            // The result is NULL before 1970 and after the maximum `TIMESTAMP`. A second argument
+            // means that second 0 is out of range too.
             let last = match dialect {
                 Dialect::MySql => 32_536_771_199_i64,
                 _ if args.len() > 1 => 4_294_967_295,
@@ -561,12 +561,12 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         | Function::ToDays
         | Function::Microsecond
         | Function::DateFormat => return mysql_time::call(function, args),
-        // Those above.
+        // Handled above.
         _ => Value::Null,
     })
 }
 
-/// `QUOTE(x)`.
+/// Implements `QUOTE(x)`.
 fn quote(value: &Value, dialect: Dialect) -> Value {
     if dialect == Dialect::Sqlite {
         return Value::text(match value {
@@ -596,7 +596,7 @@ fn quote(value: &Value, dialect: Dialect) -> Value {
     Value::text(out)
 }
 
-/// Functions on floating-point numbers; what has no value is NULL, what is too large error 1690.
+/// Evaluates a floating-point function. An undefined result is NULL, and overflow is error 1690.
 fn float_function(function: Function, args: &[Value]) -> Result<Value, Stop> {
     let x = as_float(&args[0]);
     let result = match function {
@@ -613,7 +613,7 @@ fn float_function(function: Function, args: &[Value]) -> Result<Value, Stop> {
     }
 }
 
-/// `LOCATE(x, y, from)`: without regard to case.
+/// Implements `LOCATE(x, y, from)`, case-insensitively.
 fn locate(needle: &str, haystack: &str, from: i64) -> Value {
     let (needle, haystack) = (needle.to_lowercase(), haystack.to_lowercase());
     let chars: Vec<char> = haystack.chars().collect();
@@ -669,7 +669,7 @@ fn field(args: &[Value], dialect: Dialect) -> Value {
     Value::Int(found.map_or(0, |i| i as i64 + 1))
 }
 
-/// `SUBSTR(x, from, length)`: from 1, or from the end if negative.
+/// Implements `SUBSTR(x, from, length)`. `from` is 1-based, or counts from the end if negative.
 fn substr(text: &str, from: i64, length: Option<i64>, dialect: Dialect) -> Value {
     let all: Vec<char> = text.chars().collect();
     let total = all.len() as i64;
@@ -694,7 +694,7 @@ fn substr(text: &str, from: i64, length: Option<i64>, dialect: Dialect) -> Value
     Value::text(all[begin as usize..end as usize].iter().collect::<String>())
 }
 
-/// `substr` of bytes.
+/// Implements SQLite's `substr` for blobs.
 fn sqlite_blob_substr(bytes: &[u8], from: i64, length: Option<i64>) -> Value {
     let total = bytes.len() as i64;
     let (begin, length) = sqlite_substr_range(total, from, length);
@@ -705,8 +705,8 @@ fn sqlite_blob_substr(bytes: &[u8], from: i64, length: Option<i64>) -> Value {
     Value::Bytes(bytes[begin as usize..end as usize].into())
 }
 
-/// Where a part of a text of `total` characters begins in SQLite, and its length: 0 is before the first
-/// character, and a negative length counts the characters before.
+/// Returns the start and length of a SQLite substring in a string of `total` characters. Position 0
+/// is before the first character, and a negative length selects the preceding characters.
 fn sqlite_substr_range(total: i64, from: i64, length: Option<i64>) -> (i64, i64) {
     let backwards = length.is_some_and(|length| length < 0);
     let mut length = length.map_or(i64::MAX, i64::saturating_abs);
@@ -759,7 +759,7 @@ fn hex(value: &Value, dialect: Dialect) -> Value {
     Value::text(text)
 }
 
-/// Bytes as they are, anything else as the bytes of its text.
+/// Returns a binary value's bytes, or the bytes of any other value's text form.
 pub(super) fn as_bytes(value: &Value, dialect: Dialect) -> Vec<u8> {
     match value {
         Value::Bytes(bytes) => bytes.to_vec(),

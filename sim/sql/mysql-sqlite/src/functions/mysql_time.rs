@@ -9,10 +9,10 @@ use super::temporal;
 use crate::exec::storage::Stop;
 use crate::value::{as_datetime, as_decimal, as_int_truncated, mysql_text};
 
-/// Calls one of them.
+/// Evaluates one of these functions.
 ///
 /// # Errors
-/// `unsupported` for formats that are not modelled.
+/// Returns `unsupported` for format specifiers that are not modeled.
 pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
     if function == Function::Time || function == Function::Microsecond {
         let micros = match &args[0] {
@@ -76,7 +76,7 @@ const DAYS: [&str; 7] = [
     "Sunday",
 ];
 
-/// `DATE_FORMAT`.
+/// Implements `DATE_FORMAT`.
 fn format(micros: i64, format: &str) -> Result<Value, Stop> {
     use std::fmt::Write as _;
     let days = micros.div_euclid(civil::DAY_MICROS);
@@ -130,13 +130,13 @@ fn format(micros: i64, format: &str) -> Result<Value, Stop> {
     Ok(Value::text(out))
 }
 
-/// `TIMESTAMPDIFF(unit, a, b)`.
+/// Implements `TIMESTAMPDIFF(unit, a, b)`.
 pub(crate) fn timestamp_diff(args: &[Value]) -> Value {
     let (Some(a), Some(b)) = (as_datetime(&args[1]), as_datetime(&args[2])) else {
         return Value::Null;
     };
     let difference = b - a;
-    // The unit by its number in the order of `IntervalUnit`.
+    // The first argument is the unit's ordinal in `IntervalUnit`.
     Value::Int(match as_int_truncated(&args[0]) {
         0 => difference,
         1 => difference / 1_000_000,
@@ -150,7 +150,7 @@ pub(crate) fn timestamp_diff(args: &[Value]) -> Value {
     })
 }
 
-/// A part of a date or time.
+/// Extracts a part of a date or time.
 pub(crate) fn extract_part(function: Function, args: &[Value]) -> Value {
     let is_time_part = matches!(
         function,
@@ -161,7 +161,7 @@ pub(crate) fn extract_part(function: Function, args: &[Value]) -> Value {
         Value::Int(0)
             if !is_time_part && function != Function::DateDiff && function != Function::Date =>
         {
-            // Of the zero date.
+            // Every part of the zero date is 0.
             return Value::Int(0);
         }
         Value::Text(text) if is_time_part => as_datetime(&args[0])

@@ -1,4 +1,4 @@
-//! Functions that round.
+//! Rounding and sign functions.
 
 use std::cmp::Ordering;
 
@@ -11,10 +11,10 @@ use crate::errors;
 use crate::exec::storage::Stop;
 use crate::value::{as_decimal, as_float, as_int_rounded, parse_numeric_prefix, round_decimal};
 
-/// `ABS`, `ROUND`, `TRUNCATE`, `FLOOR`, `CEIL`, `SIGN`.
+/// Evaluates `ABS`, `ROUND`, `TRUNCATE`, `FLOOR`, `CEIL` or `SIGN`.
 ///
 /// # Errors
-/// The absolute value of the smallest integer.
+/// On SQLite, `ABS` of the smallest integer fails with an overflow error.
 pub(crate) fn eval_numeric(
     function: Function,
     args: &[Value],

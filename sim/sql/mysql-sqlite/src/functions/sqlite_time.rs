@@ -1,4 +1,4 @@
-//! The date and time functions of SQLite ("Date And Time Functions").
+//! SQLite's date and time functions ("Date And Time Functions").
 
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
@@ -8,14 +8,14 @@ use super::temporal;
 use crate::exec::storage::Stop;
 use crate::value::{as_float, parse_numeric_prefix, sqlite_text};
 
-/// Milliseconds from the beginning of Julian days to 1970-01-01.
+/// Milliseconds from the start of the Julian day count to 1970-01-01.
 const EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
 
-/// Calls one of them. A first argument that is an integer beyond all Julian days is the clock, as
-/// [`crate::plan::expr::HostFunction::JulianNow`] gives it.
+/// Evaluates one of these functions. An integer time value too large for a Julian day is the clock
+/// value from [`super::expr::HostFunction::JulianNow`].
 ///
 /// # Errors
-/// `unsupported` for modifiers that are not modelled.
+/// Returns `unsupported` for modifiers that are not modeled.
 pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
     let position = usize::from(function == Function::SqliteStrftime);
     let Some(ms) = julian_millis(&args[position..])? else {
@@ -37,7 +37,7 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
     })
 }
 
-/// A time value with its modifiers, as milliseconds of the Julian calendar; `None` is NULL.
+/// Evaluates a time value and its modifiers to Julian day milliseconds. `None` means NULL.
 fn julian_millis(args: &[Value]) -> Result<Option<i64>, Stop> {
     let Some((first, modifiers)) = args.split_first() else {
         return Ok(None);
@@ -74,7 +74,7 @@ fn julian_millis(args: &[Value]) -> Result<Option<i64>, Stop> {
     Ok(Some(ms).filter(|ms| is_in_range(*ms)))
 }
 
-/// Whether it is within the Julian days that SQLite knows, to the end of the year 9999.
+/// Returns whether `ms` is within SQLite's Julian day range, which ends with the year 9999.
 fn is_in_range(ms: i64) -> bool {
     (0..=464_269_060_799_999).contains(&ms)
 }
@@ -83,7 +83,7 @@ fn parse_time_value(text: &str) -> Option<i64> {
     let text = text.trim().trim_end_matches('Z');
     let micros = match temporal::parse_datetime(text) {
         Some(micros) => micros,
-        // A time alone is of the year 2000.
+        // A time without a date is in the year 2000.
         None => match temporal::parse_time(text) {
             Some(time) => civil::days(2000, 1, 1) * civil::DAY_MICROS + time,
             None => {
@@ -111,7 +111,7 @@ fn apply_modifier(ms: i64, modifier: &str) -> Result<Option<i64>, Stop> {
         _ => {}
     }
     let Some((number, unit)) = modifier.split_once(' ') else {
-        return Err(DbError::unsupported("this modifier of a time", None).into());
+        return Err(DbError::unsupported("this date and time modifier", None).into());
     };
     let (value, all) = parse_numeric_prefix(number);
     if !all {
@@ -126,7 +126,7 @@ fn apply_modifier(ms: i64, modifier: &str) -> Result<Option<i64>, Stop> {
         "day" => scaled(86_400_000.0),
         unit @ ("month" | "year") if amount.fract() == 0.0 => {
             let months = amount as i64 * if unit == "year" { 12 } else { 1 };
-            // Days beyond the end of a month run over into the next.
+            // Days past the end of the month overflow into the next month.
             let day = micros.div_euclid(civil::DAY_MICROS);
             let (y, m, d) = civil::from_days(day);
             let total = y * 12 + i64::from(m) - 1 + months;
@@ -134,7 +134,7 @@ fn apply_modifier(ms: i64, modifier: &str) -> Result<Option<i64>, Stop> {
             let time = micros.rem_euclid(civil::DAY_MICROS);
             back((first + i64::from(d) - 1) * civil::DAY_MICROS + time)
         }
-        _ => return Err(DbError::unsupported("this modifier of a time", None).into()),
+        _ => return Err(DbError::unsupported("this date and time modifier", None).into()),
     })
 }
 
@@ -162,7 +162,7 @@ fn strftime(format: &str, ms: i64) -> Result<Value, Stop> {
             }
             Some('s') => micros.div_euclid(1_000_000).to_string(),
             Some('%') => "%".to_owned(),
-            _ => return Err(DbError::unsupported("this format of strftime", None).into()),
+            _ => return Err(DbError::unsupported("this strftime format", None).into()),
         };
         out.push_str(&piece);
     }

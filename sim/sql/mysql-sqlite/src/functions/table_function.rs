@@ -1,31 +1,32 @@
-//! Functions that give rows and stand in `FROM` (SQLite, "Table-valued Functions").
+//! Table-valued functions, which appear in `FROM` (SQLite, "Table-valued Functions").
 
 use rowlock_model::{Row, Value};
 
 use super::json::each;
 use crate::exec::storage::Stop;
 
-/// A function that gives rows.
+/// A table-valued function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TableFunction {
     /// `json_each(x, path)`: the members of a document.
     JsonEach,
-    /// `json_tree(x, path)`: a document and everything in it.
+    /// `json_tree(x, path)`: a document and all its descendants.
     JsonTree,
-    /// `pragma_table_info(table)`: its columns.
+    /// `pragma_table_info(table)`: the table's columns.
     TableInfo,
     /// `pragma_index_list(table)`.
     IndexList,
-    /// `pragma_index_info(index)`: its columns.
+    /// `pragma_index_info(index)`: the index's columns.
     IndexInfo,
     /// `pragma_foreign_key_list(table)`.
     ForeignKeyList,
-    /// `pragma_foreign_key_check(table)`: rows that refer to nothing, of one table or of all.
+    /// `pragma_foreign_key_check(table)`: the rows that violate a foreign key, in one table or in
+    /// all.
     ForeignKeyCheck,
 }
 
 impl TableFunction {
-    /// The function called so.
+    /// Looks up a function by name.
     pub fn from_name(name: &str) -> Option<TableFunction> {
         Some(match name.to_ascii_lowercase().as_str() {
             "json_each" => TableFunction::JsonEach,
@@ -34,7 +35,7 @@ impl TableFunction {
         })
     }
 
-    /// The function that tells what a `PRAGMA` tells; its name in lower case.
+    /// Returns the function that corresponds to a `PRAGMA`. `name` must be lowercase.
     pub fn from_pragma(name: &str) -> Option<TableFunction> {
         Some(match name {
             "table_info" => TableFunction::TableInfo,
@@ -46,7 +47,7 @@ impl TableFunction {
         })
     }
 
-    /// Its columns.
+    /// Returns the column names.
     pub fn columns(self) -> &'static [&'static str] {
         match self {
             TableFunction::JsonEach | TableFunction::JsonTree => each::COLUMNS,
@@ -67,7 +68,8 @@ impl TableFunction {
         }
     }
 
-    /// Its rows, if it depends on its arguments only.
+    /// Returns the rows of a JSON function, or `None` if the function depends on more than its
+    /// arguments.
     pub(crate) fn json_rows(self, args: &[Value]) -> Option<Result<Vec<Row>, Stop>> {
         match self {
             TableFunction::JsonEach => Some(each::rows(args, false)),

@@ -1,10 +1,10 @@
-//! Dates and times as texts, and arithmetic on them (MySQL).
+//! Parsing, formatting and arithmetic for MySQL dates and times.
 
 use rowlock_model::value::civil;
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
 
-/// `2026-11-30` as days since 1970; also `20261130` and other delimiters.
+/// Parses `2026-11-30` into days since 1970. Also accepts `20261130` and other delimiters.
 pub fn parse_date(text: &str) -> Option<i32> {
     let text = text.trim();
     let parts: Vec<&str> = match text.bytes().all(|b| b.is_ascii_digit()) {
@@ -22,13 +22,13 @@ pub fn parse_date(text: &str) -> Option<i32> {
     }
     let (m, d) = (u32::try_from(month).ok()?, u32::try_from(day).ok()?);
     let days = civil::days(year, m, d);
-    // What does not come back is no date: 2026-02-30.
+    // A date that does not round-trip, such as 2026-02-30, is invalid.
     ((1..=12).contains(&m) && civil::from_days(days) == (year, m, d))
         .then(|| i32::try_from(days).ok())
         .flatten()
 }
 
-/// `12:30:00.25` as microseconds.
+/// Parses `12:30:00.25` into microseconds.
 pub fn parse_time(text: &str) -> Option<i64> {
     let text = text.trim();
     let (negative, text) = match text.strip_prefix('-') {
@@ -52,7 +52,7 @@ pub fn parse_time(text: &str) -> Option<i64> {
     Some(if negative { -micros } else { micros })
 }
 
-/// The time of day that a number such as 101112.5 is, as microseconds.
+/// Converts a number such as 101112.5 (10:11:12.5) to a time in microseconds.
 pub fn time_from_number(number: Decimal) -> Option<i64> {
     let micros = (number * Decimal::from(1_000_000)).trunc().to_i64()?;
     let (sign, micros) = (micros.signum(), micros.abs());
@@ -64,7 +64,7 @@ pub fn time_from_number(number: Decimal) -> Option<i64> {
     Some(sign * (((hours * 60 + minutes) * 60 + seconds) * 1_000_000 + fraction))
 }
 
-/// The digits after the point as microseconds, rounded.
+/// Converts fractional digits to microseconds, with rounding.
 fn fraction_micros(digits: &str) -> Option<i64> {
     if digits.is_empty() {
         return Some(0);
@@ -77,7 +77,7 @@ fn fraction_micros(digits: &str) -> Option<i64> {
     Some((tenths + 5) / 10)
 }
 
-/// `2026-11-30 12:30:00.25`, or a date alone, as microseconds since 1970.
+/// Parses `2026-11-30 12:30:00.25`, or a date alone, into microseconds since 1970.
 pub fn parse_datetime(text: &str) -> Option<i64> {
     let text = text.trim();
     let (date, time) = match text.split_once([' ', 'T']) {
@@ -90,7 +90,7 @@ pub fn parse_datetime(text: &str) -> Option<i64> {
     Some(i64::from(parse_date(date)?) * civil::DAY_MICROS + time)
 }
 
-/// How many digits a literal has after its point, at most 6.
+/// Returns the number of fractional digits in a literal, at most 6.
 pub fn fraction_digits(text: &str) -> u8 {
     let digits = text
         .split_once('.')
@@ -98,20 +98,20 @@ pub fn fraction_digits(text: &str) -> u8 {
     u8::try_from(digits.min(6)).unwrap_or(6)
 }
 
-/// Rounds to so many digits of the fraction, half away from zero, as MySQL does when it stores.
+/// Rounds to `fsp` fractional digits, with halves rounded up, as MySQL does when it stores a value.
 pub fn round(micros: i64, fsp: u8) -> i64 {
     let unit = 10_i64.pow(u32::from(6 - fsp.min(6)));
     let half = unit / 2;
     (micros + half).div_euclid(unit) * unit
 }
 
-/// Cuts to so many digits of the fraction (`NOW(fsp)`).
+/// Truncates to `fsp` fractional digits, as `NOW(fsp)` does.
 pub fn truncate(micros: i64, fsp: u8) -> i64 {
     let unit = 10_i64.pow(u32::from(6 - fsp.min(6)));
     micros.div_euclid(unit) * unit
 }
 
-/// Adds whole months; the day is cut to the month's length.
+/// Adds whole months, clamping the day to the length of the resulting month.
 pub fn add_months(micros: i64, months: i64) -> i64 {
     let day = micros.div_euclid(civil::DAY_MICROS);
     let time = micros.rem_euclid(civil::DAY_MICROS);
@@ -127,12 +127,12 @@ pub fn add_months(micros: i64, months: i64) -> i64 {
     (civil::days(year, month, 1) + dom - 1) * civil::DAY_MICROS + time
 }
 
-/// Whole months from `a` to `b`.
+/// Returns the number of whole months from `a` to `b`.
 pub fn months_between(a: i64, b: i64) -> i64 {
     if b < a {
         return -months_between(b, a);
     }
-    // The day of the month and the time of day decide whether the last month is a whole one.
+    // The day of the month and the time of day determine whether the last month is complete.
     let parts = |micros: i64| {
         let (year, month, day) = civil::from_days(micros.div_euclid(civil::DAY_MICROS));
         let rest = (day, micros.rem_euclid(civil::DAY_MICROS));
@@ -145,14 +145,14 @@ pub fn months_between(a: i64, b: i64) -> i64 {
     }
 }
 
-/// A point in time with so many digits of the fraction.
+/// Formats a datetime with `fsp` fractional digits.
 pub fn datetime_text(micros: i64, fsp: u8) -> String {
     let seconds = micros.div_euclid(1_000_000);
     let text = civil::timestamp(seconds * 1_000_000);
     with_fraction(text, micros.rem_euclid(1_000_000), fsp)
 }
 
-/// A time of day with so many digits of the fraction.
+/// Formats a time with `fsp` fractional digits.
 pub fn time_text(micros: i64, fsp: u8) -> String {
     let sign = if micros < 0 { "-" } else { "" };
     let micros = micros.abs();

@@ -1,9 +1,10 @@
-//! Syntax trees: what was written, names unresolved, every piece with its place.
+//! The abstract syntax tree: statements as written, with unresolved names and source positions.
 //!
-//! The parser ([`crate::parse()`]) takes exactly what these trees can say; anything else is a syntax
-//! error or `unsupported` at its token. So nothing of a statement is lost in silence.
+//! The parser ([`super::parse()`]) accepts exactly the syntax that these types can represent.
+//! Anything else is a syntax error or an `unsupported` error at the offending token, so no part of
+//! a statement is silently ignored.
 
-#![allow(missing_docs, reason = "the names are those of the grammar")]
+#![allow(missing_docs, reason = "the names follow the SQL grammar")]
 
 use std::sync::Arc;
 
@@ -13,16 +14,16 @@ use crate::plan::program::{Code, DiagnosticsItem, IntoTarget, ProgramKind, Signa
 use crate::plan::query::{HintKind, LockClause, SetOp};
 use crate::plan::trigger::Trigger;
 
-/// A name.
+/// An identifier.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ident {
     pub name: Arc<str>,
     pub at: usize,
-    /// In double quotes: SQLite takes it for a text if there is no such column.
+    /// Whether it was double-quoted. SQLite then treats it as a string if no such column exists.
     pub double_quoted: bool,
 }
 
-/// A table's name, with its database if one was written.
+/// A table name, optionally qualified with a database.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableName {
     pub schema: Option<Ident>,
@@ -33,9 +34,9 @@ pub struct TableName {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
     pub kind: NodeKind,
-    /// The byte at which it begins.
+    /// The byte offset of its start.
     pub at: usize,
-    /// The byte after its end.
+    /// The byte offset just past its end.
     pub end: usize,
 }
 
@@ -43,17 +44,17 @@ pub struct Node {
 pub enum NodeKind {
     Null,
     Bool(bool),
-    /// As written; without point and exponent.
+    /// A numeric literal without a decimal point or exponent, as written.
     Integer(String),
-    /// As written; with a point, without exponent.
+    /// A numeric literal with a decimal point and no exponent, as written.
     Decimal(String),
-    /// As written; with an exponent.
+    /// A numeric literal with an exponent, as written.
     Float(String),
     Text(String),
     Blob(Vec<u8>),
-    /// `DATE '..'`, `TIME '..'`, `TIMESTAMP '..'`: the word and the text.
+    /// `DATE '..'`, `TIME '..'` or `TIMESTAMP '..'`: the keyword and the string.
     Temporal(&'static str, String),
-    /// Numbered from 0 in the order of appearance.
+    /// A placeholder, numbered from 0 in order of appearance.
     Param(usize),
     /// `c`, `t.c`, `s.t.c`.
     Name(Vec<Ident>),
@@ -63,7 +64,7 @@ pub enum NodeKind {
     SystemVariable(String),
     /// `DEFAULT`, `DEFAULT(c)`.
     Default(Option<Ident>),
-    /// `VALUES(c)` of MySQL.
+    /// `VALUES(c)` (MySQL).
     ValuesOf(Ident),
     Unary(Unary, Box<Node>),
     Binary(Binary, Box<Node>, Box<Node>),
@@ -130,14 +131,14 @@ pub enum NodeKind {
     /// `TIMESTAMPDIFF(unit, a, b)`.
     TimestampDiff(IntervalUnit, Box<Node>, Box<Node>),
     Call(Box<Call>),
-    /// `RAISE(ABORT, message)` in a trigger of SQLite.
+    /// `RAISE(ABORT, message)` in a SQLite trigger.
     Raise(ConflictAction, Option<Box<Node>>),
     Row(Vec<Node>),
     Subquery(Box<Query>),
     Exists(Box<Query>),
 }
 
-/// A call of a function, aggregate or window function.
+/// A call to a scalar, aggregate or window function.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
     pub name: Ident,
@@ -153,12 +154,14 @@ pub struct Call {
     pub over: Option<Over>,
 }
 
-/// `OVER (PARTITION BY .. ORDER BY ..)`, or a window of the clause `WINDOW`.
+/// A window specification: `OVER (PARTITION BY .. ORDER BY ..)`, or an entry of the `WINDOW`
+/// clause.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Over {
     /// The named window that it refers to.
     pub base: Option<Ident>,
-    /// `OVER w`: it is that window, not one made from it.
+    /// True for `OVER w`, which uses the named window directly instead of deriving a new one from
+    /// it.
     pub is_named: bool,
     pub partition: Vec<Node>,
     pub order: Vec<Order>,
@@ -166,24 +169,24 @@ pub struct Over {
     pub at: usize,
 }
 
-/// One key of `ORDER BY`.
+/// One `ORDER BY` key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Order {
     pub expr: Node,
     pub descending: bool,
-    /// `NULLS FIRST` is true.
+    /// `Some(true)` for `NULLS FIRST`, `Some(false)` for `NULLS LAST`.
     pub nulls_first: Option<bool>,
 }
 
-/// A type as written: its words, numbers in parentheses, and what follows.
+/// A type as written: its name, numeric arguments and modifiers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TypeName {
-    /// In capitals for MySQL; as written for SQLite.
+    /// Uppercase for MySQL; as written for SQLite.
     pub name: String,
     pub numbers: Vec<u32>,
     pub labels: Vec<String>,
     pub unsigned: bool,
-    /// The character set, and the name of its usual collation (MySQL).
+    /// The character set and the name of its default collation (MySQL).
     pub charset: Option<(Ident, Ident)>,
     pub at: usize,
 }
@@ -198,12 +201,12 @@ pub struct Query {
     pub limit: Option<Node>,
     pub offset: Option<Node>,
     pub locks: Vec<LockingClause>,
-    /// `INTO @a, b` (MySQL); empty without it. Only of a whole statement.
+    /// The targets of `INTO @a, b` (MySQL), or empty. Only set on a top-level query.
     pub into: Vec<IntoTarget>,
-    /// `SQL_CALC_FOUND_ROWS` (MySQL). Only of a whole statement.
+    /// `SQL_CALC_FOUND_ROWS` (MySQL). Only set on a top-level query.
     pub calc_found_rows: bool,
     pub at: usize,
-    /// The byte after its end.
+    /// The byte offset just past its end.
     pub end: usize,
 }
 
@@ -217,7 +220,7 @@ pub enum Body {
         left: Box<Body>,
         right: Box<Body>,
     },
-    /// In parentheses, with its own order and limit.
+    /// A parenthesized query with its own `ORDER BY` and `LIMIT`.
     Query(Box<Query>),
 }
 
@@ -228,7 +231,7 @@ pub struct Cte {
     pub query: Query,
 }
 
-/// `FOR UPDATE OF t SKIP LOCKED` and the like.
+/// A locking clause, such as `FOR UPDATE OF t SKIP LOCKED`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LockingClause {
     pub clause: LockClause,
@@ -239,7 +242,7 @@ pub struct LockingClause {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Select {
     pub distinct: bool,
-    /// Modifiers that change nothing but what is warned of.
+    /// Modifiers that only affect warnings.
     pub modifiers: Vec<&'static str>,
     pub items: Vec<SelectItem>,
     pub from: Vec<TableRef>,
@@ -262,7 +265,7 @@ pub enum SelectItem {
     Expr(Node, Option<Ident>),
 }
 
-/// What stands in `FROM`.
+/// An item of a `FROM` clause.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TableRef {
     Table {
@@ -277,7 +280,7 @@ pub enum TableRef {
         lateral: bool,
         at: usize,
     },
-    /// `json_each(x)` of SQLite.
+    /// A table-valued function, such as SQLite's `json_each(x)`.
     Function {
         name: Ident,
         args: Vec<Node>,
@@ -289,7 +292,7 @@ pub enum TableRef {
         right: Box<TableRef>,
         on: Option<Node>,
         using: Vec<Ident>,
-        /// `NATURAL`: by all columns that both sides have.
+        /// `NATURAL`: joins on all columns common to both sides.
         natural: bool,
         at: usize,
     },
@@ -320,11 +323,11 @@ pub struct Insert {
     pub alias: Option<Ident>,
     pub columns: Vec<Ident>,
     pub source: InsertSource,
-    /// `AS new` of MySQL.
+    /// The row alias, `AS new` (MySQL).
     pub new_alias: Option<(Ident, Vec<Ident>)>,
     pub upserts: Vec<Upsert>,
     pub returning: Option<Vec<SelectItem>>,
-    /// `REPLACE` was written, not `INSERT OR REPLACE`.
+    /// True for `REPLACE`, as opposed to `INSERT OR REPLACE`.
     pub is_replace: bool,
 }
 
@@ -338,11 +341,11 @@ pub enum InsertSource {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Upsert {
-    /// The columns or expressions of `ON CONFLICT (..)`; `None` for any.
+    /// The columns or expressions of `ON CONFLICT (..)`. `None` matches any conflict.
     pub target: Option<Vec<Node>>,
-    /// The `WHERE` of the target.
+    /// The `WHERE` clause of the conflict target.
     pub target_filter: Option<Node>,
-    /// `None` is `DO NOTHING`.
+    /// The assignments, or `None` for `DO NOTHING`.
     pub set: Option<Vec<Assignment>>,
     pub filter: Option<Node>,
     pub at: usize,
@@ -360,10 +363,10 @@ pub struct Update {
     pub with: Vec<Cte>,
     pub recursive: bool,
     pub or: Option<ConflictAction>,
-    /// The target; several tables or joins on MySQL.
+    /// The target table. MySQL allows several tables or joins.
     pub tables: Vec<TableRef>,
     pub set: Vec<Assignment>,
-    /// `FROM` of SQLite.
+    /// The `FROM` clause (SQLite).
     pub from: Vec<TableRef>,
     pub filter: Option<Node>,
     pub order: Vec<Order>,
@@ -387,7 +390,7 @@ pub struct Delete {
     pub at: usize,
 }
 
-/// A column of `CREATE TABLE` or `ALTER TABLE`.
+/// A column definition in `CREATE TABLE` or `ALTER TABLE`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ColumnDef {
     pub name: Ident,
@@ -417,7 +420,7 @@ pub enum ColumnOption {
         expr: Node,
         stored: bool,
     },
-    /// `KEY` of MySQL: an index on the column.
+    /// `KEY` (MySQL): an index on the column.
     Key,
 }
 
@@ -455,7 +458,7 @@ pub struct IndexDef {
 #[derive(Clone, Debug, PartialEq)]
 pub struct IndexedColumn {
     pub expr: Node,
-    /// `column(10)` of MySQL: so much of its begin.
+    /// The prefix length, as in MySQL's `column(10)`.
     pub prefix: Option<u32>,
     pub collation: Option<Ident>,
     pub descending: bool,
@@ -474,7 +477,7 @@ pub struct CreateTable {
     pub query: Option<Box<Query>>,
     /// `COLLATE` or `CHARSET` of the table (MySQL).
     pub collation: Option<Ident>,
-    /// The character set that was named.
+    /// The explicitly specified character set.
     pub charset: Option<Ident>,
     pub auto_increment: Option<u64>,
 }
@@ -493,11 +496,11 @@ pub struct CreateIndex {
 pub enum AlterAction {
     AddColumn {
         column: ColumnDef,
-        /// `FIRST` is `Some(None)`.
+        /// The position of the column. `Some(None)` means `FIRST`.
         after: Option<Option<Ident>>,
     },
     DropColumn(Ident),
-    /// `FIRST` is `Some(None)`.
+    /// The last field is the position of the column. `Some(None)` means `FIRST`.
     ModifyColumn(Ident, ColumnDef, Option<Option<Ident>>),
     RenameColumn(Ident, Ident),
     SetDefault(Ident, Option<Node>),
@@ -508,7 +511,7 @@ pub enum AlterAction {
     DropForeignKey(Ident),
     RenameTo(TableName),
     Option(String, String),
-    /// `IF EXISTS`, `IF NOT EXISTS` (MariaDB): a note instead of an error.
+    /// `IF EXISTS` or `IF NOT EXISTS` (MariaDB): raises a note instead of an error.
     Conditional(Box<AlterAction>),
 }
 
@@ -526,7 +529,7 @@ pub enum Statement {
         columns: Vec<Ident>,
         query: Box<Query>,
         if_not_exists: bool,
-        /// `ALTER VIEW`: it is there, and gets a new definition.
+        /// `ALTER VIEW`: redefines an existing view.
         replaces: bool,
     },
     DropTable {
@@ -547,11 +550,11 @@ pub enum Statement {
         name: TableName,
         actions: Vec<AlterAction>,
     },
-    /// Of SQLite.
+    /// `CREATE TRIGGER` (SQLite).
     CreateTrigger {
         trigger: Arc<Trigger>,
         if_not_exists: bool,
-        /// Its table, with its place.
+        /// The trigger's table, with its source position.
         table: Ident,
     },
     DropTrigger {
@@ -573,8 +576,8 @@ pub enum Statement {
 }
 
 impl Statement {
-    /// Whether it ends a transaction, its own or the one before it (MySQL manual, "Statements That Cause
-    /// an Implicit Commit").
+    /// Returns whether the statement ends a transaction, either its own or the preceding one (MySQL
+    /// manual, "Statements That Cause an Implicit Commit").
     pub fn ends_transaction(&self) -> bool {
         match self {
             Statement::Query(_)
@@ -598,7 +601,7 @@ impl Statement {
     }
 }
 
-/// What `SHOW` shows.
+/// A `SHOW` statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Show {
     Variables {
@@ -627,7 +630,7 @@ pub enum Show {
     CreateDatabase(Ident),
 }
 
-/// Which rows `SHOW` tells.
+/// The row filter of a `SHOW` statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ShowFilter {
     /// `LIKE 'pattern'`, on the first column.
@@ -636,7 +639,7 @@ pub enum ShowFilter {
     Equals(Ident, String),
 }
 
-/// How a transaction of SQLite begins.
+/// The mode of a SQLite `BEGIN`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum BeginKind {
     #[default]
@@ -645,7 +648,7 @@ pub enum BeginKind {
     Exclusive,
 }
 
-/// Statements about the session and its transaction.
+/// A session or transaction control statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Control {
     /// `BEGIN`; the kind is always deferred on MySQL.
@@ -655,7 +658,7 @@ pub enum Control {
         snapshot: bool,
         read_only: Option<bool>,
     },
-    /// `None` where it is not said (`completion_type` of MySQL decides).
+    /// `COMMIT`. An option is `None` if unspecified; MySQL's `completion_type` then decides.
     Commit {
         chain: Option<bool>,
         release: Option<bool>,
@@ -680,7 +683,7 @@ pub enum Control {
     Pragma {
         schema: Option<Ident>,
         name: Ident,
-        /// As written: a word, a number, a text.
+        /// The value as written: a keyword, number or string.
         value: Option<String>,
     },
     Vacuum,
@@ -699,7 +702,7 @@ pub enum Control {
     },
     Signal(Box<Signal>),
     GetDiagnostics {
-        /// The number of the condition; of the statement without it.
+        /// The condition number, or `None` for statement information.
         condition: Option<Node>,
         items: Vec<DiagnosticsItem>,
     },
@@ -722,11 +725,11 @@ pub enum Control {
     Deallocate(Ident),
     Explain(Box<Statement>),
     Analyze(Vec<TableName>),
-    /// `FLUSH ..`: its words in capitals.
+    /// `FLUSH ..`, with its keywords in uppercase.
     Flush(Vec<String>, usize),
 }
 
-/// Whom a `SET` is for.
+/// The scope of a `SET` statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// Only the next transaction (`SET TRANSACTION`).

@@ -1,10 +1,11 @@
-//! Texts that are written in another character set than that of the connection.
+//! Decodes string literals written in a character set other than the connection's.
 
-/// The letters of KOI8-R from 0xC0 on, first the small ones.
+/// The lowercase letters of KOI8-R, starting at 0xC0. The uppercase letters follow in the same
+/// order.
 const KOI8R: &str = "юабцдефгхийклмнопярстужвьызшэщчъ";
 
-/// The text that bytes are in a character set; `None` if it is not known, or has other letters than those
-/// that are known here.
+/// Decodes `bytes` in `charset`. Returns `None` if the character set or one of the characters is
+/// not supported.
 pub(crate) fn decode(charset: &str, bytes: &[u8]) -> Option<String> {
     match charset {
         "utf8mb4" | "utf8mb3" | "utf8" => String::from_utf8(bytes.to_vec()).ok(),

@@ -1,4 +1,4 @@
-//! Statements about the session and its transaction.
+//! Parses session and transaction control statements.
 
 use rowlock_model::{DbError, Dialect, Isolation};
 
@@ -7,7 +7,7 @@ use crate::parse::ast::{BeginKind, Control, Node, Scope, SetItem, Show, TableLoc
 use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
-    /// A control statement, if one comes next.
+    /// Parses a control statement, if one comes next.
     pub(super) fn control(&mut self) -> Result<Option<Control>, DbError> {
         match self.is_sqlite() {
             true => self.sqlite_control(),
@@ -223,7 +223,8 @@ impl Parser<'_> {
         Ok(Some(control))
     }
 
-    /// The text of `PREPARE`: MySQL takes a literal or a variable, MariaDB any expression.
+    /// Parses the statement text of `PREPARE`. MySQL accepts a literal or a variable; MariaDB
+    /// accepts any expression.
     fn prepare_source(&mut self) -> Result<Node, DbError> {
         let is_simple = matches!(
             self.token().kind,
@@ -235,7 +236,7 @@ impl Parser<'_> {
         }
     }
 
-    /// `USING @a, @b`; MariaDB takes any expressions.
+    /// Parses `USING @a, @b`. MariaDB accepts arbitrary expressions.
     fn using(&mut self) -> Result<Vec<Node>, DbError> {
         if !self.eat_word("USING") {
             return Ok(Vec::new());
@@ -249,7 +250,7 @@ impl Parser<'_> {
         })
     }
 
-    /// The rest of a statement as words in capitals and symbols.
+    /// Returns the rest of the statement as uppercase words and symbols.
     fn remaining_words(&mut self) -> Result<Vec<String>, DbError> {
         let mut words = Vec::new();
         while !self.is_end() && !self.is_symbol(";") {
@@ -324,7 +325,7 @@ impl Parser<'_> {
         Ok(TableLock { name, alias, write })
     }
 
-    /// After `SET`.
+    /// Parses the rest of a statement after `SET`.
     fn set(&mut self) -> Result<Control, DbError> {
         let scope = match () {
             () if self.are_words(&["SESSION", "TRANSACTION"])
@@ -353,13 +354,13 @@ impl Parser<'_> {
         }
         if self.is_word("NAMES") || self.is_word("PASSWORD") || self.is_word("ROLE") {
             if !self.eat_word("NAMES") || self.is_word("DEFAULT") {
-                return self.unsupported("this SET");
+                return self.unsupported("this form of SET");
             }
             let charset = self.word_or_text()?;
             if !charset.name.eq_ignore_ascii_case("utf8mb4") {
                 return crate::errors::unsupported("this character set", charset.at);
             }
-            // It is that of literals, which a column's takes precedence over.
+            // This only sets the collation of literals; a column's collation takes precedence.
             if self.eat_word("COLLATE") && !self.word_or_text()?.name.ends_with("_ci") {
                 return self.unsupported("this collation");
             }
@@ -400,7 +401,8 @@ impl Parser<'_> {
                     rest
                 }
                 Some(_) => return crate::errors::unsupported("this variable", at),
-                // Of the next transaction, where there is such a thing.
+                // An unqualified `@@name` applies to the next transaction, if the variable has that
+                // scope.
                 None => {
                     *scope = Scope::Next;
                     &name
@@ -427,7 +429,7 @@ impl Parser<'_> {
         if !self.eat(":=") {
             self.expect("=")?;
         }
-        // ON and the like are words here, not columns.
+        // ON, OFF and similar words are keywords here, not column names.
         let at = self.at();
         if self.is_word("DEFAULT") {
             self.advance();

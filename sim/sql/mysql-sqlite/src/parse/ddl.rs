@@ -1,4 +1,4 @@
-//! `CREATE`, `DROP`, `ALTER`, `RENAME`.
+//! Parses `CREATE`, `DROP`, `ALTER` and `RENAME`.
 
 use rowlock_model::{DbError, Dialect};
 
@@ -27,7 +27,7 @@ impl Parser<'_> {
             return self.trigger();
         }
         if temporary {
-            return self.unsupported("a temporary object that is no table");
+            return self.unsupported("a temporary object other than a table");
         }
         let unique = self.eat_word("UNIQUE");
         if self.eat_word("INDEX") {
@@ -93,12 +93,12 @@ impl Parser<'_> {
     fn reject_if_exists(&self) -> Result<(), DbError> {
         self.reject_if_on_mysql()?;
         match self.dialect == Dialect::MariaDb && self.are_words(&["IF", "EXISTS"]) {
-            true => self.unsupported("this IF EXISTS"),
+            true => self.unsupported("IF EXISTS in this clause"),
             false => Ok(()),
         }
     }
 
-    /// MySQL has no `IF EXISTS` here.
+    /// Rejects `IF [NOT] EXISTS` on MySQL, whose grammar does not allow it here.
     fn reject_if_on_mysql(&self) -> Result<(), DbError> {
         match self.dialect == Dialect::MySql && self.is_word("IF") {
             true => Err(self.error()),
@@ -287,7 +287,7 @@ impl Parser<'_> {
             });
         }
         if !self.eat_word("TABLE") {
-            return self.unsupported("ALTER of anything but a table");
+            return self.unsupported("ALTER on an object other than a table");
         }
         let name = self.table_name()?;
         let actions = match self.is_sqlite() {
@@ -311,7 +311,7 @@ impl Parser<'_> {
         })
     }
 
-    /// An action, or several columns and indexes in parentheses.
+    /// Parses one action, or a parenthesized list of columns and indexes to add.
     fn alter_actions(&mut self) -> Result<Vec<AlterAction>, DbError> {
         let begin = self.pos;
         let has_word = self.eat_word("ADD");
@@ -330,7 +330,7 @@ impl Parser<'_> {
         })
     }
 
-    /// `IF EXISTS` after `DROP ..` of MariaDB.
+    /// Parses the name in a `DROP ..` action, with MariaDB's optional `IF EXISTS`.
     fn drop_action(
         &mut self,
         action: impl FnOnce(Ident) -> AlterAction,
@@ -433,7 +433,7 @@ impl Parser<'_> {
         }
         if self.eat_word("ALTER") {
             if self.dialect == Dialect::MySql && (self.is_word("INDEX") || self.is_word("CHECK")) {
-                return self.unsupported("this ALTER");
+                return self.unsupported("ALTER INDEX or ALTER CHECK");
             }
             self.eat_word("COLUMN");
             let column = self.ident()?;
@@ -441,7 +441,7 @@ impl Parser<'_> {
                 return Ok(AlterAction::SetDefault(column, None));
             }
             if !self.eat_words(&["SET", "DEFAULT"]) {
-                return self.unsupported("this ALTER COLUMN");
+                return self.unsupported("this form of ALTER COLUMN");
             }
             return Ok(AlterAction::SetDefault(column, Some(self.default_value()?)));
         }
@@ -463,7 +463,7 @@ impl Parser<'_> {
             Some(
                 "CONVERT" | "DISABLE" | "ENABLE" | "ORDER" | "PARTITION" | "DISCARD" | "IMPORT"
                 | "DEFAULT" | "CHARACTER" | "CHARSET" | "COLLATE" | "ROW_FORMAT",
-            ) => self.unsupported("this action of ALTER TABLE"),
+            ) => self.unsupported("this ALTER TABLE action"),
             _ => Err(self.error()),
         }
     }

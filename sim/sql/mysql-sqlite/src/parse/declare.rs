@@ -1,5 +1,5 @@
-//! What stands at the begin of a block of a stored program (variables, conditions, cursors, handlers), and
-//! the statements about conditions.
+//! Parses the declarations at the start of a stored program block (variables, conditions, cursors
+//! and handlers), and the condition-handling statements.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::parse::lex::TokenKind;
 use crate::plan::program::{Condition, DiagnosticsItem, Handler, Instruction, IntoTarget, Signal};
 
 impl Parser<'_> {
-    /// A new variable that can be seen from here on.
+    /// Declares a variable that is in scope from this point on, and returns its number.
     pub(super) fn add_variable(&mut self, name: Ident, ty: TypeName) -> usize {
         let draft = self.draft();
         let number = draft.variables.len();
@@ -27,8 +27,8 @@ impl Parser<'_> {
         number
     }
 
-    /// The `DECLARE`s at the begin of a block; `outside` is what could be seen before: variables,
-    /// conditions, cursors.
+    /// Parses the `DECLARE` statements at the start of a block. `outer` holds the numbers of
+    /// variables, conditions and cursors in the enclosing scope.
     pub(super) fn declarations(&mut self, outer: (usize, usize, usize)) -> Result<(), DbError> {
         let first_handler = self.draft().handlers.len();
         while self.is_word("DECLARE") {
@@ -72,7 +72,7 @@ impl Parser<'_> {
                 return Err(errors::mysql(1331, "42000", message).at(name.at));
             }
         }
-        // The default sees what was declared before.
+        // The default value can only refer to earlier declarations.
         let value = match self.eat_word("DEFAULT") {
             true => self.expr()?,
             false => Node {
@@ -130,7 +130,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// The place of a cursor among those that can be seen.
+    /// Parses a cursor name and returns its position among the cursors in scope.
     pub(super) fn cursor(&mut self) -> Result<usize, DbError> {
         let name = self.ident()?;
         let mut cursors = self.draft().cursors.iter();
@@ -164,7 +164,7 @@ impl Parser<'_> {
         }
         let jump = self.emit(Instruction::Jump(UNPATCHED));
         let body = self.next_address();
-        // Labels around the block cannot be seen from here.
+        // The labels of enclosing blocks are not in scope in a handler.
         let labels = std::mem::take(&mut self.draft().labels);
         self.program_statement()?;
         self.draft().labels = labels;
@@ -213,7 +213,7 @@ impl Parser<'_> {
             })
     }
 
-    /// `SQLSTATE [VALUE] '..'`, of something that went wrong.
+    /// Parses `SQLSTATE [VALUE] '..'`, which must not be a success code.
     fn sqlstate(&mut self) -> Result<Arc<str>, DbError> {
         self.expect_word("SQLSTATE")?;
         self.eat_word("VALUE");
@@ -236,7 +236,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A variable after `INTO`.
+    /// Parses a target variable of `INTO`.
     pub(super) fn target_variable(&mut self) -> Result<IntoTarget, DbError> {
         if let TokenKind::UserVariable(name) = self.token().kind.clone() {
             self.advance();
@@ -253,7 +253,7 @@ impl Parser<'_> {
         }
     }
 
-    /// After `SIGNAL` or `RESIGNAL`.
+    /// Parses the rest of a statement after `SIGNAL` or `RESIGNAL`.
     pub(super) fn signal(&mut self, is_resignal: bool) -> Result<Control, DbError> {
         let mut signal = Signal {
             is_resignal,
@@ -282,7 +282,7 @@ impl Parser<'_> {
                 match item.name.to_ascii_uppercase().as_str() {
                     "MESSAGE_TEXT" => signal.message = Some(value),
                     "MYSQL_ERRNO" => signal.number = Some(value),
-                    _ => return errors::unsupported("this item of a condition", item.at),
+                    _ => return errors::unsupported("this condition information item", item.at),
                 }
                 Ok(())
             })?;
@@ -290,7 +290,8 @@ impl Parser<'_> {
         Ok(Control::Signal(Box::new(signal)))
     }
 
-    /// After `GET`: `[CURRENT] DIAGNOSTICS [CONDITION 1] a = item, ..`.
+    /// Parses the rest of a statement after `GET`: `[CURRENT] DIAGNOSTICS [CONDITION 1] a = item,
+    /// ..`.
     pub(super) fn get_diagnostics(&mut self) -> Result<Control, DbError> {
         self.eat_word("CURRENT");
         if self.is_word("STACKED") {

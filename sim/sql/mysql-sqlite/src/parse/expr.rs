@@ -1,5 +1,6 @@
-//! Expressions, by the precedences of MySQL ("Operator Precedence", and its grammar: conditions,
-//! comparisons, predicates, bit expressions) and of SQLite ("SQL Language Expressions", section 2).
+//! Parses expressions with the operator precedence of MySQL or SQLite. See "Operator Precedence" in
+//! the MySQL manual and its grammar (conditions, comparisons, predicates, bit expressions), and
+//! SQLite's "SQL Language Expressions", section 2.
 
 use rowlock_model::DbError;
 
@@ -9,7 +10,7 @@ use crate::parse::lex::TokenKind;
 use crate::plan::expr::{Binary, Compare, IntervalUnit, Match};
 
 impl Parser<'_> {
-    /// An expression.
+    /// Parses an expression.
     pub(super) fn expr(&mut self) -> Result<Node, DbError> {
         let mut left = self.xor()?;
         let pipes = !self.is_sqlite();
@@ -131,7 +132,7 @@ impl Parser<'_> {
         }
     }
 
-    /// After `IS`.
+    /// Parses the rest of a predicate after `IS`.
     fn rest_of_is(&mut self, left: Node, at: usize) -> Result<Node, DbError> {
         let negated = self.eat_word("NOT");
         let expr = Box::new(left);
@@ -234,19 +235,20 @@ impl Parser<'_> {
         self.node(kind, at)
     }
 
-    /// After `IN`.
+    /// Parses the rest of a predicate after `IN`.
     fn rest_of_in(&mut self, expr: Node, negated: bool, at: usize) -> Result<Node, DbError> {
         let expr = Box::new(expr);
         if !self.is_symbol("(") {
             return match self.is_sqlite() && self.is_name() {
-                true => self.unsupported("IN with a table"),
+                true => self.unsupported("IN with a table name"),
                 false => Err(self.error()),
             };
         }
         self.expect("(")?;
         let mut select = None;
         if self.starts_query() {
-            // `IN ((SELECT 1), 2)` begins like a query in parentheses, and is none.
+            // `IN ((SELECT 1), 2)` starts like a parenthesized query but is a list, so backtrack if
+            // needed.
             let (begin, params) = (self.pos, self.params);
             let nested = self.is_symbol("(");
             match self.query() {
@@ -279,7 +281,7 @@ impl Parser<'_> {
         Ok(self.node(kind, at))
     }
 
-    /// Whether a query comes next, perhaps in parentheses.
+    /// Returns whether a query comes next, possibly in parentheses.
     pub(super) fn starts_query(&self) -> bool {
         let mut ahead = 0;
         while self.symbol_ahead(ahead, "(") {
@@ -380,7 +382,7 @@ impl Parser<'_> {
             Some("QUARTER") => IntervalUnit::Quarter,
             Some("YEAR") => IntervalUnit::Year,
             Some(compound) if compound.contains('_') => {
-                return self.unsupported("an interval of two units");
+                return self.unsupported("a compound INTERVAL unit");
             }
             _ => return Err(self.error()),
         };
@@ -406,7 +408,7 @@ impl Parser<'_> {
         }
     }
 
-    /// `^` of MySQL; `||`, `->` of SQLite.
+    /// Parses MySQL's `^`, or SQLite's `||` and `->`.
     fn power(&mut self) -> Result<Node, DbError> {
         let mut left = self.unary()?;
         loop {
@@ -456,7 +458,7 @@ impl Parser<'_> {
         Ok(self.node(NodeKind::Call(Box::new(call)), begin))
     }
 
-    // SQLite: all of `=`, `IS`, `IN`, `LIKE`, `BETWEEN` on one level.
+    // SQLite: `=`, `IS`, `IN`, `LIKE` and `BETWEEN` all have the same precedence.
 
     fn sqlite_equality(&mut self) -> Result<Node, DbError> {
         let at = self.at();
@@ -553,6 +555,4 @@ impl Parser<'_> {
             Self::sum,
         )
     }
-
-    // Both.
 }

@@ -1,27 +1,27 @@
-//! From text to tokens, by the rules of MySQL and MariaDB or of SQLite.
+//! The lexer for the MySQL, MariaDB and SQLite dialects.
 
 use rowlock_model::{DbError, Dialect};
 
 use crate::errors;
 use crate::functions::encode::unhex;
 
-/// A token with its place.
+/// A token with its source position.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Token {
-    /// What it is.
+    /// The kind of token.
     pub(crate) kind: TokenKind,
-    /// The byte at which it begins.
+    /// The byte offset of its start.
     pub(crate) at: usize,
-    /// The byte after its end.
+    /// The byte offset just past its end.
     pub(crate) end: usize,
 }
 
-/// What a token is.
+/// The kind and content of a token.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum TokenKind {
-    /// A word; quoted ones are names, never keywords.
+    /// A keyword or identifier. A quoted word is always an identifier.
     Word {
-        /// Its text, quotes removed.
+        /// The text without quotes.
         text: String,
         /// The quotation mark, if there is one.
         quote: Option<char>,
@@ -36,7 +36,7 @@ pub(crate) enum TokenKind {
     Param,
     /// `@name`.
     UserVariable(String),
-    /// `@@name`; what stands between `@@` and the end, points included.
+    /// `@@name`: the text after `@@`, including any dots.
     SystemVariable(String),
     /// An operator or punctuation.
     Symbol(&'static str),
@@ -50,10 +50,10 @@ const SYMBOLS: [&str; 32] = [
     ";", ".", "=", "<", ">", "+", "-", "*", "/", "%", "&", "|", "^", "~", "!", ":",
 ];
 
-/// Reads a whole text. The last token is [`TokenKind::End`].
+/// Tokenizes the whole input. On success, the last token is [`TokenKind::End`].
 ///
 /// # Errors
-/// A syntax error for what is no token or is not terminated, with the tokens before it.
+/// For an invalid or unterminated token, returns a syntax error along with the preceding tokens.
 pub(crate) fn tokenize(text: &str, dialect: Dialect) -> (Vec<Token>, Option<DbError>) {
     let mut lexer = Lexer {
         text,
@@ -80,11 +80,11 @@ struct Lexer<'t> {
     text: &'t str,
     dialect: Dialect,
     at: usize,
-    /// Inside of a comment that is executed.
+    /// Whether the lexer is inside an executable comment.
     in_executable_comment: bool,
 }
 
-/// Whether the hints of a statement only say how long it may take.
+/// Returns whether the optimizer hints contain nothing but `MAX_EXECUTION_TIME`.
 fn is_time_limit_hint(hints: &str) -> bool {
     let hints = hints
         .split_once("*/")
@@ -126,7 +126,7 @@ impl Lexer<'_> {
         errors::syntax(self.dialect, self.text, at, self.text.len())
     }
 
-    /// White space and comments.
+    /// Skips whitespace and comments.
     fn skip_trivia(&mut self) -> Result<(), DbError> {
         loop {
             let rest = self.rest();
@@ -135,7 +135,7 @@ impl Lexer<'_> {
             let rest = self.rest();
             let line_comment = match self.is_sqlite() {
                 true => rest.starts_with("--"),
-                // MySQL wants white space or the end after the two dashes.
+                // MySQL requires whitespace or the end of input after the two dashes.
                 false => {
                     rest.starts_with('#')
                         || (rest.starts_with("--")
@@ -170,7 +170,8 @@ impl Lexer<'_> {
         }
     }
 
-    /// Where the text of a comment begins that this server executes (`/*!40101 SET ..*/`).
+    /// Returns the offset of the body of an executable comment (`/*!40101 SET ..*/`), if this
+    /// server version runs it.
     fn executable_comment_start(&self, rest: &str) -> Option<usize> {
         let own = self.dialect == Dialect::MariaDb && rest.starts_with("/*M!");
         if self.is_sqlite() || !(own || rest.starts_with("/*!")) {
@@ -184,7 +185,7 @@ impl Lexer<'_> {
         }
         let version: u32 = text[..digits].parse().ok()?;
         let runs = match self.dialect {
-            // What only MySQL has is left out.
+            // MariaDB skips comments that target MySQL 5.7 or later.
             Dialect::MariaDb => own && version <= 101_100 || version < 50_700,
             _ => version <= 90_704,
         };
@@ -272,7 +273,7 @@ impl Lexer<'_> {
         Ok(TokenKind::Symbol(symbol))
     }
 
-    /// The text after a character set introducer (`_binary 'x'`), if the word is one.
+    /// Reads the string after a character set introducer (`_binary 'x'`), if `word` is one.
     fn introduced_string(&mut self, word: &str) -> Result<Option<TokenKind>, DbError> {
         let at = self.at;
         let is_binary = match word.to_ascii_lowercase().as_str() {
@@ -317,7 +318,8 @@ impl Lexer<'_> {
         }
     }
 
-    /// `0b1` or the begin of `b'1'`: bytes, as in `x'01'`. `None` if it is the begin of a name.
+    /// Reads `0b1`, or `b'1'` up to its closing quote, as bytes like `x'01'`. Returns `None` if the
+    /// input starts an identifier.
     fn binary_number(&mut self) -> Option<TokenKind> {
         let rest = self.rest();
         let digits = rest[2..]
@@ -335,7 +337,7 @@ impl Lexer<'_> {
         Some(TokenKind::Blob(bytes))
     }
 
-    /// `0x1f`: bytes on MySQL, a number on SQLite.
+    /// Reads `0x1f`: a binary string on MySQL, a number on SQLite.
     fn hexadecimal_number(&mut self) -> Result<TokenKind, DbError> {
         let start = self.at;
         let rest = &self.rest()[2..];
@@ -395,16 +397,16 @@ impl Lexer<'_> {
         }
         self.at = i;
         if self.peek(0).is_some_and(is_word_start) {
-            // `1abc`: a name on MySQL, no token on SQLite.
+            // `1abc` is an identifier on MySQL and an invalid token on SQLite.
             return match self.is_sqlite() {
                 true => Err(self.error(start)),
-                false => errors::unsupported("a name that begins with a digit", start),
+                false => errors::unsupported("an identifier that starts with a digit", start),
             };
         }
         Ok(TokenKind::Number(self.text[start..i].to_owned()))
     }
 
-    /// A string literal; adjacent ones of MySQL are joined by the parser.
+    /// Reads a string literal. The parser concatenates adjacent literals on MySQL.
     fn string(&mut self, quote: char) -> Result<TokenKind, DbError> {
         let start = self.at;
         let mut out = String::new();
@@ -430,7 +432,7 @@ impl Lexer<'_> {
                     'r' => out.push('\r'),
                     't' => out.push('\t'),
                     'Z' => out.push('\u{1a}'),
-                    // These stay as they are, for LIKE.
+                    // The backslash is kept so that `LIKE` sees the escape.
                     '%' | '_' => {
                         out.push('\\');
                         out.push(escaped);
@@ -489,7 +491,7 @@ impl Lexer<'_> {
     }
 }
 
-/// Whether a word may begin with this.
+/// Returns whether `c` can start a keyword or identifier.
 fn is_word_start(c: char) -> bool {
     c.is_ascii_alphabetic() || c == '_' || c == '$' || !c.is_ascii()
 }

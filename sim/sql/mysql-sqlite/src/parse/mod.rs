@@ -1,7 +1,8 @@
-//! From tokens to syntax trees, by the grammars of MySQL, MariaDB and SQLite.
+//! A recursive-descent parser for the MySQL, MariaDB and SQLite grammars.
 //!
-//! A general SQL parser accepts the union of many products and loses some of it; this one takes what
-//! the product takes, and stops at the token at which the product would.
+//! A general-purpose SQL parser accepts the union of many dialects and discards some syntax. This
+//! one accepts the same syntax as the selected server, and reports an error at the same token as
+//! that server.
 
 pub mod ast;
 pub(crate) mod charset;
@@ -34,34 +35,34 @@ use program::ProgramBuilder;
 pub(super) use program::trigger_row;
 pub(super) use table::COLUMN_OPTIONS;
 
-/// A parsed statement with its place in the text.
+/// A parsed statement with its position in the source text.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Parsed {
-    /// The whole text that it is part of; positions count from its start.
+    /// The whole source text. All positions are offsets into it.
     pub text: Arc<str>,
-    /// The byte at which the statement begins.
+    /// The byte offset of the statement's start.
     pub offset: usize,
-    /// The byte after its end.
+    /// The byte offset just past the statement's end.
     pub end: usize,
-    /// Whose SQL it is.
+    /// The SQL dialect.
     pub dialect: Dialect,
-    /// How many `?` it has.
+    /// The number of `?` placeholders.
     pub params: usize,
-    /// What was read.
+    /// The syntax tree.
     pub tree: Statement,
-    /// The variables that it sees, inside of a stored program.
+    /// The variables in scope, if the statement is in a stored program.
     pub scope: Option<Arc<Scope>>,
 }
 
 impl Parsed {
-    /// The text of the statement alone.
+    /// Returns the text of this statement only.
     pub fn statement_text(&self) -> &str {
         &self.text[self.offset..self.end]
     }
 }
 
-/// Parses the statements of a text, in order, up to the first syntax error (the servers run those
-/// before it). Empty statements are left out.
+/// Parses the statements of a text in order, up to the first syntax error, because the servers
+/// execute the statements before it. Skips empty statements.
 pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
     let (mut tokens, lexer_error) = lex::tokenize(text, dialect);
     if lexer_error.is_some() {
@@ -125,21 +126,21 @@ pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
 
 struct Parser<'t> {
     text: &'t str,
-    /// The same, to be kept.
+    /// A shared copy of `text` that the results can keep.
     source: Arc<str>,
-    /// The stored program that is being read.
+    /// The stored program being parsed.
     draft: Option<Box<ProgramBuilder>>,
     dialect: Dialect,
     tokens: Vec<Token>,
     pos: usize,
     params: usize,
-    /// The variables of the `INTO` of this statement.
+    /// The targets of the current statement's `INTO`.
     into: Vec<IntoTarget>,
-    /// `SQL_CALC_FOUND_ROWS` stands in this statement.
+    /// Whether the current statement has `SQL_CALC_FOUND_ROWS`.
     calc_found_rows: bool,
-    /// The first token of this statement.
+    /// The index of the current statement's first token.
     statement_start: usize,
-    /// Why the tokens end where they end, if that is not the end of the text.
+    /// The lexer error that cut the token list short, if any.
     lexer_error: Option<DbError>,
 }
 
@@ -175,7 +176,7 @@ impl Parser<'_> {
         self.pos += 1;
     }
 
-    /// The syntax error at the next token.
+    /// Returns a syntax error at the next token.
     fn error(&self) -> DbError {
         if self.is_end()
             && let Some(error) = &self.lexer_error
@@ -227,7 +228,7 @@ impl Parser<'_> {
         self.is_word_ahead(0, word)
     }
 
-    /// Whether these words come next.
+    /// Returns whether these keywords come next.
     fn are_words(&self, words: &[&str]) -> bool {
         words
             .iter()
@@ -258,7 +259,7 @@ impl Parser<'_> {
         reserved::is_reserved(self.dialect, word)
     }
 
-    /// Whether a name comes next.
+    /// Returns whether the next token is an identifier.
     fn is_name(&self) -> bool {
         match &self.token().kind {
             TokenKind::Word { quote: Some(_), .. } => true,
@@ -274,7 +275,7 @@ impl Parser<'_> {
         self.any_word()
     }
 
-    /// A name that may be a reserved word, as after a point.
+    /// Parses an identifier that may be a reserved word, as is allowed after a dot.
     fn any_word(&mut self) -> Result<Ident, DbError> {
         let token = self.token();
         let TokenKind::Word { text, quote } = &token.kind else {
@@ -289,7 +290,7 @@ impl Parser<'_> {
         Ok(ident)
     }
 
-    /// The name of a character set or collation, which may be written as a text.
+    /// Parses a character set or collation name, which may be written as a string.
     fn word_or_text(&mut self) -> Result<Ident, DbError> {
         let token = self.token();
         let TokenKind::Text(text) = &token.kind else {
@@ -377,7 +378,7 @@ impl Parser<'_> {
         Ok(number)
     }
 
-    /// A statement with its `INTO`.
+    /// Parses a top-level statement and attaches its `INTO` clause.
     fn top_level_statement(&mut self) -> Result<Statement, DbError> {
         self.into.clear();
         self.calc_found_rows = false;
@@ -390,7 +391,7 @@ impl Parser<'_> {
         if !self.into.is_empty() {
             match &mut tree {
                 Statement::Query(query) => query.into = std::mem::take(&mut self.into),
-                _ => return self.unsupported("INTO inside of this statement"),
+                _ => return self.unsupported("INTO in this statement"),
             }
         }
         Ok(tree)

@@ -1,4 +1,4 @@
-//! What operators stand between: literals, names, calls, and the special forms that look like calls.
+//! Parses primary expressions: literals, names, calls, and special forms that look like calls.
 
 use rowlock_model::DbError;
 
@@ -8,7 +8,7 @@ use crate::parse::charset;
 use crate::parse::lex::TokenKind;
 use crate::plan::expr::{FrameBound, IntervalUnit, Unary, WindowFrame};
 
-/// Words that begin a clause, also in front of a parenthesis.
+/// Keywords that start a clause even when a parenthesis follows them.
 const CLAUSE_KEYWORDS: [&str; 24] = [
     "SELECT",
     "FROM",
@@ -79,7 +79,8 @@ impl Parser<'_> {
         }
     }
 
-    /// The value of a `DEFAULT` clause, which goes on with other options of the column.
+    /// Parses the value of a `DEFAULT` clause. Only a primary expression is read, because other
+    /// column options may follow.
     pub(super) fn default_operand(&mut self) -> Result<Node, DbError> {
         self.primary()
     }
@@ -143,7 +144,8 @@ impl Parser<'_> {
         let at = self.at();
         self.expect("(")?;
         if self.starts_query() {
-            // `((SELECT 1) + 2)` begins like a query in parentheses, and is none.
+            // `((SELECT 1) + 2)` starts like a parenthesized query but is an expression, so
+            // backtrack if needed.
             let (begin, params) = (self.pos, self.params);
             let nested = self.is_symbol("(");
             match self.query() {
@@ -324,10 +326,10 @@ impl Parser<'_> {
             {
                 self.introduced_literal(word)?
             }
-            // The functions of windows have reserved names as well.
+            // Window function names are reserved words too.
             _ if call && !CLAUSE_KEYWORDS.contains(&word) => return self.call(),
             _ if self.is_reserved(word) => return Err(self.error()),
-            // A stored function with its database.
+            // A stored function qualified with its database.
             _ if !self.is_sqlite() && self.symbol_ahead(1, ".") && self.symbol_ahead(3, "(") => {
                 self.advance();
                 self.advance();
@@ -356,7 +358,7 @@ impl Parser<'_> {
         }
         match charset::decode(&charset, &bytes) {
             Some(text) => Ok(NodeKind::Text(text)),
-            None => crate::errors::unsupported("this text in another character set", at),
+            None => crate::errors::unsupported("this string in another character set", at),
         }
     }
 
@@ -464,7 +466,7 @@ impl Parser<'_> {
         Ok(items)
     }
 
-    /// After `OVER`.
+    /// Parses the window after `OVER`.
     fn over(&mut self) -> Result<Over, DbError> {
         if self.is_symbol("(") {
             return self.window();
@@ -504,7 +506,7 @@ impl Parser<'_> {
             over.order = self.order_by()?;
         }
         if self.is_word("GROUPS") {
-            return self.unsupported("GROUPS in a window");
+            return self.unsupported("a GROUPS window frame");
         }
         if self.is_word("ROWS") || self.is_word("RANGE") {
             over.frame = Some(self.window_frame()?);
@@ -525,7 +527,7 @@ impl Parser<'_> {
             false => (self.frame_bound()?, FrameBound::CurrentRow),
         };
         if self.is_word("EXCLUDE") {
-            return self.unsupported("EXCLUDE in a window");
+            return self.unsupported("EXCLUDE in a window frame");
         }
         Ok(WindowFrame {
             by_rows,
@@ -542,9 +544,9 @@ impl Parser<'_> {
             true => None,
             false if matches!(self.token().kind, TokenKind::Number(_)) => {
                 let distance = u32::try_from(self.number()?);
-                Some(distance.or_else(|_| self.unsupported("so wide a frame"))?)
+                Some(distance.or_else(|_| self.unsupported("a window frame offset of this size"))?)
             }
-            false => return self.unsupported("this distance in a window"),
+            false => return self.unsupported("this window frame offset"),
         };
         let preceding = self.eat_word("PRECEDING");
         if !preceding {

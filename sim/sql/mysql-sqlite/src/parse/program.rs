@@ -1,5 +1,5 @@
-//! `CREATE PROCEDURE`, `CREATE FUNCTION`, `CREATE TRIGGER`: what stands around a body. The statements of
-//! bodies are in [`super::steps`].
+//! Parses the headers of `CREATE PROCEDURE`, `CREATE FUNCTION` and `CREATE TRIGGER`.
+//! [`super::steps`] parses the statements in their bodies.
 
 use std::sync::Arc;
 
@@ -14,14 +14,14 @@ use crate::plan::program::{
     TriggerRow, TriggerTiming,
 };
 
-/// A program while it is read.
+/// A stored program under construction.
 #[derive(Debug)]
 pub(super) struct ProgramBuilder {
     pub(super) kind: ProgramKind,
     pub(super) timing: Option<TriggerTiming>,
     pub(super) instructions: Vec<Instruction>,
     pub(super) variables: Vec<ColumnDef>,
-    /// What can be seen from here.
+    /// The variables currently in scope.
     pub(super) scope: Scope,
     pub(super) conditions: Vec<(Arc<str>, Condition)>,
     pub(super) cursors: Vec<Cursor>,
@@ -29,12 +29,12 @@ pub(super) struct ProgramBuilder {
     pub(super) labels: Vec<Label>,
     pub(super) handlers: Vec<Handler>,
     pub(super) columns: Vec<(TriggerRow, Ident)>,
-    /// Where each instruction stands in the text, and where the present one does.
+    /// The source offset of each instruction. The next field is the offset of the current one.
     pub(super) offsets: Vec<usize>,
     pub(super) current_offset: usize,
 }
 
-/// A cursor that can be seen.
+/// A cursor that is in scope.
 #[derive(Debug)]
 pub(super) struct Cursor {
     pub(super) name: Arc<str>,
@@ -42,13 +42,13 @@ pub(super) struct Cursor {
     pub(super) query: crate::parse::Parsed,
 }
 
-/// A block or loop around the present place.
+/// An enclosing block or loop.
 #[derive(Debug)]
 pub(super) struct Label {
     pub(super) name: Option<Arc<str>>,
-    /// Where `ITERATE` goes; `None` for a block.
+    /// The target of `ITERATE`, or `None` for a block.
     pub(super) start: Option<usize>,
-    /// Jumps to its end.
+    /// The jump instructions that target its end.
     pub(super) leaves: Vec<usize>,
 }
 
@@ -73,7 +73,7 @@ impl ProgramBuilder {
 }
 
 impl Parser<'_> {
-    /// After `CREATE`, if a program follows.
+    /// Parses a stored program after `CREATE`, if one follows.
     pub(super) fn create_program(&mut self) -> Result<Option<Statement>, DbError> {
         let before = self.pos;
         if self.eat_word("DEFINER") {
@@ -106,7 +106,7 @@ impl Parser<'_> {
         }))
     }
 
-    /// `= user`, `= user@host`, `= CURRENT_USER`: everything is done as root.
+    /// Skips `= user`, `= user@host` or `= CURRENT_USER`. The simulator runs everything as root.
     fn definer(&mut self) -> Result<(), DbError> {
         self.expect("=")?;
         self.word_or_text()?;
@@ -119,12 +119,14 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// The program being read.
+    /// Returns the program being parsed.
     ///
     /// # Panics
-    /// If none is.
+    /// Panics outside a stored program.
     pub(super) fn draft(&mut self) -> &mut ProgramBuilder {
-        self.draft.as_mut().expect("inside of a program")
+        self.draft
+            .as_mut()
+            .expect("the parser should be inside a stored program")
     }
 
     fn program(&mut self, name: crate::parse::ast::TableName) -> Result<Code, DbError> {
@@ -234,8 +236,9 @@ impl Parser<'_> {
         Ok(direction)
     }
 
-    /// What is said of a routine between its head and its body; whether it is `DETERMINISTIC`, and on
-    /// how many lines the server writes all of that.
+    /// Parses the characteristics between a routine's header and its body. Returns whether it is
+    /// `DETERMINISTIC`, and the number of lines on which the server prints the header and
+    /// characteristics.
     fn characteristics(&mut self) -> Result<(bool, usize), DbError> {
         let mut deterministic = false;
         let mut lines = 1;
@@ -263,7 +266,8 @@ impl Parser<'_> {
         }
     }
 
-    /// A mention of `OLD.c` or `NEW.c`: there is such a row, and it may be set.
+    /// Records a reference to `OLD.c` or `NEW.c`. Checks that the row exists for this trigger event
+    /// and, if `sets`, that it is writable.
     pub(super) fn record_trigger_row(
         &mut self,
         row: &Ident,
@@ -297,7 +301,8 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// What a program that is part of a statement may not do, is refused as the server does.
+    /// Rejects statements that are not allowed in a stored procedure, function or trigger, with the
+    /// server's error.
     pub(super) fn check_allowed_in_program(
         &self,
         statement: &Statement,
@@ -351,7 +356,7 @@ impl Parser<'_> {
     }
 }
 
-/// Which row of a trigger a qualifier means.
+/// Returns the trigger row that a qualifier refers to.
 pub(crate) fn trigger_row(name: &str) -> Option<TriggerRow> {
     match () {
         () if name.eq_ignore_ascii_case("OLD") => Some(TriggerRow::Old),

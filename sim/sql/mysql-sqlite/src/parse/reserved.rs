@@ -1,8 +1,9 @@
-//! Words that are no names unless they are quoted, as the servers were seen to refuse them for a column.
+//! Reserved words, which must be quoted to be used as identifiers. The lists contain the words that
+//! the real servers were observed to reject as column names.
 
 use rowlock_model::Dialect;
 
-/// Those of MySQL 9.7 and of MariaDB.
+/// Reserved in both MySQL 9.7 and MariaDB.
 const MYSQL_AND_MARIADB: &str = "\
 ACCESSIBLE ADD ALL ALTER ANALYZE AND AS ASC ASENSITIVE BEFORE BETWEEN BIGINT BINARY BLOB \
 BOTH BY CALL CASCADE CASE CHANGE CHAR CHARACTER CHECK COLLATE COLUMN CONDITION CONSTRAINT \
@@ -25,20 +26,20 @@ STRAIGHT_JOIN TABLE TERMINATED THEN TINYBLOB TINYINT TINYTEXT TO TRAILING TRIGGE
 UNION UNIQUE UNLOCK UNSIGNED UPDATE USAGE USE USING UTC_DATE UTC_TIME UTC_TIMESTAMP VALUES \
 VARBINARY VARCHAR VARCHARACTER VARYING WHEN WHERE WHILE WITH WRITE XOR YEAR_MONTH ZEROFILL";
 
-/// Those that only MySQL has.
+/// Reserved only in MySQL.
 const MYSQL: &str = "\
 CUBE CUME_DIST DATABASE DENSE_RANK EMPTY EXTERNAL FIRST_VALUE FUNCTION GENERATED GET \
 GROUPING GROUPS IO_AFTER_GTIDS IO_BEFORE_GTIDS JSON_TABLE LAG LAST_VALUE LATERAL LEAD \
 LIBRARY NTH_VALUE NTILE OF OPTIMIZER_COSTS OPTION PERCENT_RANK QUALIFY RANK ROW SCHEMA \
 STORED SYSTEM TABLESAMPLE VIRTUAL WINDOW";
 
-/// Those that only MariaDB has.
+/// Reserved only in MariaDB.
 const MARIADB: &str = "\
 CURRENT_ROLE DELETE_DOMAIN_ID DO_DOMAIN_IDS IGNORE_DOMAIN_IDS MASTER_DEMOTE_TO_REPLICA \
 MASTER_DEMOTE_TO_SLAVE OFFSET PAGE_CHECKSUM PARSE_VCOL_EXPR PORTION REF_SYSTEM_ID RETURNING \
 STATS_AUTO_RECALC STATS_PERSISTENT STATS_SAMPLE_PAGES";
 
-/// Those of SQLite.
+/// Reserved in SQLite.
 const SQLITE: &str = "\
 ADD ALL ALTER AND AS AUTOINCREMENT BETWEEN CASE CHECK COLLATE COMMIT CREATE DEFAULT \
 DEFERRABLE DELETE DISTINCT DROP ELSE ESCAPE EXCEPT EXISTS FOREIGN FROM GROUP HAVING IN INDEX \
@@ -46,11 +47,12 @@ INSERT INTERSECT INTO IS ISNULL JOIN LIMIT NOT NOTHING NOTNULL NULL ON OR ORDER 
 REFERENCES RETURNING SELECT SET TABLE THEN TO TRANSACTION UNION UNIQUE UPDATE USING VALUES \
 WHEN WHERE";
 
-/// Names in SQLite, but no aliases without `AS`: something else begins with them there.
+/// Valid SQLite identifiers that cannot be an alias without `AS`, because they start another clause
+/// in that position.
 const SQLITE_NO_ALIAS: &str = "\
 CONSTRAINT CROSS FULL GLOB INDEXED INNER LEFT LIKE MATCH NATURAL OUTER REGEXP RIGHT WINDOW";
 
-/// Whether a word has to be quoted to be a name.
+/// Returns whether a word must be quoted to be an identifier.
 pub(super) fn is_reserved(dialect: Dialect, word: &str) -> bool {
     let is_in = |words: &str| words.split(' ').any(|w| w.eq_ignore_ascii_case(word));
     match dialect {
@@ -60,7 +62,7 @@ pub(super) fn is_reserved(dialect: Dialect, word: &str) -> bool {
     }
 }
 
-/// Whether a name is no alias if it stands there without `AS`.
+/// Returns whether a word cannot be an alias unless `AS` precedes it.
 pub(super) fn requires_as_for_alias(dialect: Dialect, word: &str) -> bool {
     let words = match dialect {
         Dialect::Sqlite => SQLITE_NO_ALIAS,

@@ -1,21 +1,21 @@
-//! Texts of `CREATE` statements, changed as `ALTER TABLE` of SQLite changes them.
+//! Rewrites the text of `CREATE` statements the way SQLite's `ALTER TABLE` does.
 //!
-//! `sqlite_master` keeps the text of every object. `ALTER TABLE` edits the texts that mention what it
-//! changes, and reads them again; so does the simulator. A name is told from its neighbours: what stands
-//! behind `FROM` or in front of a point is a table.
+//! `sqlite_master` stores the SQL text of every object. `ALTER TABLE` edits each text that mentions
+//! the changed object and parses it again, and so does the simulator. Names are classified by the
+//! neighboring tokens: for example, a name after `FROM` or before a dot is a table.
 
 use rowlock_model::Dialect;
 
 use super::COLUMN_OPTIONS;
 use super::lex::{self, Token, TokenKind};
 
-/// A text with its tokens.
+/// SQL text together with its tokens.
 struct Tokens<'t> {
     text: &'t str,
     list: Vec<Token>,
 }
 
-/// Words behind which a table stands.
+/// Keywords that are followed by a table name.
 const BEFORE_TABLE: [&str; 8] = [
     "TABLE",
     "ON",
@@ -27,7 +27,7 @@ const BEFORE_TABLE: [&str; 8] = [
     "EXISTS",
 ];
 
-/// A name in quotation marks.
+/// Quotes an identifier.
 fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
@@ -38,7 +38,7 @@ impl<'t> Tokens<'t> {
         Tokens { text, list }
     }
 
-    /// The unquoted word at a place, in upper case; empty if there is none.
+    /// Returns the unquoted word at token `at` in uppercase, or an empty string if there is none.
     fn word(&self, at: usize) -> String {
         match self.list.get(at).map(|token| &token.kind) {
             Some(TokenKind::Word { text, quote: None }) => text.to_ascii_uppercase(),
@@ -58,12 +58,12 @@ impl<'t> Tokens<'t> {
         matches!(kind, Some(TokenKind::Symbol(other)) if *other == symbol)
     }
 
-    /// The place before this one; one without a token before the first.
+    /// Returns the previous token index, or an out-of-range index before the first token.
     fn before(at: usize) -> usize {
         at.checked_sub(1).unwrap_or(usize::MAX)
     }
 
-    /// The text with other words at some places, which ascend.
+    /// Returns the text with the tokens at `positions`, which must be ascending, replaced by `new`.
     fn replace_tokens(&self, positions: &[usize], new: &str, always_quoted: bool) -> String {
         let mut out = String::with_capacity(self.text.len());
         let mut done = 0;
@@ -81,7 +81,7 @@ impl<'t> Tokens<'t> {
         out
     }
 
-    /// The place behind the parenthesis that closes the one at `open`.
+    /// Returns the index just past the parenthesis that closes the one at `open`.
     fn after_parentheses(&self, open: usize) -> usize {
         let mut depth = 0;
         for at in open..self.list.len() {
@@ -97,8 +97,8 @@ impl<'t> Tokens<'t> {
         self.list.len()
     }
 
-    /// The places at which the definitions of a `CREATE TABLE` begin, and that of the parenthesis that
-    /// closes them.
+    /// Returns the start index of each definition in a `CREATE TABLE`, and the index of the closing
+    /// parenthesis.
     fn definitions(&self) -> (Vec<usize>, usize) {
         let open = (0..self.list.len())
             .find(|at| self.is_symbol(*at, "("))
@@ -119,13 +119,14 @@ impl<'t> Tokens<'t> {
         (starts, end.saturating_sub(1))
     }
 
-    /// Whether a definition of a `CREATE TABLE` is that of a column.
+    /// Returns whether the definition at `start` defines a column rather than a constraint.
     fn is_column(&self, start: usize) -> bool {
         !["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN"].contains(&&*self.word(start))
     }
 
-    /// The places of a column in an expression or a list of names, from `at` to `end`. `own` says whether
-    /// the table is the one with that column; else only what refers to `table` counts.
+    /// Finds the references to a column in an expression or name list within `span`. `own` is true
+    /// if the text defines the column's table; otherwise only foreign key references to `table`
+    /// count.
     fn column_references(
         &self,
         span: (usize, usize),
@@ -160,7 +161,8 @@ impl<'t> Tokens<'t> {
     }
 }
 
-/// What `sqlite_master` keeps of a `CREATE` statement: neither `TEMP` nor `IF NOT EXISTS` nor the schema.
+/// Normalizes a `CREATE` statement as `sqlite_master` stores it: without `TEMP`, `IF NOT EXISTS` or
+/// a schema name.
 pub fn normalize_create(text: &str) -> String {
     let tokens = Tokens::new(text);
     let mut at = 1;
@@ -188,14 +190,14 @@ pub fn normalize_create(text: &str) -> String {
     head + &text[rest..]
 }
 
-/// Whether a text has this name anywhere.
+/// Returns whether the text contains this identifier anywhere.
 pub fn mentions(text: &str, name: &str) -> bool {
     let tokens = Tokens::new(text);
     (0..tokens.list.len()).any(|at| tokens.is_name(at, name))
 }
 
-/// A text of any object after a table was renamed; `None` if it cannot be told whether a name in it is that
-/// of the table.
+/// Renames a table in the text of any object. Returns `None` if an occurrence of the name is
+/// ambiguous.
 pub fn rename_table(text: &str, old: &str, new: &str) -> Option<String> {
     let tokens = Tokens::new(text);
     let mut positions = Vec::new();
@@ -218,8 +220,8 @@ pub fn rename_table(text: &str, old: &str, new: &str) -> Option<String> {
     Some(tokens.replace_tokens(&positions, new, true))
 }
 
-/// The text of a table after a column was renamed. `own` says whether it is the table with that column; else
-/// only foreign keys that refer to `table` mention it.
+/// Renames a column in the text of a table. `own` is true if this table has the column; otherwise
+/// only foreign keys that reference `table` are changed.
 pub fn rename_column(
     text: &str,
     own: bool,
@@ -247,7 +249,7 @@ pub fn rename_column(
     tokens.replace_tokens(&positions, new, always_quoted)
 }
 
-/// The text of an index after a column of its table was renamed.
+/// Renames a column in the text of an index on its table.
 pub fn rename_index_column(text: &str, (old, new): (&str, &str), always_quoted: bool) -> String {
     let tokens = Tokens::new(text);
     let open = (0..tokens.list.len())
@@ -257,7 +259,7 @@ pub fn rename_index_column(text: &str, (old, new): (&str, &str), always_quoted: 
     tokens.replace_tokens(&positions, new, always_quoted)
 }
 
-/// The text of a table without one of its columns.
+/// Removes a column from the text of a table.
 pub fn drop_column(text: &str, column: &str) -> String {
     let tokens = Tokens::new(text);
     let (starts, end) = tokens.definitions();
@@ -272,7 +274,8 @@ pub fn drop_column(text: &str, column: &str) -> String {
         Some(next) if position + 1 < columns => {
             format!("{}{}", &text[..start.at], &text[next.at..])
         }
-        // The last column goes with the comma in front of it, up to what follows the columns.
+        // For the last column, remove everything from the preceding comma to the end of the
+        // columns.
         _ => {
             let comma = &tokens.list[starts[position] - 1];
             let after = match starts.get(position + 1) {
@@ -284,11 +287,11 @@ pub fn drop_column(text: &str, column: &str) -> String {
     }
 }
 
-/// The text of a table with one more column, whose definition is given as it was written.
+/// Adds a column to the text of a table. `definition` is inserted as written.
 pub fn add_column(text: &str, definition: &str) -> String {
     let tokens = Tokens::new(text);
     let (starts, end) = tokens.definitions();
-    // In front of the constraints of the table, which cannot stand before a column.
+    // Insert before the table constraints, which must follow all columns.
     let after = starts.iter().find(|start| !tokens.is_column(**start));
     let at = match after {
         Some(start) => tokens.list[start - 1].at,

@@ -1,4 +1,4 @@
-//! Queries.
+//! Parses queries: `SELECT`, set operations, joins and locking clauses.
 
 use rowlock_model::{DbError, Dialect};
 
@@ -9,7 +9,7 @@ use crate::parse::ast::{
 use crate::parse::lex::TokenKind;
 use crate::plan::query::{HintKind, LockClause, LockStrength, LockWaitPolicy, SetOp};
 
-/// Words between `SELECT` and its list that change nothing of its rows.
+/// `SELECT` modifiers that do not affect the result rows.
 const MODIFIERS: [&str; 6] = [
     "HIGH_PRIORITY",
     "SQL_SMALL_RESULT",
@@ -19,7 +19,8 @@ const MODIFIERS: [&str; 6] = [
     "SQL_CALC_FOUND_ROWS",
 ];
 
-/// `SELECT STRAIGHT_JOIN`: every join as if `STRAIGHT_JOIN` stood there, commas included.
+/// Applies `SELECT STRAIGHT_JOIN`: turns every inner join, including comma joins, into a
+/// `STRAIGHT_JOIN`.
 fn force_join_order(list: Vec<TableRef>) -> Vec<TableRef> {
     fn straight(item: TableRef) -> TableRef {
         match item {
@@ -66,7 +67,7 @@ fn force_join_order(list: Vec<TableRef>) -> Vec<TableRef> {
 }
 
 impl Parser<'_> {
-    /// A query with everything that may stand around it.
+    /// Parses a query, including its `WITH`, `ORDER BY`, `LIMIT`, `INTO` and locking clauses.
     pub(super) fn query(&mut self) -> Result<Query, DbError> {
         let at = self.at();
         let (with, recursive) = match self.is_word("WITH") {
@@ -101,7 +102,7 @@ impl Parser<'_> {
         }
         self.eat_into()?;
         query.end = self.last_end();
-        // A query in parentheses and nothing around it is that query.
+        // Unwrap a parenthesized query that has no outer clauses.
         if query.with.is_empty()
             && query.order.is_empty()
             && query.limit.is_none()
@@ -113,13 +114,14 @@ impl Parser<'_> {
         Ok(query)
     }
 
-    /// `INTO @a, b`, at most once in a statement: kept until the statement is parsed.
+    /// Parses `INTO @a, b`, which may appear once per statement. The parser keeps the targets until
+    /// the statement is complete.
     fn eat_into(&mut self) -> Result<(), DbError> {
         if self.is_sqlite() || !self.is_word("INTO") {
             return Ok(());
         }
         if self.is_word_ahead(1, "OUTFILE") || self.is_word_ahead(1, "DUMPFILE") {
-            return self.unsupported("this SELECT .. INTO");
+            return self.unsupported("SELECT .. INTO OUTFILE or DUMPFILE");
         }
         if !self.into.is_empty() {
             return Err(self.error());
@@ -129,7 +131,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// After `LIMIT`: the limit, the offset.
+    /// Parses the limit and optional offset after `LIMIT`.
     pub(super) fn limit(&mut self) -> Result<(Node, Option<Node>), DbError> {
         let first = self.expr()?;
         if self.eat_word("OFFSET") {
@@ -153,7 +155,7 @@ impl Parser<'_> {
             };
             parser.expect_word("AS")?;
             if parser.is_sqlite() {
-                // Hints about how it is computed; the rows are the same.
+                // Materialization hints do not affect the result.
                 parser.eat_word("NOT");
                 parser.eat_word("MATERIALIZED");
             }
@@ -175,7 +177,7 @@ impl Parser<'_> {
             let op = match () {
                 () if self.eat_word("UNION") => SetOp::Union,
                 () if self.eat_word("EXCEPT") => SetOp::Except,
-                // INTERSECT binds as the others on SQLite.
+                // On SQLite, INTERSECT has the same precedence as the other set operators.
                 () if self.is_sqlite() && self.eat_word("INTERSECT") => SetOp::Intersect,
                 () => return Ok(left),
             };
@@ -262,7 +264,7 @@ impl Parser<'_> {
         self.eat_into()?;
         if self.eat_word("FROM") {
             if !self.is_sqlite() && self.eat_word("DUAL") {
-                // No table.
+                // DUAL means that there is no table.
             } else {
                 select.from = self.list(Self::table_ref)?;
             }
@@ -276,7 +278,7 @@ impl Parser<'_> {
         if self.eat_words(&["GROUP", "BY"]) {
             select.group = self.list(Self::expr)?;
             if self.dialect == Dialect::MariaDb && (self.is_word("ASC") || self.is_word("DESC")) {
-                return self.unsupported("GROUP BY with a direction");
+                return self.unsupported("GROUP BY with ASC or DESC");
             }
             let may_be_rollup = self.dialect == Dialect::MariaDb || self.is_word_ahead(1, "ROLLUP");
             if !self.is_sqlite() && may_be_rollup && self.eat_word("WITH") {
@@ -301,8 +303,8 @@ impl Parser<'_> {
         Ok(select)
     }
 
-    /// One of the words between `SELECT` and its list, if one comes next. `in_order` becomes true if tables
-    /// are to be joined as they are written.
+    /// Parses one `SELECT` modifier, if one comes next. Sets `in_order` if the tables must be
+    /// joined in the order written.
     fn select_modifier(
         &mut self,
         select: &mut Select,
@@ -331,7 +333,7 @@ impl Parser<'_> {
             return Ok(false);
         };
         if word == "SQL_CALC_FOUND_ROWS" {
-            // Only parentheses before the `SELECT` that it belongs to.
+            // Only parentheses may precede the `SELECT` that has this modifier.
             let before = self.tokens[self.statement_start..self.pos].iter();
             let mut before = before.skip_while(|token| token.kind == TokenKind::Symbol("("));
             let is_first = before.next().is_some_and(|token| token.at == select.at);
@@ -340,7 +342,7 @@ impl Parser<'_> {
                 _ => false,
             };
             if ["INSERT", "REPLACE", "CREATE"].into_iter().any(begins) {
-                return self.unsupported("SQL_CALC_FOUND_ROWS of rows that are stored");
+                return self.unsupported("SQL_CALC_FOUND_ROWS in INSERT, REPLACE or CREATE");
             }
             if !is_first {
                 let message = "Incorrect usage/placement of 'SQL_CALC_FOUND_ROWS'";
@@ -353,7 +355,7 @@ impl Parser<'_> {
         Ok(true)
     }
 
-    /// A select list.
+    /// Parses a select list.
     pub(super) fn select_list(&mut self) -> Result<Vec<SelectItem>, DbError> {
         self.list(|parser| {
             let at = parser.at();
@@ -386,7 +388,7 @@ impl Parser<'_> {
         })
     }
 
-    /// One item of `FROM` with its joins.
+    /// Parses one `FROM` item with its joins.
     pub(super) fn table_ref(&mut self) -> Result<TableRef, DbError> {
         let mut left = self.table_factor()?;
         loop {
@@ -399,7 +401,7 @@ impl Parser<'_> {
                 JoinKind::Inner
             } else if self.eat_words(&["CROSS", "JOIN"]) {
                 match self.is_sqlite() {
-                    // SQLite does not reorder it.
+                    // SQLite never reorders a CROSS JOIN.
                     true => JoinKind::Straight,
                     false => JoinKind::Inner,
                 }
@@ -424,7 +426,7 @@ impl Parser<'_> {
             let mut on = None;
             let mut using = Vec::new();
             if natural {
-                // It has no condition of its own.
+                // A natural join has no explicit condition.
             } else if self.eat_word("ON") {
                 on = Some(self.expr()?);
             } else if self.eat_word("USING") {
@@ -508,7 +510,8 @@ impl Parser<'_> {
         Ok(TableRef::Table { name, alias, hints })
     }
 
-    /// Whether the parenthesis so far ahead holds a query, and not a join that begins with a derived table.
+    /// Returns whether the parenthesis `open` tokens ahead encloses a query, rather than a join
+    /// that starts with a derived table.
     fn encloses_query(&self, open: usize) -> bool {
         if !self.symbol_ahead(open + 1, "(") {
             return self.starts_query();
@@ -556,7 +559,7 @@ impl Parser<'_> {
             self.advance();
             self.advance();
             if self.is_word("FOR") {
-                return self.unsupported("an index hint for a clause");
+                return self.unsupported("an index hint with a FOR clause");
             }
             self.expect("(")?;
             let mut names = Vec::new();
@@ -575,7 +578,8 @@ impl Parser<'_> {
         }
     }
 
-    /// One locking clause. MariaDB has neither `FOR SHARE` nor `OF`, MySQL no `WAIT n`.
+    /// Parses one locking clause. MariaDB has neither `FOR SHARE` nor `OF`, and MySQL has no
+    /// `WAIT n`.
     fn locking_clause(&mut self) -> Result<Option<LockingClause>, DbError> {
         if self.is_sqlite() {
             return Ok(None);
@@ -589,7 +593,7 @@ impl Parser<'_> {
         } else if mysql && self.eat_words(&["FOR", "SHARE"]) {
             (LockStrength::Share, false)
         } else if self.eat_word("FOR") {
-            // It is the word behind it that is wrong.
+            // The server reports the error at the word after FOR.
             return Err(self.error());
         } else {
             return Ok(None);

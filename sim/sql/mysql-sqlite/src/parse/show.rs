@@ -1,4 +1,4 @@
-//! `SHOW` and `DESCRIBE` of MySQL.
+//! Parses MySQL's `SHOW` and `DESCRIBE`.
 
 use rowlock_model::DbError;
 
@@ -7,7 +7,7 @@ use crate::parse::ast::{Show, ShowFilter};
 use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
-    /// After `SHOW`.
+    /// Parses the rest of a statement after `SHOW`.
     pub(super) fn show(&mut self) -> Result<Show, DbError> {
         let at = self.at();
         if self.eat_words(&["CREATE", "TABLE"]) {
@@ -53,7 +53,7 @@ impl Parser<'_> {
             });
         }
         if full {
-            return crate::errors::unsupported("this SHOW", at);
+            return crate::errors::unsupported("this SHOW statement", at);
         }
         if self.eat_word("DATABASES") || self.eat_word("SCHEMAS") {
             return Ok(Show::Databases(self.pattern()?));
@@ -66,7 +66,7 @@ impl Parser<'_> {
             let like = self.pattern()?;
             return Ok(Show::Variables { global, like });
         }
-        crate::errors::unsupported("this SHOW", at)
+        crate::errors::unsupported("this SHOW statement", at)
     }
 
     fn warnings(&mut self, count: bool) -> Result<Show, DbError> {
@@ -99,7 +99,7 @@ impl Parser<'_> {
         Ok(Some(ShowFilter::Equals(column, text)))
     }
 
-    /// A text in quotes.
+    /// Parses a string literal.
     pub(super) fn text_literal(&mut self) -> Result<String, DbError> {
         let TokenKind::Text(text) = self.token().kind.clone() else {
             return Err(self.error());
@@ -111,7 +111,7 @@ impl Parser<'_> {
     /// `LIKE 'pattern'`.
     fn pattern(&mut self) -> Result<Option<String>, DbError> {
         if self.is_word("WHERE") || self.is_word("FROM") || self.is_word("IN") {
-            return self.unsupported("this SHOW");
+            return self.unsupported("this SHOW statement");
         }
         if !self.eat_word("LIKE") {
             return Ok(None);

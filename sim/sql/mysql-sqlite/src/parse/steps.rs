@@ -1,4 +1,4 @@
-//! The statements of stored programs, as flat code (see [`crate::plan::program`]).
+//! Compiles the body of a stored program to a flat instruction list (see [`crate::program`]).
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::parse::lex::TokenKind;
 use crate::plan::expr::Compare;
 use crate::plan::program::{Instruction, ProgramKind};
 
-/// Where a jump goes that is not known yet.
+/// The placeholder for a jump target that is not yet known.
 pub(super) const UNPATCHED: usize = usize::MAX;
 
 impl Parser<'_> {
@@ -27,18 +27,18 @@ impl Parser<'_> {
         self.next_address() - 1
     }
 
-    /// The jumps at `from` go here.
+    /// Patches the jumps at `from` to target the next instruction.
     pub(super) fn patch_jumps(&mut self, from: &[usize]) {
         let here = self.next_address();
         for at in from {
             match &mut self.draft().instructions[*at] {
                 Instruction::Jump(to) | Instruction::JumpUnless { to, .. } => *to = here,
-                other => panic!("{other:?} is no jump"),
+                other => panic!("{other:?} is not a jump"),
             }
         }
     }
 
-    /// Statements with a `;` behind each, up to one of these words.
+    /// Parses semicolon-terminated statements until one of the keywords in `ends`.
     fn program_statements(&mut self, ends: &[&str]) -> Result<(), DbError> {
         while !ends.iter().any(|end| self.is_word(end)) {
             self.program_statement()?;
@@ -47,7 +47,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// What is written at the present place as a statement of its own.
+    /// Wraps `tree` as a standalone statement that starts at `offset` and has the current scope.
     pub(super) fn wrap_statement(&self, tree: Statement, offset: usize) -> Box<Parsed> {
         let scope = self.draft.as_ref().map(|draft| draft.scope.clone());
         Box::new(Parsed {
@@ -61,7 +61,7 @@ impl Parser<'_> {
         })
     }
 
-    /// An expression; what is shown of it begins at `offset`.
+    /// Parses an expression. Its displayed text starts at `offset`.
     fn value(&mut self, offset: usize) -> Result<Box<Parsed>, DbError> {
         let node = self.expr()?;
         Ok(self.wrap_expr(node, offset))
@@ -71,7 +71,7 @@ impl Parser<'_> {
         self.wrap_statement(Statement::Control(Control::Do(vec![node])), offset)
     }
 
-    /// One statement of a program.
+    /// Parses one statement of a stored program.
     pub(super) fn program_statement(&mut self) -> Result<(), DbError> {
         let offset = self.at();
         self.draft().current_offset = offset;
@@ -138,7 +138,8 @@ impl Parser<'_> {
         }
     }
 
-    /// A statement of SQL. One that is not modelled is refused when it is reached.
+    /// Parses an ordinary SQL statement. An unsupported statement fails only when execution reaches
+    /// it.
     fn sql_statement(&mut self) -> Result<(), DbError> {
         let (offset, before) = (self.at(), self.pos);
         let tree = match self.top_level_statement() {
@@ -159,7 +160,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// A program that is part of a statement prepares none.
+    /// Rejects dynamic SQL in a stored function or trigger.
     fn reject_dynamic_sql(&mut self) -> Result<(), DbError> {
         let dynamic = ["PREPARE", "EXECUTE", "DEALLOCATE"];
         let is_function_or_trigger = self.draft().kind != ProgramKind::Procedure;
@@ -189,7 +190,7 @@ impl Parser<'_> {
         self.expect_word("END")?;
         let end = self.next_address();
         for at in own {
-            // Handlers inside of the body of a handler have their ranges already.
+            // Handlers declared inside a handler's body already have their ranges.
             let handler = &mut self.draft().handlers[at];
             if handler.covers.end == UNPATCHED {
                 handler.covers = begin..end;
@@ -211,7 +212,7 @@ impl Parser<'_> {
         });
     }
 
-    /// The end of a labelled block or loop, where its label may stand again.
+    /// Ends a labeled block or loop, where the label may be repeated.
     fn end_label(&mut self, label: Option<&Ident>) -> Result<(), DbError> {
         let ended = self.draft().labels.pop();
         if let Some(ended) = ended {
@@ -271,7 +272,8 @@ impl Parser<'_> {
         })
     }
 
-    /// A program that goes on although one of these conditions failed does so here.
+    /// Sets the next instruction as the point where the program resumes if one of these conditions
+    /// raises a handled error.
     fn patch_continuations(&mut self, tests: &[usize]) {
         let here = self.next_address();
         for at in tests {
@@ -317,7 +319,7 @@ impl Parser<'_> {
             false => {
                 let operand = self.expr()?;
                 if !is_pure(&operand) {
-                    let what = "CASE of an expression with calls or sub-selects";
+                    let what = "a CASE operand with function calls or subqueries";
                     return errors::unsupported(what, operand.at);
                 }
                 Some(operand)
@@ -383,7 +385,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// `SET a = 1, @b = 2, NEW.c = 3`: one step for each.
+    /// Parses `SET a = 1, @b = 2, NEW.c = 3`, emitting one instruction per assignment.
     fn set_statement(&mut self, offset: usize) -> Result<(), DbError> {
         if ["TRANSACTION", "NAMES", "PASSWORD", "ROLE"]
             .iter()
@@ -452,7 +454,7 @@ impl Label {
     }
 }
 
-/// An expression that gives the same value again, and does nothing besides.
+/// Returns whether an expression is deterministic and free of side effects.
 fn is_pure(node: &Node) -> bool {
     match &node.kind {
         NodeKind::Null

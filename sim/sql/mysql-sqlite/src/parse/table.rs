@@ -1,4 +1,4 @@
-//! `CREATE TABLE`: columns, constraints, options.
+//! Parses `CREATE TABLE`: columns, constraints and table options.
 
 use rowlock_model::{DbError, Dialect};
 
@@ -8,7 +8,7 @@ use crate::parse::ast::{
     ColumnDef, ColumnOption, Constraint, CreateTable, Ident, ReferencesClause, Statement, TypeName,
 };
 
-/// Words that begin an option of a column, and so end its type.
+/// Keywords that start a column option, and therefore end the column's type.
 pub(crate) const COLUMN_OPTIONS: [&str; 11] = [
     "CONSTRAINT",
     "PRIMARY",
@@ -51,7 +51,7 @@ impl Parser<'_> {
             loop {
                 match self.constraint()? {
                     Some(constraint) => table.constraints.push(constraint),
-                    // SQLite wants columns before constraints.
+                    // SQLite requires all columns to precede the constraints.
                     None if self.is_sqlite() && !table.constraints.is_empty() => {
                         return Err(self.error());
                     }
@@ -59,7 +59,7 @@ impl Parser<'_> {
                 }
                 let comma = self.eat(",");
                 if !comma && self.is_sqlite() && !self.is_symbol(")") {
-                    // SQLite separates constraints without a comma as well.
+                    // SQLite allows the comma between constraints to be omitted.
                     if table.constraints.is_empty() {
                         return Err(self.error());
                     }
@@ -149,14 +149,14 @@ impl Parser<'_> {
         let charset = self.word_or_text()?;
         let collation = self.default_collation(&charset, at)?;
         table.charset = Some(charset);
-        // A collation that was named counts, wherever it stands.
+        // An explicit collation takes precedence, regardless of its position.
         if table.collation.is_none() {
             table.collation = Some(collation);
         }
         Ok(())
     }
 
-    /// The name of the usual collation of a character set.
+    /// Returns the name of a character set's default collation.
     pub(super) fn default_collation(&self, charset: &Ident, at: usize) -> Result<Ident, DbError> {
         let collation = crate::types::Collation::default_for_charset(&charset.name, self.dialect);
         let Some(collation) = collation else {
@@ -245,7 +245,7 @@ impl Parser<'_> {
             } else if self.eat_words(&["ON", "UPDATE"]) {
                 reference.on_update = self.reference_action()?;
             } else if self.is_word("MATCH") {
-                return self.unsupported("MATCH of a foreign key");
+                return self.unsupported("MATCH in a foreign key");
             } else if self.is_sqlite()
                 && (self.eat_words(&["NOT", "DEFERRABLE"]) || self.is_word("DEFERRABLE"))
             {
@@ -299,7 +299,7 @@ impl Parser<'_> {
         while let Some(option) = self.column_option()? {
             let generated = matches!(option, ColumnOption::Generated { .. });
             options.push(option);
-            // MariaDB has nothing of the kind behind it.
+            // MariaDB does not allow NOT NULL after a generated column's expression.
             if generated && self.dialect == Dialect::MariaDb && self.is_word("NOT") {
                 return Err(self.error());
             }

@@ -1,4 +1,4 @@
-//! `CREATE TRIGGER` of SQLite.
+//! Parses SQLite's `CREATE TRIGGER`.
 
 use std::sync::Arc;
 
@@ -9,13 +9,13 @@ use crate::parse::ast::{Body, Node, NodeKind, Query, Select, SelectItem, Stateme
 use crate::plan::trigger::{Event, Time, Trigger, raise_action};
 
 impl Parser<'_> {
-    /// After `CREATE TRIGGER`.
+    /// Parses the rest of a statement after `CREATE TRIGGER`.
     pub(super) fn trigger(&mut self) -> Result<Statement, DbError> {
         let if_not_exists = self.if_not_exists();
         let name = self.table_name()?;
         let time = match () {
             () if self.eat_word("AFTER") => Time::After,
-            () if self.is_word("INSTEAD") => return self.unsupported("a trigger of a view"),
+            () if self.is_word("INSTEAD") => return self.unsupported("an INSTEAD OF trigger"),
             () => {
                 self.eat_word("BEFORE");
                 Time::Before
@@ -62,7 +62,7 @@ impl Parser<'_> {
         })
     }
 
-    /// A statement inside of this one.
+    /// Parses a statement nested in the trigger definition.
     fn nested_statement(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<Statement, DbError>,
@@ -103,7 +103,7 @@ impl Parser<'_> {
     }
 }
 
-/// `SELECT expr`.
+/// Wraps an expression as `SELECT expr`.
 fn select_expr(expr: Node) -> Statement {
     let (at, end) = (expr.at, expr.end);
     let select = Select {

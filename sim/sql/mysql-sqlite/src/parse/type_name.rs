@@ -1,4 +1,4 @@
-//! Type names.
+//! Parses type names.
 
 use rowlock_model::DbError;
 
@@ -8,7 +8,7 @@ use crate::parse::ast::{Ident, TypeName};
 use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
-    /// A type, of a column or a cast.
+    /// Parses the type of a column or cast.
     pub(super) fn type_name(&mut self) -> Result<TypeName, DbError> {
         let at = self.at();
         let mut ty = TypeName {
@@ -71,7 +71,7 @@ impl Parser<'_> {
             }
             self.expect(")")?;
             if self.is_sqlite() {
-                // It keeps a type as it was written.
+                // SQLite keeps a type name as written.
                 ty.name.push_str(&self.text[open..self.last_end()]);
             }
         }
@@ -90,7 +90,7 @@ impl Parser<'_> {
         Ok(ty)
     }
 
-    /// `CHAR` in the character set that is named next.
+    /// Parses a character set name and returns the type `CHAR` in that character set.
     pub(super) fn charset_type(&mut self, at: usize) -> Result<TypeName, DbError> {
         let charset_at = self.at();
         let charset = self.word_or_text()?;

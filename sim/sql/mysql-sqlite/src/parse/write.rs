@@ -1,4 +1,4 @@
-//! `INSERT`, `REPLACE`, `UPDATE`, `DELETE`.
+//! Parses `INSERT`, `REPLACE`, `UPDATE` and `DELETE`.
 
 use rowlock_model::{DbError, Dialect};
 
@@ -23,7 +23,7 @@ impl Parser<'_> {
         Ok(action)
     }
 
-    /// `ON CONFLICT action` of a constraint (SQLite).
+    /// Parses a constraint's `ON CONFLICT action` (SQLite).
     pub(super) fn on_conflict(&mut self) -> Result<ConflictAction, DbError> {
         match self.is_sqlite() && self.eat_words(&["ON", "CONFLICT"]) {
             true => self.conflict_action(),
@@ -31,7 +31,7 @@ impl Parser<'_> {
         }
     }
 
-    /// `OR action` of SQLite, `IGNORE` of MySQL.
+    /// Parses SQLite's `OR action` or MySQL's `IGNORE`.
     fn or_clause(&mut self) -> Result<Option<ConflictAction>, DbError> {
         if self.is_sqlite() {
             return match self.eat_word("OR") {
@@ -42,7 +42,7 @@ impl Parser<'_> {
         if self.is_word("DELAYED") {
             return self.unsupported("DELAYED");
         }
-        // They matter to engines that lock whole tables.
+        // These modifiers only affect storage engines that use table-level locking.
         for word in ["LOW_PRIORITY", "HIGH_PRIORITY", "QUICK"] {
             self.eat_word(word);
         }
@@ -204,7 +204,7 @@ impl Parser<'_> {
         })
     }
 
-    /// `c`, and on MySQL `t.c`.
+    /// Parses a column name, which may be qualified on MySQL (`t.c`).
     fn column_path(&mut self) -> Result<Vec<Ident>, DbError> {
         let mut path = vec![self.ident()?];
         while !self.is_sqlite() && path.len() < 3 && self.eat(".") {
@@ -258,7 +258,8 @@ impl Parser<'_> {
         })))
     }
 
-    /// `ORDER BY .. LIMIT n` of a write; SQLite is not compiled with it.
+    /// Parses `ORDER BY .. LIMIT n` in `UPDATE` or `DELETE`. SQLite is not compiled with support
+    /// for it.
     fn order_and_limit(
         &mut self,
     ) -> Result<(Vec<crate::parse::ast::Order>, Option<Node>), DbError> {
@@ -286,7 +287,7 @@ impl Parser<'_> {
         Ok((order, limit))
     }
 
-    /// The table of an `UPDATE` or `DELETE` of SQLite.
+    /// Parses the target table of a SQLite `UPDATE` or `DELETE`.
     fn sqlite_target(&mut self) -> Result<TableRef, DbError> {
         let name = self.table_name()?;
         let alias = match self.eat_word("AS") {
@@ -383,7 +384,7 @@ impl Parser<'_> {
         Ok(Statement::Delete(Box::new(delete)))
     }
 
-    /// `DEFAULT` of a column: a literal, or an expression in parentheses.
+    /// Parses a column's `DEFAULT` value: a literal or a parenthesized expression.
     pub(super) fn default_value(&mut self) -> Result<Node, DbError> {
         let at = self.at();
         if self.is_symbol("(") {
@@ -396,7 +397,7 @@ impl Parser<'_> {
         if !negative {
             self.eat("+");
         }
-        // SQLite takes a bare word for a text.
+        // SQLite treats a bare word as a string.
         if self.is_sqlite() && self.is_name() && !self.symbol_ahead(1, "(") {
             let word = self.word_ahead(0).map(str::to_ascii_uppercase);
             let keyword = [

@@ -1,4 +1,4 @@
-//! What the actions of an `ALTER TABLE` of MySQL make of a table's definition, one after the other.
+//! Applies the actions of a MySQL `ALTER TABLE` to a table definition, one at a time.
 
 use std::sync::Arc;
 
@@ -6,7 +6,8 @@ use crate::catalog::{KeyPart, Table};
 use crate::plan::Alter;
 
 impl Table {
-    /// Changes the definition as an action says. Positions in the action are those before it.
+    /// Applies one action to the definition. Positions in the action refer to the definition before
+    /// the change.
     pub fn apply(&mut self, action: &Alter) {
         match action {
             Alter::AddColumn {
@@ -21,7 +22,7 @@ impl Table {
                 for index in indexes {
                     let mut index = index.clone();
                     for key in &mut index.keys {
-                        // It was made for a column behind all others.
+                        // The index was built as if the new column were last.
                         if key.part == KeyPart::Column(last) {
                             key.part = KeyPart::Column(at);
                         }
@@ -63,7 +64,7 @@ impl Table {
         }
     }
 
-    /// Columns have moved: indexes and foreign keys follow them.
+    /// Updates the column positions in indexes and foreign keys after columns have moved.
     fn remap_key_columns(&mut self, moved: impl Fn(usize) -> usize) {
         for index in &mut self.indexes {
             for key in &mut index.keys {

@@ -1,5 +1,5 @@
-//! Choices that were made before. A source is mostly read again in the way in which it was read last,
-//! and making the choice can take longer than all the rest of a statement.
+//! Caches the access path chosen for a table source. A source is usually read the same way as last
+//! time, and choosing the path can take longer than the rest of the statement.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -9,15 +9,15 @@ use super::query::SortKey;
 use crate::catalog::TableId;
 use crate::exec::storage::{AccessPlan, Purpose, SourcePlan};
 
-/// More choices than this are not kept with one source.
+/// The maximum number of cached access paths per source.
 const MAX_ENTRIES: usize = 32;
 
-/// How a source was read before. It follows from the source and from what was asked, so it is no part
-/// of what a source is.
+/// The access paths previously chosen for a source. They are derived from the source and the
+/// request, so the cache is ignored when sources are compared or cloned.
 #[derive(Debug, Default)]
 pub struct AccessPathCache(Mutex<Vec<CacheEntry>>);
 
-/// A choice with all that it follows from, the source itself aside.
+/// A cached access path with all the inputs that determine it, other than the source itself.
 #[derive(Debug)]
 struct CacheEntry {
     contents: u128,
@@ -42,19 +42,19 @@ impl PartialEq for AccessPathCache {
 }
 
 impl AccessPathCache {
-    /// The choice that was made when `plan` was asked for like this and the choice saw the same of the
-    /// database, which `contents` stands for; else the one that `choose` makes. With the tables whose
-    /// numbers of rows have decided it: whoever is given the choice has read them.
+    /// Returns the cached access path for `plan` and `contents`, or calls `choose` and caches its
+    /// result. `contents` is a hash of the database state that the optimizer sees. Also returns the
+    /// tables whose row counts determined the choice; the caller counts as having read them.
     ///
     /// # Errors
-    /// Those of `choose`; they are not remembered.
+    /// Returns the error of `choose`. Errors are not cached.
     pub fn get_or_choose<E>(
         &self,
         plan: &SourcePlan<'_>,
         contents: u128,
         choose: impl FnOnce() -> Result<(AccessPlan, Vec<TableId>), E>,
     ) -> Result<(AccessPlan, Vec<TableId>), E> {
-        // Nothing is left half done in it by a panic.
+        // A panic cannot leave the cache inconsistent, so poisoning is ignored.
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let same = |known: &&CacheEntry| {
             known.contents == contents

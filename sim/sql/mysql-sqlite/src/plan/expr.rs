@@ -1,5 +1,5 @@
-//! Compiled expressions. Names are resolved, and how values are compared and computed with is decided:
-//! an expression only says what to do. [`crate::exec::eval`] evaluates them.
+//! Bound expressions. Names are resolved and the comparison and arithmetic rules are fixed, so
+//! [`super::eval`] only has to execute them.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use crate::types::{Affinity, Collation, DeclaredType};
 pub enum Expr {
     /// A constant.
     Const(Value),
-    /// A `?`, numbered from 0.
+    /// A `?` placeholder, numbered from 0.
     Param(usize),
-    /// A column of a range-table entry. An entry that an outer join left out reads as NULL.
+    /// A column of a range-table entry. Reads as NULL if an outer join NULL-extended the entry.
     Column {
-        /// Levels outwards: 0 is the level that the expression belongs to.
+        /// The number of query levels up; 0 is the expression's own level.
         level: u32,
         /// The range-table entry at that level.
         entry: u32,
@@ -27,16 +27,16 @@ pub enum Expr {
     },
     /// The rowid of an entry (SQLite).
     Rowid {
-        /// Levels outwards.
+        /// The number of query levels up.
         level: u32,
         /// The range-table entry.
         entry: u32,
     },
     /// A grouping key or aggregate of a level.
     Group {
-        /// Levels outwards.
+        /// The number of query levels up.
         level: u32,
-        /// Keys first, then aggregates.
+        /// The position in the group: keys first, then aggregates.
         index: u32,
     },
     /// The value of a window function of this level.
@@ -55,21 +55,21 @@ pub enum Expr {
         op: Compare,
         /// How the values are compared.
         by: Comparison,
-        /// Left and right.
+        /// The left and right operands.
         sides: Box<(Expr, Expr)>,
     },
     /// `(a, b) op (c, d)`, lexicographic.
     CompareRows {
         /// The operator.
         op: Compare,
-        /// The fields, left and right, and how each pair is compared.
+        /// The left and right fields, with the comparison rule for each pair.
         fields: Vec<(Expr, Expr, Comparison)>,
     },
     /// `x [NOT] BETWEEN low AND high`; `x` is evaluated once.
     Between {
         /// The operand, the lower and the upper bound.
         parts: Box<(Expr, Expr, Expr)>,
-        /// How it is compared with each bound.
+        /// The comparison rule for each bound.
         by: (Comparison, Comparison),
         /// `NOT`.
         negated: bool,
@@ -78,7 +78,7 @@ pub enum Expr {
     InList {
         /// The operand.
         expr: Box<Expr>,
-        /// The items, and how each is compared.
+        /// The items, each with its comparison rule.
         items: Vec<(Expr, Comparison)>,
         /// `NOT`.
         negated: bool,
@@ -87,7 +87,7 @@ pub enum Expr {
     InRowList {
         /// The operand's fields.
         left: Vec<Expr>,
-        /// The items; each field with how it is compared.
+        /// The items; each field has its own comparison rule.
         items: Vec<Vec<(Expr, Comparison)>>,
         /// `NOT`.
         negated: bool,
@@ -98,9 +98,9 @@ pub enum Expr {
         op: Compare,
         /// `ALL`.
         all: bool,
-        /// The fields of the left side, and how each is compared.
+        /// The fields of the left side, each with its comparison rule.
         left: Vec<(Expr, Comparison)>,
-        /// The sub-select ([`super::query::Wanted::Rows`]).
+        /// The subquery ([`super::query::Wanted::Rows`]).
         plan: Box<SubPlan>,
     },
     /// `IS [NOT] NULL`.
@@ -114,23 +114,23 @@ pub enum Expr {
     IsTruth {
         /// The operand.
         expr: Box<Expr>,
-        /// Which truth value.
+        /// The truth value to test for.
         value: bool,
         /// `NOT`.
         negated: bool,
     },
     /// `LIKE`, `GLOB`, `REGEXP`.
     Match {
-        /// Which.
+        /// The operator.
         kind: Match,
-        /// The text, the pattern, the escape character.
+        /// The string, the pattern and the escape character.
         parts: Box<(Expr, Expr, Option<Expr>)>,
-        /// Whether case counts, and accents.
+        /// Determines case and accent sensitivity.
         collation: Collation,
         /// `NOT`.
         negated: bool,
     },
-    /// `CASE`; a simple case has its operand compared in each condition.
+    /// `CASE`. A simple `CASE` is expanded so that each condition compares the operand.
     Case {
         /// Conditions and results.
         branches: Vec<(Expr, Expr)>,
@@ -141,18 +141,18 @@ pub enum Expr {
     Unary {
         /// The operator.
         op: Unary,
-        /// In which numbers.
+        /// The kind of arithmetic.
         arithmetic: Arithmetic,
         /// The operand.
         expr: Box<Expr>,
     },
-    /// `a + b` and the like.
+    /// A binary operation, such as `a + b`.
     Binary {
         /// The operator.
         op: Binary,
-        /// In which numbers.
+        /// The kind of arithmetic.
         arithmetic: Arithmetic,
-        /// Left and right.
+        /// The left and right operands.
         sides: Box<(Expr, Expr)>,
     },
     /// `date + INTERVAL n unit` (MySQL).
@@ -161,7 +161,7 @@ pub enum Expr {
         sides: Box<(Expr, Expr)>,
         /// The unit of the amount.
         unit: IntervalUnit,
-        /// `-`.
+        /// Whether the interval is subtracted.
         subtract: bool,
     },
     /// A conversion.
@@ -173,46 +173,46 @@ pub enum Expr {
     },
     /// A pure function.
     Call {
-        /// Which.
+        /// The function.
         function: crate::functions::Function,
-        /// Its arguments.
+        /// The arguments.
         args: Vec<Expr>,
     },
     /// A function that depends on or changes the state of the server or session.
     Host {
-        /// Which.
+        /// The function.
         function: HostFunction,
-        /// Its arguments.
+        /// The arguments.
         args: Vec<Expr>,
     },
     /// A stored function.
     Routine {
-        /// Its name.
+        /// The function name.
         name: Arc<str>,
-        /// It was declared to give the same value for the same arguments.
+        /// Whether it was declared `DETERMINISTIC`.
         deterministic: bool,
-        /// Its arguments.
+        /// The arguments.
         args: Vec<Expr>,
     },
     /// `@name`, or `@name := value`.
     UserVariable {
-        /// Its name, lower case.
+        /// The lowercase variable name.
         name: Arc<str>,
-        /// What is assigned.
+        /// The value to assign.
         assign: Option<Box<Expr>>,
     },
     /// `@@name`, `@@session.name`, `@@global.name`.
     SystemVariable {
-        /// Its name, lower case.
+        /// The lowercase variable name.
         name: Arc<str>,
         /// `@@global.`.
         global: bool,
     },
-    /// A scalar sub-select.
+    /// A scalar subquery.
     Subquery(Box<SubPlan>),
     /// `EXISTS`.
     Exists(Box<SubPlan>),
-    /// `RAISE(..)` and `DEFAULT` have no value.
+    /// Represents `RAISE(..)` and `DEFAULT`, which have no value.
     Default,
 }
 
@@ -231,13 +231,13 @@ pub enum Compare {
     Gt,
     /// `>=`.
     Ge,
-    /// `<=>` of MySQL, `IS` of SQLite: NULLs are equal; never NULL itself.
+    /// MySQL's `<=>` and SQLite's `IS`: NULLs compare equal, and the result is never NULL.
     Is,
-    /// `IS NOT` of SQLite.
+    /// `IS NOT` (SQLite).
     IsNot,
 }
 
-/// How two values are compared; decided from the types of the two sides.
+/// The rule for comparing two values, derived from the operand types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Comparison {
     /// SQLite: affinities are applied, then NULL < numbers < text < blob ("Datatypes", section 4).
@@ -246,16 +246,16 @@ pub enum Comparison {
         left: Option<Affinity>,
         /// Applied to the right side.
         right: Option<Affinity>,
-        /// For two texts.
+        /// Used when both values are text.
         collation: Collation,
     },
     /// MySQL: as exact numbers.
     Exact,
     /// MySQL: as floating-point numbers.
     Double,
-    /// MySQL: as texts.
+    /// MySQL: as strings.
     Text(Collation),
-    /// MySQL: as points in time.
+    /// MySQL: as `DATETIME` values.
     DateTime,
     /// MySQL: as times of day.
     Time,
@@ -263,7 +263,7 @@ pub enum Comparison {
     Json,
 }
 
-/// What is matched with a pattern.
+/// The pattern-matching operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Match {
     /// `LIKE`.
@@ -274,18 +274,18 @@ pub enum Match {
     Regexp,
 }
 
-/// Operators with one operand.
+/// The unary operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Unary {
     /// `-`.
     Negate,
     /// `~`.
     BitNot,
-    /// `+` of SQLite: the value as it is, but no column any more.
+    /// SQLite's unary `+`: the value is unchanged but is not treated as a column reference.
     Plus,
 }
 
-/// Operators with two operands.
+/// The binary operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Binary {
     /// `+`.
@@ -310,11 +310,11 @@ pub enum Binary {
     ShiftLeft,
     /// `>>`.
     ShiftRight,
-    /// `||` of SQLite.
+    /// `||` (SQLite).
     Concat,
 }
 
-/// In which numbers an operator computes; decided from the types of its operands.
+/// The kind of arithmetic that an operator uses, derived from the operand types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Arithmetic {
     /// SQLite: by the storage classes of the values; integers overflow into floating point.
@@ -325,7 +325,7 @@ pub enum Arithmetic {
     Unsigned,
     /// MySQL: exact decimals.
     Decimal {
-        /// Digits after the point of the result.
+        /// The number of fractional digits in the result.
         scale: u8,
     },
     /// MySQL: `DOUBLE`.
@@ -337,7 +337,7 @@ pub enum Arithmetic {
 pub enum IntervalUnit {
     /// `MICROSECOND`.
     Microsecond,
-    /// `SECOND`; fractions count.
+    /// `SECOND`; may be fractional.
     Second,
     /// `MINUTE`.
     Minute,
@@ -356,7 +356,7 @@ pub enum IntervalUnit {
 }
 
 impl IntervalUnit {
-    /// A date plus such an amount is a date.
+    /// Returns whether adding this unit to a `DATE` yields a `DATE`.
     pub fn is_whole_days(self) -> bool {
         matches!(
             self,
@@ -369,7 +369,7 @@ impl IntervalUnit {
     }
 }
 
-/// What a value is converted to.
+/// The target type of a cast.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CastTarget {
     /// SQLite: `CAST(x AS type)` by the affinity of the type.
@@ -382,12 +382,13 @@ pub enum CastTarget {
     Declared(DeclaredType),
 }
 
-/// Functions whose value is the engine's matter.
+/// Functions that the engine evaluates because they depend on server or session state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HostFunction {
-    /// `NOW(fsp)`, `CURRENT_TIMESTAMP`: when the statement began (MySQL). Argument: fsp.
+    /// `NOW(fsp)`, `CURRENT_TIMESTAMP`: the statement's start time (MySQL). Argument: the
+    /// fractional seconds precision.
     Now,
-    /// `SYSDATE(fsp)`: the clock.
+    /// `SYSDATE(fsp)`: the current clock time.
     Sysdate,
     /// `CURDATE()`, `CURRENT_DATE`.
     CurrentDate,
@@ -397,7 +398,7 @@ pub enum HostFunction {
     UtcTimestamp,
     /// `UNIX_TIMESTAMP()` without argument.
     UnixTimestamp,
-    /// The clock of the statement as a Julian day number times 86 400 000 (SQLite's `'now'`).
+    /// The statement's time as a Julian day number multiplied by 86,400,000 (SQLite's `'now'`).
     JulianNow,
     /// `LAST_INSERT_ID()`, `LAST_INSERT_ID(expr)`, `last_insert_rowid()`.
     LastInsertId,
@@ -417,7 +418,7 @@ pub enum HostFunction {
     Uuid,
     /// `RAND()`, `RAND(seed)`.
     Random,
-    /// SQLite `random()`: any integer.
+    /// SQLite `random()`: an arbitrary integer.
     RandomInteger,
     /// SQLite `randomblob(n)`.
     RandomBlob,
@@ -442,15 +443,15 @@ pub enum HostFunction {
 /// An aggregate function over the rows of a group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Aggregate {
-    /// Which.
+    /// The function.
     pub kind: AggregateKind,
-    /// Its arguments; empty for `COUNT(*)`.
+    /// The arguments; empty for `COUNT(*)`.
     pub args: Vec<Expr>,
     /// `DISTINCT`.
     pub distinct: bool,
     /// How arguments are compared (`MIN`, `MAX`, `DISTINCT`).
     pub by: Comparison,
-    /// In which numbers `SUM` and `AVG` compute.
+    /// The kind of arithmetic for `SUM` and `AVG`.
     pub arithmetic: Arithmetic,
     /// `ORDER BY` inside the call (`GROUP_CONCAT`).
     pub order: Vec<SortKey>,
@@ -475,47 +476,48 @@ pub enum AggregateKind {
     Max,
     /// `VAR_POP`, `VAR_SAMP`, `STDDEV_POP`, `STDDEV_SAMP`.
     Variance {
-        /// Of a sample: divided by one less.
+        /// Whether this is the sample variance, which divides by `n - 1`.
         sample: bool,
-        /// Its root, the standard deviation.
+        /// Whether to take the square root, giving the standard deviation.
         stddev: bool,
     },
     /// `GROUP_CONCAT`.
     GroupConcat,
-    /// `ANY_VALUE`, and a bare column beside aggregates: of the first row.
+    /// The value from the first row: `ANY_VALUE`, or a bare column in an aggregate query.
     First,
-    /// `GROUPING(..)`: a bit for each argument, a key that `WITH ROLLUP` has summed over.
+    /// `GROUPING(..)`: one bit per argument, set if `WITH ROLLUP` aggregated over that key.
     Grouping,
 }
 
 /// A window function.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Window {
-    /// Which.
+    /// The function.
     pub kind: WindowKind,
-    /// Its arguments.
+    /// The arguments.
     pub args: Vec<Expr>,
     /// `PARTITION BY`.
     pub partition: Vec<(Expr, Comparison)>,
     /// `ORDER BY`.
     pub order: Vec<SortKey>,
-    /// The rows that it is computed over, if its kind looks at them.
+    /// The window frame, for functions that use one.
     pub frame: WindowFrame,
 }
 
-/// The rows of a partition that a window function is computed over, from one row to another, both included.
+/// The range of rows in a partition that a window function is computed over. Both bounds are
+/// inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowFrame {
-    /// `ROWS`: distances count rows; else (`RANGE`) they are differences of the order's value, and peers go
-    /// together.
+    /// True for `ROWS`, where offsets count rows. False for `RANGE`, where offsets are differences
+    /// in the sort value and peers are included together.
     pub by_rows: bool,
-    /// Where it begins.
+    /// The start bound.
     pub start: FrameBound,
-    /// Where it ends.
+    /// The end bound.
     pub end: FrameBound,
 }
 
-/// An end of a frame, in the order in which they can follow each other.
+/// A window frame bound. The variants are in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FrameBound {
     /// `UNBOUNDED PRECEDING`.
@@ -531,7 +533,8 @@ pub enum FrameBound {
 }
 
 impl Default for WindowFrame {
-    /// To the last peer of the row, which is the end of the partition if there is no order.
+    /// Returns the frame that ends at the current row's last peer. Without `ORDER BY`, that is the
+    /// end of the partition.
     fn default() -> WindowFrame {
         WindowFrame {
             by_rows: false,
@@ -560,7 +563,8 @@ pub enum WindowKind {
     LastValue,
     /// `NTH_VALUE(x, n)` of the frame.
     NthValue,
-    /// `NTILE(n)`: the partition in n parts, the first ones larger by one.
+    /// `NTILE(n)`: splits the partition into n buckets; the first buckets get one extra row if
+    /// needed.
     Ntile,
     /// `PERCENT_RANK()`.
     PercentRank,

@@ -1,4 +1,4 @@
-//! Statements whose names are resolved: writes, changes of the schema, and the plan around them.
+//! Bound statements: the top-level plan, data modification and DDL.
 
 pub(crate) mod alter;
 pub mod cache;
@@ -15,32 +15,33 @@ use expr::Expr;
 use program::{Program, ProgramKind};
 use query::{Cte, OutputColumn, Query, SortKey, Source, SubPlan};
 
-/// A statement ready to run, valid for one version of the catalogue.
+/// A statement that is ready to execute. It is valid for one version of the catalog.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
-    /// The stored views that it uses, each with the number of tables that are mentioned before it.
+    /// The stored views that it uses, each with the number of tables referenced before it.
     pub views: Vec<(Arc<str>, usize)>,
-    /// What the server warns of, whatever the statement does (number, text).
+    /// Warnings raised at bind time, regardless of execution, as (number, message).
     pub warnings: Vec<(u16, String)>,
     /// The stored functions that it calls.
     pub functions: Vec<Arc<Program>>,
-    /// Conditions that are computed before anything is read, in this order: see `lower/early.rs`.
+    /// Constant predicates that are evaluated in this order before any row is read (MySQL's
+    /// user-lock functions in `WHERE`).
     pub const_subqueries: Vec<SubPlan>,
-    /// What to do.
+    /// The operation.
     pub kind: PlanKind,
-    /// How many `?` there are.
+    /// The number of `?` placeholders.
     pub params: usize,
-    /// The columns of the answer; empty if the statement returns no rows at all.
+    /// The result columns; empty if the statement has no result set.
     pub columns: Vec<OutputColumn>,
     /// The command tag: `SELECT`, `INSERT`, `CREATE TABLE`.
     pub tag: &'static str,
-    /// Stored tables that the statement touches, in the order of their first mention, each once.
+    /// The stored tables that the statement uses, without duplicates, in order of first reference.
     pub tables: Vec<(Arc<Table>, TableUse)>,
-    /// Somewhere it reads a table that the server makes up: `sqlite_master`, a table function.
+    /// Whether it reads a virtual table, such as `sqlite_master` or a table-valued function.
     pub reads_virtual: bool,
 }
 
-/// What a statement does with a table.
+/// How a statement uses a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum TableUse {
     /// Reads it.
@@ -51,7 +52,7 @@ pub enum TableUse {
     Write,
 }
 
-/// What to do.
+/// The operation that a plan performs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PlanKind {
     /// A query.
@@ -62,29 +63,30 @@ pub enum PlanKind {
     Update(Box<Update>),
     /// `DELETE`.
     Delete(Box<Delete>),
-    /// A change of the schema.
+    /// A DDL statement.
     Ddl(Box<Ddl>),
 }
 
-/// `INSERT`, `REPLACE`. Opens one level: entry 0 is the row in the way (of a conflict; for
-/// `RETURNING`, the new row), entry 1 the row that was to be inserted (`VALUES(c)`, `new.c`,
+/// `INSERT` or `REPLACE`. Opens one query level. Entry 0 is the conflicting row or, for
+/// `RETURNING`, the new row. Entry 1 is the row proposed for insertion (`VALUES(c)`, `new.c`,
 /// `excluded.c`).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Insert {
-    /// Common table expressions in front of it.
+    /// The common table expressions of its `WITH` clause.
     pub with: Vec<Cte>,
     /// The table.
     pub table: Arc<Table>,
-    /// The columns that are given, in the order of the source's columns.
+    /// The target columns, in the order of the source's columns.
     pub columns: Vec<usize>,
-    /// The rowid is given as well, at this place of the source (SQLite).
+    /// The position of an explicit rowid among the source's columns (SQLite).
     pub rowid: Option<usize>,
-    /// Where rows come from.
+    /// The source of the rows.
     pub source: InsertSource,
-    /// The source reads the table itself: its rows are collected before the first is inserted.
+    /// Whether the source reads the target table. If so, all rows are collected before the first is
+    /// inserted.
     pub reads_target: bool,
-    /// What a row that a constraint refuses does: MySQL `IGNORE` is `Ignore`, `REPLACE` is `Replace`.
-    /// `None` leaves it to the constraint.
+    /// The action for a row that violates a constraint. MySQL's `IGNORE` maps to `Ignore` and
+    /// `REPLACE` to `Replace`. `None` uses the constraint's own action.
     pub or: Option<ConflictAction>,
     /// `ON DUPLICATE KEY UPDATE`, `ON CONFLICT`, in the order written.
     pub upserts: Vec<Upsert>,
@@ -92,11 +94,11 @@ pub struct Insert {
     pub returning: Option<Vec<Expr>>,
 }
 
-/// Where inserted rows come from.
+/// The source of inserted rows.
 #[derive(Clone, Debug, PartialEq)]
 pub enum InsertSource {
-    /// `VALUES`, `SET`: [`Expr::Default`] stands for the default of the column. Expressions see the
-    /// row under construction as entry 0 of their level (MySQL).
+    /// `VALUES` or `SET`. [`Expr::Default`] represents the column's default. On MySQL, expressions
+    /// see the row under construction as entry 0 of their level.
     Values(Vec<Vec<Expr>>),
     /// `SELECT`.
     Query(Box<Query>),
@@ -107,29 +109,29 @@ pub enum InsertSource {
 /// One `ON CONFLICT` clause, or `ON DUPLICATE KEY UPDATE`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Upsert {
-    /// Which duplicates it is for.
+    /// The conflicts that it handles.
     pub target: UpsertTarget,
-    /// What is assigned, left to right; `None` is `DO NOTHING`.
+    /// The assignments, left to right, or `None` for `DO NOTHING`.
     pub set: Option<Vec<Assignment>>,
-    /// `WHERE`: otherwise the row is left alone.
+    /// The `WHERE` clause. A row that does not satisfy it is left unchanged.
     pub filter: Option<Expr>,
 }
 
-/// Which duplicates an upsert clause handles.
+/// The conflicts that an upsert clause handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpsertTarget {
-    /// Of any unique index.
+    /// A conflict on any unique index.
     Any,
-    /// Of one index, by its position.
+    /// A conflict on the index at this position.
     Index(usize),
-    /// Of the rowid (SQLite).
+    /// A conflict on the rowid (SQLite).
     Rowid,
 }
 
 /// `column = value`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Assignment {
-    /// The range-table entry whose column is assigned (0 but for multi-table updates).
+    /// The range-table entry whose column is assigned; 0 except in multi-table updates.
     pub entry: usize,
     /// The column; `None` is the rowid (SQLite).
     pub column: Option<usize>,
@@ -138,17 +140,17 @@ pub struct Assignment {
     pub value: Expr,
 }
 
-/// `UPDATE`. Opens one level, that of `source`.
+/// `UPDATE`. Opens one query level, that of `source`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Update {
-    /// Common table expressions in front of it.
+    /// The common table expressions of its `WITH` clause.
     pub with: Vec<Cte>,
-    /// Which rows. Entry 0 is the target of a single-table update, further entries come from
-    /// `FROM` (SQLite) or the joined tables (MySQL).
+    /// The rows to update. Entry 0 is the target of a single-table update. Further entries come
+    /// from `FROM` (SQLite) or the joined tables (MySQL).
     pub source: Source,
-    /// The entries that are changed, each once.
+    /// The entries that are modified, without duplicates.
     pub targets: Vec<usize>,
-    /// What is assigned.
+    /// The assignments.
     pub set: Vec<Assignment>,
     /// `IGNORE` or `OR ..`.
     pub or: Option<ConflictAction>,
@@ -160,12 +162,12 @@ pub struct Update {
     pub returning: Option<Vec<Expr>>,
 }
 
-/// `DELETE`. Opens one level, that of `source`.
+/// `DELETE`. Opens one query level, that of `source`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Delete {
-    /// Common table expressions in front of it.
+    /// The common table expressions of its `WITH` clause.
     pub with: Vec<Cte>,
-    /// Which rows.
+    /// The rows to delete.
     pub source: Source,
     /// The entries whose rows are deleted.
     pub targets: Vec<usize>,
@@ -179,23 +181,23 @@ pub struct Delete {
     pub returning: Option<Vec<Expr>>,
 }
 
-/// A change of the schema.
+/// A DDL statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ddl {
     /// `CREATE TABLE`.
     CreateTable {
-        /// The table, without its number.
+        /// The table, with no ID assigned yet.
         table: Box<Table>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
-        /// `AS SELECT`: the rows to begin with.
+        /// `AS SELECT`: the query for the initial rows.
         rows: Option<Box<Query>>,
-        /// The statement's text, as `sqlite_master` keeps it.
+        /// The statement's text, as stored in `sqlite_master`.
         text: Arc<str>,
     },
     /// `DROP TABLE`.
     DropTable {
-        /// Their names.
+        /// The table names.
         names: Vec<Arc<str>>,
         /// `IF EXISTS`.
         if_exists: bool,
@@ -215,7 +217,7 @@ pub enum Ddl {
     },
     /// `DROP INDEX`.
     DropIndex {
-        /// Its name.
+        /// The index name.
         name: Arc<str>,
         /// `ON table` (MySQL).
         table: Option<Arc<Table>>,
@@ -224,16 +226,16 @@ pub enum Ddl {
     },
     /// `ALTER TABLE`.
     AlterTable {
-        /// The table as it is.
+        /// The current table definition.
         table: Arc<Table>,
-        /// What to do, in this order.
+        /// The actions, in execution order.
         actions: Vec<Alter>,
     },
-    /// `ALTER TABLE` of SQLite, which changes texts and reads them again.
+    /// SQLite's `ALTER TABLE`, which edits the stored SQL text and parses it again.
     Redefine {
-        /// The table as it is.
+        /// The current table definition.
         table: Arc<Table>,
-        /// What to do.
+        /// The change.
         change: Redefinition,
     },
     /// `TRUNCATE TABLE`.
@@ -242,9 +244,9 @@ pub enum Ddl {
     Rename(Vec<(Arc<Table>, Arc<str>)>),
     /// `CREATE VIEW`.
     CreateView {
-        /// The view; its query was checked.
+        /// The view, whose query has been checked.
         view: Arc<crate::catalog::View>,
-        /// `ALTER VIEW`: it is there, and gets a new definition.
+        /// `ALTER VIEW`: redefines an existing view.
         replaces: bool,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
@@ -253,23 +255,23 @@ pub enum Ddl {
     },
     /// `CREATE PROCEDURE`, `CREATE FUNCTION`, `CREATE TRIGGER`.
     CreateProgram {
-        /// It.
+        /// The program.
         program: Arc<Program>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
     },
-    /// `DROP PROCEDURE` and the like.
+    /// `DROP PROCEDURE`, `DROP FUNCTION`, `DROP TRIGGER`.
     DropProgram {
-        /// What it is.
+        /// The kind of program.
         kind: ProgramKind,
-        /// Its name.
+        /// The program name.
         name: Arc<str>,
         /// `IF EXISTS`.
         if_exists: bool,
     },
     /// `CREATE TRIGGER` (SQLite).
     CreateTrigger {
-        /// It.
+        /// The trigger.
         trigger: Arc<trigger::Trigger>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
@@ -278,21 +280,21 @@ pub enum Ddl {
     },
     /// `DROP TRIGGER` (SQLite).
     DropTrigger {
-        /// Its name.
+        /// The trigger name.
         name: Arc<str>,
         /// `IF EXISTS`.
         if_exists: bool,
     },
     /// `DROP VIEW`.
     DropView {
-        /// Its name.
+        /// The view name.
         name: Arc<str>,
         /// `IF EXISTS`.
         if_exists: bool,
     },
 }
 
-/// What `ALTER TABLE` of SQLite does.
+/// The action of a SQLite `ALTER TABLE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Redefinition {
     /// `ADD COLUMN`: the definition as written.
@@ -301,11 +303,11 @@ pub enum Redefinition {
     DropColumn(Arc<str>),
     /// `RENAME COLUMN`.
     RenameColumn {
-        /// Its name.
+        /// The old name.
         from: Arc<str>,
-        /// Its new name.
+        /// The new name.
         to: Arc<str>,
-        /// The new name was written in quotation marks.
+        /// Whether the new name was quoted.
         quoted: bool,
     },
     /// `RENAME TO`.
@@ -319,20 +321,20 @@ pub enum Alter {
     AddColumn {
         /// The column.
         column: Box<crate::catalog::Column>,
-        /// Where: `FIRST` is 0; `None` is last.
+        /// The position: 0 for `FIRST`, `None` for last.
         at: Option<usize>,
         /// Indexes that its definition declares (`UNIQUE`, `PRIMARY KEY`).
         indexes: Vec<crate::catalog::Index>,
     },
     /// `DROP COLUMN`.
     DropColumn(usize),
-    /// `MODIFY`, `CHANGE`: a column gets a new definition.
+    /// `MODIFY`, `CHANGE`: redefines a column.
     ChangeColumn(usize, Box<crate::catalog::Column>),
-    /// `MODIFY .. AFTER`: a column gets another place.
+    /// `MODIFY .. AFTER`: moves a column.
     MoveColumn {
-        /// Its place.
+        /// The old position.
         from: usize,
-        /// Its place afterwards.
+        /// The new position.
         to: usize,
     },
     /// `RENAME COLUMN`.
@@ -343,7 +345,7 @@ pub enum Alter {
     SetDefault(usize, Option<Expr>),
     /// `ADD INDEX`, `ADD UNIQUE`, `ADD PRIMARY KEY`.
     AddIndex(Box<crate::catalog::Index>),
-    /// `DROP INDEX`, `DROP PRIMARY KEY`: its position.
+    /// `DROP INDEX`, `DROP PRIMARY KEY`: the position of the index.
     DropIndex(usize),
     /// `ADD FOREIGN KEY`.
     AddForeignKey(crate::catalog::ForeignKey),
@@ -351,12 +353,13 @@ pub enum Alter {
     DropForeignKey(Arc<str>),
     /// `RENAME TO`.
     Rename(Arc<str>),
-    /// `ENGINE = InnoDB`, `AUTO_INCREMENT = n` and the like.
+    /// A table option, such as `ENGINE = InnoDB` or `AUTO_INCREMENT = n`.
     Option(Arc<str>, Arc<str>),
 }
 
 impl Ddl {
-    /// What it is called, if it may change rows that others can see, otherwise than one by one.
+    /// Returns the statement's name if it can change rows visible to other sessions in bulk, rather
+    /// than row by row.
     pub fn rewrites_rows(&self) -> Option<&'static str> {
         match self {
             Ddl::Truncate(table) if !table.temporary => Some("TRUNCATE"),

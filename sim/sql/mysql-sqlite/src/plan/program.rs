@@ -1,11 +1,13 @@
 //! Stored programs of MySQL and MariaDB: procedures, functions and triggers.
 //!
-//! The parser turns a body into flat code (`Instruction`), so that a program in flight is a position in
-//! it and the values of its variables; it can stop anywhere and go on. Handlers are a table beside the
-//! code: each covers a range of it, and the innermost one that takes a condition gets it.
+//! The parser compiles a body to a flat list of `Instruction`s. The state of a running program is
+//! therefore only an instruction pointer and its variable values, and it can be suspended and
+//! resumed at any point. Handlers are kept in a separate table: each covers a range of
+//! instructions, and the innermost matching handler receives a condition.
 //!
-//! Names of variables are resolved where a statement is planned: a variable is a parameter of the
-//! statements that see it (`Scope`). In a trigger the old and the new row follow the variables.
+//! Variable names are resolved when a statement is planned: each variable becomes a parameter of
+//! the statements in its `Scope`. In a trigger, the columns of the old and new rows follow the
+//! variables.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use crate::catalog::{Column, Table};
 use crate::parse::Parsed;
 use crate::parse::ast::{ColumnDef, Ident, Node, TableName};
 
-/// What kind of program it is.
+/// The kind of a stored program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ProgramKind {
     /// `CREATE PROCEDURE`.
@@ -26,7 +28,7 @@ pub enum ProgramKind {
 }
 
 impl ProgramKind {
-    /// As statements spell it.
+    /// Returns the SQL keyword.
     pub fn name(self) -> &'static str {
         match self {
             ProgramKind::Procedure => "PROCEDURE",
@@ -36,7 +38,7 @@ impl ProgramKind {
     }
 }
 
-/// What a parameter of a procedure is for.
+/// The mode of a procedure parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ParameterMode {
     /// `IN`.
@@ -48,13 +50,13 @@ pub enum ParameterMode {
 }
 
 impl ParameterMode {
-    /// Whether the caller gets its value back.
+    /// Returns whether the parameter's value is returned to the caller.
     pub fn is_output(self) -> bool {
         self != ParameterMode::In
     }
 }
 
-/// Which change of a row fires a trigger.
+/// The row change that fires a trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Event {
     /// `INSERT`.
@@ -66,7 +68,7 @@ pub enum Event {
 }
 
 impl Event {
-    /// As statements spell it.
+    /// Returns the SQL keyword.
     pub fn name(self) -> &'static str {
         match self {
             Event::Insert => "INSERT",
@@ -76,16 +78,16 @@ impl Event {
     }
 }
 
-/// When a trigger fires.
+/// The timing and event of a trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TriggerTiming {
-    /// Before the row is written.
+    /// Whether it fires before the row is written.
     pub before: bool,
-    /// On which change.
+    /// The triggering event.
     pub event: Event,
 }
 
-/// Which row of a trigger is meant.
+/// The old or new row of a trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TriggerRow {
     /// `OLD`.
@@ -94,28 +96,28 @@ pub enum TriggerRow {
     New,
 }
 
-/// The table of a trigger, and its place among others.
+/// The table of a trigger, its timing, and its order relative to other triggers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TriggerClause {
-    /// Of which table.
+    /// The table.
     pub table: TableName,
-    /// Before or after which change.
+    /// The timing and event.
     pub timing: TriggerTiming,
-    /// `FOLLOWS` is true; the name of the other trigger.
+    /// `FOLLOWS` (true) or `PRECEDES` (false), and the name of the other trigger.
     pub order: Option<(bool, Ident)>,
-    /// The columns of `OLD` and `NEW` that it mentions.
+    /// The columns of `OLD` and `NEW` that the trigger references.
     pub columns: Vec<(TriggerRow, Ident)>,
 }
 
-/// The variables that can be seen from a place in a program, inner ones last.
+/// The variables in scope at a point in a program.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Scope {
-    /// With the number of the parameter that each is; the innermost scope comes last.
+    /// Each variable's name and parameter number, innermost scope last.
     pub names: Vec<(Arc<str>, usize)>,
 }
 
 impl Scope {
-    /// The number of the variable called so.
+    /// Returns the number of the named variable.
     pub fn find(&self, name: &str) -> Option<usize> {
         let mut names = self.names.iter().rev();
         let found = names.find(|(own, _)| own.eq_ignore_ascii_case(name));
@@ -123,41 +125,41 @@ impl Scope {
     }
 }
 
-/// A program as it was written.
+/// A parsed stored program whose types are not yet resolved.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Code {
     /// Procedure, function or trigger.
     pub kind: ProgramKind,
-    /// As it was declared.
+    /// The declared name.
     pub name: TableName,
-    /// Of each parameter; parameters are the first variables.
+    /// The mode of each parameter. The parameters are the first variables.
     pub parameters: Vec<ParameterMode>,
-    /// Parameters first.
+    /// The variables, parameters first.
     pub variables: Vec<ColumnDef>,
-    /// The type of a function's value, as a column called like the function.
+    /// A function's return type, as a column named after the function.
     pub returns: Option<ColumnDef>,
     /// Whether it was declared `DETERMINISTIC`.
     pub deterministic: bool,
-    /// Of a trigger: when it fires.
+    /// The table and timing, for a trigger.
     pub trigger: Option<TriggerClause>,
-    /// Its body.
+    /// The compiled body.
     pub instructions: Vec<Instruction>,
-    /// Innermost first.
+    /// The handlers, innermost first.
     pub handlers: Vec<Handler>,
-    /// How many it declares.
+    /// The number of declared cursors.
     pub cursor_count: usize,
-    /// Where each instruction stands in the text of the statement that created the program.
+    /// The byte offset of each instruction in the `CREATE` statement's text.
     pub offsets: Vec<usize>,
-    /// Where the body begins there.
+    /// The byte offset of the body in that text.
     pub body_offset: usize,
-    /// How many lines the server keeps in front of the body.
+    /// The number of lines that the server stores before the body.
     pub header_lines: usize,
     /// The text of the body.
     pub body: Arc<str>,
 }
 
 impl Code {
-    /// The line of an instruction as the server counts them.
+    /// Returns the line number that the server reports for an instruction.
     pub fn line(&self, instruction: usize) -> usize {
         let offset = self
             .offsets
@@ -169,7 +171,7 @@ impl Code {
     }
 }
 
-/// A step of a program. Places are positions in [`Code::instructions`].
+/// One instruction of a stored program. Jump targets are indexes into [`Code::instructions`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Instruction {
     /// Runs a statement.
@@ -178,19 +180,19 @@ pub enum Instruction {
     Set(usize, Box<Parsed>),
     /// `SET NEW.c = value`.
     SetNew(Ident, Box<Parsed>),
-    /// Goes to `to` unless the condition is true. If it fails and a handler lets the program continue,
-    /// that is at `end`, behind the whole statement.
+    /// Jumps to `to` unless the condition is true. If evaluating it raises an error and a handler
+    /// continues the program, execution resumes at `end`, after the whole statement.
     JumpUnless {
-        /// What is asked.
+        /// The condition.
         condition: Box<Parsed>,
-        /// Where it goes on if that is not true.
+        /// The jump target if the condition is not true.
         to: usize,
-        /// Behind the whole statement.
+        /// The instruction after the whole statement.
         end: usize,
     },
-    /// Goes on elsewhere.
+    /// An unconditional jump.
     Jump(usize),
-    /// `DECLARE c CURSOR FOR query`: it is closed now.
+    /// `DECLARE c CURSOR FOR query`: resets the cursor to closed.
     DeclareCursor(usize),
     /// `OPEN`, with its query.
     Open(usize, Box<Parsed>),
@@ -204,11 +206,11 @@ pub enum Instruction {
     Return(Box<Parsed>),
     /// No branch of `CASE` was taken.
     CaseNotFound,
-    /// A statement that is not modelled.
+    /// An unsupported statement. Executing it raises this error.
     Unsupported(Box<rowlock_model::DbError>),
 }
 
-/// Where a value goes.
+/// The target variable of `INTO` or `GET DIAGNOSTICS`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IntoTarget {
     /// `@name`.
@@ -220,34 +222,35 @@ pub enum IntoTarget {
 /// `DECLARE .. HANDLER`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Handler {
-    /// The instructions whose conditions it takes.
+    /// The range of instructions whose conditions it handles.
     pub covers: Range<usize>,
-    /// Any of these.
+    /// The conditions that it handles.
     pub conditions: Vec<Condition>,
-    /// Where its body begins.
+    /// The first instruction of its body.
     pub body: usize,
-    /// `EXIT`: the program goes on behind the block; otherwise behind what failed.
+    /// True for `EXIT`, which resumes after the block. A `CONTINUE` handler resumes after the
+    /// failed statement.
     pub exits: bool,
 }
 
-/// What a handler is for.
+/// A condition value in a handler declaration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// An error number.
     Number(u16),
     /// `SQLSTATE '..'`.
     State(Arc<str>),
-    /// `SQLWARNING`: states that begin with 01.
+    /// `SQLWARNING`: SQLSTATE class 01.
     Warning,
-    /// `NOT FOUND`: states that begin with 02.
+    /// `NOT FOUND`: SQLSTATE class 02.
     NotFound,
-    /// `SQLEXCEPTION`: all other states.
+    /// `SQLEXCEPTION`: all other error classes.
     Exception,
 }
 
 impl Condition {
-    /// How exactly it names an error with this number and state; `None` if it is for others. The most
-    /// exact one of a block gets the error.
+    /// Returns how specifically this condition matches an error, or `None` if it does not match.
+    /// Within a block, the most specific handler receives the error.
     pub fn matches(&self, number: u16, state: &str) -> Option<u8> {
         let class = state.get(..2).unwrap_or_default();
         let (fits, rank) = match self {
@@ -264,7 +267,7 @@ impl Condition {
 /// `SIGNAL` and `RESIGNAL`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Signal {
-    /// `RESIGNAL`: what is not said is that of the condition being handled.
+    /// `RESIGNAL`: unspecified items are taken from the condition being handled.
     pub is_resignal: bool,
     /// `SQLSTATE`.
     pub state: Option<Arc<str>>,
@@ -277,60 +280,60 @@ pub struct Signal {
 /// One assignment of `GET DIAGNOSTICS`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DiagnosticsItem {
-    /// Where it goes.
+    /// The target variable.
     pub target: IntoTarget,
-    /// In capitals.
+    /// The item name, in uppercase.
     pub item: String,
 }
 
 /// A stored program.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Program {
-    /// Its name as created.
+    /// The name as given at creation.
     pub name: Arc<str>,
     /// The types of its variables.
     pub variables: Vec<Column>,
-    /// The type of a function's value.
+    /// A function's return type.
     pub returns: Option<Column>,
     /// The table of a trigger.
     pub table: Option<Arc<str>>,
-    /// Its code.
+    /// The parsed program.
     pub code: Arc<Code>,
 }
 
 impl Program {
-    /// What kind of program it is.
+    /// Returns the kind of program.
     pub fn kind(&self) -> ProgramKind {
         self.code.kind
     }
 
-    /// When a trigger fires.
+    /// Returns the timing and event, for a trigger.
     pub fn timing(&self) -> Option<TriggerTiming> {
         Some(self.code.trigger.as_ref()?.timing)
     }
 
-    /// Whether a function was declared `DETERMINISTIC`.
+    /// Returns whether a function was declared `DETERMINISTIC`.
     pub fn is_deterministic(&self) -> bool {
         self.code.deterministic
     }
 
-    /// How many parameters it has.
+    /// Returns the number of parameters.
     pub fn parameter_count(&self) -> usize {
         self.code.parameters.len()
     }
 }
 
-/// What statements of a program see besides tables.
+/// The variables and trigger rows that are visible to the statements of a stored program.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Locals {
     /// The program.
     pub program: Arc<Program>,
-    /// The table of a trigger as it is now: its columns are those of `OLD` and `NEW`.
+    /// The current definition of a trigger's table, which gives the columns of `OLD` and `NEW`.
     pub table: Option<Arc<Table>>,
 }
 
 impl Locals {
-    /// The number of the parameter that a column of a trigger's row is.
+    /// Returns the parameter number for a column of a trigger's row.
     pub fn column(&self, row: TriggerRow, column: usize) -> usize {
         let width = self.table.as_ref().map_or(0, |table| table.columns.len());
         let old = self.program.variables.len();

@@ -1,4 +1,4 @@
-//! Queries: `SELECT`, `VALUES`, set operations, and what stands in `FROM`.
+//! Bound queries: `SELECT`, `VALUES`, set operations and the items of `FROM`.
 
 use std::sync::Arc;
 
@@ -10,56 +10,56 @@ use crate::catalog::{Table, VirtualTable};
 use crate::functions::table_function::TableFunction;
 use crate::types::{Affinity, Collation, DeclaredType};
 
-/// A common table expression or materialised derived table, by its number in the statement.
+/// Identifies a common table expression or materialized derived table within a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CteId(pub u32);
 
-/// A sub-select by its number in the statement.
+/// Identifies a subquery within a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SubPlanId(pub u32);
 
-/// A column of a result.
+/// A result column.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OutputColumn {
-    /// Its name as the server gives it.
+    /// The name that the server reports.
     pub name: Arc<str>,
-    /// What is known of its values.
+    /// The static type.
     pub ty: Ty,
 }
 
-/// What is known of the values of an expression.
+/// The static type of an expression.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ty {
-    /// The family of its values.
+    /// The type family.
     pub kind: Kind,
-    /// SQLite: the affinity that a comparison sees; `None` for an expression without one.
+    /// SQLite: the affinity used in comparisons, or `None` if the expression has none.
     pub affinity: Option<Affinity>,
-    /// How its texts are compared.
+    /// The collation.
     pub collation: Collation,
-    /// How strongly it insists on the collation: 0 is `COLLATE`, 2 a column, 4 a literal (MySQL
-    /// manual, "Collation Coercibility in Expressions").
+    /// The collation coercibility: 0 for `COLLATE`, 2 for a column, 4 for a literal. The lower
+    /// value wins (MySQL manual, "Collation Coercibility in Expressions").
     pub coercibility: u8,
-    /// The type of the column that it is, if it is one.
+    /// The declared type, if the expression is a column.
     pub declared: Option<DeclaredType>,
-    /// How wide its values are (MySQL).
+    /// The size of its values (MySQL).
     pub width: Width,
 }
 
-/// How wide the values of an expression are: decides which of the integer or text types a client is
-/// told (MySQL, MariaDB).
+/// The size of an expression's values. It determines which integer or string type is reported to
+/// the client (MySQL, MariaDB).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Width {
-    /// Bytes of a number as stored: 1 (`TINYINT`) to 8 (`BIGINT`), 4 for `FLOAT`.
+    /// The storage size of a number in bytes: 1 (`TINYINT`) to 8 (`BIGINT`), 4 for `FLOAT`.
     pub bytes: u8,
-    /// Digits of a number, its precision.
+    /// The precision of a number, in digits.
     pub digits: u32,
-    /// Characters that a value has when it is printed, with its sign; of a text, at most.
+    /// The display length in characters, including the sign. For a string, the maximum length.
     pub chars: u32,
 }
 
 impl Ty {
-    /// Whether its texts are ordered as texts: those of an `ENUM` are by the place of their labels, which is
-    /// the same if the labels are in order.
+    /// Returns whether the values sort as strings. `ENUM` values sort by index, which is equivalent
+    /// only if the labels are sorted.
     pub fn sorts_as_text(&self) -> bool {
         match &self.declared {
             Some(DeclaredType::Enum(labels)) => labels.is_sorted(),
@@ -67,7 +67,7 @@ impl Ty {
         }
     }
 
-    /// The type as MySQL and MariaDB describe it to a client, without lengths.
+    /// Returns the type name that MySQL and MariaDB report to a client, without lengths.
     pub fn name(&self, dialect: Dialect) -> String {
         if let Some(declared) = &self.declared {
             return declared.name();
@@ -107,7 +107,7 @@ impl Ty {
     }
 }
 
-/// One of four names, by how many bytes a text of so many characters takes.
+/// Picks one of four type names by the number of bytes that `chars` characters need.
 fn name_for_size(chars: u32, names: [&'static str; 4]) -> &'static str {
     let index = match u64::from(chars) * 4 {
         0..=0xffff => 0,
@@ -118,7 +118,7 @@ fn name_for_size(chars: u32, names: [&'static str; 4]) -> &'static str {
     names[index]
 }
 
-/// The families of values, as MySQL's rules need them.
+/// The type families that MySQL's typing rules distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// Only NULL.
@@ -127,7 +127,7 @@ pub enum Kind {
     Int,
     /// Unsigned integers.
     Unsigned,
-    /// Exact decimals with so many digits after the point.
+    /// Exact decimals with the given scale.
     Decimal(u8),
     /// Floating point.
     Double,
@@ -137,9 +137,9 @@ pub enum Kind {
     Bytes,
     /// `DATE`.
     Date,
-    /// `TIME`, digits of the fraction.
+    /// `TIME`, with its fractional seconds precision.
     Time(u8),
-    /// `DATETIME`, `TIMESTAMP`, digits of the fraction.
+    /// `DATETIME` or `TIMESTAMP`, with its fractional seconds precision.
     DateTime(u8),
     /// `JSON`.
     Json,
@@ -147,15 +147,15 @@ pub enum Kind {
     Any,
 }
 
-/// A query. Opens one level: `level` in an expression counts levels outwards.
+/// A query. It opens one query level; `level` in an expression counts levels outward.
 ///
-/// Order of evaluation: body (from, where, group, having, windows, targets, distinct), `sort`,
-/// `offset`, `limit`. On InnoDB rows are locked while they are read, thus below sort and limit.
+/// The evaluation order is: body (from, where, group, having, windows, targets, distinct), `sort`,
+/// `offset`, `limit`. InnoDB locks rows as they are read, which is before sorting and limiting.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Query {
     /// Common table expressions and derived tables that are computed once.
     pub with: Vec<Cte>,
-    /// What yields rows.
+    /// The body that produces the rows.
     pub body: Body,
     /// The visible columns: a prefix of the body's targets.
     pub columns: Vec<OutputColumn>,
@@ -165,11 +165,12 @@ pub struct Query {
     pub limit: Option<Expr>,
     /// `OFFSET`.
     pub offset: Option<Expr>,
-    /// `SQL_CALC_FOUND_ROWS`: all rows are read, whatever the limit, and `FOUND_ROWS()` tells how many.
+    /// `SQL_CALC_FOUND_ROWS`: all rows are read regardless of the limit, and `FOUND_ROWS()` returns
+    /// their count.
     pub calc_found_rows: bool,
 }
 
-/// What yields the rows of a query.
+/// The part of a query that produces its rows.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
     /// `SELECT`.
@@ -178,15 +179,15 @@ pub enum Body {
     Values(Vec<Vec<Expr>>),
     /// `UNION`, `INTERSECT`, `EXCEPT`.
     Set {
-        /// Which.
+        /// The operator.
         op: SetOp,
         /// `ALL`.
         all: bool,
         /// How each column is compared.
         by: Vec<Comparison>,
-        /// The left arm.
+        /// The left operand.
         left: Box<Query>,
-        /// The right arm.
+        /// The right operand.
         right: Box<Query>,
     },
 }
@@ -207,7 +208,7 @@ pub enum SetOp {
 pub struct Select {
     /// `FROM` and `WHERE`.
     pub source: Source,
-    /// `GROUP BY` / aggregates; `None` if neither is there.
+    /// `GROUP BY` and aggregates; `None` if the query has neither.
     pub grouping: Option<Grouping>,
     /// Window functions, computed over the grouped rows; `Expr::Window(i)` reads the i-th.
     pub windows: Vec<Window>,
@@ -217,16 +218,16 @@ pub struct Select {
     pub distinct: Option<Vec<Comparison>>,
 }
 
-/// Where rows come from: the range table, how it is joined, and which rows pass.
+/// The row source of a statement: the range table, the join tree and the filter.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Source {
-    /// Everything that columns can come from, in order of appearance.
+    /// The range table: every relation that columns can come from, in order of appearance.
     pub range: Vec<RangeEntry>,
     /// The joins; `None` means one empty row (no `FROM`).
     pub from: Option<From>,
     /// The `WHERE` conjuncts, in the order written.
     pub filter: Vec<Conjunct>,
-    /// How it was read before.
+    /// The cache of access paths previously chosen for this source.
     pub path_cache: AccessPathCache,
 }
 
@@ -235,26 +236,26 @@ pub struct Source {
 pub struct RangeEntry {
     /// The name that qualifies its columns.
     pub alias: Arc<str>,
-    /// What it is.
+    /// The kind of relation.
     pub kind: RangeKind,
-    /// Its columns.
+    /// The columns.
     pub columns: Vec<OutputColumn>,
     /// The locking clause that covers it.
     pub lock: Option<LockClause>,
     /// `FORCE INDEX`, `USE INDEX`, `IGNORE INDEX`, `INDEXED BY`, in the order written.
     pub hints: Vec<IndexHint>,
-    /// What may become bounds of an index: conjuncts of `WHERE` and of inner joins' `ON`, and of the
-    /// `ON` of an outer join whose inner side this is.
+    /// The predicates that can bound an index scan: conjuncts of `WHERE`, of inner joins' `ON`, and
+    /// of the `ON` of an outer join that has this entry on its inner side.
     pub conditions: Vec<KeyCondition>,
-    /// The columns that the level reads from it (a bit a column; columns past 63 set bit 63), for
-    /// the question whether an index covers it.
+    /// The columns that the query level reads, one bit per column; columns past 63 set bit 63. Used
+    /// to detect covering indexes.
     pub used_columns: u64,
     /// Byte offset of the name in the text.
     pub position: usize,
 }
 
 impl RangeEntry {
-    /// The entries of its level that a `LATERAL` sub-query reads, as a bit set.
+    /// Returns the bit set of entries at the same level that a `LATERAL` subquery reads.
     pub fn lateral_dependencies(&self) -> u64 {
         let mut needs = 0;
         if let RangeKind::Subquery(query) = &self.kind {
@@ -271,25 +272,26 @@ impl RangeEntry {
     }
 }
 
-/// What a range-table entry is.
+/// The kind of a range-table entry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RangeKind {
     /// A stored table.
     Table(Arc<Table>),
     /// A view computed by the engine.
     Virtual(Arc<VirtualTable>),
-    /// A function that gives rows (SQLite).
+    /// A table-valued function (SQLite).
     Function {
-        /// Which.
+        /// The function.
         function: TableFunction,
-        /// Its arguments.
+        /// The arguments.
         args: Vec<Expr>,
-        /// The entries that the arguments read, as a bit set: they are joined before it.
+        /// The bit set of entries that the arguments read. They must be joined first.
         uses: u64,
     },
-    /// A derived table; run anew whenever it is read. It sees this level as level 1 if `LATERAL`.
+    /// A derived table that is re-executed each time it is read. If it is `LATERAL`, it sees this
+    /// level as level 1.
     Subquery(Box<Query>),
-    /// A materialised common table expression or derived table of this or an outer query.
+    /// A materialized common table expression or derived table of this or an outer query.
     Cte(CteId),
 }
 
@@ -298,9 +300,9 @@ pub enum RangeKind {
 pub enum From {
     /// One entry.
     Entry(usize),
-    /// A join. A comma in `FROM` is an [`Join::Inner`] without `on`.
+    /// A join. A comma in `FROM` is a [`Join::Inner`] without `on`.
     Join {
-        /// Which.
+        /// The join type.
         kind: Join,
         /// The left side.
         left: Box<From>,
@@ -311,73 +313,74 @@ pub enum From {
     },
 }
 
-/// The joins.
+/// The join types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Join {
     /// `JOIN`, `CROSS JOIN`, comma.
     Inner,
     /// `STRAIGHT_JOIN` (MySQL), `CROSS JOIN` (SQLite): inner, the left side is read first.
     Straight,
-    /// `LEFT JOIN`: right entries without a match are absent (all NULL). `RIGHT JOIN` is this with
-    /// its sides swapped.
+    /// `LEFT JOIN`: right entries without a match are NULL-extended. `RIGHT JOIN` is represented by
+    /// swapping the sides.
     Left,
 }
 
 /// One conjunct of a condition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Conjunct {
-    /// A condition.
+    /// The predicate.
     pub expr: Expr,
     /// The range-table entries of this level that it reads, as a bit set (bit i = entry i).
     pub uses: u64,
-    /// It has a sub-select or depends on an outer level.
+    /// Whether it contains a subquery or refers to an outer level.
     pub has_subquery: bool,
 }
 
-/// `column op operand`: what an index can use.
+/// A predicate of the form `column op operand`, which an index can use.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyCondition {
     /// The column; `None` is the rowid of SQLite or an indexed expression ([`KeyCondition::expr`]).
     pub column: Option<usize>,
-    /// The left side, to find an index on an expression.
+    /// The left side, for matching against expression indexes.
     pub expr: Expr,
-    /// How it is compared.
+    /// The operator.
     pub op: KeyOp,
-    /// What with: one operand, for [`KeyOp::In`] one or more. They read constants, parameters,
-    /// outer levels, and entries of this level (in `uses`) that must be bound before.
+    /// The operands: one, or for [`KeyOp::In`] one or more. They may read constants, parameters,
+    /// outer levels, and entries of this level (see `uses`), which must be joined first.
     pub operands: Vec<Expr>,
-    /// For `op = In` over a sub-select: it, instead of operands.
+    /// For `In` with a subquery: the subquery, which replaces the operands.
     pub subquery: Option<Box<SubPlan>>,
-    /// How the two are compared; an index helps only if its order is the same.
+    /// The comparison rule. An index is usable only if it has the same ordering.
     pub by: Comparison,
     /// The entries of this level that the operands read, as a bit set.
     pub uses: u64,
-    /// The operands can be evaluated before anything is read: no sub-select, no entry, no outer
-    /// level.
+    /// Whether the operands can be evaluated before any row is read: they contain no subquery and
+    /// refer to no entry or outer level.
     pub constant: bool,
-    /// Which conjunct it stems from: its place in [`Source::filter`], or `None` for one of `ON`.
+    /// The position of the originating conjunct in [`Source::filter`], or `None` if it comes from
+    /// `ON`.
     pub conjunct: Option<usize>,
-    /// For `op = Or`: the arms, each some comparisons that all hold, with the numbers of their operands (none for
-    /// `IS NULL`).
+    /// For `Or`: the disjuncts. Each is a conjunction of comparisons, given as the operator and the
+    /// index of its operand (unused for `IS NULL`).
     pub arms: Vec<Vec<(KeyOp, usize)>>,
-    /// For `op = Union`: the arms, each some comparisons that all hold.
+    /// For `Union`: the disjuncts, each a conjunction of comparisons.
     pub union: Vec<Vec<ArmCondition>>,
 }
 
-/// A comparison in an arm of a condition on several columns ([`KeyOp::Union`]).
+/// One comparison in a disjunct of a multi-column condition ([`KeyOp::Union`]).
 #[derive(Clone, Debug, PartialEq)]
 pub struct ArmCondition {
     /// The column.
     pub column: usize,
-    /// How it is compared.
+    /// The operator.
     pub op: KeyOp,
-    /// How the two are compared.
+    /// The comparison rule.
     pub by: Comparison,
-    /// Which of the operands of the whole condition it is compared with.
+    /// The range of its operands within those of the whole condition.
     pub operands: std::ops::Range<usize>,
 }
 
-/// How an index key is compared.
+/// The operator of a key condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum KeyOp {
     /// `=`.
@@ -417,16 +420,17 @@ pub struct Grouping {
     pub aggregates: Vec<Aggregate>,
     /// `HAVING`, over the group.
     pub having: Option<Expr>,
-    /// `GROUP BY` was written: no rows make no group.
+    /// Whether the query has an explicit `GROUP BY`, in which case empty input produces no groups.
     pub has_group_by: bool,
-    /// `WITH ROLLUP`: behind the groups that share their first keys stands one for all of them.
+    /// `WITH ROLLUP`: each run of groups with a common key prefix is followed by a super-aggregate
+    /// row.
     pub rollup: bool,
     /// Which row of a group gives the values of columns that are neither keys nor aggregated
     /// ([`super::expr::AggregateKind::First`]).
     pub representative: Representative,
 }
 
-/// Which row of a group stands for it.
+/// The row that represents a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Representative {
     /// The first (MySQL, MariaDB).
@@ -440,7 +444,7 @@ pub enum Representative {
 /// One key of `ORDER BY`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SortKey {
-    /// What is sorted by: a position in the targets for a query, else an expression.
+    /// The sort value: a target position for a query, otherwise an expression.
     pub by: SortBy,
     /// How its values are compared.
     pub comparison: Comparison,
@@ -451,13 +455,13 @@ pub struct SortKey {
 }
 
 impl SortKey {
-    /// Whether it is an expression that reads no other entry than this one.
+    /// Returns whether the key is an expression that reads no entry other than `entry`.
     pub fn reads_only(&self, entry: usize) -> bool {
         matches!(&self.by, SortBy::Expr(expr) if crate::plan::walk::referenced_entries(expr) & !(1 << entry) == 0)
     }
 }
 
-/// What a sort key looks at.
+/// The value that a sort key orders by.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SortBy {
     /// A target of the select, or a column of `VALUES` and set operations.
@@ -466,7 +470,7 @@ pub enum SortBy {
     Expr(Expr),
 }
 
-/// How strongly rows are locked by a locking read.
+/// The lock mode of a locking read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum LockStrength {
     /// `FOR SHARE`, `LOCK IN SHARE MODE`.
@@ -475,7 +479,7 @@ pub enum LockStrength {
     Update,
 }
 
-/// What to do when a row cannot be locked at once.
+/// The behavior when a row lock is not immediately available.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum LockWaitPolicy {
     /// Wait, at most for `innodb_lock_wait_timeout`.
@@ -492,86 +496,87 @@ pub enum LockWaitPolicy {
 /// A locking clause as it applies to one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LockClause {
-    /// How strong.
+    /// The lock mode.
     pub strength: LockStrength,
-    /// If a row is busy.
+    /// The behavior if another transaction has locked a row.
     pub wait_policy: LockWaitPolicy,
 }
 
-/// What a hint wants of an index.
+/// The kind of an index hint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HintKind {
     /// `USE INDEX`.
     Use,
     /// `FORCE INDEX`, SQLite `INDEXED BY` (an error if it cannot be used).
     Force,
-    /// `IGNORE INDEX`; SQLite `NOT INDEXED` is this for every index.
+    /// `IGNORE INDEX`. SQLite's `NOT INDEXED` is this hint for every index.
     Ignore,
 }
 
 /// An index hint.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct IndexHint {
-    /// What it wants.
+    /// The kind of hint.
     pub kind: HintKind,
     /// Positions in [`Table::indexes`].
     pub indexes: Vec<usize>,
 }
 
-/// A common table expression, or a derived table that is computed once: when it is first read.
+/// A common table expression or derived table that is computed once, when it is first read.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cte {
-    /// Its number in the statement.
+    /// Its ID within the statement.
     pub id: CteId,
-    /// Its name.
+    /// The name.
     pub name: Arc<str>,
-    /// What computes it.
+    /// The definition.
     pub body: CteBody,
-    /// Its columns.
+    /// The columns.
     pub columns: Vec<OutputColumn>,
 }
 
-/// What computes a common table expression.
+/// The definition of a common table expression.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CteBody {
     /// A query.
     Query(Box<Query>),
-    /// `WITH RECURSIVE`: the rows of `first`, then of `next` as long as it yields any; inside
-    /// `next`, the name reads the rows of the last round.
+    /// `WITH RECURSIVE`: the rows of `first`, then those of `next`, repeated until it produces
+    /// none. Inside `next`, the name refers to the rows of the previous iteration.
     Recursive {
-        /// The arm that does not read itself.
+        /// The non-recursive term.
         first: Box<Query>,
-        /// The arm that does.
+        /// The recursive term.
         next: Box<Query>,
-        /// `UNION ALL`; otherwise rows seen before are dropped.
+        /// `UNION ALL`. Otherwise, duplicates of earlier rows are dropped.
         all: bool,
         /// How each column is compared, if not `all`.
         by: Vec<Comparison>,
     },
 }
 
-/// A sub-select inside an expression; its query sees the expression's level as level 1.
+/// A subquery in an expression. Its query sees the expression's level as level 1.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SubPlan {
-    /// Its number in the statement.
+    /// Its ID within the statement.
     pub id: SubPlanId,
     /// The query.
     pub query: Query,
-    /// What is wanted of it.
+    /// How the result is used.
     pub kind: SubqueryKind,
-    /// Depends on no outer row: run at most once in a statement, when first needed.
+    /// Whether it is uncorrelated. It then runs at most once per statement, when first needed.
     pub uncorrelated: bool,
-    /// Inside it, a table that is read is locked in shared mode by InnoDB, because the statement
-    /// around it changes data (decided by the engine from level and flavour).
+    /// Whether the enclosing statement modifies data. InnoDB may then take shared locks on the rows
+    /// that the subquery reads; the engine decides from the isolation level and flavor.
     pub in_write: bool,
 }
 
-/// What an expression wants of a sub-select.
+/// How an expression uses the result of a subquery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubqueryKind {
-    /// One value: NULL if there is no row. A second row is error 1242 on MySQL, ignored by SQLite.
+    /// A single value, or NULL if there is no row. A second row is error 1242 on MySQL; SQLite
+    /// ignores it.
     Scalar,
-    /// Whether there is a row: stop at the first.
+    /// Whether any row exists. Execution stops at the first row.
     Exists,
     /// All rows.
     Rows,

@@ -1,7 +1,7 @@
-//! Triggers of SQLite ("CREATE TRIGGER").
+//! SQLite triggers ("CREATE TRIGGER").
 //!
-//! A trigger is a list of statements. The row that fires it is handed to them as parameters: first the new
-//! row with its rowid, then the old one ([`parameter`]).
+//! A trigger is a list of statements. The row that fires it is passed to them as parameters: first
+//! the new row with its rowid, then the old row ([`parameter`]).
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use crate::parse::Parsed;
 pub enum Time {
     /// Before the row is written.
     Before,
-    /// Afterwards.
+    /// After the row is written.
     After,
 }
 
-/// What fires a trigger.
+/// The event that fires a trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// `INSERT`.
@@ -28,7 +28,7 @@ pub enum Event {
     Delete,
 }
 
-/// Which of the two rows of a trigger.
+/// The new or old row of a trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Side {
     /// `NEW`.
@@ -38,7 +38,7 @@ pub enum Side {
 }
 
 impl Side {
-    /// The row that a qualifier names.
+    /// Returns the row that a qualifier refers to.
     pub(crate) fn from_name(name: &str) -> Option<Side> {
         match () {
             () if name.eq_ignore_ascii_case("new") => Some(Side::New),
@@ -51,23 +51,24 @@ impl Side {
 /// A trigger.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Trigger {
-    /// Its name.
+    /// The trigger name.
     pub name: Arc<str>,
-    /// Its table.
+    /// The table name.
     pub table: Arc<str>,
     /// When it fires.
     pub time: Time,
-    /// On which change.
+    /// The triggering event.
     pub event: Event,
-    /// `UPDATE OF`: only if one of these is assigned; empty for any.
+    /// `UPDATE OF`: the trigger fires only if one of these columns is assigned. Empty means any
+    /// column.
     pub columns: Vec<Arc<str>>,
-    /// `WHEN`, as a query of one value.
+    /// The `WHEN` condition, as a single-value query.
     pub when: Option<Parsed>,
-    /// What it does.
+    /// The statements of the body.
     pub body: Vec<Parsed>,
 }
 
-/// The number of the parameter that stands for a column of one of the rows; `None` is the rowid.
+/// Returns the parameter number for a column of the new or old row. `None` means the rowid.
 pub fn parameter(table: &Table, side: Side, column: Option<usize>) -> usize {
     let width = table.columns.len() + 1;
     let first = match side {
@@ -77,7 +78,7 @@ pub fn parameter(table: &Table, side: Side, column: Option<usize>) -> usize {
     first + column.unwrap_or(table.columns.len())
 }
 
-/// What `RAISE` asks for; `Ignore` leaves the rest of the trigger and the row that fired it.
+/// Parses the action of `RAISE`. `Ignore` skips the rest of the trigger and the row that fired it.
 pub(crate) fn raise_action(word: &str) -> Option<ConflictAction> {
     Some(match word {
         "IGNORE" => ConflictAction::Ignore,

@@ -1,11 +1,11 @@
-//! Visiting every expression of a tree, those inside sub-selects included.
+//! Visitors that walk every expression of a bound query, including those in subqueries.
 
 use super::expr::{Aggregate, Expr, Window, WindowKind};
 use super::query::{Body, CteBody, From, Query, RangeKind, SortBy, SortKey, Source, SubPlan};
 
-/// Calls `visit` with every expression below `expr`, itself first, and with how many levels it lies
-/// inside: 0 for the level of `expr`, one more in each sub-select. What `visit` puts in its place is
-/// not visited again if it says so by returning `false`.
+/// Calls `visit` on `e` and its subexpressions in pre-order. The second argument of `visit` is the
+/// nesting depth, which starts at `depth` and grows by one in each subquery. If `visit` returns
+/// `false`, the walk does not descend into that expression or its replacement.
 pub(crate) fn expr(e: &mut Expr, depth: u32, visit: &mut dyn FnMut(&mut Expr, u32) -> bool) {
     if !visit(e, depth) {
         return;
@@ -97,7 +97,7 @@ pub(crate) fn expr(e: &mut Expr, depth: u32, visit: &mut dyn FnMut(&mut Expr, u3
     }
 }
 
-/// The same for a sub-select of an expression at `depth`.
+/// Visits the expressions of a subquery that appears in an expression at `depth`.
 pub(crate) fn subplan(
     plan: &mut SubPlan,
     depth: u32,
@@ -114,7 +114,7 @@ fn sort(keys: &mut [SortKey], depth: u32, visit: &mut dyn FnMut(&mut Expr, u32) 
     }
 }
 
-/// The expressions of an aggregate.
+/// Visits the expressions of an aggregate.
 pub(crate) fn aggregate(
     aggregate: &mut Aggregate,
     depth: u32,
@@ -129,7 +129,7 @@ pub(crate) fn aggregate(
     }
 }
 
-/// The expressions of a window function.
+/// Visits the expressions of a window function.
 pub(crate) fn window(
     window: &mut Window,
     depth: u32,
@@ -147,7 +147,7 @@ pub(crate) fn window(
     }
 }
 
-/// The expressions of a source whose level is `depth`.
+/// Visits the expressions of a source at nesting depth `depth`.
 pub(crate) fn source(
     source: &mut Source,
     depth: u32,
@@ -193,11 +193,11 @@ pub(crate) fn source(
     }
 }
 
-/// The expressions of a query whose level is `depth`.
+/// Visits the expressions of a query at nesting depth `depth`.
 pub(crate) fn query(q: &mut Query, depth: u32, visit: &mut dyn FnMut(&mut Expr, u32) -> bool) {
     for cte in &mut q.with {
-        // What a common table expression sees begins outside of this level, but it is numbered from
-        // inside: it opens its own level below this one.
+        // A common table expression can only reference scopes outside this query, but its levels
+        // are counted from the inside: it opens its own level below this one.
         match &mut cte.body {
             CteBody::Query(inner) => query(inner, depth + 1, visit),
             CteBody::Recursive { first, next, .. } => {
@@ -243,7 +243,7 @@ pub(crate) fn query(q: &mut Query, depth: u32, visit: &mut dyn FnMut(&mut Expr, 
     }
 }
 
-/// The entries of the level of `e` that it reads, as a bit set.
+/// Returns the bit set of the range entries that `e` references at its own query level.
 pub(crate) fn referenced_entries(e: &Expr) -> u64 {
     let mut uses = 0;
     expr(&mut e.clone(), 0, &mut |inner, depth| {
@@ -257,7 +257,7 @@ pub(crate) fn referenced_entries(e: &Expr) -> u64 {
     uses
 }
 
-/// Whether `e` has a sub-select or reads a level outside of its own.
+/// Returns whether `e` contains a subquery or references an outer query level.
 pub(crate) fn has_subquery_or_outer_ref(e: &Expr) -> bool {
     let mut found = false;
     expr(&mut e.clone(), 0, &mut |inner, depth| {
@@ -273,7 +273,7 @@ pub(crate) fn has_subquery_or_outer_ref(e: &Expr) -> bool {
     found
 }
 
-/// Whether a sub-select depends on what is outside of it, or must be computed anew each time.
+/// Returns whether a subquery is correlated or volatile, so that it must be re-evaluated each time.
 pub(crate) fn is_correlated_or_volatile(q: &Query) -> bool {
     use super::expr::HostFunction as H;
     let mut found = false;
@@ -303,8 +303,8 @@ pub(crate) fn is_correlated_or_volatile(q: &Query) -> bool {
     found
 }
 
-/// Whether `e` draws a random value of SQLite each time that it is computed. A sub-select that is run once
-/// has one value for the whole statement.
+/// Returns whether each evaluation of `e` draws a SQLite random value. A subquery that runs once
+/// does not count, because it has one value for the whole statement.
 pub(crate) fn calls_random(e: &Expr) -> bool {
     use super::expr::HostFunction as H;
     let mut found = false;
@@ -323,7 +323,8 @@ pub(crate) fn calls_random(e: &Expr) -> bool {
     found
 }
 
-/// Whether `e` calls a stored function that may give another value for each row.
+/// Returns whether `e` calls a nondeterministic stored function, which may return a different value
+/// for each row.
 pub(crate) fn calls_nondeterministic_routine(e: &Expr) -> bool {
     let mut found = false;
     expr(&mut e.clone(), 0, &mut |inner, _| {

@@ -1,8 +1,8 @@
-//! Which index a condition can use.
+//! Matches predicates to indexes and derives rule-based access paths.
 //!
-//! For joins and tables with descendants the rule is a simple one, which PostgreSQL follows for tables that were
-//! never analysed: a condition on the leading column of a usable index means access through the index. A table that
-//! is read alone has [`crate::plan::cost`].
+//! For joins and tables with descendants, the planner uses a simple rule that PostgreSQL follows
+//! for tables that were never analyzed: a predicate on the leading column of a usable index selects
+//! an index scan. Single-table scans use the cost model in [`crate::plan::cost`].
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(super) fn choose_access_paths(source: &mut Source) {
     }
 }
 
-/// The conditions that may be used to find the rows of an entry.
+/// Returns the conditions that may be used to find the rows of an entry.
 pub(super) fn conditions(source: &Source, entry: usize) -> Vec<Conjunct> {
     source
         .split_conditions(entry)
@@ -39,13 +39,13 @@ pub(super) fn conditions(source: &Source, entry: usize) -> Vec<Conjunct> {
         .collect()
 }
 
-/// The access through an index that needs nothing else to be bound.
+/// Returns the first index path that does not depend on rows of other entries.
 pub(super) fn first_unparameterized(paths: &[Access]) -> Access {
     let mut bound = paths.iter().filter_map(|path| restrict_path(path, 0));
     bound.next().unwrap_or_default()
 }
 
-/// Every index path of a table that is read in the place of its ancestor at an entry.
+/// Returns all index paths of a table that is scanned on behalf of its ancestor at `entry`.
 pub(super) fn member_paths(
     table: &Table,
     columns: Option<&[usize]>,
@@ -55,7 +55,7 @@ pub(super) fn member_paths(
     let Some(columns) = columns else {
         return paths(table, entry as u32, conditions);
     };
-    // Its indexes as they would be on the ancestor's columns.
+    // Translate the table's indexes to the ancestor's column numbers.
     let mut table = table.clone();
     let remap = |expr: &mut Expr| {
         walk::expr(expr, 0, &mut |e, depth| {
@@ -79,7 +79,7 @@ pub(super) fn member_paths(
     paths(&table, entry as u32, conditions)
 }
 
-/// Conditions on an expression of the catalogue with operands that need no rows.
+/// Returns the conditions on a catalog expression whose operands reference no columns.
 pub(super) fn conditions_on(key: &Expr, entry: u32, conditions: &[Conjunct]) -> Vec<KeyCondition> {
     let key_expr = at_entry(key, entry);
     let plain = conditions.iter().filter(|c| !c.volatile);
@@ -97,8 +97,8 @@ pub(super) fn conditions_on(key: &Expr, entry: u32, conditions: &[Conjunct]) -> 
         .collect()
 }
 
-/// The path with only those conditions that need no entries beyond `ready`; nothing if the leading
-/// condition does.
+/// Restricts a path to the conditions that reference only the entries in `ready`. Returns `None` if
+/// no condition on the leading key remains.
 fn restrict_path(path: &Access, ready: u64) -> Option<Access> {
     let Access::Index { index, keys } = path else {
         return None;
@@ -114,14 +114,14 @@ fn restrict_path(path: &Access, ready: u64) -> Option<Access> {
     })
 }
 
-/// Every index path of a table, best first.
+/// Returns all index paths of a table, best first.
 fn paths(table: &Table, entry: u32, conditions: &[Conjunct]) -> Vec<Access> {
     let mut scored: Vec<((usize, bool, usize), Access)> = Vec::new();
     for (position, index) in table.indexes.iter().enumerate() {
         if !is_usable(index, entry, conditions) {
             continue;
         }
-        // Constant conditions and those on other entries make separate paths.
+        // Constant conditions and join conditions yield separate paths.
         for joins in [false, true] {
             let keys = key_conditions(index, entry, conditions, joins);
             let leads = keys.iter().any(|k| k.key == 0);
@@ -137,7 +137,8 @@ fn paths(table: &Table, entry: u32, conditions: &[Conjunct]) -> Vec<Access> {
                 })
                 .count();
             let whole = index.unique && equal == index.keys.len();
-            // One of two values is expected to leave half of the rows: no use for an index.
+            // Equality on a boolean is expected to match half of the rows, so an index does not
+            // help.
             let is_selective =
                 |k: &KeyCondition| k.op != KeyOp::Eq || index.keys[k.key].ty != Type::Bool;
             if !whole && !keys.iter().any(is_selective) {
@@ -153,12 +154,12 @@ fn paths(table: &Table, entry: u32, conditions: &[Conjunct]) -> Vec<Access> {
             ));
         }
     }
-    // Stable: of equal ones the index made first.
+    // The sort is stable, so the older index wins a tie.
     scored.sort_by(|(a, _), (b, _)| b.cmp(a));
     scored.into_iter().map(|(_, path)| path).collect()
 }
 
-/// Whether a partial index's predicate follows from the conditions.
+/// Returns whether the index is not partial or the conditions imply its predicate.
 pub(crate) fn is_usable(index: &Index, entry: u32, conditions: &[Conjunct]) -> bool {
     let Some(predicate) = &index.predicate else {
         return true;
@@ -167,7 +168,7 @@ pub(crate) fn is_usable(index: &Index, entry: u32, conditions: &[Conjunct]) -> b
     implies(&known, &at_entry(predicate, entry), entry)
 }
 
-/// An expression of the catalogue (over entry 0) read at another entry.
+/// Rewrites a catalog expression, which references entry 0, to reference entry `to`.
 pub(crate) fn at_entry(expr: &Expr, to: u32) -> Expr {
     let mut expr = expr.clone();
     walk::expr(&mut expr, 0, &mut |e, depth| {
@@ -181,7 +182,8 @@ pub(crate) fn at_entry(expr: &Expr, to: u32) -> Expr {
     expr
 }
 
-/// The conditions on the keys of an index; `joins`: those too that need other entries to be bound.
+/// Returns the conditions on the keys of an index. If `joins` is set, this includes conditions that
+/// reference other entries.
 pub(crate) fn key_conditions(
     index: &Index,
     entry: u32,
@@ -211,7 +213,7 @@ pub(crate) fn key_conditions(
     keys
 }
 
-/// Whether an index of a method can be searched for a condition.
+/// Returns whether an index access method supports searching with an operator.
 fn supports_op(method: IndexMethod, op: KeyOp) -> bool {
     match method {
         IndexMethod::BTree => op != KeyOp::Contains,
@@ -220,7 +222,7 @@ fn supports_op(method: IndexMethod, op: KeyOp) -> bool {
     }
 }
 
-/// `key op operand`, whichever side the key is on.
+/// Matches a condition of the form `key op operand`, with the key on either side.
 pub(crate) fn match_key<'e>(condition: &'e Expr, key: &Expr) -> Option<(KeyOp, &'e Expr)> {
     match condition {
         Expr::Compare { op, by, sides } if *by != Comparison::Jsonb => {
@@ -258,7 +260,7 @@ pub(crate) fn match_key<'e>(condition: &'e Expr, key: &Expr) -> Option<(KeyOp, &
             [array, operand] if array == key => Some((KeyOp::Contains, operand)),
             _ => None,
         },
-        // A boolean key that must be true, or false.
+        // A boolean key that is required to be true or false.
         Expr::Not(inner) if **inner == *key => Some((KeyOp::Eq, &FALSE)),
         other if other == key => Some((KeyOp::Eq, &TRUE)),
         _ => None,
@@ -269,8 +271,8 @@ static TRUE: Expr = Expr::Const(Value::Bool(true));
 static FALSE: Expr = Expr::Const(Value::Bool(false));
 static NULL: Expr = Expr::Const(Value::Null);
 
-/// Whether `conclusion` is true whenever all of `known` are. Knows equal conditions, and tries
-/// conditions of the form `column = constant` and `column IN (constants)` out.
+/// Returns whether `known` implies `conclusion`. Recognizes identical conditions, and evaluates the
+/// conclusion for the values allowed by `column = constant` and `column IN (constants)`.
 pub(crate) fn implies(known: &[&Expr], conclusion: &Expr, entry: u32) -> bool {
     let parts: Vec<&Expr> = match conclusion {
         Expr::And(parts) => parts.iter().collect(),
@@ -288,7 +290,7 @@ pub(crate) fn implies(known: &[&Expr], conclusion: &Expr, entry: u32) -> bool {
         .all(|part| flat.contains(&part) || is_implied(&flat, part, entry))
 }
 
-/// Whether `part` holds for every value that the conditions leave to its columns.
+/// Returns whether `part` holds for every value that the known conditions allow for its column.
 fn is_implied(known: &[&Expr], part: &Expr, entry: u32) -> bool {
     let mut columns: BTreeMap<u32, Vec<Value>> = BTreeMap::new();
     let mut simple = true;
@@ -345,7 +347,7 @@ fn is_implied(known: &[&Expr], part: &Expr, entry: u32) -> bool {
     })
 }
 
-/// The constants that a condition leaves to a column.
+/// Returns the constants to which a condition restricts a column.
 fn allowed_values(condition: &Expr, column: &Expr) -> Option<Vec<Value>> {
     match condition {
         Expr::Compare {
@@ -382,7 +384,7 @@ fn allowed_values(condition: &Expr, column: &Expr) -> Option<Vec<Value>> {
     }
 }
 
-/// Whether a condition over one column is true for a value of it.
+/// Returns whether a single-column condition is true for the given value.
 fn holds_for_value(condition: &Expr, entry: u32, column: u32, value: &Value) -> bool {
     let mut row = vec![Value::Null; column as usize + 1];
     row[column as usize] = value.clone();
@@ -395,14 +397,17 @@ fn holds_for_value(condition: &Expr, entry: u32, column: u32, value: &Value) -> 
     matches!(test(condition, &scope, &mut NoHost), Ok(Some(true)))
 }
 
-/// A host for expressions that need none.
+/// A host for evaluating pure expressions. It rejects every call.
 pub(super) struct NoHost;
 
 impl Host for NoHost {
     type Error = DbError;
 
     fn call(&mut self, _: HostFunction, _: &[Value]) -> Result<Value, DbError> {
-        Err(DbError::unsupported("a stateful function here", None))
+        Err(DbError::unsupported(
+            "a stateful function in this context",
+            None,
+        ))
     }
 
     fn subquery_rows(
@@ -410,7 +415,7 @@ impl Host for NoHost {
         _: &SubPlan,
         _: &Scope<'_>,
     ) -> Result<std::sync::Arc<[Row]>, DbError> {
-        Err(DbError::unsupported("a sub-select here", None))
+        Err(DbError::unsupported("a subquery in this context", None))
     }
 
     fn read_system_column(
@@ -419,6 +424,9 @@ impl Host for NoHost {
         _: usize,
         _: &Scope<'_>,
     ) -> Result<Value, DbError> {
-        Err(DbError::unsupported("a system column here", None))
+        Err(DbError::unsupported(
+            "a system column in this context",
+            None,
+        ))
     }
 }

@@ -1,4 +1,4 @@
-//! Aggregates, window functions and grouping.
+//! Binds aggregate calls, window function calls and grouping.
 
 use rowlock_model::DbError;
 use sqlparser::ast;
@@ -14,10 +14,10 @@ use crate::plan::query::{Grouping, RangeKind, SortKey};
 use crate::plan::types::Type;
 use crate::plan::walk;
 
-/// Aggregates are numbered from here until the number of grouping keys is known.
+/// The provisional base index of aggregates, used until the number of grouping keys is known.
 const AGGREGATE_BASE: u32 = 1 << 16;
 
-/// Whether a name is an aggregate function.
+/// Returns whether `name` is an aggregate function.
 pub(super) fn is_aggregate(name: &str) -> bool {
     matches!(
         name,
@@ -39,7 +39,7 @@ pub(super) fn is_aggregate(name: &str) -> bool {
 }
 
 impl Binder<'_> {
-    /// A call of an aggregate or window function.
+    /// Binds a call of an aggregate or window function.
     pub(super) fn aggregate_call(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
         if let Some(over) = call.over {
             return self.window_call(call, over);
@@ -137,7 +137,8 @@ impl Binder<'_> {
         })
     }
 
-    /// An aggregate over outer columns only belongs to the outer query, which is not modelled.
+    /// Rejects an aggregate that references only outer columns. It would belong to the outer query,
+    /// which is not modeled.
     fn reject_outer_aggregate(&self, args: &[Typed], at: usize) -> Result<(), DbError> {
         let (mut own, mut outer) = (false, false);
         for arg in args {
@@ -332,7 +333,7 @@ impl Binder<'_> {
         Ok(Typed::new(Expr::Window(index), ty, call.at))
     }
 
-    /// A window function that takes arguments and is not an aggregate.
+    /// Binds a window function that takes arguments and is not an aggregate.
     fn value_window(&mut self, call: &Call<'_>) -> Result<(WindowFunction, Type), DbError> {
         let name = call.name.as_str();
         let mut args = Vec::with_capacity(call.args.len());
@@ -384,7 +385,7 @@ impl Binder<'_> {
         Ok((function, ty))
     }
 
-    /// A key of an `ORDER BY` whose expression stands at position `target` of its list.
+    /// Binds an `ORDER BY` key whose expression is at position `target` of its list.
     pub(super) fn sort_key(
         &mut self,
         key: &ast::OrderByExpr,
@@ -402,7 +403,7 @@ impl Binder<'_> {
         Ok((key, typed))
     }
 
-    /// `ASC`, `DESC`, `NULLS FIRST`.
+    /// Binds `ASC`, `DESC` and `NULLS FIRST` or `LAST`.
     pub(super) fn sort_options(
         &mut self,
         options: &ast::OrderByOptions,
@@ -427,7 +428,7 @@ impl Binder<'_> {
             );
         }
         if matches!(ty, Type::Jsonb | Type::Record) {
-            return unsupported(format!("the order of {} values", ty.name()), at);
+            return unsupported(format!("ordering {} values", ty.name()), at);
         }
         Ok(SortKey {
             target,
@@ -438,11 +439,11 @@ impl Binder<'_> {
         })
     }
 
-    /// Makes a grouping of the keys and the aggregates found, and rewrites `outputs` (targets) and
-    /// `having` to read it.
+    /// Builds a grouping from `keys` and the collected aggregates, and rewrites `outputs` (the
+    /// target list) and `having` to reference it.
     ///
     /// # Errors
-    /// 42803 for a column that is neither grouped nor aggregated.
+    /// Returns 42803 for a column that is neither grouped nor aggregated.
     pub(super) fn group(
         &mut self,
         mut keys: Vec<Expr>,
@@ -470,7 +471,7 @@ impl Binder<'_> {
                 return Err(error);
             }
         }
-        // Keys are all known now: the aggregates follow them.
+        // All keys are known now, so the aggregates can be numbered after them.
         let count = keys.len() as u32;
         let mut shift = |e: &mut Expr, depth: u32| {
             if let Expr::Group { level, index } = e
@@ -568,7 +569,7 @@ impl Binder<'_> {
     }
 }
 
-/// `min` and `max` of `varchar` are those of `text`.
+/// Returns the result type of `min` and `max`, which is `text` for `varchar` and `name`.
 fn min_max_type(ty: Type) -> Type {
     match ty {
         Type::Varchar | Type::Name => Type::Text,
@@ -576,7 +577,7 @@ fn min_max_type(ty: Type) -> Type {
     }
 }
 
-/// A key read `by` levels further in.
+/// Adjusts a key for use `by` query levels deeper.
 fn shift_levels(key: &Expr, by: u32) -> Expr {
     let mut key = key.clone();
     if by > 0 {
@@ -592,7 +593,8 @@ fn shift_levels(key: &Expr, by: u32) -> Expr {
     key
 }
 
-/// Whether the keys hold the primary key of a table, on which all its columns depend.
+/// Returns whether the keys include a table's primary key, on which all its columns functionally
+/// depend.
 fn is_functionally_dependent(kind: Option<&RangeKind>, entry: u32, keys: &[Expr]) -> bool {
     let Some(RangeKind::Table(table)) = kind else {
         return false;

@@ -1,4 +1,4 @@
-//! `ALTER TABLE`.
+//! Binds `ALTER TABLE`.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::parse::control::TableLockMode;
 use crate::plan::catalog::Table;
 use crate::plan::ddl::{AlterTable, Ddl};
 
-/// How an action locks its table (manual, `ALTER TABLE`).
+/// Returns the lock mode that an action takes on its table (manual, `ALTER TABLE`).
 fn required_lock(operation: &AlterTableOperation) -> TableLockMode {
     match operation {
         AlterTableOperation::ValidateConstraint { .. }
@@ -47,7 +47,7 @@ impl Binder<'_> {
         } = alter;
         let at = name_offset(name, self.begin);
         let foreign = location.is_some() || on_cluster.is_some() || table_type.is_some();
-        reject_if(foreign, "options of other products", at)?;
+        reject_if(foreign, "options of other SQL dialects", at)?;
         let mode = operations.iter().map(required_lock).max();
         let table = match self.ddl_target(name, mode.unwrap_or(TableLockMode::AccessExclusive)) {
             Err(missing) if *if_exists && &*missing.code == "42P01" => {
@@ -90,7 +90,7 @@ impl Binder<'_> {
         );
         reject_if(
             in_hierarchy && !own,
-            "this ALTER TABLE of a table with parents or children",
+            "this ALTER TABLE action on a table with parents or children",
             at,
         )?;
         match operation {
@@ -100,7 +100,11 @@ impl Binder<'_> {
                 column_def,
                 column_position,
             } => {
-                reject_if(column_position.is_some(), "the position of a column", at)?;
+                reject_if(
+                    column_position.is_some(),
+                    "specifying a column position",
+                    at,
+                )?;
                 let name = ident(&column_def.name);
                 if new.table.column(&name).is_some() {
                     if *if_not_exists {
@@ -178,7 +182,7 @@ impl Binder<'_> {
                         || self.catalog.is_referenced(new.table.id);
                     reject_if(
                         name == "all" && keys,
-                        "foreign keys without their triggers",
+                        "enabling or disabling foreign key triggers",
                         at,
                     )?;
                     let name = None;
@@ -381,7 +385,7 @@ impl Binder<'_> {
             AlterColumnOperation::SetDataType {
                 data_type, using, ..
             } => self.set_type(table, column, data_type, using.as_ref(), at)?,
-            _ => return unsupported("this change of a column", at),
+            _ => return unsupported("this ALTER COLUMN action", at),
         })
     }
 }
@@ -400,7 +404,7 @@ fn undefined_column(name: &str, table: &Table) -> DbError {
     )
 }
 
-/// How many constraints there were.
+/// A snapshot of a table's constraints, used to find those that an action adds.
 struct ConstraintSnapshot {
     indexes: usize,
     exclusions: usize,
@@ -418,7 +422,7 @@ impl ConstraintSnapshot {
         }
     }
 
-    /// The constraints that were added since, as actions.
+    /// Appends an action for each constraint added since the snapshot.
     fn push_added(&self, new: &NewTable, actions: &mut Vec<AlterTable>) {
         for index in &new.table.indexes[self.indexes..] {
             actions.push(AlterTable::AddIndex(Box::new(index.clone())));

@@ -1,4 +1,4 @@
-//! Function calls.
+//! Binds function calls: special syntactic forms, polymorphic functions and overload resolution.
 
 use rowlock_model::{DbError, Value};
 use sqlparser::ast;
@@ -18,14 +18,14 @@ use crate::plan::query::SubqueryKind;
 use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
 
-/// The arguments of a call, taken apart.
+/// A destructured function call.
 pub(super) struct Call<'a> {
-    /// What is written before the name; not for functions of the server.
+    /// The schema qualifier. `None` for an unqualified name or `pg_catalog`.
     schema: Option<String>,
     pub(super) name: String,
     pub(super) at: usize,
     pub(super) args: Vec<&'a ast::Expr>,
-    /// Names of named arguments, in the order of `args`.
+    /// The names of named arguments, parallel to `args`.
     names: Vec<Option<String>>,
     pub(super) star: bool,
     pub(super) distinct: bool,
@@ -35,7 +35,7 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// Takes a call apart, refusing what is not modelled.
+    /// Destructures a call, rejecting syntax that is not modeled.
     fn from_ast(f: &'a ast::Function) -> Result<Call<'a>, DbError> {
         let ast::Function {
             name,
@@ -80,7 +80,7 @@ impl<'a> Call<'a> {
         match args {
             FunctionArguments::None => {}
             FunctionArguments::Subquery(_) => {
-                return unsupported("a sub-select as function argument", at);
+                return unsupported("a subquery as a function argument", at);
             }
             FunctionArguments::List(list) => call.parse_arguments(list)?,
         }
@@ -141,12 +141,12 @@ impl<'a> Call<'a> {
 }
 
 impl Binder<'_> {
-    /// A function call.
+    /// Binds a function call.
     pub(super) fn function(&mut self, f: &ast::Function) -> Result<Typed, DbError> {
         if let FunctionArguments::Subquery(query) = &f.args
             && f.name.to_string().eq_ignore_ascii_case("array")
         {
-            // `ARRAY(SELECT ..)` is read as a function call.
+            // The parser represents `ARRAY(SELECT ..)` as a function call.
             let plan = self.subplan(query, SubqueryKind::Rows)?;
             return self.array_subquery(plan, start_offset(f, self.begin));
         }
@@ -229,7 +229,7 @@ impl Binder<'_> {
         self.call(&call.name, args, call.at)
     }
 
-    /// A call with a schema: only users have functions there.
+    /// Binds a schema-qualified call, which can only refer to a user-defined function.
     fn user_call(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
         let schema = self.function_schema(call.schema.clone(), call.at)?;
         let schema = schema.as_deref();
@@ -249,7 +249,7 @@ impl Binder<'_> {
         self.call_in(schema, &call.name, args, call.at)
     }
 
-    /// A call with lowered arguments.
+    /// Resolves a call whose arguments are already bound.
     pub(super) fn call(
         &mut self,
         name: &str,
@@ -259,7 +259,8 @@ impl Binder<'_> {
         self.call_in(None, name, args, at)
     }
 
-    /// A call with lowered arguments; with a schema, of a function that a user has defined.
+    /// Resolves a call whose arguments are already bound. With a schema, only user-defined
+    /// functions are considered.
     pub(super) fn call_in(
         &mut self,
         schema: Option<&str>,
@@ -298,7 +299,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Functions without parentheses: `current_timestamp`.
+    /// Binds a function that is written without parentheses, such as `current_timestamp`.
     fn keyword_function(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
         let at = call.at;
         let now = Typed::new(
@@ -338,7 +339,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A word without parentheses that is a function for the server.
+    /// Binds a bare identifier that the server treats as a function, such as `current_user`.
     pub(super) fn identifier_function(&mut self, name: &ast::Ident) -> Option<Typed> {
         if name.quote_style.is_some() {
             return None;
@@ -390,7 +391,7 @@ impl Binder<'_> {
         Ok(Typed::new(expr, ty, call.at))
     }
 
-    /// The fields of a row, literals as text.
+    /// Binds the fields of a row constructor. Untyped literals become text.
     pub(super) fn fields(&mut self, args: &[&ast::Expr]) -> Result<Vec<(Expr, Type)>, DbError> {
         let mut fields = Vec::with_capacity(args.len());
         for arg in args {
@@ -403,14 +404,14 @@ impl Binder<'_> {
 
     fn pg_typeof(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
         let [arg] = call.args.as_slice() else {
-            return unsupported("pg_typeof of several values", call.at);
+            return unsupported("pg_typeof with multiple arguments", call.at);
         };
         let typed = self.expr(arg)?;
         let name = self.type_name(typed.ty);
         Ok(constant(Value::text(name), Type::Text, call.at))
     }
 
-    /// `make_interval(mins => 5)`.
+    /// Binds `make_interval` with named arguments, such as `make_interval(mins => 5)`.
     fn named_interval(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
         const NAMES: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
         let mut args: Vec<Option<Typed>> = vec![None; 7];
@@ -438,7 +439,7 @@ impl Binder<'_> {
         self.call("make_interval", args, call.at)
     }
 
-    /// Functions of the statement's own snapshot: the only snapshots that are modelled.
+    /// Binds a function of the statement's own snapshot, the only snapshot that is modeled.
     fn snapshot_function(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
         let own = |e: Option<&&ast::Expr>| match e {
             Some(ast::Expr::Function(f)) => {
@@ -474,7 +475,7 @@ impl Binder<'_> {
         Ok(Typed::new(Expr::Host { function, args }, ty, call.at))
     }
 
-    /// Functions whose types follow from their arguments.
+    /// Resolves a polymorphic function, whose types follow from its arguments.
     fn polymorphic_call(
         &mut self,
         name: &str,
@@ -578,7 +579,7 @@ impl Binder<'_> {
         self.build_call(&chosen, args.to_vec(), at).map(Some)
     }
 
-    /// Functions that take values of any type as their output text.
+    /// Binds a function that accepts values of any type and uses their output text.
     fn text_output_call(
         &mut self,
         name: &str,
@@ -610,7 +611,7 @@ impl Binder<'_> {
         Ok(Typed::new(expr, Type::Text, at))
     }
 
-    /// `ceil(x)` and `floor(x)`, which the parser has nodes for.
+    /// Binds `ceil(x)` and `floor(x)`, for which the parser has dedicated nodes.
     pub(super) fn unary_call(
         &mut self,
         name: &str,
@@ -622,7 +623,7 @@ impl Binder<'_> {
         self.call(name, vec![typed], at)
     }
 
-    /// `-x`.
+    /// Binds `-x`.
     pub(super) fn negate(&mut self, mut typed: Typed, at: usize) -> Result<Typed, DbError> {
         self.resolve_param_type(&mut typed);
         if let Expr::Const(value) = &typed.expr {
@@ -665,7 +666,7 @@ impl Binder<'_> {
         }
     }
 
-    /// An interval from a literal with a declared field (`interval '5' minute`).
+    /// Binds an interval literal with a declared field (`interval '5' minute`).
     pub(super) fn interval_field(
         &mut self,
         text: &str,
@@ -677,7 +678,8 @@ impl Binder<'_> {
         Ok(constant(value, Type::Interval, at))
     }
 
-    /// A place in the statement where aggregates may stand.
+    /// Runs `body` in the given expression context, which determines whether aggregates are
+    /// allowed.
     pub(super) fn in_context<T>(
         &mut self,
         place: ExprContext,
@@ -690,7 +692,7 @@ impl Binder<'_> {
     }
 }
 
-/// Whether a name is a function of PostgreSQL that is not modelled, as far as is known here.
+/// Returns whether `name` is known to be a PostgreSQL function that is not modeled.
 fn is_unmodeled_builtin(name: &str) -> bool {
     name.starts_with("pg_")
         || name.starts_with("json")

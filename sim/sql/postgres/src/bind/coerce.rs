@@ -1,4 +1,4 @@
-//! Conversions that analysis adds.
+//! Type coercions that the binder inserts into expressions.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::plan::types::convert::{Conversion, convert};
 use crate::plan::types::{DeclaredType, Type};
 
 impl Binder<'_> {
-    /// The enumeration behind a type, or behind the elements of an array.
+    /// Returns the enum definition of a type or of an array's element type.
     pub(super) fn enum_of(&self, ty: Type) -> Option<Arc<EnumType>> {
         match ty {
             Type::Enum(id) | Type::Array(&Type::Enum(id)) => self.catalog.enum_by_id(id),
@@ -21,7 +21,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The name of a type in messages.
+    /// Returns the name of a type as it appears in messages.
     pub(super) fn type_name(&self, ty: Type) -> String {
         match self.enum_of(ty) {
             Some(labels) if matches!(ty, Type::Array(_)) => format!("{}[]", labels.name),
@@ -30,7 +30,7 @@ impl Binder<'_> {
         }
     }
 
-    /// How values of a type are compared.
+    /// Returns how values of a type are compared.
     pub(super) fn comparison(&self, ty: Type) -> Comparison {
         match ty {
             Type::Char => Comparison::Char,
@@ -43,10 +43,10 @@ impl Binder<'_> {
         }
     }
 
-    /// The expression as a value of `target`, or `None` if that is not allowed in `context`.
+    /// Coerces an expression to `target`. Returns `None` if the cast is not allowed in `context`.
     ///
     /// # Errors
-    /// A literal is not a value of the type.
+    /// Fails if a literal is not a valid value of the type.
     pub(super) fn coerce(
         &mut self,
         typed: Typed,
@@ -74,7 +74,7 @@ impl Binder<'_> {
         self.apply_cast(typed, target, context).map(Some)
     }
 
-    /// Adds the conversion, if it does anything.
+    /// Inserts the cast, unless it is a no-op.
     fn apply_cast(
         &mut self,
         typed: Typed,
@@ -95,7 +95,8 @@ impl Binder<'_> {
             modifier: target.modifier,
             at,
         };
-        // A `regclass` is a name here and an `oid` a number: what is binary on the server is not.
+        // The simulator represents `regclass` as a name and `oid` as a number, so this cast is not
+        // binary-compatible as it is on the server.
         let by_name =
             typed.ty != target.ty && (typed.ty == Type::RegClass || target.ty == Type::RegClass);
         if same_modifier && (is_binary_coercible(typed.ty, target.ty) || widening) && !by_name {
@@ -113,8 +114,8 @@ impl Binder<'_> {
                 explicit: context == Context::Explicit,
                 labels: labels.as_deref(),
             };
-            // Only the reading of a literal has a place in the text for the server; the others are
-            // evaluated early by it too, but reported without one.
+            // The server reports a position only for errors in parsing a literal. It also folds
+            // other constant casts early, but reports their errors without a position.
             let converted = convert(value, conversion).map_err(|e| match typed.ty {
                 Type::Unknown => e.at(at),
                 _ => e,
@@ -131,7 +132,7 @@ impl Binder<'_> {
         }))
     }
 
-    /// Conversions to and from `regclass` need the catalogue.
+    /// Builds a cast to or from `regclass`, which needs the catalog.
     fn host_cast(&self, typed: &Typed, target: Type) -> Result<Option<Expr>, DbError> {
         use Type::{Char, Name, Oid, RegClass, Text, Unknown, Varchar};
         let function = match (typed.ty, target) {
@@ -151,11 +152,11 @@ impl Binder<'_> {
         }))
     }
 
-    /// `'t'::regclass`, resolved at once as the server does.
+    /// Resolves `'t'::regclass` at bind time, as the server does.
     fn relation_constant(&self, name: &str, at: usize) -> Result<Expr, DbError> {
         let (schema, folded) = qualified::split(name);
         let schema = schema.as_deref();
-        // Sequences of the table under construction are not in the catalogue yet.
+        // The sequences of the table being created are not in the catalog yet.
         let pending = self.defaults.iter().any(|d| **d == *folded);
         let found = pending
             || self.catalog.relation(schema, &folded).is_some()
@@ -168,10 +169,10 @@ impl Binder<'_> {
         Ok(Expr::Const(Value::text(shown)))
     }
 
-    /// The expression as a value of `target` wherever an expression may stand.
+    /// Implicitly coerces an expression to `target`.
     ///
     /// # Errors
-    /// 42804 in the words of `what`.
+    /// Returns 42804, naming `construct`, if there is no implicit cast.
     pub(super) fn require_type(
         &mut self,
         typed: Typed,
@@ -193,18 +194,18 @@ impl Binder<'_> {
         }
     }
 
-    /// A condition.
+    /// Coerces an expression to `boolean`.
     ///
     /// # Errors
-    /// 42804.
+    /// Returns 42804 if there is no implicit cast.
     pub(super) fn condition(&mut self, typed: Typed, construct: &str) -> Result<Expr, DbError> {
         Ok(self.require_type(typed, Type::Bool, construct)?.expr)
     }
 
-    /// The value for a column.
+    /// Coerces an expression for assignment to a column.
     ///
     /// # Errors
-    /// 42804.
+    /// Returns 42804 if there is no assignment cast.
     pub(super) fn assign(
         &mut self,
         typed: Typed,
@@ -226,10 +227,10 @@ impl Binder<'_> {
         }
     }
 
-    /// The expressions as values of their common type.
+    /// Coerces the expressions to their common type.
     ///
     /// # Errors
-    /// 42804: `{what} types integer and text cannot be matched`.
+    /// Returns 42804 if there is none, for example `CASE types integer and text cannot be matched`.
     pub(super) fn unify(
         &mut self,
         mut list: Vec<Typed>,
@@ -261,7 +262,7 @@ impl Binder<'_> {
         Ok((out, common))
     }
 
-    /// Gives a parameter the type that it was found to have.
+    /// Gives a parameter the type that has been inferred for it so far.
     pub(super) fn resolve_param_type(&self, typed: &mut Typed) {
         if let Expr::Param(index) = typed.expr
             && typed.ty == Type::Unknown
@@ -270,7 +271,7 @@ impl Binder<'_> {
         }
     }
 
-    /// An expression whose type must be known by now: open literals become text.
+    /// Finalizes the type of an expression: untyped literals become text.
     pub(super) fn resolve_unknown(&mut self, typed: Typed) -> Result<Typed, DbError> {
         if typed.is_untyped() {
             let fallback = typed.clone();

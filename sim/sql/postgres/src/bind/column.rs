@@ -1,10 +1,10 @@
-//! The names that results get.
+//! Derives the names of result columns, like PostgreSQL's `FigureColname`.
 
 use sqlparser::ast::{AccessExpr, DataType, Expr, SelectItem, SetExpr};
 
 use super::ident;
 
-/// How sure a name is: a column's or function's is better than a type's.
+/// Returns a candidate name and its strength. A column or function name outranks a type name.
 fn name_with_strength(e: &Expr) -> Option<(String, u8)> {
     let sure = |s: &str| Some((s.to_owned(), 2));
     match e {
@@ -59,12 +59,12 @@ fn name_with_strength(e: &Expr) -> Option<(String, u8)> {
     }
 }
 
-/// The name of a result column without an alias.
+/// Returns the name of a result column that has no alias.
 pub(super) fn column_name(e: &Expr) -> String {
     name_with_strength(e).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 
-/// The catalogue's name of a type, as a cast names its column.
+/// Returns the catalog name of a type, which a cast uses as its column name.
 fn type_name(ty: &DataType) -> String {
     let text = ty.to_string().to_ascii_lowercase();
     let base = text.split('(').next().unwrap_or_default();

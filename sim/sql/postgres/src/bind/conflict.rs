@@ -1,4 +1,4 @@
-//! `ON CONFLICT`.
+//! Binds `ON CONFLICT` clauses and infers their arbiter indexes.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::plan::query::{OutputColumn, RangeKind};
 use crate::plan::write::{ConflictAction, OnConflict};
 
 impl Binder<'_> {
-    /// `ON CONFLICT` of an insert whose target is entry 0 of the innermost level.
+    /// Binds the `ON CONFLICT` clause of an insert whose target is entry 0 of the innermost level.
     pub(super) fn on_conflict(
         &mut self,
         table: &Arc<Table>,
@@ -28,7 +28,7 @@ impl Binder<'_> {
         let arbiters = match conflict_target {
             None => Vec::new(),
             Some(target) => {
-                // The server looks through all indexes of the table, and keeps their locks.
+                // The server examines all indexes of the table and keeps their locks.
                 self.lock_target(table, true);
                 self.infer_arbiters(table, target, at)?
             }
@@ -52,7 +52,7 @@ impl Binder<'_> {
         Ok(OnConflict { arbiters, action })
     }
 
-    /// `DO UPDATE`, which sees the existing row and `excluded`.
+    /// Binds `DO UPDATE`, which can reference the existing row and `excluded`.
     fn do_update(
         &mut self,
         table: &Arc<Table>,
@@ -82,7 +82,7 @@ impl Binder<'_> {
         let (set, rows) = self.assignments(table, assignments)?;
         if !rows.is_empty() {
             return unsupported(
-                "a multiple assignment from a sub-select in ON CONFLICT",
+                "a multi-column assignment from a subquery in ON CONFLICT",
                 self.begin,
             );
         }
@@ -101,7 +101,7 @@ impl Binder<'_> {
         Ok(ConflictAction::Update { set, filter })
     }
 
-    /// The unique indexes that a conflict target means.
+    /// Infers the arbiter indexes: the unique indexes that match a conflict target.
     fn infer_arbiters(
         &mut self,
         table: &Arc<Table>,
@@ -140,7 +140,7 @@ impl Binder<'_> {
         };
         let mut target_keys = Vec::with_capacity(columns.len());
         for name in columns {
-            // The server points at the parenthesis.
+            // The server reports the position of the opening parenthesis.
             let list = columns
                 .first()
                 .map_or(at, |c| crate::parse::tokens::start_of(c.span));
@@ -184,7 +184,8 @@ impl Binder<'_> {
     }
 }
 
-/// Whether an index has exactly these keys, and a predicate that the given one implies.
+/// Returns whether an index is unique, has exactly the given keys, and has no predicate or one that
+/// `predicate` implies.
 fn is_arbiter(index: &Index, target_keys: &[Expr], predicate: Option<&Expr>) -> bool {
     let keys_match = index.keys.iter().all(|k| target_keys.contains(&k.expr))
         && target_keys

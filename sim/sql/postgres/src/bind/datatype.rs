@@ -1,4 +1,4 @@
-//! Type names.
+//! Resolves type names to types.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -9,7 +9,7 @@ use super::{Binder, error, ident, unsupported};
 use crate::plan::catalog::Relation;
 use crate::plan::types::{DeclaredType, Modifier, Type, range};
 
-/// Array types that are modelled; an array's element type must live as long as the program.
+/// The modeled array types. An array's element type must have a `'static` lifetime.
 const ARRAY_TYPES: [(&Type, Type); 21] = [
     (&Type::Bool, Type::Array(&Type::Bool)),
     (&Type::Int2, Type::Array(&Type::Int2)),
@@ -34,7 +34,7 @@ const ARRAY_TYPES: [(&Type, Type); 21] = [
     (&Type::Jsonb, Type::Array(&Type::Jsonb)),
 ];
 
-/// The array of an element type, if it is modelled.
+/// Returns the array type of an element type, if it is modeled.
 pub(super) fn array_of(element: Type) -> Option<Type> {
     if let Type::Enum(_) = element {
         return Some(Type::Array(intern(element)));
@@ -45,8 +45,8 @@ pub(super) fn array_of(element: Type) -> Option<Type> {
         .map(|(_, a)| *a)
 }
 
-/// An enumeration as the element of an array. Each is kept once for all catalogues, whose numbers
-/// for their types are the same.
+/// Interns an enum type for use as an array's element type. Each is leaked once and shared by all
+/// catalogs, which use the same type IDs.
 fn intern(element: Type) -> &'static Type {
     static KEPT: Mutex<Vec<&'static Type>> = Mutex::new(Vec::new());
     let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
@@ -72,10 +72,10 @@ fn fraction(digits: Option<u64>) -> Option<Modifier> {
 }
 
 impl Binder<'_> {
-    /// The type that a name means.
+    /// Resolves a type name.
     ///
     /// # Errors
-    /// 42704 `type "x" does not exist`, or `unsupported`.
+    /// Returns 42704 (`type "x" does not exist`) or `unsupported`.
     pub(super) fn data_type(&self, ty: &DataType, at: usize) -> Result<DeclaredType, DbError> {
         let plain = |ty: Type| Ok(DeclaredType::from(ty));
         let with = |ty: Type, modifier: Option<Modifier>| Ok(DeclaredType { ty, modifier });

@@ -1,4 +1,5 @@
-//! Changes of the schema.
+//! Binds DDL statements: dispatches by statement kind, and handles sequences, types, `DROP` and
+//! `TRUNCATE`.
 
 use std::sync::Arc;
 
@@ -15,10 +16,10 @@ use crate::plan::ddl::Ddl;
 use crate::plan::qualified;
 use crate::plan::types::{EnumId, Type};
 
-/// The extensions that are modelled.
+/// The extensions that are modeled.
 const EXTENSIONS: [&str; 3] = ["pgrowlocks", "btree_gist", "uuid-ossp"];
 
-/// A plan of the schema.
+/// Wraps a DDL plan as a bound statement.
 pub(super) fn bound_ddl(ddl: Ddl, tag: &'static str) -> BoundStatement {
     (PlanKind::Ddl(Box::new(ddl)), Vec::new(), tag)
 }
@@ -62,7 +63,7 @@ impl Binder<'_> {
                 clone: None,
             } => {
                 let (qualifier, name) = self.split_name(name, at)?;
-                reject_if(qualifier.is_some(), "a schema in a schema", at)?;
+                reject_if(qualifier.is_some(), "a qualified schema name", at)?;
                 let ddl = Ddl::CreateSchema {
                     name: name.into(),
                     if_not_exists: *if_not_exists,
@@ -93,7 +94,11 @@ impl Binder<'_> {
                         table.schema = schema;
                         table.is_type = true;
                         for attribute in attributes {
-                            reject_if(attribute.collation.is_some(), "collations here", at)?;
+                            reject_if(
+                                attribute.collation.is_some(),
+                                "collations in a composite type",
+                                at,
+                            )?;
                             let declared = self.data_type(&attribute.data_type, at)?;
                             table
                                 .columns
@@ -146,7 +151,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `COMMENT ON TABLE` or `ON COLUMN`.
+    /// Binds `COMMENT ON TABLE` or `COMMENT ON COLUMN`.
     fn comment(
         &mut self,
         kind: ast::CommentObject,
@@ -172,7 +177,7 @@ impl Binder<'_> {
         Ok(bound_ddl(Ddl::Comment { table }, "COMMENT"))
     }
 
-    /// A sequence with its options.
+    /// Builds a sequence from its options.
     pub(super) fn sequence(
         &self,
         schema: &Arc<str>,
@@ -281,7 +286,7 @@ impl Binder<'_> {
             ast::ObjectType::Type if !found.tables.is_empty() => {
                 reject_if(
                     !found.enums.is_empty() || !missing.is_empty(),
-                    "DROP TYPE of different kinds",
+                    "DROP TYPE with types of different kinds",
                     self.begin,
                 )?;
                 let ddl = Ddl::DropTables {
@@ -344,7 +349,7 @@ impl Binder<'_> {
         Ok(bound_ddl(ddl, "DROP SCHEMA"))
     }
 
-    /// Looks an object up that is to be dropped; false if there is none.
+    /// Looks up an object to drop and adds it to `found`. Returns false if it does not exist.
     fn find_drop_target(
         &self,
         kind: ast::ObjectType,
@@ -438,7 +443,7 @@ impl Binder<'_> {
         Ok(bound_ddl(ddl, "TRUNCATE TABLE"))
     }
 
-    /// A stored table by name.
+    /// Looks up a stored table by name.
     pub(super) fn existing_table(&self, name: &ast::ObjectName) -> Result<Arc<Table>, DbError> {
         let at = name_offset(name, self.begin);
         let (schema, bare) = self.split_name(name, at)?;
@@ -458,7 +463,7 @@ impl Binder<'_> {
     }
 }
 
-/// Objects to drop.
+/// The objects that a `DROP` statement names.
 #[derive(Default)]
 struct DropTargets {
     tables: Vec<Arc<Table>>,
@@ -479,7 +484,7 @@ fn sequence_type(options: &[ast::SequenceOptions]) -> Type {
     }
 }
 
-/// A whole number in an option.
+/// Parses the integer value of an option.
 fn integer_option(tree: &ast::Expr, at: usize) -> Result<i64, DbError> {
     let text = tree.to_string();
     match text.replace(' ', "").parse() {
@@ -488,7 +493,7 @@ fn integer_option(tree: &ast::Expr, at: usize) -> Result<i64, DbError> {
     }
 }
 
-/// The column of an index element that is a plain name.
+/// Returns the column name of an index element that is a plain column.
 pub(super) fn plain_column(column: &ast::IndexColumn) -> Option<String> {
     match &column.column.expr {
         ast::Expr::Identifier(name) => Some(ident(name)),

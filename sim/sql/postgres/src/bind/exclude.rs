@@ -1,4 +1,4 @@
-//! `EXCLUDE` constraints.
+//! Binds `EXCLUDE` constraints.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::plan::expr::Expr;
 use crate::plan::walk;
 
 impl Binder<'_> {
-    /// `EXCLUDE USING gist (key WITH operator, ..) [WHERE (..)]`.
+    /// Binds `EXCLUDE USING gist (key WITH operator, ..) [WHERE (..)]`.
     pub(super) fn exclusion(
         &mut self,
         new: &mut NewTable,
@@ -31,7 +31,7 @@ impl Binder<'_> {
         let method = index_method.as_ref().map(ident);
         reject_if(
             method.as_deref().is_some_and(|m| m != "gist"),
-            "EXCLUDE with another index than gist",
+            "EXCLUDE with an index method other than gist",
             at,
         )?;
         let (mut keys, mut conditions) = (Vec::new(), Vec::new());
@@ -82,7 +82,7 @@ impl Binder<'_> {
     }
 }
 
-/// The same over the other row.
+/// Rewrites an expression to reference the other row (entry 1).
 fn for_other_row(expr: &Expr) -> Expr {
     let mut expr = expr.clone();
     walk::expr(&mut expr, 0, &mut |e, depth| {

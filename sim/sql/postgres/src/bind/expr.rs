@@ -1,4 +1,4 @@
-//! Expressions.
+//! Binds scalar expressions: literals, casts, operators, predicates, arrays and subqueries.
 
 use rowlock_model::{DbError, Value};
 use sqlparser::ast;
@@ -16,7 +16,7 @@ use crate::plan::types::{DeclaredType, Type, bits, input};
 use crate::plan::walk;
 
 impl Binder<'_> {
-    /// An expression of any type.
+    /// Binds an expression of any type.
     pub(super) fn expr(&mut self, tree: &Tree) -> Result<Typed, DbError> {
         let at = start_offset(tree, self.begin);
         match tree {
@@ -275,7 +275,7 @@ impl Binder<'_> {
             || fractional_seconds_precision.is_some();
         reject_if(has_range, "an interval with a range of fields", at)?;
         let Tree::Value(literal) = &**value else {
-            return unsupported("INTERVAL before an expression", at);
+            return unsupported("INTERVAL followed by an expression", at);
         };
         let typed = self.literal(literal)?;
         let at = typed.at;
@@ -289,7 +289,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A conversion that was asked for.
+    /// Applies an explicit cast.
     fn explicit_cast(&mut self, typed: Typed, target: DeclaredType) -> Result<Typed, DbError> {
         let (ty, at) = (typed.ty, typed.at);
         match self.coerce(typed, target, Context::Explicit)? {
@@ -306,7 +306,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The byte of `::` after an expression.
+    /// Returns the byte offset of the `::` that follows an expression.
     fn cast_offset(&self, inner: &Tree, at: usize) -> usize {
         let mut earlier = 0;
         let mut tree = inner;
@@ -325,7 +325,8 @@ impl Binder<'_> {
         found.map_or(at, |(i, _)| from + i)
     }
 
-    /// A cast that is written at `at`; its operator (or the word CAST) at `operator`.
+    /// Binds a cast that starts at offset `at`. `operator` is the offset of its `::` or `CAST`
+    /// keyword.
     fn cast(
         &mut self,
         inner: &Tree,
@@ -338,14 +339,14 @@ impl Binder<'_> {
             operator + 2 + rest.len() - rest.trim_start().len()
         });
         let declared = self.data_type(ty, named)?;
-        // A float of any size, as it stands.
+        // Parse a numeric literal directly as a float, so that any magnitude is accepted.
         if let (Tree::Value(value), Type::Float4 | Type::Float8) = (inner, declared.ty)
             && let ast::Value::Number(text, false) = &value.value
         {
             let value = input::parse(text, declared.ty).map_err(|e| e.at(at))?;
             return Ok(constant(value, declared.ty, at));
         }
-        // ARRAY[..]::t[] gives the elements their type.
+        // In `ARRAY[..]::t[]`, the cast determines the element type.
         if let (Tree::Array(array), Type::Array(element)) = (inner, declared.ty) {
             let mut items = Vec::with_capacity(array.elem.len());
             for item in &array.elem {
@@ -384,7 +385,7 @@ impl Binder<'_> {
                 Ok(Typed::new(Expr::Not(Box::new(expr)), Type::Bool, at))
             }
             UnaryOperator::Minus => {
-                // The sign belongs to a number: -9223372036854775808 is a bigint.
+                // The sign is part of a numeric literal: -9223372036854775808 is a bigint.
                 if let Tree::Value(value) = inner
                     && let ast::Value::Number(text, false) = &value.value
                 {
@@ -442,7 +443,7 @@ impl Binder<'_> {
         self.operator(symbol, left, right, error_at)
     }
 
-    /// AND and OR, flattened.
+    /// Binds AND or OR, flattening nested occurrences.
     fn and_or(
         &mut self,
         left: &Tree,
@@ -468,8 +469,9 @@ impl Binder<'_> {
         Ok(Typed::new(expr, Type::Bool, at))
     }
 
-    /// The byte of an operator: the last of its `spellings` before the right operand. (The tree
-    /// says neither where operators are nor, for some nodes, where the left operand ends.)
+    /// Returns the byte offset of an operator: the last of its `spellings` before the right
+    /// operand. The syntax tree records neither operator positions nor, for some nodes, the end of
+    /// the left operand.
     fn operator_offset(&self, spellings: &[&str], left: &Tree, right: &Tree) -> usize {
         let from = start_offset(left, self.begin);
         let to = start_offset(right, self.text.len()).max(from);
@@ -482,7 +484,7 @@ impl Binder<'_> {
         found.map_or(from, |i| from + i)
     }
 
-    /// The byte of the parenthesis before `at`, which the tree of a sub-select leaves out.
+    /// Returns the byte offset of the parenthesis before `at`, which a subquery's span excludes.
     pub(super) fn parenthesis_before(&self, at: usize) -> usize {
         let before = self.text.get(..at).unwrap_or_default().trim_end();
         if before.ends_with('(') {
@@ -494,7 +496,7 @@ impl Binder<'_> {
 
     fn is_null(&mut self, inner: &Tree, negated: bool) -> Result<Typed, DbError> {
         let at = start_offset(inner, self.begin);
-        // A row is null if all fields are, and not null if none is.
+        // A row `IS NULL` if all its fields are null, and `IS NOT NULL` if none is.
         if let Tree::Tuple(items) = inner {
             let mut parts = Vec::with_capacity(items.len());
             for item in items {
@@ -566,7 +568,7 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<Typed, DbError> {
         if is_row(left) || is_row(right) {
-            return unsupported("IS DISTINCT FROM of rows", at);
+            return unsupported("IS DISTINCT FROM on rows", at);
         }
         let error_at = self.operator_offset(&["is"], left, right);
         let (left, right) = (self.expr(left)?, self.expr(right)?);
@@ -613,7 +615,7 @@ impl Binder<'_> {
         for item in items {
             list.push(self.expr(item)?);
         }
-        // Constants of one type become an array; otherwise each is compared by itself.
+        // Items with a common type become an array. Otherwise each is compared separately.
         let mut all = vec![left.clone()];
         all.extend(list.iter().cloned());
         for typed in &mut all {
@@ -702,7 +704,7 @@ impl Binder<'_> {
         Ok(Typed { at, ..typed })
     }
 
-    /// `x op ANY (..)`, `x op ALL (..)`.
+    /// Binds `x op ANY (..)` and `x op ALL (..)`.
     fn quantified(
         &mut self,
         left: &Tree,
@@ -722,7 +724,7 @@ impl Binder<'_> {
         let mut right = self.expr(right)?;
         self.resolve_param_type(&mut right);
         if right.is_untyped() {
-            // An open array takes the type of arrays of the left side.
+            // An untyped array becomes an array of the left operand's type.
             let element = if left.is_untyped() {
                 Type::Text
             } else {
@@ -750,7 +752,7 @@ impl Binder<'_> {
         let probe = Typed::new(Expr::Const(Value::Null), *element, right.at);
         let (by, left, probe) = self.compare(compare, left, probe, error_at)?;
         let mut array = right.expr;
-        // The elements' type may have been widened to that of the left side.
+        // The element type may have been widened to that of the left operand.
         if let Expr::Cast { to, .. } = probe
             && to != *element
         {
@@ -777,7 +779,7 @@ impl Binder<'_> {
         Ok(Typed::new(expr, Type::Bool, at))
     }
 
-    /// `(a, b) op ANY (SELECT ..)`.
+    /// Binds `(a, b) op ANY (SELECT ..)`.
     fn any_of_rows(
         &mut self,
         left: &Tree,
@@ -807,7 +809,7 @@ impl Binder<'_> {
         for (i, side) in sides.into_iter().enumerate() {
             let typed = self.expr(side)?;
             let ty = plan.query.columns[i].ty;
-            // A stand-in for the column shows which conversion the column needs.
+            // Compare against a placeholder to find out which cast the column needs.
             let marker = Expr::Window(u32::MAX);
             let probe = Typed::new(marker.clone(), ty, typed.at);
             let (by, left, probe) = self.compare(op, typed, probe, error_at)?;
@@ -816,7 +818,7 @@ impl Binder<'_> {
                 Expr::Cast { to, .. } => {
                     super::query::convert_column(&mut plan.query, i, to.into(), error_at, self)?;
                 }
-                _ => return unsupported("this comparison with a sub-select", error_at),
+                _ => return unsupported("this comparison with a subquery", error_at),
             }
             fields.push((left, by));
         }
@@ -829,7 +831,7 @@ impl Binder<'_> {
         Ok(Typed::new(expr, Type::Bool, at))
     }
 
-    /// `(a, b) op (c, d)`.
+    /// Binds `(a, b) op (c, d)`.
     fn compare_rows(
         &mut self,
         left: &Tree,
@@ -838,7 +840,7 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<Typed, DbError> {
         let (Some(left), Some(right)) = (row_items(left), row_items(right)) else {
-            return unsupported("the comparison of a row with something else", at);
+            return unsupported("comparing a row with a non-row value", at);
         };
         if left.len() != right.len() {
             return error("42601", "unequal number of entries in row expressions", at);
@@ -863,14 +865,14 @@ impl Binder<'_> {
             Some(tree) => {
                 let typed = self.expr(tree)?;
                 if walk::volatility(&typed.expr) == crate::plan::expr::Volatility::Volatile {
-                    return unsupported("CASE of a volatile value", typed.at);
+                    return unsupported("CASE with a volatile operand", typed.at);
                 }
                 Some(self.resolve_unknown(typed)?)
             }
             None => None,
         };
         let mut tests = Vec::with_capacity(conditions.len());
-        // The server looks at ELSE first when it decides the type.
+        // The server considers ELSE first when it resolves the result type.
         let mut results = vec![match otherwise {
             Some(tree) => self.expr(tree)?,
             None => constant(Value::Null, Type::Unknown, at),
@@ -949,7 +951,7 @@ impl Binder<'_> {
             return self.array_subquery(plan, at);
         }
         if elem.is_empty() {
-            // The tree of an empty array does not say where it is.
+            // The node of an empty array has no span.
             let lower = self.text.to_ascii_lowercase();
             let found = lower.get(self.begin..).and_then(|t| t.find("array"));
             let at = found.map_or(at, |i| self.begin + i);
@@ -977,14 +979,14 @@ impl Binder<'_> {
         Ok(Typed::new(Expr::ArraySubquery(Box::new(plan)), array, at))
     }
 
-    /// A part of a value: fields of rows, elements and slices of arrays.
+    /// Binds field selections, array subscripts and array slices.
     fn indirection(
         &mut self,
         root: &Tree,
         chain: &[ast::AccessExpr],
         at: usize,
     ) -> Result<Typed, DbError> {
-        // `(t).column` of an item of `FROM` is `t.column`.
+        // If `t` is a `FROM` item, `(t).column` means `t.column`.
         if let (Tree::Identifier(name), [ast::AccessExpr::Dot(Tree::Identifier(field))]) =
             (strip_parens(root), chain)
             && self.is_whole_row_ref(&ident(name))
@@ -992,7 +994,7 @@ impl Binder<'_> {
             return self.qualified_column(&[name.clone(), field.clone()]);
         }
         let mut whole = self.expr(root)?;
-        // The arguments of a trigger are counted from 0, unlike the elements of all other arrays.
+        // `TG_ARGV` is indexed from 0, unlike all other arrays.
         let from_zero =
             matches!(strip_parens(root), Tree::Identifier(name) if ident(name) == "tg_argv");
         for access in chain {
@@ -1004,7 +1006,7 @@ impl Binder<'_> {
                     self.subscript(whole, subscript, from_zero, at)?
                 }
                 ast::AccessExpr::Dot(_) => {
-                    return unsupported("this access to a part of a value", at);
+                    return unsupported("this kind of field selection", at);
                 }
             };
         }
@@ -1067,7 +1069,7 @@ impl Binder<'_> {
         Ok(Typed::new(expr, *element, at))
     }
 
-    /// A sub-select in an expression.
+    /// Binds a subquery that appears in an expression.
     pub(super) fn subplan(
         &mut self,
         query: &ast::Query,
@@ -1098,7 +1100,7 @@ fn coerces_to_text(ty: Type) -> bool {
     matches!(ty, Type::Text | Type::Varchar | Type::Char)
 }
 
-/// Without parentheses around it.
+/// Removes enclosing parentheses.
 fn strip_parens(tree: &Tree) -> &Tree {
     match tree {
         Tree::Nested(inner) => strip_parens(inner),
@@ -1106,7 +1108,7 @@ fn strip_parens(tree: &Tree) -> &Tree {
     }
 }
 
-/// A row constructor: `(a, b)` or `ROW(a, b)`.
+/// Returns whether the node is a row constructor: `(a, b)` or `ROW(a, b)`.
 fn is_row(tree: &Tree) -> bool {
     row_items(tree).is_some()
 }
@@ -1129,7 +1131,7 @@ fn row_items(tree: &Tree) -> Option<Vec<&Tree>> {
     }
 }
 
-/// A number: `integer`, `bigint` or `numeric`, the first that holds it.
+/// Binds a numeric literal as the first of `integer`, `bigint` and `numeric` that can represent it.
 fn number(text: &str, at: usize) -> Result<Typed, DbError> {
     if let Ok(i) = text.parse::<i64>() {
         let ty = if i32::try_from(i).is_ok() {
@@ -1143,7 +1145,7 @@ fn number(text: &str, at: usize) -> Result<Typed, DbError> {
     Ok(constant(Value::Decimal(value), Type::Numeric, at))
 }
 
-/// The symbol of an operator that is resolved by the types of its operands.
+/// Returns the symbol of an operator that is resolved by its operand types.
 fn symbol(op: &BinaryOperator) -> Option<&'static str> {
     Some(match op {
         BinaryOperator::Plus => "+",
@@ -1188,7 +1190,7 @@ fn symbol(op: &BinaryOperator) -> Option<&'static str> {
     })
 }
 
-/// How an operator can be written.
+/// Returns the possible spellings of an operator.
 fn spellings(symbol: &str) -> Vec<&str> {
     match symbol {
         "<>" => vec!["<>", "!="],
@@ -1196,7 +1198,7 @@ fn spellings(symbol: &str) -> Vec<&str> {
     }
 }
 
-/// What a node is called in a refusal.
+/// Describes a node for an `unsupported` error.
 fn describe_node(tree: &Tree) -> String {
     let text = format!("{tree:?}");
     let name = text.split([' ', '(', '{']).next().unwrap_or("this");

@@ -1,4 +1,5 @@
-//! `FROM`.
+//! Binds `FROM` clauses (tables, joins, subqueries, common table expressions and table functions)
+//! and resolves schema-qualified names.
 
 use std::sync::Arc;
 
@@ -21,10 +22,11 @@ use crate::plan::types::coerce::{Context, common_type};
 use crate::plan::types::composite::RowType;
 use crate::plan::types::{DeclaredType, Type};
 
-/// A table reference: its part of the join tree, and what it lets one name.
+/// A bound table reference: its part of the join tree and the names that it brings into scope.
 pub(super) type FromItem = (From, Namespace);
 
-/// Whether a function makes rows of JSON objects: of an array of them, or of one.
+/// Classifies a function that converts JSON objects to rows: `Some(true)` if it takes an array of
+/// objects, `Some(false)` if it takes one. Returns `None` for other functions.
 fn json_record_function(name: &str) -> Option<bool> {
     match name.strip_prefix("jsonb").or(name.strip_prefix("json"))? {
         "_to_recordset" | "_populate_recordset" => Some(true),
@@ -33,7 +35,7 @@ fn json_record_function(name: &str) -> Option<bool> {
     }
 }
 
-/// What an alias clause says.
+/// Validates an alias clause.
 fn read_alias(alias: Option<&ast::TableAlias>) -> Result<Option<&ast::TableAlias>, DbError> {
     if let Some(alias) = alias {
         reject_if(
@@ -45,14 +47,14 @@ fn read_alias(alias: Option<&ast::TableAlias>) -> Result<Option<&ast::TableAlias
     Ok(alias)
 }
 
-/// What the server's own catalogue has: schema and name.
+/// The relations in the server's system catalogs, as one schema and name per line.
 const SYSTEM_CATALOGS: &str = include_str!("system_catalogs.txt");
 
-/// The error for a relation that is not there. One of the server's own catalogue is not missing but not
-/// modelled.
+/// Returns the error for a relation that was not found. A system catalog is reported as unsupported
+/// rather than missing.
 pub(super) fn undefined_relation(schema: Option<&str>, name: &str) -> DbError {
     let full = display_name(schema, name);
-    // What is not qualified is looked for in `pg_catalog` too.
+    // Unqualified names are also looked up in `pg_catalog`.
     let schema = schema.unwrap_or("pg_catalog");
     let is_system = SYSTEM_CATALOGS
         .lines()
@@ -64,11 +66,12 @@ pub(super) fn undefined_relation(schema: Option<&str>, name: &str) -> DbError {
 }
 
 impl Binder<'_> {
-    /// The `FROM` list of the innermost level. Afterwards its names are those of all items.
+    /// Binds the `FROM` list of the innermost level. Afterward, the level's namespace contains the
+    /// names of all items.
     pub(super) fn from(&mut self, list: &[ast::TableWithJoins]) -> Result<Option<From>, DbError> {
         let mut whole: Option<From> = None;
         for item in list {
-            // Items to the left can be named by LATERAL ones only, which look into `names`.
+            // Only LATERAL items can reference items to their left, which they find in `names`.
             let (from, names) = self.table_with_joins(item)?;
             let before = std::mem::take(&mut self.level().names);
             self.level().names = before.join(names);
@@ -95,7 +98,7 @@ impl Binder<'_> {
                 join_operator,
             } = join;
             reject_if(*global, "GLOBAL JOIN", self.begin)?;
-            // A LATERAL right side sees the left side.
+            // A LATERAL right side can reference the left side.
             let outside = self.level().names.clone();
             self.level().names = outside.clone().join(names.clone());
             let right = self.table_factor(relation);
@@ -118,7 +121,7 @@ impl Binder<'_> {
         Ok((from, names))
     }
 
-    /// `ON`, `USING`, `NATURAL`.
+    /// Binds a join constraint: `ON`, `USING` or `NATURAL`.
     fn join_constraint(
         &mut self,
         kind: Join,
@@ -144,7 +147,7 @@ impl Binder<'_> {
                     match name.0.as_slice() {
                         [part] => match part.as_ident() {
                             Some(name) => shared.push((ident(name), start_of(name.span))),
-                            None => return unsupported("this USING", self.begin),
+                            None => return unsupported("this form of USING", self.begin),
                         },
                         _ => return unsupported("a qualified name in USING", self.begin),
                     }
@@ -164,7 +167,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Columns of the same name on both sides become one.
+    /// Merges the columns that have the same name on both sides of a join.
     fn using(
         &mut self,
         kind: Join,
@@ -187,7 +190,7 @@ impl Binder<'_> {
             on.push(equal.expr);
             let ty = match common_type(&[a.ty, b.ty]) {
                 Ok(ty) => ty,
-                Err(_) => return unsupported("USING columns of unlike types", *at),
+                Err(_) => return unsupported("USING columns of incompatible types", *at),
             };
             let mut sides = Vec::new();
             for side in [typed(&a), typed(&b)] {
@@ -243,7 +246,7 @@ impl Binder<'_> {
                 reject_if(!with_hints.is_empty(), "table hints", at)?;
                 reject_if(version.is_some(), "a table version", at)?;
                 reject_if(!partitions.is_empty(), "PARTITION", at)?;
-                reject_if(json_path.is_some(), "a path into JSON", at)?;
+                reject_if(json_path.is_some(), "a JSON path on a table reference", at)?;
                 reject_if(sample.is_some(), "TABLESAMPLE", at)?;
                 reject_if(!index_directives.is_empty(), "index hints", at)?;
                 let alias = read_alias(alias.as_ref())?;
@@ -322,7 +325,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A table, view or common table expression by name.
+    /// Binds a reference to a table, view or common table expression.
     fn relation(
         &mut self,
         name: &ast::ObjectName,
@@ -397,7 +400,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A stored table as an entry of the range table.
+    /// Adds a stored table to the range table.
     pub(super) fn table_item(
         &mut self,
         table: &Arc<Table>,
@@ -418,7 +421,7 @@ impl Binder<'_> {
             Some(alias) if !alias.columns.is_empty() => {
                 reject_if(
                     table.columns.iter().any(|c| c.dropped),
-                    "column aliases here",
+                    "column aliases on a table with dropped columns",
                     at,
                 )?;
                 apply_column_aliases(&columns, alias, at)?
@@ -430,7 +433,7 @@ impl Binder<'_> {
         Ok(self.add_entry(entry, declared))
     }
 
-    /// Anything else as an entry of the range table.
+    /// Adds an entry other than a stored table to the range table.
     pub(super) fn item(
         &mut self,
         shown: &str,
@@ -455,7 +458,7 @@ impl Binder<'_> {
         (From::Entry(index), names)
     }
 
-    /// 42712 for a name that is taken.
+    /// Returns 42712 if the alias is already in use.
     fn check_alias(&mut self, shown: &str, at: usize) -> Result<(), DbError> {
         if self.level().range.len() >= 63 {
             return unsupported("more than 63 tables in one query", at);
@@ -495,7 +498,7 @@ impl Binder<'_> {
                 ctes,
                 levels,
             } => {
-                // It sees what it saw where it was written, and nothing of the levels since.
+                // The query sees the scope of its definition, not the levels entered since.
                 let later = self.ctes.split_off(ctes);
                 let hidden: Vec<Namespace> = self.levels[levels.saturating_sub(1)..]
                     .iter_mut()
@@ -687,7 +690,7 @@ impl Binder<'_> {
         )
     }
 
-    /// `pgrowlocks('table')`.
+    /// Binds `pgrowlocks('table')`.
     fn pgrowlocks_item(
         &mut self,
         table: Typed,
@@ -756,7 +759,8 @@ impl Binder<'_> {
         }
     }
 
-    /// `json_to_recordset(..) AS t(a int, ..)`, `json_populate_recordset(NULL::t, ..)` and their kin.
+    /// Binds `json_to_recordset(..) AS t(a int, ..)`, `json_populate_recordset(NULL::t, ..)` and
+    /// their variants.
     fn json_records(
         &mut self,
         name: &str,
@@ -782,7 +786,11 @@ impl Binder<'_> {
                     inner = expr;
                 }
                 let is_null = *inner == Expr::Const(rowlock_model::Value::Null);
-                reject_if(!is_null, "a row with values for what is missing", at)?;
+                reject_if(
+                    !is_null,
+                    "a non-null base row that supplies missing fields",
+                    at,
+                )?;
                 row
             }
             (None, Some(alias)) => {
@@ -819,7 +827,7 @@ impl Binder<'_> {
         )
     }
 
-    /// `jsonb_array_elements`, `jsonb_each`, `jsonb_object_keys` and their kin.
+    /// Binds `jsonb_array_elements`, `jsonb_each`, `jsonb_object_keys` and their variants.
     fn json_rows(
         &mut self,
         name: &str,
@@ -851,7 +859,7 @@ impl Binder<'_> {
 
     #[expect(
         clippy::too_many_arguments,
-        reason = "what a function in FROM consists of"
+        reason = "these are the parts of a function call in FROM"
     )]
     fn rows_item(
         &mut self,
@@ -887,7 +895,7 @@ impl Binder<'_> {
 
     #[expect(
         clippy::too_many_arguments,
-        reason = "what a function in FROM consists of"
+        reason = "these are the parts of a function call in FROM"
     )]
     fn set_item(
         &mut self,
@@ -901,7 +909,7 @@ impl Binder<'_> {
     ) -> Result<FromItem, DbError> {
         let shown = alias.map_or(name.to_owned(), |a| ident(&a.name));
         let mut columns = vec![OutputColumn {
-            // A function that gives one value names its column like its table.
+            // The column of a scalar function is named after its table alias.
             name: shown.as_str().into(),
             ty,
         }];
@@ -923,10 +931,10 @@ impl Binder<'_> {
         Ok(item)
     }
 
-    /// Where a new object goes, and its name.
+    /// Returns the schema and name for a new object.
     ///
     /// # Errors
-    /// 3F000 if there is no such schema.
+    /// Returns 3F000 if the schema does not exist.
     pub(super) fn new_name(
         &self,
         name: &ast::ObjectName,
@@ -946,7 +954,7 @@ impl Binder<'_> {
         }
     }
 
-    /// 3F000 for a schema that there is not.
+    /// Returns 3F000 if the schema does not exist.
     pub(super) fn require_schema(&self, name: &str) -> Result<(), DbError> {
         let is_system_schema = matches!(name, "pg_catalog" | "information_schema");
         match is_system_schema || self.catalog.has_schema(name) {
@@ -958,7 +966,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The schema in which a function is looked for; those of the server are found without one.
+    /// Returns the schema in which to look up a function. Built-in functions are found without one.
     pub(super) fn function_schema(
         &self,
         schema: Option<String>,
@@ -970,7 +978,7 @@ impl Binder<'_> {
         Ok(schema.filter(|schema| schema != "pg_catalog"))
     }
 
-    /// Schema and name of a relation.
+    /// Splits a relation name into its schema and bare name.
     pub(super) fn split_name(
         &self,
         name: &ast::ObjectName,
@@ -989,12 +997,12 @@ impl Binder<'_> {
                 let bare = parts.pop().unwrap_or_default();
                 Ok((parts.pop(), bare))
             }
-            _ => unsupported("a name of this many parts", at),
+            _ => unsupported("a name with more than two parts", at),
         }
     }
 }
 
-/// A name with its schema, as messages show it.
+/// Formats a possibly qualified name as it appears in messages.
 pub(super) fn display_name(schema: Option<&str>, name: &str) -> String {
     match schema {
         Some(schema) => format!("{schema}.{name}"),
@@ -1002,7 +1010,7 @@ pub(super) fn display_name(schema: Option<&str>, name: &str) -> String {
     }
 }
 
-/// Where a name begins.
+/// Returns the start offset of a name.
 pub(super) fn name_offset(name: &ast::ObjectName, fallback: usize) -> usize {
     name.0
         .first()

@@ -1,4 +1,4 @@
-//! The functions that are modelled, by name and argument types.
+//! The signatures of the modeled built-in functions, by name.
 
 use super::operator::{Candidate, Implementation, candidate};
 use crate::plan::expr::function::{Arithmetic, Rounding, Side};
@@ -13,7 +13,7 @@ use Type::{
 /// `text[]`.
 const TEXT_ARRAY: Type = Type::Array(&Type::Text);
 
-/// The candidates for a function name; empty if the name is not known.
+/// Returns the overloads of a function name, or an empty list if the name is unknown.
 pub(super) fn candidates(name: &str) -> Vec<Candidate> {
     let mut list = text_functions(name);
     list.extend(range_functions(name));
@@ -131,7 +131,7 @@ fn text_functions(name: &str) -> Vec<Candidate> {
     }
 }
 
-/// The functions of ranges.
+/// Returns the overloads of a range function.
 fn range_functions(name: &str) -> Vec<Candidate> {
     use Function as F;
     let each = range::ELEMENTS.iter().map(|(of, element)| (*of, *element));
@@ -307,7 +307,7 @@ fn stateful_functions(name: &str) -> Vec<Candidate> {
     }
 }
 
-/// The advisory lock functions: a `bigint`, or two `integer`s.
+/// Returns the overloads of an advisory lock function, which takes one `bigint` or two `integer`s.
 fn advisory_functions(name: &str) -> Option<Vec<Candidate>> {
     if name == "pg_advisory_unlock_all" {
         return Some(vec![host(&[], Void, HostFunction::AdvisoryUnlockAll)]);

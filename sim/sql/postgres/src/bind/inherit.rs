@@ -1,5 +1,5 @@
-//! Parents and children: which tables a name in `FROM` stands for, and which partitions can be left
-//! out.
+//! Inheritance and partitioning: expands a table in `FROM` to its descendants and prunes
+//! partitions.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use crate::plan::query::{
 };
 use crate::plan::walk;
 
-/// Where each column of a table is in one of its descendants, by name; `None` if all are in the same
-/// place.
+/// Maps each column of a table to its position in a descendant, by name. Returns `None` if the
+/// mapping is the identity.
 pub fn column_map(root: &Table, member: &Table) -> Option<Arc<[usize]>> {
     let map: Vec<usize> = root
         .columns
@@ -39,10 +39,11 @@ pub fn column_map(root: &Table, member: &Table) -> Option<Arc<[usize]>> {
     (!same).then(|| map.into())
 }
 
-/// A table and all its descendants, in the order in which the server reads them: level by level.
+/// Returns a table and all its descendants in the order in which the server scans them. Inheritance
+/// children are listed level by level.
 pub fn descendants(catalog: &dyn Catalog, table: &Arc<Table>) -> Vec<Arc<Table>> {
     if table.partitioned.is_some() {
-        // Partitions of partitions take the place of their parent.
+        // Subpartitions are expanded depth-first, in the position of their parent.
         let mut all = vec![Arc::clone(table)];
         for child in catalog.children(table.id) {
             all.extend(descendants(catalog, &child));
@@ -63,8 +64,8 @@ pub fn descendants(catalog: &dyn Catalog, table: &Arc<Table>) -> Vec<Arc<Table>>
 }
 
 impl Binder<'_> {
-    /// Fills in the access paths of a source, and for tables with children what is read of them. `order`:
-    /// that of the rows wanted; `checked`: the rows are locked or written.
+    /// Fills in the access paths of a source and, for tables with children, the members to scan.
+    /// `order` is the requested row order. `checked` means that the rows are locked or written.
     pub(super) fn choose_access(&mut self, source: &mut Source, order: &[OrderKey], checked: bool) {
         self.choose_members(source);
         let Some(From::Entry(at)) = source.from else {
@@ -114,7 +115,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A table with those descendants that may have rows which pass the conditions.
+    /// Returns a table and those of its descendants that may contain rows matching the conditions.
     fn prune_members(
         &mut self,
         table: &Arc<Table>,
@@ -145,8 +146,8 @@ impl Binder<'_> {
 }
 
 impl Binder<'_> {
-    /// Conditions on the first key of a partitioned table with what is constant while the statement
-    /// runs, as far as it is known.
+    /// Returns the conditions on the first partition key whose operands are constant for the
+    /// statement and known at plan time.
     fn pruning_conditions(
         &mut self,
         partitioning: &Partitioning,
@@ -166,7 +167,8 @@ impl Binder<'_> {
         known
     }
 
-    /// The value of an expression over constants and known parameters.
+    /// Evaluates an expression over constants and known parameter values. Returns `None` for any
+    /// other expression.
     fn constant_value(&mut self, e: &Expr) -> Option<Value> {
         let mut plain = true;
         let mut uses_parameters = false;
@@ -200,7 +202,8 @@ impl Binder<'_> {
     }
 }
 
-/// What decides whether a sub-select that locks rows is run for each row of a table.
+/// Collects the inputs for deciding whether a row-locking subquery is rescanned for each row of a
+/// table.
 fn rescan_candidate(
     table: &Table,
     entry: usize,
@@ -224,7 +227,7 @@ fn rescan_candidate(
     let mut others = filter.to_vec();
     let found = others.remove(conjunct);
     let outer = build_access_paths(table, entry, &others, &[], checked)?;
-    // As if the value was compared with a parameter.
+    // Cost the lookup as if the value were compared with a parameter.
     others.push(Conjunct {
         expr: Expr::Compare {
             op: Compare::Eq,
@@ -248,7 +251,7 @@ fn rescan_candidate(
     })
 }
 
-/// Whether a value of the key can pass a condition.
+/// Returns whether a key value can satisfy a condition.
 fn satisfies(value: &Value, (op, operand): &(KeyOp, Value)) -> bool {
     let by = |op| compare::compare(op, value, operand, &Comparison::Plain) == Some(true);
     match op {
@@ -268,7 +271,7 @@ fn satisfies(value: &Value, (op, operand): &(KeyOp, Value)) -> bool {
     }
 }
 
-/// Whether a partition can have rows that pass all conditions.
+/// Returns whether a partition can contain rows that satisfy all conditions.
 fn may_match(bound: &Bound, keys: &[(KeyOp, Value)], others: &[&Bound]) -> bool {
     let in_other_partition = |value: &Value| {
         let value = std::slice::from_ref(value);
@@ -307,7 +310,7 @@ fn range_may_match(
     operand: &Value,
 ) -> bool {
     use crate::plan::partition::RangeDatum;
-    // Whether there are values of the partition that are not below, or not above the operand.
+    // Whether the partition has values at or above the operand, and at or below it.
     let reaches = |value: &Value| match to {
         Some(RangeDatum::Value(edge)) => {
             let op = if to_included {

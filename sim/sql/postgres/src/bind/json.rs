@@ -1,4 +1,4 @@
-//! Calls that make JSON of values of any type, and rows as JSON.
+//! Binds calls that convert values of any type, including rows, to JSON.
 
 use rowlock_model::{DbError, Value};
 use sqlparser::ast;
@@ -9,7 +9,7 @@ use crate::parse::tokens::start_of;
 use crate::plan::expr::{Expr, Function};
 use crate::plan::types::Type;
 
-/// A value as JSON, by the rules of `to_jsonb` or `to_json`.
+/// Converts a value to JSON by the rules of `to_jsonb` or `to_json`.
 pub(super) fn to_json_expr(typed: Typed, binary: bool) -> Expr {
     if let Type::Row(row) = typed.ty {
         let mut args = Vec::new();
@@ -44,7 +44,7 @@ pub(super) fn json_type(binary: bool) -> Type {
 }
 
 impl Binder<'_> {
-    /// `jsonb_build_object(..)`, `json_build_object(..)`.
+    /// Binds `jsonb_build_object(..)` and `json_build_object(..)`.
     pub(super) fn json_object(
         &mut self,
         binary: bool,
@@ -75,7 +75,7 @@ impl Binder<'_> {
         Ok(Typed::new(expr, json_type(binary), at))
     }
 
-    /// `jsonb_build_array(..)`, `json_build_array(..)`.
+    /// Binds `jsonb_build_array(..)` and `json_build_array(..)`.
     pub(super) fn json_array(
         &mut self,
         binary: bool,
@@ -95,7 +95,7 @@ impl Binder<'_> {
         Ok(Typed::new(expr, ty, at))
     }
 
-    /// `jsonb_extract_path(json, name, ..)` and its kin.
+    /// Binds `jsonb_extract_path(json, name, ..)` and its variants.
     pub(super) fn json_path(
         &mut self,
         name: &str,
@@ -116,8 +116,8 @@ impl Binder<'_> {
         Ok(Typed::new(expr, if as_text { Type::Text } else { ty }, at))
     }
 
-    /// The argument of a function that makes JSON of a row, if it is the name of a table (or of another
-    /// item of `FROM`) or a `ROW(..)`: that row as JSON.
+    /// Binds the argument of a function that converts a row to JSON. If the argument names a `FROM`
+    /// item or is a `ROW(..)`, returns that row as JSON.
     pub(super) fn json_argument(
         &mut self,
         function: &str,
@@ -141,7 +141,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The row of an item of `FROM`, or of a variable, named where a value is expected, as JSON.
+    /// Converts a whole-row reference to a `FROM` item or a variable to JSON.
     fn table_as_json(&mut self, name: &ast::Ident, binary: bool) -> Result<Option<Typed>, DbError> {
         let at = start_of(name.span);
         let folded = ident(name);
@@ -166,7 +166,7 @@ impl Binder<'_> {
         self.fields_as_json(fields.collect(), binary, at).map(Some)
     }
 
-    /// `ROW(a, b)` as JSON: its fields are `f1`, `f2`, ...
+    /// Converts `ROW(a, b)` to JSON. Its fields are named `f1`, `f2` and so forth.
     fn record_as_json(&mut self, call: &ast::Function, binary: bool) -> Result<Typed, DbError> {
         let at = super::start_offset(call, self.begin);
         let ast::FunctionArguments::List(list) = &call.args else {

@@ -1,4 +1,4 @@
-//! `CREATE TABLE .. (LIKE ..)`.
+//! Binds `CREATE TABLE .. (LIKE ..)`.
 
 use rowlock_model::DbError;
 use sqlparser::ast;
@@ -9,7 +9,7 @@ use super::{Binder, reject_if};
 use crate::parse::like;
 
 impl Binder<'_> {
-    /// Columns, and what else is asked for, of another table.
+    /// Copies the columns of another table, and the properties that `INCLUDING` requests.
     pub(super) fn like_table(
         &mut self,
         new: &mut NewTable,

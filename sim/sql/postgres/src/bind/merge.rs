@@ -1,4 +1,4 @@
-//! `MERGE`.
+//! Binds `MERGE`.
 
 use rowlock_model::{DbError, Value};
 use sqlparser::ast;
@@ -13,7 +13,7 @@ use crate::plan::query::{From, Join, OutputColumn, Source};
 use crate::plan::write::{Merge, MergeAction, MergeWhen, Write};
 
 impl Binder<'_> {
-    /// `MERGE INTO target USING source ON .. WHEN ..`, inside its level.
+    /// Binds `MERGE INTO target USING source ON .. WHEN ..` inside its query level.
     pub(super) fn merge(
         &mut self,
         merge: &ast::Merge,
@@ -33,7 +33,7 @@ impl Binder<'_> {
         if !into {
             return error("42601", "syntax error at or near \"MERGE\"", at);
         }
-        reject_if(output.is_some(), "RETURNING of MERGE", at)?;
+        reject_if(output.is_some(), "RETURNING in MERGE", at)?;
         let target = ast::TableWithJoins {
             relation: table.clone(),
             joins: Vec::new(),
@@ -72,7 +72,7 @@ impl Binder<'_> {
                     at,
                 );
             }
-            // Where nothing matched there is no row of the target to name.
+            // A NOT MATCHED clause has no target row to reference.
             self.level().names = if matched {
                 both.clone()
             } else {
@@ -134,7 +134,7 @@ impl Binder<'_> {
                 };
                 let has_where =
                     update.update_predicate.is_some() || update.delete_predicate.is_some();
-                reject_if(has_where, "WHERE in an action of MERGE", at)?;
+                reject_if(has_where, "WHERE in a MERGE action", at)?;
                 let (set, rows) = self.assignments(table, assignments)?;
                 reject_if(!rows.is_empty(), "SET (..) = (SELECT ..) in MERGE", at)?;
                 Ok(MergeAction::Update { set })
@@ -142,7 +142,7 @@ impl Binder<'_> {
             ast::MergeAction::Insert(insert) if !matched => {
                 reject_if(
                     insert.insert_predicate.is_some(),
-                    "WHERE in an action of MERGE",
+                    "WHERE in a MERGE action",
                     at,
                 )?;
                 let ast::MergeInsertKind::Values(values) = &insert.kind else {

@@ -1,9 +1,10 @@
-//! From syntax trees to plans: names, types and operators are resolved here, and everything that
-//! is not modelled is refused with its place.
+//! The binder: turns syntax trees into plans by resolving names, types and operators. Anything that
+//! is not modeled is rejected with its position in the text.
 //!
-//! **The strict gate.** `sqlparser` parses the union of many products' SQL. Its structures are
-//! taken apart without `..`, and each field that is not translated must be empty; so nothing of a
-//! statement is lost in silence, and a new version of the parser with a new field does not compile.
+//! **Exhaustive destructuring.** `sqlparser` parses the union of many SQL dialects. The binder
+//! destructures its nodes without `..` and requires every field that it does not translate to be
+//! empty. No part of a statement is silently ignored, and a parser version that adds a field fails
+//! to compile.
 
 use std::sync::Arc;
 
@@ -60,14 +61,14 @@ pub use routine::argument_variables;
 pub(crate) use row::STAR;
 use variables::Variables;
 
-/// Resolves the names and types of a data or schema statement.
+/// Binds a DML or DDL statement, resolving its names and types.
 ///
-/// `params` are declared types of parameters (`PREPARE`); [`Type::Unknown`] and missing ones are
+/// `params` are the declared parameter types (`PREPARE`). Missing types and [`Type::Unknown`] are
 /// inferred.
 ///
 /// # Errors
-/// What the server's analysis raises, with its code and place; `unsupported` for what is not
-/// modelled.
+/// Returns the error that the server's parse analysis would raise, with its SQLSTATE and position,
+/// or `unsupported` for features that are not modeled.
 pub fn bind(
     statement: &Statement,
     catalog: &dyn Catalog,
@@ -81,12 +82,12 @@ pub fn bind(
     bind_in_routine(statement, catalog, params, &NONE)
 }
 
-/// As [`lower`], for a statement that is sent with values for its parameters: partitions are left out
-/// by them ([`Plan::for_values`]). Without any value, the text has no parameters: it goes by the simple
-/// protocol.
+/// Like [`bind`], for a statement that is sent with parameter values. The values are used for
+/// partition pruning ([`Plan::for_values`]). If there are no values, the statement uses the simple
+/// query protocol and cannot have parameters.
 ///
 /// # Errors
-/// As [`lower`]; 42P02, 08P01 for a parameter without a value.
+/// See [`bind`]. Also returns 42P02 or 08P01 for a parameter without a value.
 pub fn bind_with_values(
     statement: &Statement,
     catalog: &dyn Catalog,
@@ -111,20 +112,20 @@ pub fn bind_with_values(
     Ok(plan)
 }
 
-/// The type of a variable by its name.
+/// Resolves the declared type of a variable.
 ///
 /// # Errors
-/// 42704, or `unsupported`.
+/// Returns 42704 for an unknown type, or `unsupported`.
 pub fn variable_type(ty: &ast::DataType, catalog: &dyn Catalog) -> Result<DeclaredType, DbError> {
     let variables = Variables::default();
     Binder::new("", 0, catalog, &[], &variables).data_type(ty, 0)
 }
 
-/// As [`lower`], for a statement of a function: names may be those of `variables`, which are among
-/// the parameters.
+/// Like [`bind`], for a statement inside a function. Names may refer to `variables`, which are
+/// passed as parameters.
 ///
 /// # Errors
-/// As [`lower`].
+/// See [`bind`].
 pub fn bind_in_routine(
     statement: &Statement,
     catalog: &dyn Catalog,
@@ -157,7 +158,7 @@ fn bind_statement(
         }
         StatementKind::Control(_) => {
             return Err(DbError::unsupported(
-                "a control statement as a plan",
+                "planning a control statement",
                 Some(statement.offset),
             )
             .into());
@@ -173,7 +174,7 @@ fn bind_statement(
     }
 }
 
-/// An expression with its type and place.
+/// An expression with its type and source position.
 #[derive(Clone, Debug)]
 struct Typed {
     expr: Expr,
@@ -193,13 +194,13 @@ impl Typed {
         }
     }
 
-    /// A literal or parameter whose type is still open.
+    /// Returns whether this is a literal or parameter whose type is not resolved yet.
     fn is_untyped(&self) -> bool {
         self.ty == Type::Unknown
     }
 }
 
-/// A common table expression that is visible.
+/// A common table expression that is in scope.
 #[derive(Clone, Debug)]
 struct VisibleCte {
     name: Arc<str>,
@@ -207,61 +208,61 @@ struct VisibleCte {
     source: CteSource,
 }
 
-/// How a reference to a common table expression is answered.
+/// How a reference to a common table expression is evaluated.
 #[derive(Clone, Debug)]
 enum CteSource {
-    /// Computed once.
+    /// Materialized once.
     Materialized(CteId),
-    /// Put in place of each reference.
+    /// Inlined at each reference.
     Inline {
         /// The query.
         query: Box<ast::Query>,
-        /// How many other common table expressions it sees.
+        /// The number of other common table expressions in scope at its definition.
         ctes: usize,
-        /// How many levels are around it.
+        /// The number of query levels that enclose its definition.
         levels: usize,
     },
 }
 
-/// The state of lowering one statement.
+/// The state for binding one statement.
 struct Binder<'c> {
     catalog: &'c dyn Catalog,
-    /// What names mean that are no columns.
+    /// The function variables that names other than columns can refer to.
     variables: &'c Variables,
     text: &'c str,
     begin: usize,
     params: Vec<Type>,
-    /// The values of the parameters, as far as they are known.
+    /// The parameter values, if known.
     values: &'c [Value],
-    /// The plan is good for these values only.
+    /// Whether the plan is valid only for these parameter values.
     for_values: bool,
-    /// The levels around the present place, innermost last.
+    /// The enclosing query levels, innermost last.
     levels: Vec<Level>,
     ctes: Vec<VisibleCte>,
     locks: Vec<TableLock>,
-    /// The tables that a change of the schema has looked into, in case it is rejected.
-    /// One that is not says by its plan what it locks.
+    /// The locks on the tables that a DDL statement has examined, reported if it is rejected. If it
+    /// is accepted, its plan determines the locks.
     ddl_locks: Vec<TableLock>,
-    /// Descendants that are locked as the table with this id, but only once all of the statement is
-    /// analysed.
+    /// Descendant tables to lock in the same mode as the table with the given ID, once the whole
+    /// statement has been analyzed.
     late_locks: Vec<(Arc<Table>, RelationId)>,
     subplans: u32,
     cte_count: u32,
-    /// Sequences of tables under construction.
+    /// The sequences of tables that are being created.
     defaults: Vec<Arc<str>>,
 }
 
-/// `unsupported`, at a byte.
+/// Returns an `unsupported` error at byte offset `at`.
 fn unsupported<T>(feature: impl std::fmt::Display, at: usize) -> Result<T, DbError> {
     Err(DbError::unsupported(feature, Some(at)))
 }
 
-/// An error of the server, at a byte.
+/// Returns a server error at byte offset `at`.
 fn error<T>(code: &str, message: impl Into<Arc<str>>, at: usize) -> Result<T, DbError> {
     Err(DbError::postgres(code, message).at(at))
 }
 
-/// Refuses a part of a tree that is present but not modelled.
+/// Returns `unsupported` if a piece of syntax that is not modeled is present.
 fn reject_if(present: bool, feature: &str, at: usize) -> Result<(), DbError> {
     if present {
         return unsupported(feature, at);
@@ -269,7 +270,7 @@ fn reject_if(present: bool, feature: &str, at: usize) -> Result<(), DbError> {
     Ok(())
 }
 
-/// The name of an identifier, folded to lower case unless quoted.
+/// Returns the name of an identifier, folded to lower case unless it is quoted.
 fn ident(ident: &ast::Ident) -> String {
     match ident.quote_style {
         Some(_) => ident.value.clone(),
@@ -277,7 +278,7 @@ fn ident(ident: &ast::Ident) -> String {
     }
 }
 
-/// Where a piece of the tree begins; `fallback` if the tree does not say.
+/// Returns the start offset of a node, or `fallback` if the node has no span.
 fn start_offset(node: &impl Spanned, fallback: usize) -> usize {
     let span = node.span();
     if has_location(span) {
@@ -287,7 +288,7 @@ fn start_offset(node: &impl Spanned, fallback: usize) -> usize {
     }
 }
 
-/// Where a piece of the tree ends.
+/// Returns the end offset of a node, or `fallback` if the node has no span.
 fn end_offset(node: &impl Spanned, fallback: usize) -> usize {
     let span = node.span();
     if has_location(span) {
@@ -297,12 +298,12 @@ fn end_offset(node: &impl Spanned, fallback: usize) -> usize {
     }
 }
 
-/// A constant of a type.
+/// Builds a typed constant.
 fn constant(value: Value, ty: Type, at: usize) -> Typed {
     Typed::new(Expr::Const(value), ty, at)
 }
 
-/// What lowering a statement gives: the plan, its columns and tag.
+/// The result of binding a statement: the plan, its output columns and its command tag.
 type BoundStatement = (PlanKind, Vec<OutputColumn>, &'static str);
 
 impl<'c> Binder<'c> {
@@ -393,19 +394,19 @@ impl Binder<'_> {
         })
     }
 
-    /// Numbers a sub-select.
+    /// Allocates the ID of a subquery.
     fn next_subplan(&mut self) -> SubPlanId {
         self.subplans += 1;
         SubPlanId(self.subplans - 1)
     }
 
-    /// Numbers a common table expression.
+    /// Allocates the ID of a common table expression.
     fn next_cte(&mut self) -> CteId {
         self.cte_count += 1;
         CteId(self.cte_count - 1)
     }
 
-    /// Notes that the statement locks a table to read it.
+    /// Records that the statement locks a table for reading.
     fn lock(&mut self, table: &Arc<Table>, mode: TableLockMode) {
         let read = |lock: &&mut TableLock| {
             lock.table.id == table.id && lock.mode < TableLockMode::RowExclusive
@@ -420,7 +421,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Notes that the statement locks a table to write it; `indexes` as in [`TableLock`].
+    /// Records that the statement locks a table for writing. For `indexes`, see [`TableLock`].
     fn lock_target(&mut self, table: &Arc<Table>, indexes: bool) {
         let mode = TableLockMode::RowExclusive;
         let same = |lock: &&mut TableLock| lock.table.id == table.id && lock.mode == mode;
@@ -434,7 +435,8 @@ impl Binder<'_> {
         }
     }
 
-    /// The table that a change of the schema is about, which the server locks so before it looks into it.
+    /// Resolves the target table of a DDL statement and records the lock that the server takes
+    /// before examining it.
     fn ddl_target(
         &mut self,
         name: &ast::ObjectName,
@@ -449,7 +451,7 @@ impl Binder<'_> {
         Ok(table)
     }
 
-    /// Runs `body` inside a new level.
+    /// Runs `body` inside a new query level.
     fn in_level<T>(
         &mut self,
         level: Level,
@@ -461,15 +463,17 @@ impl Binder<'_> {
         result
     }
 
-    /// The innermost level.
+    /// Returns the innermost query level.
     ///
     /// # Panics
-    /// If there is none.
+    /// Panics if there is none.
     fn level(&mut self) -> &mut Level {
-        self.levels.last_mut().expect("inside a level")
+        self.levels
+            .last_mut()
+            .expect("the binder is inside a query level")
     }
 
-    /// Hides the common table expressions that `body` adds.
+    /// Runs `body`, then removes the common table expressions that it added from scope.
     fn with_ctes<T>(
         &mut self,
         body: impl FnOnce(&mut Self) -> Result<T, DbError>,
@@ -481,7 +485,7 @@ impl Binder<'_> {
     }
 }
 
-/// The columns as a client sees them: literals without a type are text.
+/// Returns the columns as a client sees them: untyped literals become text.
 fn client_columns(columns: &[OutputColumn]) -> Vec<OutputColumn> {
     columns
         .iter()

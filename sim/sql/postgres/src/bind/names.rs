@@ -1,4 +1,4 @@
-//! Scopes and the resolution of column names.
+//! Query levels, namespaces and the resolution of column references.
 
 use std::sync::Arc;
 
@@ -11,18 +11,19 @@ use crate::plan::expr::{Aggregate, Expr, SystemColumn, Window};
 use crate::plan::query::{OutputColumn, RangeEntry, RangeKind};
 use crate::plan::types::{DeclaredType, Modifier, Type};
 
-/// Where in a query an expression stands: decides whether aggregates are allowed.
+/// The part of a query in which an expression appears. It determines whether aggregates are
+/// allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExprContext {
     /// The select list, `ORDER BY`, `DISTINCT ON`.
     Targets,
     /// `HAVING`.
     Having,
-    /// Elsewhere: the name of the clause, as messages give it.
+    /// Any other clause, with its name as it appears in messages.
     Clause(&'static str),
 }
 
-/// A column that can be named without a table.
+/// A column that can be referenced without a qualifier.
 #[derive(Clone, Debug)]
 pub(super) struct NamedColumn {
     pub(super) name: Arc<str>,
@@ -31,10 +32,10 @@ pub(super) struct NamedColumn {
     pub(super) modifier: Option<Modifier>,
 }
 
-/// What names mean at a place in a query.
+/// The columns and tables that are in scope at a point in a query.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Namespace {
-    /// In the order of `*`.
+    /// The columns, in the order in which `*` expands.
     pub(super) columns: Vec<NamedColumn>,
     /// Range-table entries that can qualify a column.
     pub(super) tables: Vec<usize>,
@@ -48,28 +49,28 @@ impl Namespace {
     }
 }
 
-/// One level of a statement under construction.
+/// One query level of the statement being bound.
 #[derive(Debug)]
 pub(super) struct Level {
     /// The range table so far.
     pub(super) range: Vec<RangeEntry>,
     /// Declared types of the entries' columns.
     pub(super) declared: Vec<Vec<DeclaredType>>,
-    /// What can be named at the present place.
+    /// The names that are currently in scope.
     pub(super) names: Namespace,
     /// Aggregates found so far.
     pub(super) aggregates: Vec<Aggregate>,
     /// Window functions found so far.
     pub(super) windows: Vec<Window>,
-    /// Where we are.
+    /// The part of the query that is being bound.
     pub(super) context: ExprContext,
-    /// Inside the arguments of an aggregate of this level.
+    /// Whether the binder is inside the arguments of an aggregate of this level.
     pub(super) in_aggregate: bool,
     /// The entry of a set-returning function in the select list, which is joined last.
     pub(super) target_srf: Option<usize>,
-    /// Entries that stand for common table expressions put in place of a reference.
+    /// The entries that are inlined common table expressions.
     pub(super) inlined: Vec<usize>,
-    /// Columns that were named outside of aggregates: entry, column, byte.
+    /// The column references outside aggregates, as entry, column and byte offset.
     pub(super) column_refs: Vec<(u32, u32, usize)>,
 }
 
@@ -89,7 +90,7 @@ impl Level {
         }
     }
 
-    /// Adds an entry; the columns that it makes nameable.
+    /// Adds a range-table entry and returns the names that it brings into scope.
     pub(super) fn add(&mut self, entry: RangeEntry, declared: Vec<DeclaredType>) -> Namespace {
         let index = self.range.len();
         let dropped: Vec<bool> = match &entry.kind {
@@ -121,7 +122,7 @@ impl Level {
     }
 }
 
-/// An entry of the range table without special access.
+/// Creates a range-table entry with the default access path.
 pub(super) fn entry(
     alias: &str,
     kind: RangeKind,
@@ -141,7 +142,7 @@ pub(super) fn entry(
     }
 }
 
-/// The expression read `by` levels further in.
+/// Adjusts an expression for use `by` query levels deeper.
 pub(super) fn shift_levels(expr: &Expr, by: u32) -> Expr {
     let mut expr = expr.clone();
     if by > 0 {
@@ -160,7 +161,7 @@ pub(super) fn shift_levels(expr: &Expr, by: u32) -> Expr {
 }
 
 impl Binder<'_> {
-    /// A column named without a table.
+    /// Resolves an unqualified column reference.
     pub(super) fn column(&mut self, name: &ast::Ident) -> Result<Typed, DbError> {
         let at = start_of(name.span);
         let folded = ident(name);
@@ -203,7 +204,7 @@ impl Binder<'_> {
         error("42703", format!("column \"{folded}\" does not exist"), at)
     }
 
-    /// Remembers where a column was named, for messages about grouping.
+    /// Records the position of a column reference, for grouping errors.
     pub(super) fn record_column_ref(&mut self, index: usize, distance: usize, typed: &Typed) {
         let level = &mut self.levels[index];
         if let Expr::Column {
@@ -218,13 +219,13 @@ impl Binder<'_> {
         }
     }
 
-    /// A column of a named table.
+    /// Resolves a qualified column reference.
     pub(super) fn qualified_column(&mut self, parts: &[ast::Ident]) -> Result<Typed, DbError> {
         let at = parts.first().map_or(0, |p| start_of(p.span));
         let (table, column) = match parts {
             [table, column] => (table, column),
             [_, table, column] => (table, column),
-            _ => return unsupported("a name of this many parts", at),
+            _ => return unsupported("a column reference with more than three parts", at),
         };
         let (table, column) = (ident(table), ident(column));
         let Some((index, distance, entry)) = self.find_table(&table) else {
@@ -275,7 +276,7 @@ impl Binder<'_> {
         )
     }
 
-    /// The level (index and distance) and entry that a qualifier means.
+    /// Resolves a table qualifier to its level index, level distance and entry.
     pub(super) fn find_table(&self, name: &str) -> Option<(usize, usize, usize)> {
         for distance in 0..self.levels.len() {
             let index = self.levels.len() - 1 - distance;
@@ -289,7 +290,7 @@ impl Binder<'_> {
         None
     }
 
-    /// 42P01 for a qualifier: known, but out of sight, or not known at all.
+    /// Returns 42P01 for a qualifier that is either out of scope or unknown.
     pub(super) fn no_such_table(&self, name: &str, at: usize) -> DbError {
         let hidden = self.levels.iter().any(|l| {
             l.range
@@ -304,7 +305,8 @@ impl Binder<'_> {
         DbError::postgres("42P01", message).at(at)
     }
 
-    /// `ctid` and its like, of one entry or of the only one.
+    /// Resolves a system column such as `ctid`, for the given entry or the only stored table in
+    /// scope.
     fn system_column(
         &self,
         index: usize,
@@ -350,7 +352,7 @@ impl Binder<'_> {
     }
 }
 
-/// The name of the catalog behind an entry, if not all of its columns are modelled.
+/// Returns the name of an entry's system catalog if only some of its columns are modeled.
 pub(super) fn partial_catalog_name(entry: &RangeEntry) -> Option<&str> {
     match &entry.kind {
         RangeKind::Virtual(view) if view.is_partial => Some(&view.name),
@@ -358,7 +360,7 @@ pub(super) fn partial_catalog_name(entry: &RangeEntry) -> Option<&str> {
     }
 }
 
-/// The name of the stored table behind an entry.
+/// Returns the name of an entry's stored table.
 fn table_name(entry: &RangeEntry) -> Option<&str> {
     match &entry.kind {
         RangeKind::Table(table) => Some(&table.name),

@@ -1,5 +1,5 @@
-//! Operators: which ones there are, and PostgreSQL's rules for choosing among them (manual,
-//! "Operator Type Resolution" and "Function Type Resolution").
+//! The built-in operators, and PostgreSQL's rules for resolving overloads (manual, "Operator Type
+//! Resolution" and "Function Type Resolution").
 
 use rowlock_model::DbError;
 
@@ -10,28 +10,28 @@ use crate::plan::routine::RoutineId;
 use crate::plan::types::Type;
 use crate::plan::types::coerce::{Category, Context, can_coerce, category, is_preferred};
 
-/// What a chosen operator or function becomes.
+/// How a resolved operator or function is implemented.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Implementation {
     /// A comparison.
     Compare(Compare),
     /// A pure function.
     Pure(Function),
-    /// A pure function with its arguments exchanged.
+    /// A pure function with its arguments swapped.
     Swapped(Function),
-    /// `LIKE`: ignoring case, negated.
+    /// `LIKE`, with flags for case insensitivity and negation.
     Like(bool, bool),
-    /// `~`: ignoring case, negated.
+    /// `~`, with flags for case insensitivity and negation.
     RegexpMatch(bool, bool),
     /// A stateful function.
     Host(HostFunction),
-    /// A function that a user has defined.
+    /// A user-defined function.
     Routine(RoutineId),
-    /// A function that exists and is not modelled.
+    /// A function that exists on the server but is not modeled.
     Unsupported,
 }
 
-/// An operator or function with its argument types.
+/// One overload of an operator or function.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     pub(super) args: Vec<Type>,
@@ -39,7 +39,7 @@ pub(super) struct Candidate {
     pub(super) implementation: Implementation,
 }
 
-/// A candidate.
+/// Creates a candidate.
 pub(super) fn candidate(args: &[Type], result: Type, build: Implementation) -> Candidate {
     Candidate {
         args: args.to_vec(),
@@ -48,7 +48,7 @@ pub(super) fn candidate(args: &[Type], result: Type, build: Implementation) -> C
     }
 }
 
-/// Types that are compared with themselves.
+/// The types that have comparison operators with themselves.
 const COMPARABLE: [Type; 21] = [
     Type::Bool,
     Type::Int2,
@@ -79,7 +79,7 @@ const TEXT_ARRAY: Type = Type::Array(&Type::Text);
 const INTEGERS: [Type; 3] = [Type::Int2, Type::Int4, Type::Int8];
 const FLOATS: [Type; 2] = [Type::Float4, Type::Float8];
 
-/// The comparison that an operator's symbol means.
+/// Returns the comparison that an operator symbol denotes.
 pub(super) fn parse_comparison(symbol: &str) -> Option<Compare> {
     Some(match symbol {
         "=" => Compare::Eq,
@@ -259,7 +259,7 @@ fn bit_operators(op: BitOp) -> Vec<Candidate> {
         .collect()
 }
 
-/// An operator of ranges with these bounds.
+/// Resolves an operator on ranges with the given element type.
 fn range_operator(symbol: &str, element: &'static Type, pair: [Type; 2]) -> Option<Candidate> {
     let range = Type::Range(element);
     let is_range = pair.map(|ty| ty == range || ty == Type::Unknown);
@@ -293,7 +293,7 @@ fn range_operator(symbol: &str, element: &'static Type, pair: [Type; 2]) -> Opti
     Some(candidate(&args, Type::Bool, build))
 }
 
-/// The operators of two operands that a symbol can mean, polymorphic ones left out.
+/// Returns the non-polymorphic overloads of a binary operator.
 fn binary_operators(symbol: &str) -> Vec<Candidate> {
     use Type::{Bytea, Char, Float8, Int4, Json, Jsonb, Name, Text};
     if let Some(op) = parse_comparison(symbol) {
@@ -380,7 +380,8 @@ fn binary_operators(symbol: &str) -> Vec<Candidate> {
     }
 }
 
-/// The choice among candidates for arguments of these types. `Err(true)` means that several fit.
+/// Chooses the best candidate for the given argument types. Returns `Err(true)` if the call is
+/// ambiguous and `Err(false)` if no candidate matches.
 pub(super) fn resolve_overload(
     candidates: &[Candidate],
     types: &[Type],
@@ -389,7 +390,7 @@ pub(super) fn resolve_overload(
     if let Some(found) = exact(types) {
         return Ok(found);
     }
-    // One open operand of an operator is first taken for the type of the other.
+    // If exactly one operand is untyped, first assume that it has the type of the other.
     if let [a, b] = types
         && (*a == Type::Unknown) != (*b == Type::Unknown)
     {
@@ -437,7 +438,7 @@ pub(super) fn resolve_overload(
     if let Some(found) = only(&left) {
         return Ok(found);
     }
-    // Known arguments all of one type: take the open ones for it too.
+    // If all typed arguments have the same type, assume that the untyped ones have it too.
     let mut known = types.iter().filter(|t| **t != Type::Unknown);
     if let Some(first) = known.next()
         && known.all(|t| t == first)
@@ -467,8 +468,9 @@ fn keep_best(left: &mut Vec<&Candidate>, score: impl Fn(&Candidate) -> usize) {
     left.retain(|c| score(c) == best);
 }
 
-/// Open arguments: strings if any candidate takes a string there, otherwise the category on which
-/// all candidates agree; and within it the preferred type.
+/// Narrows the candidates by their untyped arguments. Selects the string category if any candidate
+/// accepts it at that position, or else the category on which all candidates agree, and then the
+/// preferred type of that category.
 fn resolve_untyped(left: &mut Vec<&Candidate>, types: &[Type]) {
     let mut wanted: Vec<Option<(Category, bool)>> = Vec::new();
     for (i, ty) in types.iter().enumerate() {
@@ -507,7 +509,7 @@ fn resolve_untyped(left: &mut Vec<&Candidate>, types: &[Type]) {
 }
 
 impl Binder<'_> {
-    /// `left symbol right`, with the operator at byte `at`.
+    /// Resolves `left symbol right`, with the operator at byte offset `at`.
     pub(super) fn operator(
         &mut self,
         symbol: &str,
@@ -544,7 +546,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Operators over arrays and enumerations, and `||` of text with anything.
+    /// Resolves operators on arrays, enums and ranges, and `||` of text with any type.
     fn polymorphic_operator(
         &mut self,
         symbol: &str,
@@ -601,7 +603,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `||`: arrays with arrays and elements; text with any type that is not an array.
+    /// Resolves `||` for an array with an array or element, and for text with any non-array type.
     fn concatenation(
         &mut self,
         left: &Typed,
@@ -656,7 +658,7 @@ impl Binder<'_> {
         )))
     }
 
-    /// The expression of a chosen candidate.
+    /// Coerces the arguments and builds the expression for the chosen candidate.
     pub(super) fn build_call(
         &mut self,
         chosen: &Candidate,
@@ -730,15 +732,17 @@ impl Binder<'_> {
                     args,
                 }
             }
-            Implementation::Unsupported => return unsupported("this function of these types", at),
+            Implementation::Unsupported => {
+                return unsupported("this function with these argument types", at);
+            }
         };
         Ok(Typed::new(expr, chosen.result, at))
     }
 
-    /// A comparison of two expressions, for constructs that imply one (`IN`, `CASE`, `NULLIF`).
+    /// Resolves a comparison for constructs that imply one (`IN`, `CASE`, `NULLIF`).
     ///
     /// # Errors
-    /// 42883.
+    /// Returns 42883 if the operator does not exist.
     pub(super) fn compare(
         &mut self,
         op: Compare,

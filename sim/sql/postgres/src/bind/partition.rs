@@ -1,4 +1,4 @@
-//! `INHERITS`, `PARTITION BY`, `PARTITION OF`, `ATTACH` and `DETACH PARTITION`.
+//! Binds `INHERITS`, `PARTITION BY`, `PARTITION OF`, `ATTACH PARTITION` and `DETACH PARTITION`.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
 
 impl Binder<'_> {
-    /// The columns and constraints that a new table inherits.
+    /// Copies the columns and constraints that a new table inherits.
     pub(super) fn inherit(
         &mut self,
         new: &mut NewTable,
@@ -71,7 +71,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `PARTITION BY`.
+    /// Binds `PARTITION BY`.
     pub(super) fn partitioning(
         &mut self,
         table: &Table,
@@ -79,7 +79,7 @@ impl Binder<'_> {
     ) -> Result<Partitioning, DbError> {
         let at = start_offset(tree, self.begin);
         let ast::Expr::Function(function) = tree else {
-            return unsupported("this PARTITION BY", at);
+            return unsupported("this form of PARTITION BY", at);
         };
         let strategy = match function.name.to_string().to_ascii_lowercase().as_str() {
             "list" => Strategy::List,
@@ -94,12 +94,12 @@ impl Binder<'_> {
             }
         };
         let ast::FunctionArguments::List(list) = &function.args else {
-            return unsupported("this PARTITION BY", at);
+            return unsupported("this form of PARTITION BY", at);
         };
         let mut keys = Vec::new();
         for arg in &list.args {
             let ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(tree)) = arg else {
-                return unsupported("this PARTITION BY", at);
+                return unsupported("this form of PARTITION BY", at);
             };
             if let ast::Expr::Identifier(name) = tree
                 && table.column(&ident(name)).is_none()
@@ -144,17 +144,17 @@ impl Binder<'_> {
         }
         if strategy == Strategy::Hash {
             let several = keys.len() != 1;
-            reject_if(several, "PARTITION BY HASH of several keys", at)?;
+            reject_if(several, "PARTITION BY HASH with multiple keys", at)?;
             let known = matches!(
                 keys[0].ty,
                 Type::Int2 | Type::Int4 | Type::Int8 | Type::Text | Type::Varchar | Type::Uuid
             );
-            reject_if(!known, "PARTITION BY HASH of this type", at)?;
+            reject_if(!known, "PARTITION BY HASH on this type", at)?;
         }
         Ok(Partitioning { strategy, keys })
     }
 
-    /// 0A000 for a unique key of a partitioned table that leaves a column of the partition key out.
+    /// Returns 0A000 if a unique key of a partitioned table omits a column of the partition key.
     pub(super) fn check_partitioned_keys(&self, table: &Table) -> Result<(), DbError> {
         let Some(partitioning) = &table.partitioned else {
             return Ok(());
@@ -163,7 +163,7 @@ impl Binder<'_> {
             for key in &partitioning.keys {
                 let Some(column) = key.column else {
                     return unsupported(
-                        "a unique key beside an expression as partition key",
+                        "a unique key on a table that is partitioned by an expression",
                         self.begin,
                     );
                 };
@@ -187,7 +187,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `PARTITION OF`: columns, constraints and indexes are those of the parent.
+    /// Binds `PARTITION OF`. The partition gets the parent's columns, constraints and indexes.
     pub(super) fn partition_of(
         &mut self,
         new: &mut NewTable,
@@ -234,7 +234,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The index of a partition that belongs to one of the partitioned table.
+    /// Derives a partition's index from an index of the partitioned table.
     pub(super) fn partition_index(
         &self,
         new: &mut NewTable,
@@ -269,7 +269,7 @@ impl Binder<'_> {
         index
     }
 
-    /// A foreign key of a partitioned table as one of its partition.
+    /// Derives a partition's foreign key from one of the partitioned table.
     pub(super) fn partition_foreign_key(
         &self,
         key: &crate::plan::catalog::ForeignKey,
@@ -299,7 +299,7 @@ impl Binder<'_> {
         })
     }
 
-    /// `FOR VALUES ..` of a partition that does not overlap another one.
+    /// Binds `FOR VALUES ..` and checks that it does not overlap another partition.
     fn partition_bound(
         &mut self,
         parent: &Table,
@@ -448,7 +448,7 @@ impl Binder<'_> {
         Ok(eval(&typed.expr, &Scope::empty(&[]), &mut NoHost)?.into_owned())
     }
 
-    /// `ATTACH PARTITION`.
+    /// Binds `ATTACH PARTITION`.
     pub(super) fn attach(
         &mut self,
         parent: &Arc<Table>,
@@ -535,7 +535,7 @@ impl Binder<'_> {
             None => (0..parent.columns.len()).collect(),
         };
         let mut new = NewTable::new(Table::clone(&table));
-        // Each index of the parent needs one here; one that is the same already will do.
+        // Each index of the parent needs a counterpart. An equivalent existing index is reused.
         let mut taken: Vec<RelationId> = Vec::new();
         let mut indexes = Vec::new();
         for index in &parent.indexes {
@@ -576,7 +576,7 @@ impl Binder<'_> {
         })
     }
 
-    /// `DETACH PARTITION`.
+    /// Binds `DETACH PARTITION`.
     pub(super) fn detach(
         &mut self,
         parent: &Arc<Table>,
@@ -606,7 +606,7 @@ impl Binder<'_> {
     }
 }
 
-/// An expression over a table's row, read over a row of other columns.
+/// Renumbers the column references of an expression over a table's row according to `map`.
 pub(super) fn remap_columns(expr: &mut Expr, map: &[usize]) {
     crate::plan::walk::expr(expr, 0, &mut |e, depth| {
         if let Expr::Column { level, column, .. } = e

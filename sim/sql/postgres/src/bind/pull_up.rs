@@ -1,9 +1,9 @@
-//! Sub-queries and views whose rows are locked by the query around them.
+//! Subquery pull-up for subqueries and views whose rows the enclosing query locks.
 //!
-//! The server makes a simple sub-query part of the query around it. That shows where rows are locked: then
-//! only those are that pass the outer conditions and are reached before the outer `LIMIT`, after the outer
-//! `ORDER BY`. A sub-query that has a `LIMIT`, an order or locks of its own stays what it is, and all of its
-//! rows are locked.
+//! The server merges a simple subquery into the enclosing query. This is observable through row
+//! locks: only rows that satisfy the outer conditions and fall within the outer `LIMIT`, after the
+//! outer `ORDER BY`, are locked. A subquery with its own `LIMIT`, `ORDER BY` or locking clause is
+//! not pulled up, and all of its rows are locked.
 
 use super::Binder;
 use super::names::shift_levels;
@@ -14,7 +14,8 @@ use crate::plan::query::{Access, Body, Conjunct, Distinct, From, Query, RangeEnt
 use crate::plan::walk;
 
 impl Binder<'_> {
-    /// Takes the tables of simple sub-queries into the innermost level, whose expressions these are.
+    /// Pulls the tables of simple subqueries up into the innermost level and rewrites that level's
+    /// expressions.
     pub(super) fn pull_up(
         &mut self,
         clauses: &[LockingClause],
@@ -64,15 +65,15 @@ impl Binder<'_> {
     }
 }
 
-/// What a simple sub-query consists of, as parts of the query around it.
+/// The parts of a simple subquery, rewritten for the enclosing query.
 struct SimpleSubquery {
     table: RangeEntry,
     conditions: Vec<Expr>,
-    /// What its columns are.
+    /// The expressions of its output columns.
     targets: Vec<Expr>,
 }
 
-/// Takes the sub-query at a place of the range table apart, if it is a simple one of one table.
+/// Decomposes the subquery at range-table position `at`, if it is a simple single-table query.
 fn decompose(entry: &RangeEntry, at: usize) -> Option<SimpleSubquery> {
     let RangeKind::Subquery(query) = &entry.kind else {
         return None;
@@ -117,7 +118,8 @@ fn decompose(entry: &RangeEntry, at: usize) -> Option<SimpleSubquery> {
     })
 }
 
-/// An expression of the sub-query as one of the query around it, where its table is entry `at`.
+/// Rewrites an expression of the subquery for the enclosing query, in which its table is entry
+/// `at`.
 fn to_outer_level(expr: &Expr, at: usize) -> Expr {
     let mut expr = expr.clone();
     walk::expr(&mut expr, 0, &mut |e, depth| {
@@ -133,7 +135,7 @@ fn to_outer_level(expr: &Expr, at: usize) -> Expr {
     expr
 }
 
-/// Puts the expressions of a sub-query in place of its columns.
+/// Replaces references to a subquery's columns with their expressions.
 fn substitute_targets(expr: &mut Expr, at: usize, targets: &[Expr]) {
     walk::expr(expr, 0, &mut |e, depth| {
         if let Expr::Column {

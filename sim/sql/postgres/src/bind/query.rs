@@ -1,4 +1,4 @@
-//! Queries: `WITH`, set operations, `ORDER BY`, `LIMIT`, row locks.
+//! Binds queries: `WITH`, set operations, `VALUES`, `ORDER BY`, `LIMIT` and locking clauses.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::plan::types::coerce::{Context, common_type};
 use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
 
-/// The parts of a query around its body.
+/// The clauses that follow the body of a query.
 pub(super) struct QueryTail<'a> {
     pub(super) order: &'a [ast::OrderByExpr],
     limit: Option<&'a ast::Expr>,
@@ -44,7 +44,7 @@ impl QueryTail<'_> {
     }
 }
 
-/// Takes a query apart, refusing what is not modelled.
+/// Extracts the trailing clauses of a query, rejecting syntax that is not modeled.
 fn parse_tail(query: &ast::Query, at: usize) -> Result<QueryTail<'_>, DbError> {
     let ast::Query {
         with: _,
@@ -58,7 +58,7 @@ fn parse_tail(query: &ast::Query, at: usize) -> Result<QueryTail<'_>, DbError> {
         format_clause,
         pipe_operators,
     } = query;
-    reject_if(for_clause.is_some(), "FOR XML and its like", at)?;
+    reject_if(for_clause.is_some(), "FOR XML and similar clauses", at)?;
     reject_if(settings.is_some(), "SETTINGS", at)?;
     reject_if(format_clause.is_some(), "FORMAT", at)?;
     reject_if(!pipe_operators.is_empty(), "pipe operators", at)?;
@@ -106,7 +106,7 @@ fn parse_tail(query: &ast::Query, at: usize) -> Result<QueryTail<'_>, DbError> {
 }
 
 impl<'c> Binder<'c> {
-    /// A query. `expected` are types for literals without one in the select list.
+    /// Binds a query. `expected` gives the types for untyped literals in the select list.
     pub(super) fn query(
         &mut self,
         query: &ast::Query,
@@ -115,7 +115,7 @@ impl<'c> Binder<'c> {
         self.query_with_untyped(query, expected, false)
     }
 
-    /// As [`query`](Self::query); with `open`, literals without a type keep none.
+    /// Like [`query`](Self::query), but untyped literals stay untyped if `keep_untyped` is set.
     fn query_with_untyped(
         &mut self,
         query: &ast::Query,
@@ -134,7 +134,7 @@ impl<'c> Binder<'c> {
         })
     }
 
-    /// The body of a query, inside its level.
+    /// Binds the body of a query inside its level.
     fn body(
         &mut self,
         body: &SetExpr,
@@ -145,7 +145,7 @@ impl<'c> Binder<'c> {
         let mut query = match body {
             SetExpr::Select(select) => self.select(select, tail, expected, keep_untyped)?,
             SetExpr::Query(inner) => {
-                // Parentheses: the clauses around them apply to the result.
+                // The clauses outside the parentheses apply to the inner query's result.
                 let inner = self.query_with_untyped(inner, expected, keep_untyped)?;
                 self.parenthesized(inner, tail)?
             }
@@ -157,7 +157,7 @@ impl<'c> Binder<'c> {
                 right,
             } => self.set_operation(left, *op, *set_quantifier, right, tail)?,
             SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) => {
-                return unsupported("a data-modifying statement here", self.begin);
+                return unsupported("a data-modifying statement in this context", self.begin);
             }
             SetExpr::Merge(_) => {
                 return error("0A000", "MERGE not supported in WITH query", self.begin);
@@ -168,7 +168,7 @@ impl<'c> Binder<'c> {
         Ok(query)
     }
 
-    /// `LIMIT` and `OFFSET`.
+    /// Binds `LIMIT` and `OFFSET`.
     fn limits(&mut self, query: &mut Query, tail: &QueryTail<'_>) -> Result<(), DbError> {
         for (tree, clause_name, slot) in [
             (tail.limit, "LIMIT", &mut query.limit),
@@ -178,7 +178,7 @@ impl<'c> Binder<'c> {
             let typed =
                 self.in_context(ExprContext::Clause(clause_name), |this| this.expr(tree))?;
             let at = typed.at;
-            // Rows are counted in bigint; other numbers are converted as on assignment.
+            // Row counts are bigint. Other numeric types are converted with an assignment cast.
             let ty = typed.ty;
             let Some(typed) = self.coerce(typed, Type::Int8, Context::Assignment)? else {
                 return error(
@@ -210,13 +210,13 @@ impl<'c> Binder<'c> {
         Ok(())
     }
 
-    /// `(query) ORDER BY ..`: the query itself if nothing follows it.
+    /// Binds a parenthesized query and the `ORDER BY` that follows it.
     fn parenthesized(&mut self, inner: Query, tail: &QueryTail<'_>) -> Result<Query, DbError> {
         let columns = inner.columns.clone();
         if !tail.locks.is_empty() {
             return unsupported("a row lock on a query in parentheses", self.begin);
         }
-        // A query of its own, read as `SELECT * FROM (inner)`.
+        // Treat it as `SELECT * FROM (inner)`.
         let entry = super::names::entry(
             "",
             RangeKind::Subquery(Box::new(inner)),
@@ -416,7 +416,7 @@ impl<'c> Binder<'c> {
         })
     }
 
-    /// An arm of a set operation, in its own level; literals without a type keep none.
+    /// Binds an arm of a set operation in its own level. Untyped literals stay untyped.
     fn arm(&mut self, arm: &SetExpr) -> Result<Query, DbError> {
         if let SetExpr::Query(query) = arm {
             let tail = parse_tail(query, start_offset(&**query, self.begin))?;
@@ -436,7 +436,7 @@ impl<'c> Binder<'c> {
         })
     }
 
-    /// `ORDER BY` where only the result's columns can be named.
+    /// Binds an `ORDER BY` that can reference only output columns.
     fn sort_by_columns(
         &mut self,
         order: &[ast::OrderByExpr],
@@ -477,7 +477,7 @@ impl<'c> Binder<'c> {
         Ok(sort)
     }
 
-    /// A number in `ORDER BY` or `GROUP BY` is the position of a column.
+    /// Interprets an integer constant in `ORDER BY` or `GROUP BY` as a column position.
     pub(super) fn column_position(
         &self,
         tree: &ast::Expr,
@@ -511,7 +511,8 @@ impl<'c> Binder<'c> {
         }
     }
 
-    /// The common table expressions of a `WITH`; those that are computed once are returned.
+    /// Binds the common table expressions of a `WITH` clause and returns those that are
+    /// materialized.
     pub(super) fn ctes(
         &mut self,
         with: Option<&ast::With>,
@@ -574,7 +575,7 @@ impl<'c> Binder<'c> {
         if recursive && count_references(query, name) > 0 {
             return self.recursive_cte(name, query, alias).map(Some);
         }
-        // Seen once and free of side effects: the server puts it in place of the reference.
+        // The server inlines a CTE that is referenced once and has no side effects.
         let bound = self.query(query, &[])?;
         if walk::max_outer_level(&bound) > 0 {
             return unsupported("a common table expression that reads an outer query", at);
@@ -696,8 +697,8 @@ impl<'c> Binder<'c> {
         }
         for (i, column) in columns.iter().enumerate() {
             let ty = next.columns[i].ty;
-            // The type that the two have in common must be that of the first. A `varchar` would lose its
-            // length, of which nothing is known here.
+            // The common type must be that of the non-recursive term. A `varchar` would lose its
+            // length modifier, which is not tracked here.
             if ty != column.ty && common_type(&[column.ty, ty]) == Ok(column.ty) {
                 let has_length = column.ty == Type::Varchar && ty != Type::Unknown;
                 reject_if(
@@ -731,7 +732,7 @@ impl<'c> Binder<'c> {
         })
     }
 
-    /// `WITH .. INSERT / UPDATE / DELETE` at the top.
+    /// Binds a top-level `WITH .. INSERT / UPDATE / DELETE`.
     pub(super) fn write_with_ctes(
         &mut self,
         query: &ast::Query,
@@ -754,7 +755,7 @@ impl<'c> Binder<'c> {
             self.begin,
         )?;
         self.with_ctes(|this| {
-            // The level of the statement itself, which its WITH stands in.
+            // The WITH clause belongs to the statement's own query level.
             let with = this.in_level(Level::new(ExprContext::Targets), |this| {
                 this.ctes(query.with.as_ref(), query)
             })?;
@@ -763,7 +764,7 @@ impl<'c> Binder<'c> {
         })
     }
 
-    /// Resolves the lock clauses of a `SELECT` whose level is the innermost.
+    /// Resolves the locking clauses of the `SELECT` at the innermost level.
     pub(super) fn row_locks(
         &mut self,
         clauses: &[LockingClause],
@@ -851,7 +852,7 @@ impl<'c> Binder<'c> {
                 }
                 Ok(())
             }
-            // The lock goes into the sub-query, onto all of its tables.
+            // The locking clause is pushed down to all tables of the subquery.
             RangeKind::Subquery(_) => {
                 let pushed = LockingClause {
                     of: Vec::new(),
@@ -867,7 +868,7 @@ impl<'c> Binder<'c> {
         }
     }
 
-    /// Puts a lock on every table of a sub-query in `FROM`.
+    /// Applies a locking clause to every table of a subquery in `FROM`.
     fn push_lock(&mut self, entry: usize, clause: &LockingClause) -> Result<(), DbError> {
         let clause_name = locks::clause_name(clause.strength);
         let RangeKind::Subquery(query) = &mut self.level().range[entry].kind else {
@@ -947,7 +948,7 @@ fn empty_query() -> Query {
     }
 }
 
-/// A query that may be put in place of a reference: no locks, no volatile functions.
+/// Returns whether a query may be inlined: it has no locking clauses and no volatile functions.
 fn is_inlinable(query: &Query) -> bool {
     let mut plain = query.locks.is_empty();
     walk::query(&mut query.clone(), 0, &mut |e, _| {
@@ -962,7 +963,7 @@ fn is_inlinable(query: &Query) -> bool {
     plain
 }
 
-/// How often a query mentions a relation of this bare name.
+/// Counts the references to a relation with the given unqualified name in a query.
 fn count_references(query: &ast::Query, name: &str) -> usize {
     let mut count = 0;
     let _ = visit_relations(query, |relation| {
@@ -976,7 +977,7 @@ fn count_references(query: &ast::Query, name: &str) -> usize {
     count
 }
 
-/// Columns with the names that an alias gives them.
+/// Returns the columns, renamed by an alias's column list.
 pub(super) fn apply_column_aliases(
     columns: &[OutputColumn],
     alias: &ast::TableAlias,
@@ -1002,7 +1003,7 @@ pub(super) fn apply_column_aliases(
     Ok(out)
 }
 
-/// Where the expression of a column begins, in the first arm that has a list of them.
+/// Returns the start offset of a column's expression in the leftmost arm of a query body.
 pub(super) fn column_offset(body: &SetExpr, column: usize) -> Option<usize> {
     let node = match body {
         SetExpr::Select(select) => match select.projection.get(column)? {
@@ -1017,10 +1018,10 @@ pub(super) fn column_offset(body: &SetExpr, column: usize) -> Option<usize> {
     Some(start_offset(node, 0))
 }
 
-/// Converts one column of a query to another type, in every arm.
+/// Coerces one column of a query to another type, in every arm.
 ///
 /// # Errors
-/// A literal is not a value of the type.
+/// Fails if a literal is not a valid value of the type.
 pub(super) fn convert_column(
     query: &mut Query,
     column: usize,

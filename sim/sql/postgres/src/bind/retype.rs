@@ -1,4 +1,5 @@
-//! `ALTER TYPE`, and `ALTER COLUMN .. TYPE`.
+//! Binds `ALTER TYPE` and `ALTER COLUMN .. TYPE`, and decides whether a type change rewrites the
+//! table.
 
 use rowlock_model::DbError;
 use sqlparser::ast;
@@ -15,12 +16,12 @@ use crate::plan::types::{DeclaredType, Modifier};
 use crate::plan::walk;
 
 impl Binder<'_> {
-    /// `ALTER TYPE .. ADD VALUE`.
+    /// Binds `ALTER TYPE .. ADD VALUE`.
     pub(super) fn alter_type(&mut self, alter: &ast::AlterType) -> Result<BoundStatement, DbError> {
         let at = name_offset(&alter.name, self.begin);
         let (schema, name) = self.split_name(&alter.name, at)?;
         let ast::AlterTypeOperation::AddValue(new) = &alter.operation else {
-            return unsupported("this ALTER TYPE", at);
+            return unsupported("this form of ALTER TYPE", at);
         };
         let Some(of) = self.catalog.enum_type(schema.as_deref(), &name) else {
             let message = format!("type \"{name}\" does not exist");
@@ -50,7 +51,7 @@ impl Binder<'_> {
         Ok(bound_ddl(ddl, "ALTER TYPE"))
     }
 
-    /// `ALTER COLUMN .. TYPE`.
+    /// Binds `ALTER COLUMN .. TYPE`.
     pub(super) fn set_type(
         &mut self,
         table: &Table,
@@ -63,13 +64,13 @@ impl Binder<'_> {
         let known = &table.columns[column];
         reject_if(
             known.generated.is_some(),
-            "another type of a generated column",
+            "changing the type of a generated column",
             at,
         )?;
         let same_values = is_same_family(known.declared.ty, declared.ty) && using.is_none();
         reject_if(
             !same_values && has_dependents(table, column) || self.catalog.is_referenced(table.id),
-            "another type of a column that an index or a constraint has",
+            "changing the type of a column that an index or constraint uses",
             at,
         )?;
         let cannot_cast = |what: &str, ty: &str| {
@@ -106,7 +107,8 @@ impl Binder<'_> {
     }
 }
 
-/// The type of an expression that leaves the values of a column of type `own` as they are stored.
+/// If `value` leaves the stored bytes of column `at`, which has type `own`, unchanged, returns the
+/// expression's type and modifier.
 fn type_without_rewrite(
     value: &Expr,
     at: usize,
@@ -142,7 +144,7 @@ fn type_without_rewrite(
     (fits && has_same_storage(from, to)).then_some((to, modifier))
 }
 
-/// Whether two types have the same bytes for a value. The time zone is UTC.
+/// Returns whether two types store a value as the same bytes. The time zone is UTC.
 fn has_same_storage(a: Type, b: Type) -> bool {
     use Type::{Text, Timestamp, TimestampTz, Varchar};
     a == b
@@ -152,7 +154,7 @@ fn has_same_storage(a: Type, b: Type) -> bool {
         )
 }
 
-/// Whether the values of two types are the same ones, in the same order.
+/// Returns whether two types have the same values in the same order.
 fn is_same_family(a: Type, b: Type) -> bool {
     let kind = |ty| match ty {
         Type::Int2 | Type::Int4 | Type::Int8 => 1,
@@ -162,7 +164,7 @@ fn is_same_family(a: Type, b: Type) -> bool {
     a == b || (kind(a) != 0 && kind(a) == kind(b))
 }
 
-/// Whether anything but the rows has to do with a column.
+/// Returns whether an index, constraint, trigger or generated column may depend on a column.
 fn has_dependents(table: &Table, column: usize) -> bool {
     let mut used = table
         .foreign_keys

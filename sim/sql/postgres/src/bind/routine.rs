@@ -1,4 +1,4 @@
-//! `CREATE FUNCTION`, `DROP FUNCTION`, `DO`, and calls of functions that users define.
+//! Binds `CREATE FUNCTION`, `DROP FUNCTION`, `DO`, and calls of user-defined functions.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -26,11 +26,11 @@ use crate::plan::routine::{Argument, ArgumentType, Body, Returns, Routine, Routi
 use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::types::{DeclaredType, Type};
 
-/// A function to call, with the types and values of its arguments.
+/// A resolved call: the function, and the types and expressions of its arguments.
 type RoutineCall = (Arc<Routine>, Vec<Type>, Vec<Expr>);
 
 impl Binder<'_> {
-    /// `CREATE [OR REPLACE] FUNCTION`.
+    /// Binds `CREATE [OR REPLACE] FUNCTION`.
     pub(super) fn create_function(
         &mut self,
         create: &ast::CreateFunction,
@@ -67,7 +67,7 @@ impl Binder<'_> {
         let is_procedure = self.is_procedure();
         reject_if(
             is_procedure && !routine.outputs.is_empty(),
-            "what a procedure gives back",
+            "output arguments of a procedure",
             at,
         )?;
         self.returns(&mut routine, create.return_type.as_ref(), at)?;
@@ -84,7 +84,7 @@ impl Binder<'_> {
         ))
     }
 
-    /// Whether the statement says `PROCEDURE`.
+    /// Returns whether the statement uses the keyword `PROCEDURE`.
     fn is_procedure(&self) -> bool {
         parse::procedure::is_procedure(self.text.get(self.begin..).unwrap_or_default())
     }
@@ -126,7 +126,7 @@ impl Binder<'_> {
                 )?;
                 match self.coerce(typed, declared.ty, Context::Assignment)? {
                     Some(typed) => Some(typed.expr),
-                    None => return unsupported("this default of an argument", at),
+                    None => return unsupported("this argument default", at),
                 }
             }
         };
@@ -236,7 +236,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The columns of a table by name: its rows are a type.
+    /// Looks up a table by name and returns the columns of its row type.
     fn table_columns(&self, name: &str) -> Option<Arc<[OutputColumn]>> {
         let (schema, name) = qualified::split(name);
         let Some(Relation::Table(table)) = self.catalog.relation(schema.as_deref(), &name) else {
@@ -273,13 +273,13 @@ impl Binder<'_> {
             Some(_) => None,
         };
         let Some((text, text_at)) = text else {
-            return unsupported("this form of a function's body", at);
+            return unsupported("this form of function body", at);
         };
         routine.source = text.into();
         let Some(language) = create.language.as_ref().map(ident) else {
             return error("42P13", "no language specified", at);
         };
-        // Positions inside the body are shown as places in the statement.
+        // Positions inside the body are reported relative to the whole statement.
         let relocate = |e: DbError| match e.position {
             Some(inside) => e.at(text_at + inside),
             None => e,
@@ -304,7 +304,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Analyses the statements of an SQL function, as the server does when it is made.
+    /// Analyzes the statements of an SQL function, as the server does when it creates the function.
     fn check_sql_body(&self, routine: &Routine, statements: &[Statement]) -> Result<(), DbError> {
         let mut types = Vec::with_capacity(routine.args.len());
         for arg in &routine.args {
@@ -321,7 +321,7 @@ impl Binder<'_> {
             }
             let plan = super::bind_in_routine(statement, self.catalog, &types, &variables)?;
             if matches!(plan.kind, PlanKind::Ddl(_)) {
-                return unsupported("changes of the schema in a function", statement.offset);
+                return unsupported("DDL in a function", statement.offset);
             }
             last = Some(plan);
         }
@@ -367,7 +367,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `DROP FUNCTION`.
+    /// Binds `DROP FUNCTION`.
     pub(super) fn drop_functions(
         &mut self,
         drop: &ast::DropFunction,
@@ -445,7 +445,7 @@ impl Binder<'_> {
         ))
     }
 
-    /// The functions of users that a call may mean, by its argument types.
+    /// Returns the user-defined functions that can match a call with the given argument types.
     pub(super) fn user_candidates(
         &self,
         schema: Option<&str>,
@@ -466,7 +466,8 @@ impl Binder<'_> {
             .collect()
     }
 
-    /// A call of a function that a user has defined; arguments of the right types.
+    /// Builds a call of a user-defined function from already coerced arguments, adding the
+    /// defaults.
     pub(super) fn routine_call(
         &self,
         id: RoutineId,
@@ -494,7 +495,7 @@ impl Binder<'_> {
         Ok((routine, types, args))
     }
 
-    /// A set-returning function in `FROM`.
+    /// Binds a set-returning user-defined function in `FROM`.
     pub(super) fn routine_item(
         &mut self,
         chosen: &Candidate,
@@ -523,7 +524,7 @@ impl Binder<'_> {
             && routine.outputs.is_empty()
             && only.name == routine.name
         {
-            // A function that gives plain values names its column like its table.
+            // The column of a function that returns scalars is named after its table alias.
             only.name = shown.as_str().into();
         }
         if ordinality {
@@ -545,8 +546,7 @@ impl Binder<'_> {
         Ok(item)
     }
 
-    /// The arguments of a call with names, in their order; the defaults of those that are left out between
-    /// them.
+    /// Puts named arguments in positional order and fills gaps with their defaults.
     pub(super) fn named_arguments(
         &mut self,
         schema: Option<&str>,
@@ -586,7 +586,7 @@ impl Binder<'_> {
         Ok(ordered)
     }
 
-    /// `DO`: a function without a name.
+    /// Binds `DO` as an anonymous function.
     pub(super) fn do_block(&self, block: &parse::DoBlock) -> BoundStatement {
         let routine = Routine {
             id: RoutineId(0),
@@ -608,7 +608,7 @@ impl Binder<'_> {
         )
     }
 
-    /// A whole row of a variable where `name.*` stands as a value.
+    /// Binds `name.*` as a value, where `name` is a row variable.
     pub(super) fn starred_variable(&self, name: &ast::ObjectName) -> Result<Typed, DbError> {
         let at = name_offset(name, self.begin);
         if let [part] = &name.0[..]
@@ -621,7 +621,7 @@ impl Binder<'_> {
     }
 }
 
-/// The arguments of a function as variables of its statements.
+/// Returns a function's arguments as variables for the statements in its body.
 pub fn argument_variables(routine: &Routine, types: &[Type]) -> Variables {
     let named = routine.args.iter().zip(types).enumerate();
     Variables {
@@ -639,7 +639,7 @@ pub fn argument_variables(routine: &Routine, types: &[Type]) -> Variables {
     }
 }
 
-/// The text of a string literal, and where it begins.
+/// Returns the content of a string literal and its start offset.
 fn string_literal(body: &ast::Expr) -> Option<(&str, usize)> {
     let ast::Expr::Value(value) = body else {
         return None;
@@ -655,7 +655,7 @@ fn string_literal(body: &ast::Expr) -> Option<(&str, usize)> {
     }
 }
 
-/// The search path that a function sets for itself; other settings are refused.
+/// Returns the search path that a function's `SET` clause specifies. Other settings are rejected.
 fn function_search_path(
     create: &ast::CreateFunction,
     at: usize,
@@ -664,9 +664,13 @@ fn function_search_path(
     for param in &create.set_params {
         let name = param.name.to_string().to_ascii_lowercase();
         let ast::FunctionSetValue::Values(values) = &param.value else {
-            return unsupported("this SET in CREATE FUNCTION", at);
+            return unsupported("this form of SET in CREATE FUNCTION", at);
         };
-        reject_if(name != "search_path", "SET of this in CREATE FUNCTION", at)?;
+        reject_if(
+            name != "search_path",
+            "setting this parameter in CREATE FUNCTION",
+            at,
+        )?;
         let mut names = Vec::with_capacity(values.len());
         for value in values {
             names.push(match value {
@@ -682,7 +686,8 @@ fn function_search_path(
     Ok(path)
 }
 
-/// What other products, or PostgreSQL beyond what is modelled, have in a `CREATE FUNCTION`.
+/// Rejects `CREATE FUNCTION` options of other SQL dialects, and PostgreSQL options that are not
+/// modeled.
 fn reject_unsupported_options(create: &ast::CreateFunction, at: usize) -> Result<(), DbError> {
     let ast::CreateFunction {
         or_alter,
@@ -712,7 +717,7 @@ fn reject_unsupported_options(create: &ast::CreateFunction, at: usize) -> Result
             || determinism_specifier.is_some()
             || options.is_some()
             || remote_connection.is_some(),
-        "options of other products",
+        "options of other SQL dialects",
         at,
     )
 }

@@ -1,4 +1,5 @@
-//! Rows as values: `t`, `(t).column`, `(f()).*`.
+//! Binds composite values: whole-row references (`t`), field selection (`(t).column`) and expansion
+//! (`(f()).*`).
 
 use std::sync::Arc;
 
@@ -11,14 +12,15 @@ use crate::plan::query::RangeKind;
 use crate::plan::types::Type;
 use crate::plan::types::composite::RowType;
 
-/// How `row.*` is written for a parser that does not know it: as the field of this name, in quotes.
+/// The quoted field name that represents `row.*`, which the parser does not support.
 pub(crate) const STAR: &str = "*";
 
-/// When a row of an item of `FROM` is no row at all: an outer join has found no partner.
+/// Detects that an outer join null-extended a `FROM` item. Holds a `NOT NULL` column of the item,
+/// if a check is needed.
 pub(super) struct NullExtension(Option<Expr>);
 
 impl NullExtension {
-    /// NULL if the row is absent, otherwise what `expr` says.
+    /// Wraps `expr` so that it is NULL if the row is null-extended.
     pub(super) fn wrap(self, expr: Expr) -> Expr {
         match self.0 {
             None => expr,
@@ -27,7 +29,7 @@ impl NullExtension {
     }
 }
 
-/// NULL if `key` is, otherwise what `expr` says.
+/// Builds an expression that is NULL if `key` is NULL, and `expr` otherwise.
 pub(super) fn unless_null(key: Expr, expr: Expr) -> Expr {
     let absent = Expr::IsNull {
         expr: Box::new(key),
@@ -39,17 +41,17 @@ pub(super) fn unless_null(key: Expr, expr: Expr) -> Expr {
     }
 }
 
-/// The row of an item of `FROM`.
+/// The whole row of a `FROM` item.
 pub(super) struct WholeRow {
     /// The name of the table, or `record`.
     name: String,
-    /// Its fields.
+    /// The fields of the row.
     pub(super) fields: Vec<(String, Typed)>,
-    /// When there is none.
+    /// The test for a null-extended row.
     pub(super) null_extension: NullExtension,
 }
 
-/// The row of which a select list asks for all fields.
+/// If a select-list item has the form `(row).*`, returns the row expression.
 pub(super) fn star_operand(tree: &ast::Expr) -> Option<&ast::Expr> {
     let ast::Expr::CompoundFieldAccess { root, access_chain } = tree else {
         return None;
@@ -64,7 +66,7 @@ pub(super) fn star_operand(tree: &ast::Expr) -> Option<&ast::Expr> {
     }
 }
 
-/// A field of a row.
+/// Selects a field of a row.
 pub(super) fn field(row: Typed, name: &str, at: usize) -> Result<Typed, DbError> {
     let Type::Row(ty) = row.ty else {
         if row.ty == Type::Record {
@@ -87,14 +89,14 @@ pub(super) fn field(row: Typed, name: &str, at: usize) -> Result<Typed, DbError>
     }
 }
 
-/// All fields of a row, with their names.
+/// Returns all fields of a row, with their names.
 pub(super) fn all_fields(row: &Typed) -> Result<Vec<(Typed, Arc<str>)>, DbError> {
     let Type::Row(ty) = row.ty else {
         return unsupported("the fields of this value", row.at);
     };
     let each = ty.fields().enumerate().map(|(i, (name, ty))| {
         let expr = match &row.expr {
-            // The row is put together only to be taken apart.
+            // Take the field directly from the row constructor.
             Expr::Record(fields) => fields[i].0.clone(),
             whole => Expr::Call {
                 function: Function::RowField(i, ty),
@@ -107,7 +109,7 @@ pub(super) fn all_fields(row: &Typed) -> Result<Vec<(Typed, Arc<str>)>, DbError>
 }
 
 impl Binder<'_> {
-    /// The row of an item of `FROM` by its name.
+    /// Returns the whole row of the `FROM` item with the given name.
     pub(super) fn item_row(&mut self, name: &str, at: usize) -> Result<Option<WholeRow>, DbError> {
         let Some((index, distance, entry)) = self.find_table(name) else {
             return Ok(None);
@@ -121,7 +123,7 @@ impl Binder<'_> {
             column: i as u32,
         };
         let mut fields = Vec::new();
-        // What only a row that an outer join found no partner for lacks.
+        // A NOT NULL column is null only in a row that an outer join null-extended.
         let mut never_null = None;
         for (i, each) in found.columns.iter().enumerate() {
             if let RangeKind::Table(table) = &found.kind {
@@ -139,7 +141,12 @@ impl Binder<'_> {
         let absent = match never_null {
             _ if alone => None,
             Some(key) => Some(column(key)),
-            None => return unsupported("a whole row of one of several tables", at),
+            None => {
+                return unsupported(
+                    "a whole-row reference to a joined table without a NOT NULL column",
+                    at,
+                );
+            }
         };
         let name = match &found.kind {
             RangeKind::Table(table) => table.name.to_string(),
@@ -152,13 +159,13 @@ impl Binder<'_> {
         }))
     }
 
-    /// Whether a name means the row of an item of `FROM`, and not a column.
+    /// Returns whether a name refers to the row of a `FROM` item rather than to a column.
     pub(super) fn is_whole_row_ref(&self, name: &str) -> bool {
         let mut columns = self.levels.iter().flat_map(|level| &level.names.columns);
         self.find_table(name).is_some() && columns.all(|column| *column.name != *name)
     }
 
-    /// A whole row as a value.
+    /// Binds a whole-row reference as a value.
     pub(super) fn whole_row(&mut self, name: &str, at: usize) -> Result<Option<Typed>, DbError> {
         let Some(row) = self.item_row(name, at)? else {
             return Ok(None);

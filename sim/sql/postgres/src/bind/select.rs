@@ -1,4 +1,4 @@
-//! `SELECT`.
+//! Binds `SELECT`: the select list, `WHERE`, `GROUP BY`, `ORDER BY` and `DISTINCT`.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ impl Targets {
 }
 
 impl Binder<'_> {
-    /// A `SELECT`, inside its level.
+    /// Binds a `SELECT` inside its query level.
     pub(super) fn select(
         &mut self,
         select: &ast::Select,
@@ -46,7 +46,8 @@ impl Binder<'_> {
     ) -> Result<Query, DbError> {
         let at = start_offset(select, self.begin);
         reject_unsupported_clauses(select, at)?;
-        // Row locks are refused on what is there: functions in the select list.
+        // With a locking clause, set-returning functions stay in the select list so that the clause
+        // is rejected.
         let movable = tail.locks.is_empty();
         let moved = movable
             .then(|| series::move_srf_into_from(select, &|name| self.is_scalar_srf(name)))
@@ -73,7 +74,9 @@ impl Binder<'_> {
         let grouped = explicit || having.is_some() || !self.level().aggregates.is_empty();
         let mut from = match self.level().target_srf {
             None => from,
-            Some(_) if grouped => return unsupported("a set-returning function over groups", at),
+            Some(_) if grouped => {
+                return unsupported("a set-returning function in a grouped query", at);
+            }
             Some(entry) => Some(match from {
                 None => From::Entry(entry),
                 Some(left) => From::Join {
@@ -139,7 +142,7 @@ impl Binder<'_> {
         })
     }
 
-    /// A condition as conjuncts.
+    /// Binds a `WHERE` clause and splits it into conjuncts.
     pub(super) fn filter(&mut self, tree: Option<&ast::Expr>) -> Result<Vec<Conjunct>, DbError> {
         let Some(tree) = tree else {
             return Ok(Vec::new());
@@ -185,7 +188,7 @@ impl Binder<'_> {
         Ok(targets)
     }
 
-    /// Whether a function returns a set of single values.
+    /// Returns whether a function returns a set of scalars.
     fn is_scalar_srf(&self, name: &ast::ObjectName) -> bool {
         let Ok((schema, name)) = self.split_name(name, 0) else {
             return false;
@@ -201,8 +204,8 @@ impl Binder<'_> {
         !routines.is_empty() && routines.iter().all(one)
     }
 
-    /// An expression of the select list. One that is a set-returning function is a further item of
-    /// `FROM`, joined to the rows that passed.
+    /// Binds an expression of the select list. A set-returning function becomes an additional
+    /// `FROM` item, joined to the qualifying rows.
     fn select_item(&mut self, tree: &ast::Expr) -> Result<Typed, DbError> {
         let ast::Expr::Function(f) = tree else {
             return self.expr(tree);
@@ -212,7 +215,7 @@ impl Binder<'_> {
         }
         let at = start_offset(tree, self.begin);
         if self.level().context != ExprContext::Targets || self.level().target_srf.is_some() {
-            return unsupported("this set-returning function in a list", at);
+            return unsupported("this set-returning function in a select list", at);
         }
         let ast::FunctionArguments::List(list) = &f.args else {
             return unsupported("this call", at);
@@ -229,7 +232,7 @@ impl Binder<'_> {
         Ok(Typed::new(expr, ty, at))
     }
 
-    /// `RETURNING`: the same list, without aggregates.
+    /// Binds `RETURNING`, which is a select list without aggregates.
     pub(super) fn returning_list(
         &mut self,
         items: &[ast::SelectItem],
@@ -340,7 +343,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Gives literals without a type one.
+    /// Assigns types to the untyped literals in the select list.
     fn resolve_target_types(
         &mut self,
         targets: &mut Targets,
@@ -374,7 +377,7 @@ impl Binder<'_> {
         };
         reject_if(
             !modifiers.is_empty(),
-            "WITH ROLLUP and its like",
+            "WITH ROLLUP and similar modifiers",
             self.begin,
         )?;
         if list.is_empty() {
@@ -403,7 +406,8 @@ impl Binder<'_> {
         Ok(Some(keys))
     }
 
-    /// An expression; a bare name means a column before it means an output name.
+    /// Binds a `GROUP BY` expression. A bare name resolves to an input column before an output
+    /// name.
     fn group_key(&mut self, tree: &ast::Expr, targets: &Targets) -> Result<Expr, DbError> {
         let bound = self.in_context(ExprContext::Clause("GROUP BY"), |this| this.expr(tree));
         match (bound, tree) {
@@ -419,7 +423,8 @@ impl Binder<'_> {
         }
     }
 
-    /// `ORDER BY`: output names first, then positions, then expressions.
+    /// Binds `ORDER BY`. Each key is tried as an output name, then as a position, then as an
+    /// expression.
     fn sort(
         &mut self,
         order: &[ast::OrderByExpr],
@@ -526,7 +531,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Where a lock clause is not allowed.
+    /// Rejects a locking clause on a query that does not allow one.
     fn check_locking_allowed(
         &mut self,
         tail: &QueryTail<'_>,
@@ -565,7 +570,7 @@ impl Binder<'_> {
     }
 }
 
-/// A condition split at its ANDs.
+/// Splits a condition at its top-level ANDs.
 pub(super) fn conjuncts(expr: Expr) -> Vec<Conjunct> {
     let parts = match expr {
         Expr::And(parts) => parts,
@@ -591,7 +596,7 @@ fn contains_aggregate(expr: &Expr) -> bool {
     found
 }
 
-/// The entries on the side of an outer join that may be absent.
+/// Returns the entries on the nullable side of an outer join.
 fn nullable_entries(from: &From) -> Vec<usize> {
     fn all(from: &From, out: &mut Vec<usize>) {
         match from {
@@ -645,7 +650,7 @@ fn reject_wildcard_options(
     reject_if(any, "options of *", at)
 }
 
-/// What other products have in a `SELECT`.
+/// Rejects `SELECT` clauses of other SQL dialects.
 fn reject_unsupported_clauses(select: &ast::Select, at: usize) -> Result<(), DbError> {
     let ast::Select {
         select_token: _,
@@ -673,7 +678,7 @@ fn reject_unsupported_clauses(select: &ast::Select, at: usize) -> Result<(), DbE
         value_table_mode,
         flavor,
     } = select;
-    // Hints are comments for PostgreSQL.
+    // PostgreSQL treats optimizer hints as comments.
     let _ = optimizer_hints;
     reject_if(select_modifiers.is_some(), "modifiers of SELECT", at)?;
     reject_if(top.is_some(), "TOP", at)?;

@@ -1,15 +1,15 @@
-//! A function that returns a set, in a select list without `FROM`.
+//! Rewrites a set-returning function in a select list without `FROM` into a `FROM` item.
 //!
-//! `SELECT generate_series(1, 3) % 2` has a row for each value of the set, exactly as
-//! `SELECT generate_series % 2 FROM generate_series(1, 3)`. That holds while the function stands
-//! where its value is computed once a row: at the top of a target or under operators and casts, and
-//! with no other function beside it. Everything else is left as it is, and refused later.
+//! `SELECT generate_series(1, 3) % 2` yields one row per value of the set, exactly like `SELECT
+//! generate_series % 2 FROM generate_series(1, 3)`. The rewrite is valid if the function is
+//! evaluated once per row: it appears at the top of a target or under operators and casts, and
+//! there is no other function call. Other queries are left unchanged and rejected later.
 
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{self, Expr, SelectItem, Visit, Visitor};
 
-/// Whether a function returns a set of single values.
+/// Returns whether a built-in function returns a set of scalars.
 pub(super) fn returns_scalar_set(name: &str) -> bool {
     matches!(
         name,
@@ -24,7 +24,7 @@ pub(super) fn returns_scalar_set(name: &str) -> bool {
     )
 }
 
-/// Whether a function returns a set.
+/// Returns whether a built-in function returns a set.
 pub(super) fn returns_set(name: &str) -> bool {
     returns_scalar_set(name)
         || matches!(
@@ -45,7 +45,8 @@ pub(super) fn returns_set(name: &str) -> bool {
         )
 }
 
-/// The same query with the function in `FROM`, if it has one and may be written so.
+/// Returns the query with its set-returning function moved into `FROM`, if it has one and the
+/// rewrite is valid.
 pub(super) fn move_srf_into_from(
     select: &ast::Select,
     is_set: &dyn Fn(&ast::ObjectName) -> bool,
@@ -77,8 +78,9 @@ pub(super) fn move_srf_into_from(
     Some(moved)
 }
 
-/// The same query with all its `unnest(array)` in one `unnest(array, ..)` in `FROM`: several sets of a select
-/// list advance together, and short ones are filled with NULL, as those of one such function do.
+/// Returns the query with all its `unnest(array)` calls merged into one `unnest(array, ..)` in
+/// `FROM`. Multiple sets in a select list advance in lockstep and shorter ones are padded with
+/// NULL, just like the arguments of a multi-argument `unnest`.
 fn move_unnests_into_from(select: &ast::Select) -> Option<ast::Select> {
     let mut moved = select.clone();
     let (mut arrays, mut columns) = (Vec::new(), Vec::new());
@@ -99,7 +101,7 @@ fn move_unnests_into_from(select: &ast::Select) -> Option<ast::Select> {
                 arrays.push(array);
                 *expr = Expr::Identifier(name);
             }
-            // There a set would not be allowed, or mean something else.
+            // Inside these constructs, a set is not allowed or has a different meaning.
             conditional |= match expr {
                 Expr::Case { .. } | Expr::Subquery(_) | Expr::Exists { .. } => true,
                 Expr::Function(f) => {
@@ -145,7 +147,7 @@ fn move_unnests_into_from(select: &ast::Select) -> Option<ast::Select> {
     Some(moved)
 }
 
-/// The array of a plain `unnest(array)`.
+/// Returns the argument of a plain `unnest(array)` call.
 fn unnest_argument(expr: &Expr) -> Option<Expr> {
     let Expr::Function(function) = expr else {
         return None;
@@ -162,7 +164,7 @@ fn unnest_argument(expr: &Expr) -> Option<Expr> {
     }
 }
 
-/// Whether a column without a name is called `unnest`.
+/// Returns whether the default column name of an expression is `unnest`.
 fn is_named_after_unnest(expr: &Expr) -> bool {
     match expr {
         Expr::Cast { expr, .. } | Expr::Nested(expr) => is_named_after_unnest(expr),
@@ -170,7 +172,8 @@ fn is_named_after_unnest(expr: &Expr) -> bool {
     }
 }
 
-/// Replaces the function in an expression by a column of its name; gives the function.
+/// Replaces the set-returning call in an expression with a column of the same name, and returns the
+/// call as a `FROM` item.
 fn extract_srf(
     expr: &mut Expr,
     is_set: &dyn Fn(&ast::ObjectName) -> bool,
@@ -200,7 +203,8 @@ fn extract_srf(
                 name: function.name.clone(),
                 args: list.args.clone(),
                 with_ordinality: false,
-                // The one column has the name of the function, whatever the function calls it.
+                // Name the single column after the function, regardless of the function's own
+                // column name.
                 alias: Some(ast::TableAlias {
                     explicit: false,
                     name: name.clone(),
@@ -215,7 +219,7 @@ fn extract_srf(
     }
 }
 
-/// Counts what else a select list calls.
+/// Counts the function calls and subqueries in a select list.
 #[derive(Default)]
 struct CallCounter {
     functions: usize,

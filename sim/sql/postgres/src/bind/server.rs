@@ -1,16 +1,16 @@
-//! What the functions and operators of PostgreSQL 15 take, so that a call which the server accepts and
-//! the simulator does not know is refused as such, instead of being answered with 42883.
+//! The signatures of PostgreSQL 15's functions and operators. They let the binder report a call
+//! that the server accepts but the simulator does not model as unsupported, rather than as 42883.
 //!
-//! The lists are those of `pg_proc` and `pg_operator`; functions of internal types, and those of any
-//! number of arguments, are left out.
+//! The lists come from `pg_proc` and `pg_operator`. Variadic functions and functions on internal
+//! types are omitted.
 
-/// Functions: name, types of the arguments, and how many of them have a default.
+/// One function per line: name, argument types, and the number of arguments with defaults.
 const FUNCTIONS: &str = include_str!("builtin_functions.txt");
 
-/// Operators of two operands: symbol, left type, right type.
+/// One binary operator per line: symbol, left type and right type.
 const OPERATORS: &str = include_str!("builtin_operators.txt");
 
-/// Whether the server has a function that takes arguments of these types.
+/// Returns whether the server has a function that accepts arguments of these types.
 pub(super) fn has_function(name: &str, types: &[String]) -> bool {
     signatures(FUNCTIONS, name).any(|line| {
         let (declared, defaults) = line.split_once('\t').unwrap_or((line, "0"));
@@ -24,7 +24,8 @@ pub(super) fn has_function(name: &str, types: &[String]) -> bool {
     })
 }
 
-/// Whether the server has an operator for operands of these types, an open one standing for any.
+/// Returns whether the server has an operator for operands of these types. `unknown` matches any
+/// type.
 pub(super) fn has_operator(symbol: &str, left: &str, right: &str) -> bool {
     let accepts = |have: &str, want: &str| have == want || have == "unknown";
     signatures(OPERATORS, symbol)
@@ -32,14 +33,14 @@ pub(super) fn has_operator(symbol: &str, left: &str, right: &str) -> bool {
         .any(|(l, r)| accepts(left, l) && accepts(right, r))
 }
 
-/// What follows the name in the lines of a list that begin with it.
+/// Returns the remainder of each line of `list` that starts with `name`.
 fn signatures<'a>(list: &'static str, name: &'a str) -> impl Iterator<Item = &'static str> + 'a {
     list.lines()
         .filter_map(move |line| line.strip_prefix(name)?.strip_prefix('\t'))
 }
 
-/// Whether a value of one type is taken for another without being asked for: the casts that `pg_cast`
-/// calls implicit, and the types that stand for many.
+/// Returns whether type `have` is implicitly accepted as `want`, through an implicit cast in
+/// `pg_cast` or a polymorphic type.
 fn is_implicitly_coercible(have: &str, want: &str) -> bool {
     if have == want || have == "unknown" {
         return true;

@@ -1,4 +1,4 @@
-//! `CREATE TABLE`: columns and constraints.
+//! Binds `CREATE TABLE` and `CREATE INDEX`, including column definitions and constraints.
 
 use std::sync::Arc;
 
@@ -24,17 +24,18 @@ use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
 
-/// A table under construction.
+/// A table definition that is being built.
 pub(super) struct NewTable {
     pub(super) table: Table,
     pub(super) foreign_keys: Vec<NewForeignKey>,
     pub(super) sequences: Vec<Sequence>,
-    /// Names of constraints and indexes that are taken.
+    /// The constraint and index names that are already in use.
     used_names: Vec<String>,
 }
 
 impl NewTable {
-    /// Starts from a table; `name` names constraints.
+    /// Starts from an existing table definition, reserving the names of its constraints and
+    /// indexes.
     pub(super) fn new(table: Table) -> NewTable {
         let taken = table
             .indexes
@@ -52,7 +53,7 @@ impl NewTable {
     }
 }
 
-/// A constraint found at a column, to be made when all columns are known.
+/// A column constraint, to be processed once all columns are known.
 struct PendingConstraint<'a> {
     name: Option<String>,
     column: usize,
@@ -80,7 +81,7 @@ impl Binder<'_> {
             fillfactor: fill_factor(&create.table_options, at)?,
             ..Table::named(&name)
         });
-        // Each session sees its own children only.
+        // Each session would see only its own temporary children, which is not modeled.
         let inherits = create.inherits.is_some() || create.partition_of.is_some();
         reject_if(
             create.temporary && inherits,
@@ -102,7 +103,7 @@ impl Binder<'_> {
         for def in &create.columns {
             self.new_column(&mut new, def, &mut pending)?;
         }
-        // A foreign key may refer to a key of the same table that is written after it.
+        // A foreign key may reference a key of the same table that is declared later.
         let is_foreign_key =
             |pending: &PendingConstraint<'_>| matches!(pending.option, ColumnOption::ForeignKey(_));
         let (referring, pending) = pending.into_iter().partition(is_foreign_key);
@@ -138,7 +139,8 @@ impl Binder<'_> {
         Ok(bound_ddl(ddl, tag))
     }
 
-    /// The name of a temporary table, in the schema for those of the session.
+    /// Returns the schema and name of a temporary table, which lives in the session's temporary
+    /// schema.
     fn temporary_name(
         &self,
         name: &ast::ObjectName,
@@ -154,7 +156,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The columns of `CREATE TABLE .. AS`.
+    /// Binds the query of `CREATE TABLE .. AS` and derives the table's columns from it.
     fn table_as(
         &mut self,
         new: &mut NewTable,
@@ -256,7 +258,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The sequence of a serial or identity column, and the default that draws from it.
+    /// Creates the sequence of a serial or identity column, and the default that calls `nextval` on
+    /// it.
     fn add_owned_sequence(
         &mut self,
         new: &mut NewTable,
@@ -296,7 +299,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// A default, of the column's type.
+    /// Binds a default expression and coerces it to the column's type.
     pub(super) fn default_expr(
         &mut self,
         column: &Column,
@@ -367,7 +370,7 @@ impl Binder<'_> {
                     let typed = self.row_expr(&new.table, "column generation expressions", tree)?;
                     let target = new.table.columns[column].declared;
                     let Some(typed) = self.coerce(typed, target, Context::Assignment)? else {
-                        return unsupported("a generated column of another type", at);
+                        return unsupported("a generation expression of an incompatible type", at);
                     };
                     if walk::volatility(&typed.expr) != Volatility::Immutable {
                         return error("42P17", "generation expression is not immutable", at);
@@ -380,7 +383,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// An expression over a row of the table at entry 0.
+    /// Binds an expression over a row of `table`, which is entry 0.
     pub(super) fn row_expr(
         &mut self,
         table: &Table,
@@ -422,7 +425,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A primary key or unique constraint.
+    /// Adds a primary key or unique constraint.
     fn key_constraint(&mut self, new: &mut NewTable, spec: KeySpec) -> Result<(), DbError> {
         if spec.primary && new.table.indexes.iter().any(|i| i.primary) {
             return error(
@@ -536,7 +539,7 @@ impl Binder<'_> {
             expr: condition,
             validated: true,
         });
-        // The server checks them in the order of their names.
+        // The server evaluates check constraints in name order.
         new.table.checks.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(())
     }
@@ -560,7 +563,7 @@ impl Binder<'_> {
             characteristics,
         } = key;
         let at = name_offset(foreign_table, self.begin);
-        reject_if(index_name.is_some(), "an index name here", at)?;
+        reject_if(index_name.is_some(), "an index name on a foreign key", at)?;
         reject_if(
             matches!(match_kind, Some(ast::ConstraintReferenceMatchKind::Partial)),
             "MATCH PARTIAL",
@@ -644,7 +647,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The referenced columns and the unique index over exactly them.
+    /// Returns the referenced columns and the unique index on exactly those columns.
     fn parent_key(
         &self,
         parent: &Table,
@@ -715,7 +718,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A name that is not taken yet, numbered if need be.
+    /// Chooses and reserves an unused name, appending a number to `base` if necessary.
     pub(super) fn choose_name(&self, new: &mut NewTable, base: &str) -> String {
         let taken = |name: &str| {
             let schema = Some(&*new.table.schema);
@@ -761,7 +764,7 @@ impl Binder<'_> {
             at,
         )?;
         let foreign = !index_options.is_empty() || !alter_options.is_empty();
-        reject_if(foreign, "options of the index", at)?;
+        reject_if(foreign, "index options", at)?;
         let mode = match concurrently {
             true => TableLockMode::ShareUpdateExclusive,
             false => TableLockMode::Share,
@@ -846,7 +849,7 @@ impl Binder<'_> {
         Ok(bound_ddl(ddl, "CREATE INDEX"))
     }
 
-    /// A key of an index, and what it adds to a generated name.
+    /// Binds an index key. Also returns its contribution to a generated index name.
     fn new_index_key(
         &mut self,
         table: &Arc<Table>,
@@ -857,7 +860,7 @@ impl Binder<'_> {
         let class = column.operator_class.as_ref().map(last_ident);
         let known = match &class {
             None => true,
-            // By them, too, an index on jsonb is never searched here.
+            // The simulator never searches a jsonb index, whichever of these classes it uses.
             Some(class) => matches!(class.as_str(), "jsonb_ops" | "jsonb_path_ops") && is_gin,
         };
         reject_if(!known, "this operator class", at)?;
@@ -876,7 +879,7 @@ impl Binder<'_> {
             );
         }
         let options = &column.column.options;
-        // The elements of a GIN index have an order of their own.
+        // A GIN index orders its elements independently of the column type.
         let order = if is_gin { Type::Text } else { typed.ty };
         let sort = self.sort_options(options, 0, order, at)?;
         let plain = match &typed.expr {
@@ -893,7 +896,7 @@ impl Binder<'_> {
         Ok((key, part))
     }
 
-    /// A column of `ALTER TABLE .. ADD COLUMN`, with the constraints that come with it.
+    /// Binds the column of `ALTER TABLE .. ADD COLUMN`, including its constraints.
     pub(super) fn added_column(
         &mut self,
         new: &mut NewTable,
@@ -905,7 +908,7 @@ impl Binder<'_> {
     }
 }
 
-/// The method that `USING` names, with what `WITH` says to it.
+/// Resolves the access method that `USING` names, with its `WITH` parameters.
 fn index_method(
     using: Option<&ast::IndexType>,
     with: &[ast::Expr],
@@ -932,7 +935,7 @@ fn index_method(
             (IndexMethod::Gin { fast_update }, "fastupdate") => {
                 *fast_update = crate::parse::control::boolean_parameter(&name, value)?;
             }
-            // It changes nothing that is modelled.
+            // These parameters affect nothing that is modeled.
             (IndexMethod::BTree | IndexMethod::Hash { .. }, "fillfactor")
             | (IndexMethod::BTree, "deduplicate_items")
             | (IndexMethod::Gin { .. }, "gin_pending_list_limit") => {}
@@ -945,7 +948,7 @@ fn index_method(
     Ok(method)
 }
 
-/// What a method does not offer.
+/// Rejects index features that the access method does not support.
 fn check_method(
     method: IndexMethod,
     create: &ast::CreateIndex,
@@ -970,7 +973,7 @@ fn check_method(
     if create.columns.len() > 1 {
         return match method {
             IndexMethod::Hash { .. } => lacks("multicolumn indexes"),
-            _ => Err(DbError::unsupported("GIN indexes of several columns", None)),
+            _ => Err(DbError::unsupported("multicolumn GIN indexes", None)),
         };
     }
     let options = &column.column.options;
@@ -994,14 +997,14 @@ fn check_method(
     }
 }
 
-/// A column of a key: by name, or the column whose option it is.
+/// A key column: given by name, or by position for a column constraint.
 #[derive(Clone)]
 enum KeyColumn {
     Named(String, usize),
     At(usize),
 }
 
-/// What a key constraint says.
+/// The definition of a primary key or unique constraint.
 struct KeySpec {
     name: Option<String>,
     primary: bool,
@@ -1023,7 +1026,7 @@ impl KeySpec {
             characteristics,
         } = key;
         let foreign = index_name.is_some() || index_type.is_some() || !index_options.is_empty();
-        reject_if(foreign, "options of the primary key", at)?;
+        reject_if(foreign, "primary key options", at)?;
         KeySpec::new(
             true,
             name.as_ref(),
@@ -1050,7 +1053,7 @@ impl KeySpec {
             || index_type.is_some()
             || !index_options.is_empty()
             || *index_type_display != ast::KeyOrIndexDisplay::None;
-        reject_if(foreign, "options of the constraint", at)?;
+        reject_if(foreign, "unique constraint options", at)?;
         let not_distinct = *nulls_distinct == ast::NullsDistinctOption::NotDistinct;
         reject_if(not_distinct, "NULLS NOT DISTINCT", at)?;
         KeySpec::new(
@@ -1092,7 +1095,7 @@ impl KeySpec {
         })
     }
 
-    /// For a constraint written at a column.
+    /// Fills in the name and the column for a key that is declared as a column constraint.
     fn for_column(mut self, name: Option<String>, column: usize) -> KeySpec {
         self.name = self.name.or(name);
         if self.columns.is_empty() {
@@ -1139,7 +1142,7 @@ fn action(action: Option<&ast::ReferentialAction>) -> ReferentialAction {
     }
 }
 
-/// Deferrable, and initially deferred.
+/// Returns whether a constraint is deferrable, and whether it is initially deferred.
 pub(super) fn deferral(
     characteristics: Option<&ast::ConstraintCharacteristics>,
     at: usize,
@@ -1157,7 +1160,7 @@ pub(super) fn deferral(
     Ok((deferrable.unwrap_or(deferred), deferred))
 }
 
-/// `WITH (fillfactor = ..)`.
+/// Parses `WITH (fillfactor = ..)`.
 pub(super) fn fill_factor(
     options: &ast::CreateTableOptions,
     at: usize,
@@ -1165,7 +1168,7 @@ pub(super) fn fill_factor(
     let list = match options {
         ast::CreateTableOptions::None => return Ok(None),
         ast::CreateTableOptions::With(list) => list,
-        _ => return unsupported("options of the table", at),
+        _ => return unsupported("table options", at),
     };
     let mut factor = None;
     for option in list {
@@ -1189,7 +1192,8 @@ fn last_ident(name: &ast::ObjectName) -> String {
         .unwrap_or_default()
 }
 
-/// What other products, or PostgreSQL beyond what is modelled, have in a `CREATE TABLE`.
+/// Rejects `CREATE TABLE` options of other SQL dialects, and PostgreSQL options that are not
+/// modeled.
 fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<(), DbError> {
     let ast::CreateTable {
         or_replace,
@@ -1320,11 +1324,15 @@ fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<()
         || backup.is_some()
         || multiset.is_some()
         || fallback.is_some();
-    reject_if(flags || options || more, "options of other products", at)
+    reject_if(
+        flags || options || more,
+        "options of other SQL dialects",
+        at,
+    )
 }
 
-/// Whether a function of a user is called with nothing but constants: the server calls it when it
-/// plans.
+/// Returns whether a user-defined function is called with only constant arguments. The server
+/// evaluates such a call during planning.
 fn calls_with_constants(expr: &Expr) -> bool {
     let mut found = false;
     walk::expr(&mut expr.clone(), 0, &mut |e, _| {

@@ -1,4 +1,4 @@
-//! `CREATE TRIGGER` and `DROP TRIGGER`.
+//! Binds `CREATE TRIGGER` and `DROP TRIGGER`.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::Expr;
 use crate::plan::routine::RoutineId;
 
-/// `REFERENCING OLD TABLE AS .. NEW TABLE AS ..`.
+/// Binds the transition tables of `REFERENCING OLD TABLE AS .. NEW TABLE AS ..`.
 fn referencing(
     trigger: &mut Trigger,
     table: &Table,
@@ -69,7 +69,7 @@ fn referencing(
 }
 
 impl Binder<'_> {
-    /// `CREATE TRIGGER`.
+    /// Binds `CREATE TRIGGER`.
     pub(super) fn create_trigger(
         &mut self,
         create: &ast::CreateTrigger,
@@ -219,7 +219,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `WHEN (..)`: over the old row at entry 0 and the new one at entry 1.
+    /// Binds `WHEN (..)`, with the old row as entry 0 and the new row as entry 1.
     fn trigger_condition(
         &mut self,
         trigger: &Trigger,
@@ -232,7 +232,7 @@ impl Binder<'_> {
             |this| {
                 let (_, old) = this.table_item(table, "old", None, at)?;
                 let (_, new) = this.table_item(table, "new", None, at)?;
-                // Neither can be meant by a bare column name.
+                // Columns of either row must be qualified.
                 this.level().names.tables = old.tables.into_iter().chain(new.tables).collect();
                 let typed = this.expr(condition)?;
                 this.condition(typed, "WHEN")
@@ -252,7 +252,7 @@ impl Binder<'_> {
         Ok(expr)
     }
 
-    /// `DROP TRIGGER`.
+    /// Binds `DROP TRIGGER`.
     pub(super) fn drop_trigger(
         &mut self,
         drop: &ast::DropTrigger,

@@ -1,7 +1,9 @@
-//! Variables: names from outside a statement that stand for its parameters.
+//! Function variables, which statements in a function body reference by name and receive as
+//! parameters.
 //!
-//! Inside a function, a name that is no column may be an argument or a variable. In PL/pgSQL a name that
-//! is both is an error (manual, "Variable Substitution"); in SQL functions the column wins.
+//! Inside a function, a name that is not a column may be an argument or a variable. In PL/pgSQL, a
+//! name that is both is an error (manual, "Variable Substitution"). In SQL functions, the column
+//! takes precedence.
 
 use std::sync::Arc;
 
@@ -14,14 +16,15 @@ use crate::plan::expr::Expr;
 use crate::plan::types::Type;
 use crate::plan::types::composite::RowType;
 
-/// The variables in sight of a statement.
+/// The variables that are in scope for a statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Variables {
-    /// Later ones hide earlier ones of the same name.
+    /// The variables. Later ones shadow earlier ones of the same name.
     pub list: Vec<Variable>,
-    /// A column of the same name wins; otherwise that is 42702.
+    /// Whether a column takes precedence over a variable of the same name. If not, the conflict
+    /// raises 42702.
     pub columns_first: bool,
-    /// How many of the parameters can be written as `$1`, `$2`, ...
+    /// The number of parameters that can be referenced as `$1`, `$2` and so forth.
     pub numbered: usize,
 }
 
@@ -31,18 +34,18 @@ type Fields = Vec<(Arc<str>, Type)>;
 /// One variable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Variable {
-    /// What may stand before its name and a dot: the label of its block, or the function's name.
+    /// The name that can qualify the variable: the label of its block, or the function's name.
     pub qualifier: Option<Arc<str>>,
-    /// Its name.
+    /// The variable name.
     pub name: Arc<str>,
-    /// What it is.
+    /// The kind of variable.
     pub kind: VariableKind,
 }
 
-/// What a variable is.
+/// The kind of a variable, and the parameters that hold its value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum VariableKind {
-    /// One value: the parameter that holds it, and its type.
+    /// A scalar: the parameter that holds it, and its type.
     Value(usize, Type),
     /// A row.
     Row {
@@ -51,13 +54,13 @@ pub enum VariableKind {
         /// Its fields in order; each is a parameter.
         fields: Vec<(Arc<str>, usize, Type)>,
     },
-    /// A `record` that nothing was assigned to.
+    /// A `record` that has not been assigned yet.
     Unassigned,
-    /// The rows that a statement changed, for the function of a trigger: a table, and no value.
+    /// A trigger's transition table. It can be used as a table but not as a value.
     TransitionTable {
-        /// The parameter that holds them.
+        /// The parameter that holds the rows.
         param: usize,
-        /// Their columns.
+        /// The columns of the table.
         columns: Fields,
     },
 }
@@ -87,7 +90,7 @@ impl Binder<'_> {
         })
     }
 
-    /// The variable that a bare name means.
+    /// Resolves an unqualified name to a variable.
     pub(super) fn variable(&self, name: &str, at: usize) -> Result<Option<Typed>, DbError> {
         let Some(variable) = self.find_variable(None, name) else {
             return Ok(None);
@@ -95,7 +98,7 @@ impl Binder<'_> {
         variable_value(variable, at).map(Some)
     }
 
-    /// The variable, or the field of one, that `qualifier.name` means.
+    /// Resolves `qualifier.name` to a variable or to a field of one.
     pub(super) fn qualified_variable(
         &self,
         qualifier: &str,
@@ -127,7 +130,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The fields that `name.*` means, if the name is that of a row variable.
+    /// Expands `name.*` if `name` is a row variable.
     pub(super) fn variable_fields(&self, name: &ast::Ident) -> Result<Option<Vec<Field>>, DbError> {
         let at = start_of(name.span);
         let name = ident(name);
@@ -146,7 +149,8 @@ impl Binder<'_> {
         }
     }
 
-    /// The changed rows that a table's name means: the parameter with them, and their columns.
+    /// Resolves a table name to a transition table. Returns the parameter that holds its rows, and
+    /// its columns.
     pub(super) fn transition_table(&self, name: &str) -> Option<(Expr, Fields)> {
         let variables = self.variables.list.iter();
         let mut named = variables.filter(|variable| *variable.name == *name);
@@ -158,7 +162,7 @@ impl Binder<'_> {
         })
     }
 
-    /// 42702 if a name that is a column is a variable too.
+    /// Returns 42702 if a column name is also the name of a variable.
     pub(super) fn check_variable_conflict(&self, name: &str, at: usize) -> Result<(), DbError> {
         if self.variables.columns_first || self.find_variable(None, name).is_none() {
             return Ok(());

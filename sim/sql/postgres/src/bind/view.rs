@@ -1,4 +1,5 @@
-//! Views: their query is put in place of their name, as the server's rewriter does.
+//! Binds `CREATE VIEW` and expands view references into their queries, as the server's rewriter
+//! does.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::plan::query::{OutputColumn, Query, RangeKind};
 use crate::plan::types::DeclaredType;
 
 impl Binder<'_> {
-    /// `CREATE [OR REPLACE] VIEW`.
+    /// Binds `CREATE [OR REPLACE] VIEW`.
     pub(super) fn create_view(
         &mut self,
         create: &ast::CreateView,
@@ -44,7 +45,7 @@ impl Binder<'_> {
         reject_if(*temporary, "temporary views", at)?;
         reject_if(
             !matches!(options, ast::CreateTableOptions::None),
-            "options of a view",
+            "view options",
             at,
         )?;
         reject_if(
@@ -98,7 +99,7 @@ impl Binder<'_> {
         Ok(bound_ddl(ddl, "CREATE VIEW"))
     }
 
-    /// A view in `FROM`.
+    /// Binds a view reference in `FROM`.
     pub(super) fn view_item(
         &mut self,
         table: &Arc<Table>,
@@ -109,7 +110,7 @@ impl Binder<'_> {
     ) -> Result<FromItem, DbError> {
         let query = self.view_query(view)?;
         if query.columns.len() != table.columns.len() {
-            return unsupported("a view on tables that have changed since", at);
+            return unsupported("a view whose tables changed after it was created", at);
         }
         let columns = table.columns.iter().map(|c| OutputColumn {
             name: Arc::clone(&c.name),
@@ -125,8 +126,8 @@ impl Binder<'_> {
         )
     }
 
-    /// The query of a view: it sees nothing of the statement around it, and shares only what is numbered
-    /// in a whole statement.
+    /// Binds the query of a view. It cannot see the enclosing statement and shares only its locks
+    /// and its subquery and CTE numbering.
     fn view_query(&mut self, view: &View) -> Result<Query, DbError> {
         let variables = Variables::default();
         let mut inner = Binder::new(&view.text, 0, self.catalog, &[], &variables);
@@ -140,7 +141,7 @@ impl Binder<'_> {
         self.subplans = inner.subplans;
         self.cte_count = inner.cte_count;
         query.map_err(|mut error| {
-            // A place in the text of the view means nothing here.
+            // A position in the view's text is meaningless in the current statement.
             error.position = None;
             error
         })

@@ -1,4 +1,4 @@
-//! `INSERT`, `UPDATE`, `DELETE`.
+//! Binds `INSERT`, `UPDATE` and `DELETE`.
 
 use std::sync::Arc;
 
@@ -15,17 +15,18 @@ use crate::plan::query::{Body, OutputColumn, Query, Source, SubPlan, SubqueryKin
 use crate::plan::types::DeclaredType;
 use crate::plan::write::{Assignment, Delete, Insert, Returning, Update, Write};
 
-/// Whether an expression is the word `DEFAULT`.
+/// Returns whether an expression is the keyword `DEFAULT`.
 pub(super) fn is_default(tree: &ast::Expr) -> bool {
     matches!(tree, ast::Expr::Identifier(name)
         if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("default"))
 }
 
-/// What a write gives: the plan, its columns and tag.
+/// The result of binding a data-modifying statement: the plan, its output columns and its command
+/// tag.
 type BoundWrite = (Write, Vec<OutputColumn>, &'static str);
 
 impl Binder<'_> {
-    /// A data-modifying statement, in its own level.
+    /// Binds a data-modifying statement in its own query level.
     pub(super) fn write(
         &mut self,
         tree: &ast::Statement,
@@ -43,7 +44,7 @@ impl Binder<'_> {
         )
     }
 
-    /// The target table of a write, locked; `read`: rows are looked for in it.
+    /// Resolves and locks the target table. `read` means that the statement also scans it.
     fn target(
         &mut self,
         name: &ast::ObjectName,
@@ -68,7 +69,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Adds the target table to the level and makes its columns nameable.
+    /// Adds the target table to the level and brings its columns into scope.
     fn add_target(&mut self, table: &Arc<Table>, alias: &str, at: usize) -> Result<(), DbError> {
         let (_, names) = self.table_item(table, alias, None, at)?;
         self.level().names = names;
@@ -87,7 +88,7 @@ impl Binder<'_> {
         let at = start_of(insert.insert_token.0.span);
         reject_unsupported_insert(insert, at)?;
         let ast::TableObject::TableName(name) = &insert.table else {
-            return unsupported("INSERT into something else than a table", at);
+            return unsupported("INSERT into something other than a table", at);
         };
         let (table, bare, table_at) = self.target(name, false)?;
         let alias = insert
@@ -125,7 +126,8 @@ impl Binder<'_> {
         Ok((write, result, "INSERT"))
     }
 
-    /// The positions of the columns that the statement names, or of all.
+    /// Returns the positions of the columns that the statement names, or of all columns if it names
+    /// none.
     pub(super) fn insert_columns(
         &mut self,
         table: &Table,
@@ -155,7 +157,7 @@ impl Binder<'_> {
         Ok(columns)
     }
 
-    /// A column of the target by its bare name.
+    /// Resolves a column of the target table by its unqualified name.
     pub(super) fn target_column(
         &self,
         table: &Table,
@@ -182,7 +184,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The rows to insert. Also gives, for each column of the source, whether it holds a value.
+    /// Binds the source query of an insert. Also returns an expression for each of its columns.
     fn insert_source(
         &mut self,
         table: &Arc<Table>,
@@ -207,7 +209,7 @@ impl Binder<'_> {
                 this.insert_rows(table, columns, rows, insert)
             })?;
             let mut given = source_columns(&query, self.begin);
-            // The values have their columns' modifiers already.
+            // The values are already coerced to their columns' modifiers.
             for (typed, column) in given.iter_mut().zip(columns) {
                 typed.modifier = table.columns[*column].declared.modifier;
             }
@@ -259,7 +261,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `VALUES` rows, each value already of its column's type.
+    /// Binds `VALUES` rows, coercing each value to its column's type.
     fn insert_rows(
         &mut self,
         table: &Arc<Table>,
@@ -324,7 +326,7 @@ impl Binder<'_> {
         })
     }
 
-    /// 428C9 for a value where the column makes its own.
+    /// Returns 428C9 if an explicit value is not allowed for a generated or identity column.
     fn check_not_generated(&self, column: &Column, insert: &ast::Insert) -> Result<(), DbError> {
         if column.generated.is_some() {
             return Err(DbError::postgres(
@@ -352,12 +354,12 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The value of a column that is not given.
+    /// Returns the default expression of a column, or NULL if it has none.
     pub(super) fn column_default(&self, column: &Column) -> Expr {
         column.default.clone().unwrap_or(Expr::Const(Value::Null))
     }
 
-    /// One expression for each column of the table, over the source's row at entry 1.
+    /// Returns one expression per column of the table, over the source row at entry 1.
     fn insert_values(
         &mut self,
         table: &Table,
@@ -433,7 +435,7 @@ impl Binder<'_> {
         Ok((write, result, "UPDATE"))
     }
 
-    /// 42601 at the last `word` before `at`.
+    /// Returns syntax error 42601 at the last occurrence of `word` before `at`.
     fn misplaced_keyword(&self, word: &str, at: usize) -> DbError {
         let before = self.text.get(..at).unwrap_or_default().to_ascii_lowercase();
         let start = before.rfind(word).unwrap_or(at);
@@ -441,7 +443,8 @@ impl Binder<'_> {
         DbError::postgres("42601", format!("syntax error at or near \"{shown}\"")).at(start)
     }
 
-    /// The single table of an `UPDATE`, added to the level.
+    /// Resolves the single target table of an `UPDATE`, `DELETE` or `MERGE` and adds it to the
+    /// level.
     pub(super) fn target_table(
         &mut self,
         table: &ast::TableWithJoins,
@@ -489,7 +492,8 @@ impl Binder<'_> {
         Ok(table)
     }
 
-    /// `FROM` or `USING` beside the target, and `WHERE`; `between` runs before `WHERE` is read.
+    /// Binds the `FROM` or `USING` list and the `WHERE` clause. `between` runs before `WHERE` is
+    /// bound.
     fn write_source<T>(
         &mut self,
         list: &[ast::TableWithJoins],
@@ -497,7 +501,7 @@ impl Binder<'_> {
         between: impl FnOnce(&mut Self) -> Result<T, DbError>,
     ) -> Result<(Source, T), DbError> {
         use crate::plan::query::{From, Join};
-        // The items of FROM do not see the target, not even LATERAL ones.
+        // FROM items cannot reference the target, even if they are LATERAL.
         let target = std::mem::take(&mut self.level().names);
         let from = self.from(list)?;
         let others = std::mem::take(&mut self.level().names);
@@ -523,7 +527,7 @@ impl Binder<'_> {
         Ok((source, between))
     }
 
-    /// `SET a = .., (b, c) = (..)`.
+    /// Binds `SET a = .., (b, c) = (..)`.
     pub(super) fn assignments(
         &mut self,
         table: &Arc<Table>,
@@ -547,7 +551,7 @@ impl Binder<'_> {
         Ok((set, rows))
     }
 
-    /// The value assigned to one column.
+    /// Binds the value assigned to one column.
     fn assigned_value(&mut self, column: &Column, tree: &ast::Expr) -> Result<Expr, DbError> {
         if is_default(tree) {
             return Ok(self.column_default(column));
@@ -589,7 +593,7 @@ impl Binder<'_> {
             ast::Expr::Tuple(items) => items.iter().collect(),
             // ROW(..), or a single value in parentheses.
             ast::Expr::Nested(inner) => vec![&**inner],
-            _ => return unsupported("this source of a multiple assignment", at),
+            _ => return unsupported("this source of a multi-column assignment", at),
         };
         if items.len() != names.len() {
             return error(
@@ -607,7 +611,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `(a, b) = (SELECT ..)`: the sub-select's row is read as one more entry.
+    /// Binds `(a, b) = (SELECT ..)`. The subquery's row is read as an additional entry.
     fn multi_assignment_from_query(
         &mut self,
         table: &Arc<Table>,
@@ -661,7 +665,7 @@ impl Binder<'_> {
             settings,
         } = delete;
         let at = start_of(delete_token.0.span);
-        reject_if(!tables.is_empty(), "DELETE of several tables", at)?;
+        reject_if(!tables.is_empty(), "DELETE from multiple tables", at)?;
         reject_if(on_cluster.is_some(), "ON CLUSTER", at)?;
         reject_if(output.is_some(), "OUTPUT", at)?;
         if let Some(first) = order_by.first() {
@@ -675,7 +679,7 @@ impl Binder<'_> {
             return unsupported("DELETE without FROM", at);
         };
         let [target] = targets.as_slice() else {
-            return unsupported("DELETE of several tables", at);
+            return unsupported("DELETE from multiple tables", at);
         };
         let table = self.target_table(target, at)?;
         let list = using.as_deref().unwrap_or_default();
@@ -694,7 +698,7 @@ impl Binder<'_> {
     }
 }
 
-/// Adds an assignment; 42601 for a second one to the same column.
+/// Adds an assignment. Returns 42601 if the column is already assigned.
 fn push_assignment(
     set: &mut Vec<Assignment>,
     table: &Table,
@@ -714,7 +718,7 @@ fn push_assignment(
     Ok(())
 }
 
-/// The source's columns as the insert reads them.
+/// Returns references to the source query's columns, which the insert reads as entry 1.
 fn source_columns(query: &Query, at: usize) -> Vec<Typed> {
     query
         .columns
@@ -734,7 +738,7 @@ fn source_columns(query: &Query, at: usize) -> Vec<Typed> {
         .collect()
 }
 
-/// What other products have in an `INSERT`.
+/// Rejects `INSERT` syntax of other SQL dialects.
 fn reject_unsupported_insert(insert: &ast::Insert, at: usize) -> Result<(), DbError> {
     let ast::Insert {
         insert_token: _,

@@ -1,8 +1,8 @@
-//! Expressions in `ON CONFLICT (...)`.
+//! Support for expressions in the conflict target of `ON CONFLICT (...)`.
 //!
-//! `sqlparser` knows names of columns there, the server also function calls and expressions in
-//! parentheses (manual, `INSERT`). Each of those is replaced by a name that says where it stands;
-//! [`read_back`] parses it there.
+//! `sqlparser` accepts only column names there, but PostgreSQL also accepts function calls and
+//! parenthesized expressions (manual, `INSERT`). Each such expression is replaced by a placeholder
+//! name that encodes its source range, and [`read_back`] parses it from there.
 
 use sqlparser::ast::{Expr, Ident};
 use sqlparser::dialect::PostgreSqlDialect;
@@ -14,7 +14,8 @@ use rowlock_model::Dialect;
 
 const MARK: &str = "\u{1f}on conflict:";
 
-/// Replaces the expressions in the conflict targets of a statement without white space.
+/// Replaces the expressions in a statement's conflict targets with placeholders. The tokens must
+/// not include whitespace.
 pub(super) fn encode(part: &mut Vec<TokenWithSpan>) {
     let mut at = 0;
     while at + 2 < part.len() {
@@ -28,7 +29,7 @@ pub(super) fn encode(part: &mut Vec<TokenWithSpan>) {
     }
 }
 
-/// Replaces the expressions of the list whose first token is `at`.
+/// Replaces the expressions in the list that starts at token `at`.
 fn encode_list(part: &mut Vec<TokenWithSpan>, mut at: usize) {
     loop {
         let opening = match (part.get(at), part.get(at + 1)) {
@@ -48,7 +49,7 @@ fn encode_list(part: &mut Vec<TokenWithSpan>, mut at: usize) {
             let name = placeholder_token(format!("{MARK}{start}:{end}"), part[at].span);
             part.splice(at..=closing, [name]);
         }
-        // To the next item of the list.
+        // Advance to the next list item.
         match part.get(at + 1) {
             Some(next) if next.token == Token::Comma => at += 2,
             _ => return,
@@ -56,7 +57,7 @@ fn encode_list(part: &mut Vec<TokenWithSpan>, mut at: usize) {
     }
 }
 
-/// The parenthesis that closes the one at `opening`.
+/// Returns the index of the parenthesis that closes the one at `opening`.
 fn matching_paren(part: &[TokenWithSpan], opening: usize) -> Option<usize> {
     let mut depth = 0usize;
     for (i, token) in part.iter().enumerate().skip(opening) {
@@ -70,7 +71,8 @@ fn matching_paren(part: &[TokenWithSpan], opening: usize) -> Option<usize> {
     None
 }
 
-/// The expression that a name stands for, if `fold` put it there. `text` is the whole text.
+/// Returns the expression for a placeholder name that `encode` created, or `None` for any other
+/// name. `text` is the full SQL string.
 pub fn decode(name: &Ident, text: &str) -> Option<Expr> {
     let (start, end) = name.value.strip_prefix(MARK)?.split_once(':')?;
     let (start, end): (usize, usize) = (start.parse().ok()?, end.parse().ok()?);

@@ -1,11 +1,13 @@
-//! `INCLUDING ..` and `EXCLUDING ..` of `CREATE TABLE .. (LIKE ..)`, which `sqlparser` does not know all of.
+//! Support for the `INCLUDING ..` and `EXCLUDING ..` options of `CREATE TABLE .. (LIKE ..)`, which
+//! `sqlparser` only partly supports.
 
 use rowlock_model::Dialect;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::tokens::{self, is_keyword};
 
-/// Whether an option begins at a token of `CREATE TABLE`: what it says of which part.
+/// Parses the option at token `at`, if there is one. Returns whether it is `INCLUDING`, and the
+/// name of the property.
 fn option(tokens: &[TokenWithSpan], at: usize) -> Option<(bool, String)> {
     let includes = is_keyword(&tokens[at].token, "INCLUDING");
     match tokens.get(at + 1).map(|t| &t.token) {
@@ -21,7 +23,7 @@ fn is_create_table(tokens: &[TokenWithSpan]) -> bool {
     word(0, "CREATE") && (1..4).any(|i| word(i, "TABLE"))
 }
 
-/// Takes the options out of a statement. [`included`] reads them from its text.
+/// Removes the options from a statement. [`included`] reads them from the SQL text later.
 pub(super) fn drop_options(tokens: &mut Vec<TokenWithSpan>) {
     if !is_create_table(tokens) {
         return;
@@ -35,7 +37,8 @@ pub(super) fn drop_options(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
-/// The parts that a new table takes over beside names, types and `NOT NULL`: `DEFAULTS`, `INDEXES`, `ALL`, ...
+/// Returns the properties that the new table copies besides column names, types and `NOT NULL`,
+/// such as `DEFAULTS`, `INDEXES` or `ALL`.
 pub fn included(text: &str) -> Vec<String> {
     let Ok(mut tokens) = tokens::tokenize(text, Dialect::Postgres) else {
         return Vec::new();
@@ -56,7 +59,7 @@ pub fn included(text: &str) -> Vec<String> {
     included
 }
 
-/// What `ALL` stands for, as far as it is modelled.
+/// The modeled properties that `ALL` expands to.
 const PARTS: [&str; 5] = [
     "CONSTRAINTS",
     "DEFAULTS",

@@ -1,8 +1,8 @@
-//! Row-lock clauses.
+//! Support for row-locking clauses.
 //!
-//! `sqlparser` knows `FOR UPDATE` and `FOR SHARE`, with one name. Each lock clause is replaced by
-//! `FOR UPDATE OF "<carrier>"`, whose name says everything; it stays attached to its query block,
-//! and [`read_back`] takes it apart again.
+//! `sqlparser` accepts only `FOR UPDATE` and `FOR SHARE` with a single table name. Each locking
+//! clause is therefore replaced by `FOR UPDATE OF "<placeholder>"`, where the placeholder name
+//! encodes the whole clause. It stays attached to its query block, and [`read_back`] decodes it.
 
 use rowlock_model::DbError;
 use sqlparser::ast::{LockClause, ObjectNamePart};
@@ -13,23 +13,23 @@ use crate::plan::query::{LockStrength, LockWaitPolicy};
 
 const MARK: char = '\u{1f}';
 
-/// A lock clause as written.
+/// A locking clause as written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockingClause {
-    /// The strength.
+    /// The lock strength.
     pub strength: LockStrength,
-    /// What to do with a busy row.
+    /// The action to take if a row is locked.
     pub wait_policy: LockWaitPolicy,
-    /// The names after `OF` with their byte offsets; empty means every table.
+    /// The table names after `OF`, with their byte offsets. Empty means all tables.
     pub of: Vec<(String, usize)>,
-    /// Where the clause begins.
+    /// The byte offset of the clause.
     pub position: usize,
 }
 
-/// Replaces the lock clauses of a statement, and puts them behind a `LIMIT` that follows them.
+/// Encodes the locking clauses of a statement, moving them after any `LIMIT` that follows them.
 ///
 /// # Errors
-/// 42601.
+/// Returns a syntax error (42601).
 pub(super) fn encode(text: &str, part: &[TokenWithSpan]) -> Result<Vec<TokenWithSpan>, DbError> {
     let tokens: Vec<&TokenWithSpan> = part
         .iter()
@@ -74,7 +74,7 @@ pub(super) fn encode(text: &str, part: &[TokenWithSpan]) -> Result<Vec<TokenWith
     Ok(out)
 }
 
-/// The clause that begins at `i`, and the index after it.
+/// Encodes the clause that starts at token `i`, and returns it with the index of the next token.
 fn read_clause(
     text: &str,
     tokens: &[&TokenWithSpan],
@@ -149,7 +149,7 @@ fn read_clause(
     Ok(Some((clause, at)))
 }
 
-/// The clause that `fold` wrote; `None` if it did not come from there.
+/// Decodes a clause that `encode` wrote, or returns `None` for any other clause.
 pub fn decode(clause: &LockClause) -> Option<LockingClause> {
     let LockClause {
         lock_type: _,
@@ -188,7 +188,7 @@ pub fn decode(clause: &LockClause) -> Option<LockingClause> {
     })
 }
 
-/// The clause's name in messages.
+/// Returns the name of the clause for use in messages.
 pub fn clause_name(strength: LockStrength) -> &'static str {
     match strength {
         LockStrength::KeyShare => "FOR KEY SHARE",

@@ -1,13 +1,13 @@
-//! From text to statements.
+//! The parser, which turns SQL text into statements.
 //!
-//! A text is read into tokens whose spans are byte offsets ([`tokens`]), split at its semicolons,
-//! and each statement is parsed: those about the session and its transaction ([`control`]) by our
-//! own parser, because a general SQL parser accepts some of them with their meaning lost; all
-//! others by `sqlparser`. Row-lock clauses are *folded* before ([`locks`]): `sqlparser` does not know
-//! all of them.
+//! The text is tokenized with byte offsets as spans ([`tokens`]) and split at semicolons. Session
+//! and transaction control statements ([`control`]) go to a hand-written parser, because a general
+//! SQL parser accepts some of them but loses their meaning. All others go to `sqlparser`.
+//! Row-locking clauses are rewritten first ([`locks`]), because `sqlparser` does not support all of
+//! them.
 //!
-//! `sqlparser` accepts more than a server does. Whatever its tree can say and
-//! [`crate::bind`] does not translate is refused there.
+//! `sqlparser` accepts more than PostgreSQL does. [`crate::plan::lower`] rejects any syntax tree
+//! that it cannot translate.
 
 use std::sync::Arc;
 
@@ -28,49 +28,50 @@ pub mod trigger;
 
 use tokens::{Tokens, start_of, syntax_error_at_end, syntax_error_near};
 
-/// One statement of a text.
+/// One statement of a SQL string.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Statement {
-    /// The whole text that it is part of; positions in errors count from its start.
+    /// The full SQL string. Error positions are relative to its start.
     pub text: Arc<str>,
-    /// The byte at which the statement begins.
+    /// The byte offset at which the statement starts.
     pub offset: usize,
-    /// The byte after its end, without the semicolon.
+    /// The byte offset after the end of the statement, excluding the semicolon.
     pub end: usize,
-    /// Whose SQL it is.
+    /// The SQL dialect.
     pub dialect: Dialect,
-    /// What it is.
+    /// The parsed statement.
     pub kind: StatementKind,
 }
 
-/// What a statement is.
+/// The parsed form of a statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StatementKind {
-    /// About the session or transaction.
+    /// A session or transaction control statement.
     Control(control::Control),
-    /// A query, a change of data or of the schema: for [`crate::bind`]. Spans in the tree are
+    /// A query, DML or DDL statement, to be passed to [`crate::plan::lower`]. Spans in the tree are
     /// byte offsets ([`tokens::start_of`]).
     Data(Box<sqlparser::ast::Statement>),
     /// `DO`.
     Do(DoBlock),
 }
 
-/// `DO` with its body.
+/// A `DO` statement with its body.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DoBlock {
-    /// The body as text.
+    /// The source text of the body.
     pub source: Arc<str>,
-    /// The body.
+    /// The parsed body.
     pub body: Arc<plpgsql::Block>,
-    /// What the server says that it did: `DO` or `CALL`.
+    /// The command tag: `DO` or `CALL`.
     pub tag: &'static str,
 }
 
-/// Splits a text at its semicolons and parses every statement. Empty statements are left out, so a
-/// text of comments gives none.
+/// Splits a SQL string at semicolons and parses each statement. Empty statements are skipped, so a
+/// string with only comments yields none.
 ///
 /// # Errors
-/// The first syntax error (nothing of the text may be run then, as on the server), or `unsupported`.
+/// Returns the first syntax error or `unsupported` error. As on the server, no statement of the
+/// string may run after a syntax error.
 pub fn parse(text: &str, dialect: Dialect) -> Result<Vec<Statement>, DbError> {
     let text: Arc<str> = text.into();
     let all = tokens::tokenize(&text, dialect)?;
@@ -87,7 +88,7 @@ pub fn parse(text: &str, dialect: Dialect) -> Result<Vec<Statement>, DbError> {
         let last = significant
             .last()
             .map_or(offset, |t| tokens::end_of(t.span));
-        // What follows the statement: the semicolon, or nothing.
+        // The semicolon that ends the statement, if any.
         let next = all
             .iter()
             .find(|t| start_of(t.span) >= last && t.token == Token::SemiColon);
@@ -103,7 +104,7 @@ pub fn parse(text: &str, dialect: Dialect) -> Result<Vec<Statement>, DbError> {
     Ok(statements)
 }
 
-/// What can be altered on a server although `sqlparser` takes it for a mistake.
+/// Object kinds that PostgreSQL can `ALTER` but that `sqlparser` reports as syntax errors.
 const UNKNOWN_TO_PARSER: &[&str] = &[
     "AGGREGATE",
     "COLLATION",
@@ -181,7 +182,7 @@ fn parse_one(
     parse_data(text, folded, next, dialect)
 }
 
-/// `DO [LANGUAGE plpgsql] 'body'`, in either order.
+/// Parses `DO [LANGUAGE plpgsql] 'body'`, with the clauses in either order.
 fn do_block(tokens: &mut Tokens<'_>) -> Result<StatementKind, DbError> {
     tokens.advance();
     let mut source: Option<(String, usize)> = None;
@@ -264,7 +265,7 @@ fn parse_data(
     }
 }
 
-/// Looks a token up by where it begins.
+/// Looks up a token by its starting byte offset.
 trait TokenAt {
     fn token_at_byte(&self, at: usize) -> Option<TokenWithSpan>;
 }

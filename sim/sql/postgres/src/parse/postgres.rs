@@ -1,4 +1,6 @@
-//! What `sqlparser` accepts, or reports elsewhere, although PostgreSQL's grammar does not have it.
+//! Token-level workarounds for differences between `sqlparser` and PostgreSQL's grammar. They
+//! reject syntax that only `sqlparser` accepts, and rewrite or report syntax that only PostgreSQL
+//! accepts.
 
 use rowlock_model::DbError;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -7,10 +9,10 @@ use crate::plan::STAR;
 
 use super::tokens::{is_keyword, start_of, syntax_error_at_end, syntax_error_near};
 
-/// Refuses other products' syntax where the server would.
+/// Rejects the syntax of other databases, at the same position as PostgreSQL.
 ///
 /// # Errors
-/// 42601.
+/// Returns a syntax error (42601).
 pub(super) fn reject_foreign_syntax(
     text: &str,
     tokens: &mut [TokenWithSpan],
@@ -22,7 +24,8 @@ pub(super) fn reject_foreign_syntax(
         None => Err(syntax_error_at_end(text)),
     };
     for i in 0..tokens.len() {
-        // A statement begins here: at the start, after WITH's parenthesis, or after its list.
+        // A statement can start at the beginning, inside the parenthesis of a WITH query, or after
+        // the WITH list.
         let begins = i == 0 || matches!(tokens[i - 1].token, Token::LParen | Token::RParen);
         if begins && word(i, "INSERT") && !word(i + 1, "INTO") {
             return syntax_error_at(i + 1);
@@ -47,7 +50,7 @@ pub(super) fn reject_foreign_syntax(
             );
         }
     }
-    // `==` is an operator that nobody has defined.
+    // PostgreSQL treats `==` as an undefined operator.
     for token in tokens {
         if token.token == Token::DoubleEq {
             token.token = Token::CustomBinaryOperator("==".to_owned());
@@ -56,7 +59,8 @@ pub(super) fn reject_foreign_syntax(
     Ok(())
 }
 
-/// Leaves out what a `CREATE FUNCTION` tells the planner only, and `sqlparser` does not know.
+/// Removes the planner hints of `CREATE FUNCTION` (`COST`, `ROWS`, `LEAKPROOF`), which `sqlparser`
+/// does not support.
 pub(super) fn drop_planner_hints(tokens: &mut Vec<TokenWithSpan>) {
     let word =
         |t: &[TokenWithSpan], i: usize, w: &str| t.get(i).is_some_and(|t| is_keyword(&t.token, w));
@@ -82,7 +86,7 @@ pub(super) fn drop_planner_hints(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
-/// Writes the star of `(row).*` as a name in quotes: `sqlparser` does not know it there.
+/// Rewrites the star in `(row).*` as a quoted name, because `sqlparser` does not accept it there.
 pub(super) fn quote_row_stars(tokens: &mut [TokenWithSpan]) {
     for i in 2..tokens.len() {
         let after_row =
@@ -93,8 +97,8 @@ pub(super) fn quote_row_stars(tokens: &mut [TokenWithSpan]) {
     }
 }
 
-/// Puts `WHERE true` between a select list without `FROM` and the words `ON CONFLICT`, `FOR UPDATE`
-/// or `RETURNING`: `sqlparser` would take their first word for an alias.
+/// Inserts `WHERE true` between a select list without `FROM` and a following `ON CONFLICT`,
+/// `FOR UPDATE` or `RETURNING`. Otherwise `sqlparser` would parse the first keyword as an alias.
 pub(super) fn end_select_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     const CLAUSES: [&str; 12] = [
         "FROM",
@@ -111,7 +115,7 @@ pub(super) fn end_select_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan>
         "VALUES",
     ];
     let mut out: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
-    // For each depth of parentheses: whether we are in a select list.
+    // For each parenthesis depth, whether the current token is in a select list.
     let mut in_list = vec![false];
     for i in 0..tokens.len() {
         let token = &tokens[i];
@@ -142,7 +146,8 @@ pub(super) fn end_select_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan>
     out
 }
 
-/// Syntax that PostgreSQL has and `sqlparser` does not: words in a row, and what to call it.
+/// Syntax that PostgreSQL supports but `sqlparser` does not: a keyword sequence and the feature
+/// name to report.
 const UNSUPPORTED_SYNTAX: [(&[&str], &str); 17] = [
     (&["CURRENT", "OF"], "WHERE CURRENT OF"),
     (&["CURRENT", "OF"], "WHERE CURRENT OF"),
@@ -166,8 +171,8 @@ const UNSUPPORTED_SYNTAX: [(&[&str], &str); 17] = [
     (&["GROUPING", "SETS"], "grouping sets"),
 ];
 
-/// Whether a statement that `sqlparser` rejects holds syntax of PostgreSQL that it is known not to
-/// have: then nothing can be said about the statement, least of all that it is wrong.
+/// Returns an `unsupported` error if a statement contains PostgreSQL syntax that `sqlparser` is
+/// known to lack. A parse failure then does not mean that the statement is invalid.
 pub(super) fn unsupported_syntax_error(tokens: &[TokenWithSpan]) -> Option<DbError> {
     let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
     let is = |i: usize, token: &Token| tokens.get(i).is_some_and(|t| t.token == *token);
@@ -177,7 +182,7 @@ pub(super) fn unsupported_syntax_error(tokens: &[TokenWithSpan]) -> Option<DbErr
         .iter()
         .any(|w| word(1, w));
     if schema && (!is_modeled || (word(0, "ALTER") && !word(1, "TABLE"))) {
-        return Some(DbError::unsupported("this change of the schema", at(0)));
+        return Some(DbError::unsupported("this DDL statement", at(0)));
     }
     for i in 0..tokens.len() {
         let gap = UNSUPPORTED_SYNTAX
@@ -201,7 +206,7 @@ pub(super) fn unsupported_syntax_error(tokens: &[TokenWithSpan]) -> Option<DbErr
         }
         if word(i, "SET") && is(i + 2, &Token::LBracket) {
             return Some(DbError::unsupported(
-                "assignment to a part of a column",
+                "assignment to a subscript of a column",
                 at(i + 1),
             ));
         }

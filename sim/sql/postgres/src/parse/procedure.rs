@@ -1,5 +1,5 @@
-//! Procedures, which are functions that return nothing: as far as they leave transactions alone, `CALL p(..)` does
-//! what `DO` with `PERFORM p(..)` does.
+//! Procedures, which are modeled as functions that return `void`. As long as it does not use
+//! transaction control, `CALL p(..)` is equivalent to a `DO` block with `PERFORM p(..)`.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::tokens::{Tokens, is_keyword};
 use super::{DoBlock, StatementKind, plpgsql};
 
-/// Where `PROCEDURE` stands in `CREATE` and `DROP PROCEDURE`.
+/// Returns the token index of `PROCEDURE` in `CREATE PROCEDURE` or `DROP PROCEDURE`.
 fn procedure_keyword_index(word: impl Fn(usize, &str) -> bool) -> Option<usize> {
     let replaces = word(0, "CREATE") && word(1, "OR") && word(2, "REPLACE");
     let at = if replaces { 3 } else { 1 };
@@ -17,7 +17,7 @@ fn procedure_keyword_index(word: impl Fn(usize, &str) -> bool) -> Option<usize> 
     (begins && word(at, "PROCEDURE")).then_some(at)
 }
 
-/// Whether a statement makes or drops a procedure.
+/// Returns whether a statement creates or drops a procedure.
 pub fn is_procedure(text: &str) -> bool {
     let words: Vec<&str> = text.split_ascii_whitespace().take(4).collect();
     let word = |i: usize, w: &str| {
@@ -28,7 +28,7 @@ pub fn is_procedure(text: &str) -> bool {
     procedure_keyword_index(word).is_some()
 }
 
-/// Makes `CREATE PROCEDURE` and `DROP PROCEDURE` those of a function.
+/// Rewrites `CREATE PROCEDURE` and `DROP PROCEDURE` to the equivalent function statements.
 pub(super) fn rewrite_as_function(tokens: &mut Vec<TokenWithSpan>) {
     let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
     let Some(at) = procedure_keyword_index(word) else {
@@ -53,7 +53,7 @@ pub(super) fn rewrite_as_function(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
-/// `CALL`.
+/// Parses `CALL` as a `DO` block.
 pub(super) fn call(tokens: &mut Tokens<'_>) -> Result<StatementKind, DbError> {
     let at = tokens.position();
     tokens.advance();
@@ -61,7 +61,7 @@ pub(super) fn call(tokens: &mut Tokens<'_>) -> Result<StatementKind, DbError> {
         .remaining()
         .any(|t| matches!(t, Token::Placeholder(_)))
     {
-        return Err(DbError::unsupported("parameters of CALL", Some(at)));
+        return Err(DbError::unsupported("bind parameters in CALL", Some(at)));
     }
     let (call, at) = tokens.rest();
     let source = format!("BEGIN PERFORM {call}; END");

@@ -1,50 +1,51 @@
-//! Tokens with byte offsets, and the server's words for a token that does not fit.
+//! Tokenization with byte offsets, a token cursor, and PostgreSQL-style syntax errors.
 //!
-//! `sqlparser` counts lines and columns of characters. Spans are rewritten here: line 1, and the
-//! byte offset plus one as the column. Every span in a parsed tree is thus a byte offset.
+//! `sqlparser` reports locations as lines and character columns. This module rewrites each span to
+//! line 1, with the byte offset plus one as the column. Every span in a parsed tree is therefore a
+//! byte offset.
 
 use rowlock_model::{DbError, Dialect};
 use sqlparser::dialect::{MySqlDialect, PostgreSqlDialect, SQLiteDialect};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, Word};
 
-/// The byte at which a span begins; 0 for an empty span.
+/// Returns the byte offset at which a span starts, or 0 for an empty span.
 pub fn start_of(span: Span) -> usize {
     (span.start.column as usize).saturating_sub(1)
 }
 
-/// The byte after the end of a span.
+/// Returns the byte offset after the end of a span.
 pub fn end_of(span: Span) -> usize {
     (span.end.column as usize).saturating_sub(1)
 }
 
-/// Whether a span says where it is.
+/// Returns whether a span has a location.
 pub fn has_location(span: Span) -> bool {
     span.start.line != 0
 }
 
-/// The place that `sqlparser` wrote into an error message, as a byte offset.
+/// Extracts the byte offset from a `sqlparser` error message.
 pub fn offset_in_message(message: &str) -> Option<usize> {
     let (_, tail) = message.rsplit_once(" at Line: 1, Column: ")?;
     tail.trim().parse::<usize>().ok()?.checked_sub(1)
 }
 
-/// 42601 at a token.
+/// Returns a syntax error (42601) at a token.
 pub fn syntax_error_near(text: &str, token: &TokenWithSpan) -> DbError {
     let (start, end) = (start_of(token.span), end_of(token.span));
     let shown = text.get(start..end).unwrap_or_default();
     DbError::postgres("42601", format!("syntax error at or near \"{shown}\"")).at(start)
 }
 
-/// 42601 at the end of the text.
+/// Returns a syntax error (42601) at the end of the input.
 pub fn syntax_error_at_end(text: &str) -> DbError {
     DbError::postgres("42601", "syntax error at end of input").at(text.len())
 }
 
-/// Reads a text into tokens, white space and comments included.
+/// Tokenizes a SQL string, keeping whitespace and comments.
 ///
 /// # Errors
-/// 42601 for what is not terminated.
+/// Returns a syntax error (42601) for an unterminated string, identifier or comment.
 pub fn tokenize(text: &str, dialect: Dialect) -> Result<Vec<TokenWithSpan>, DbError> {
     let dialect: Box<dyn sqlparser::dialect::Dialect> = match dialect {
         Dialect::Postgres => Box::new(PostgreSqlDialect {}),
@@ -85,7 +86,7 @@ fn lexical_error(text: &str, at: usize, message: &str) -> DbError {
     DbError::postgres("42601", format!("{what} at or near \"{rest}\"")).at(at)
 }
 
-/// The byte offsets at which lines begin.
+/// The byte offset of the start of each line.
 struct Lines<'t> {
     text: &'t str,
     starts: Vec<usize>,
@@ -100,7 +101,7 @@ impl<'t> Lines<'t> {
         }
     }
 
-    /// The byte of a location, whose column counts characters from 1.
+    /// Converts a location, whose column counts characters from 1, to a byte offset.
     fn byte_offset(&self, location: Location) -> usize {
         let line = (location.line as usize).saturating_sub(1);
         let Some(&start) = self.starts.get(line) else {
@@ -116,7 +117,7 @@ impl<'t> Lines<'t> {
     }
 }
 
-/// `TABLE t` is `SELECT * FROM t`.
+/// Rewrites `TABLE t` to `SELECT * FROM t`.
 pub(super) fn rewrite_table_command(tokens: &mut Vec<TokenWithSpan>) {
     let Some(first) = tokens
         .iter()
@@ -139,12 +140,12 @@ pub(super) fn rewrite_table_command(tokens: &mut Vec<TokenWithSpan>) {
     );
 }
 
-/// Whether a token is this unquoted word.
+/// Returns whether a token is the given unquoted word.
 pub(super) fn is_keyword(token: &Token, word: &str) -> bool {
     matches!(token, Token::Word(w) if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word))
 }
 
-/// A reader of the significant tokens of one statement.
+/// A cursor over the non-whitespace tokens of one statement.
 #[derive(Debug)]
 pub(super) struct Tokens<'t> {
     text: &'t str,
@@ -154,7 +155,8 @@ pub(super) struct Tokens<'t> {
 }
 
 impl<'t> Tokens<'t> {
-    /// Over the tokens of a statement; `next` follows it.
+    /// Creates a cursor over the tokens of a statement. `next` is the token that follows the
+    /// statement.
     pub(super) fn new(
         text: &'t str,
         part: &'t [TokenWithSpan],
@@ -171,17 +173,17 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// The token that is next.
+    /// Returns the next token without consuming it.
     pub(super) fn peek(&self) -> Option<&'t Token> {
         self.tokens.get(self.at).map(|t| &t.token)
     }
 
-    /// The unquoted word that is next, in capitals.
+    /// Returns the next token in uppercase, if it is an unquoted word.
     pub(super) fn peek_word(&self) -> Option<String> {
         self.word_at(0)
     }
 
-    /// The unquoted word `ahead` tokens from here, in capitals.
+    /// Returns the token at lookahead `ahead` in uppercase, if it is an unquoted word.
     pub(super) fn word_at(&self, ahead: usize) -> Option<String> {
         match &self.tokens.get(self.at + ahead)?.token {
             Token::Word(w) if w.quote_style.is_none() => Some(w.value.to_ascii_uppercase()),
@@ -189,14 +191,14 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// The tokens from here on.
+    /// Returns the remaining tokens.
     pub(super) fn remaining(&self) -> impl Iterator<Item = &'t Token> {
         self.tokens[self.at.min(self.tokens.len())..]
             .iter()
             .map(|t| &t.token)
     }
 
-    /// Where the next token begins.
+    /// Returns the byte offset of the next token.
     pub(super) fn position(&self) -> usize {
         match self.tokens.get(self.at).or(self.next.as_ref()) {
             Some(token) => start_of(token.span),
@@ -204,7 +206,7 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// The byte after the last token that was taken.
+    /// Returns the byte offset after the last consumed token.
     pub(super) fn last_end(&self) -> usize {
         match self.at.checked_sub(1).and_then(|i| self.tokens.get(i)) {
             Some(token) => end_of(token.span),
@@ -212,7 +214,7 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// 42601 at the next token.
+    /// Returns a syntax error (42601) at the next token.
     pub(super) fn syntax_error(&self) -> DbError {
         match self.tokens.get(self.at).or(self.next.as_ref()) {
             Some(token) => syntax_error_near(self.text, token),
@@ -220,26 +222,26 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// Takes the next token.
+    /// Consumes the next token.
     pub(super) fn advance(&mut self) {
         self.at += 1;
     }
 
-    /// Takes the token if it comes next.
+    /// Consumes `token` if it is next.
     pub(super) fn eat(&mut self, token: &Token) -> bool {
         let found = self.peek() == Some(token);
         self.at += usize::from(found);
         found
     }
 
-    /// Takes the word if it comes next.
+    /// Consumes the keyword if it is next.
     pub(super) fn eat_word(&mut self, word: &str) -> bool {
         let found = self.peek().is_some_and(|t| is_keyword(t, word));
         self.at += usize::from(found);
         found
     }
 
-    /// Takes these words if they come next, all or none.
+    /// Consumes the keywords if all of them are next, and nothing otherwise.
     pub(super) fn eat_words(&mut self, words: &[&str]) -> bool {
         let found = words
             .iter()
@@ -251,7 +253,7 @@ impl<'t> Tokens<'t> {
         found
     }
 
-    /// Takes the word, or fails.
+    /// Consumes the keyword, or fails with a syntax error.
     pub(super) fn expect_word(&mut self, word: &str) -> Result<(), DbError> {
         if self.eat_word(word) {
             Ok(())
@@ -260,7 +262,7 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// Takes the token, or fails.
+    /// Consumes `token`, or fails with a syntax error.
     pub(super) fn expect(&mut self, token: &Token) -> Result<(), DbError> {
         if self.eat(token) {
             Ok(())
@@ -269,7 +271,7 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// Takes a name: folded to lower case unless quoted.
+    /// Consumes an identifier, folding it to lowercase unless it is quoted.
     pub(super) fn name(&mut self) -> Result<String, DbError> {
         match self.peek() {
             Some(Token::Word(Word {
@@ -289,7 +291,7 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// Takes a string literal.
+    /// Consumes a string literal.
     pub(super) fn string(&mut self) -> Result<String, DbError> {
         match self.peek() {
             Some(Token::SingleQuotedString(s) | Token::EscapedStringLiteral(s)) => {
@@ -300,12 +302,12 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// Whether all is read.
+    /// Returns whether all tokens have been consumed.
     pub(super) fn is_end(&self) -> bool {
         self.at >= self.tokens.len()
     }
 
-    /// Fails unless all is read.
+    /// Fails with a syntax error unless all tokens have been consumed.
     pub(super) fn expect_end(&self) -> Result<(), DbError> {
         if self.is_end() {
             Ok(())
@@ -314,7 +316,7 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// The text from here to the end of the statement, and where it begins; takes it.
+    /// Consumes the rest of the statement and returns its text and starting offset.
     pub(super) fn rest(&mut self) -> (&'t str, usize) {
         let start = self.position();
         let end = self.tokens.last().map_or(start, |t| end_of(t.span));
@@ -322,13 +324,14 @@ impl<'t> Tokens<'t> {
         (self.text.get(start..end).unwrap_or_default(), start)
     }
 
-    /// The text between two bytes.
+    /// Returns the text between two byte offsets.
     pub(super) fn slice(&self, start: usize, end: usize) -> &'t str {
         self.text.get(start..end).unwrap_or_default()
     }
 }
 
-/// A quoted word that no text can contain, to carry something through `sqlparser`.
+/// Creates a quoted identifier that passes encoded data through `sqlparser`. The value must be one
+/// that no SQL text contains.
 pub(super) fn placeholder_token(value: String, span: Span) -> TokenWithSpan {
     TokenWithSpan {
         token: Token::Word(Word {

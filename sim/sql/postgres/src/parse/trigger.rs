@@ -1,4 +1,5 @@
-//! The arguments of a trigger's function: constants, which `sqlparser` takes for types.
+//! Support for the arguments of a trigger function. They are constants, but `sqlparser` parses them
+//! as types.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::tokens::{self, is_keyword};
 
-/// Between which tokens the arguments stand, in `CREATE TRIGGER .. EXECUTE FUNCTION f(..)`.
+/// Returns the token range of the arguments in `CREATE TRIGGER .. EXECUTE FUNCTION f(..)`.
 fn argument_range(tokens: &[TokenWithSpan]) -> Option<(usize, usize)> {
     let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
     let is_trigger = word(0, "CREATE") && (1..5).any(|i| word(i, "TRIGGER"));
@@ -20,14 +21,14 @@ fn argument_range(tokens: &[TokenWithSpan]) -> Option<(usize, usize)> {
     Some((open + 1, after(open, Token::RParen)?))
 }
 
-/// Takes the arguments out of a statement. [`arguments`] reads them from its text.
+/// Removes the arguments from a statement. [`arguments`] reads them from the SQL text later.
 pub(super) fn drop_arguments(tokens: &mut Vec<TokenWithSpan>) {
     if let Some((from, to)) = argument_range(tokens) {
         tokens.drain(from..to);
     }
 }
 
-/// The arguments that `CREATE TRIGGER` gives to the function; all of them are text.
+/// Returns the arguments that `CREATE TRIGGER` passes to the function, all as strings.
 pub fn arguments(text: &str) -> Vec<Arc<str>> {
     let Ok(mut tokens) = tokens::tokenize(text, Dialect::Postgres) else {
         return Vec::new();

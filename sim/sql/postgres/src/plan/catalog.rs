@@ -1,6 +1,6 @@
-//! The schema as plain data, and the trait through which names are looked up.
+//! The schema as plain data, and the trait for looking up names in it.
 //!
-//! A name without a schema is looked for along the session's search path.
+//! An unqualified name is resolved using the session's search path.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,42 +12,44 @@ use crate::plan::routine::{Routine, RoutineId};
 use crate::plan::types::composite::RowType;
 use crate::plan::types::{DeclaredType, EnumId, Type};
 
-/// How a session calls the schema of its temporary tables.
+/// The alias by which a session refers to its own temporary schema.
 pub const TEMPORARY: &str = "pg_temp";
 
-/// A relation (table, index or sequence) by its object id, unique in one database and never reused.
+/// The object ID of a relation (table, index or sequence). It is unique within a database and never
+/// reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RelationId(pub u32);
 
 /// A column of a table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Column {
-    /// Its name, case-folded as the server does.
+    /// The name, case-folded as the server does.
     pub name: Arc<str>,
-    /// Its declared type.
+    /// The declared type.
     pub declared: DeclaredType,
-    /// `NOT NULL`, also through a primary key.
+    /// Whether the column is `NOT NULL`, directly or through a primary key.
     pub not_null: bool,
-    /// The default; already of the column's type. No column references. For serial and identity
-    /// columns this is a `nextval` of `sequence`.
+    /// The default expression, already cast to the column's type and without column references. For
+    /// serial and identity columns, this is a `nextval` call on `sequence`.
     pub default: Option<Expr>,
     /// `GENERATED ALWAYS AS (..) STORED`: computed from the new row at range-table index 0, after
     /// defaults and before checks.
     pub generated: Option<Expr>,
     /// The sequence that a serial or identity column owns.
     pub sequence: Option<Arc<str>>,
-    /// Identity, and of which kind.
+    /// The kind of identity column, if it is one.
     pub identity: Option<Identity>,
-    /// Dropped: the position stays, the name is gone, the value is not visible.
+    /// Whether the column was dropped. It keeps its position, but its name and values are not
+    /// visible.
     pub dropped: bool,
 }
 
 /// `GENERATED .. AS IDENTITY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Identity {
-    /// An explicit value needs `OVERRIDING SYSTEM VALUE` (otherwise 428C9).
+    /// An explicit value requires `OVERRIDING SYSTEM VALUE` (otherwise error 428C9).
     Always,
-    /// An explicit value wins.
+    /// An explicit value takes precedence.
     ByDefault,
 }
 
@@ -56,20 +58,23 @@ pub enum Identity {
 pub struct Check {
     /// The constraint's name.
     pub name: Arc<str>,
-    /// Over the new row at range-table index 0; refused (23514) only if false.
+    /// The predicate, over the new row at range-table index 0. The row is rejected (23514) only if
+    /// it is false.
     pub expr: Expr,
-    /// Every row obeys it; `false` after `NOT VALID`, until it is validated.
+    /// Whether all rows are known to satisfy the constraint. `false` after `NOT VALID`, until it is
+    /// validated.
     pub validated: bool,
 }
 
-/// `EXCLUDE`: there are no two rows for which all of its operators hold.
+/// An `EXCLUDE` constraint: no two rows may satisfy all of its operators.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Exclusion {
     /// The constraint's name.
     pub name: Arc<str>,
-    /// What is compared, over the new row at range-table index 0: name (for messages), value and type.
+    /// The compared keys, over the new row at range-table index 0: name (for messages), value and
+    /// type.
     pub keys: Vec<(Arc<str>, Expr, Type)>,
-    /// Whether two rows exclude each other: the new one at index 0, another at index 1.
+    /// The predicate for a conflict between the new row at index 0 and another row at index 1.
     pub conflict: Expr,
 }
 
@@ -78,7 +83,7 @@ pub struct Exclusion {
 pub struct IndexKey {
     /// The value: usually `Expr::Column` at range-table index 0, else an expression over that row.
     pub expr: Expr,
-    /// The column, if it is a plain one.
+    /// The column position, if the key is a plain column.
     pub column: Option<usize>,
     /// The type of the key.
     pub ty: Type,
@@ -88,20 +93,20 @@ pub struct IndexKey {
     pub nulls_first: bool,
 }
 
-/// How an index is organised (manual, 11.2 "Index Types").
+/// The access method of an index (manual, 11.2 "Index Types").
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum IndexMethod {
-    /// Keys in order.
+    /// A B-tree, which keeps its keys in order.
     #[default]
     BTree,
-    /// For equality only.
+    /// A hash index, which supports only equality.
     Hash {
-        /// How many buckets it was made with; 0 in a plan.
+        /// The number of buckets at creation, or 0 in a plan.
         buckets: u32,
     },
-    /// Elements of arrays.
+    /// A GIN index on array elements.
     Gin {
-        /// New rows wait in a list first.
+        /// Whether new entries go to the pending list first (`fastupdate`).
         fast_update: bool,
     },
 }
@@ -109,43 +114,44 @@ pub enum IndexMethod {
 /// An index, unique or not.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Index {
-    /// Its id.
+    /// The object ID.
     pub id: RelationId,
-    /// Its name, also the constraint's if it belongs to one.
+    /// The name, which is also that of its constraint, if any.
     pub name: Arc<str>,
-    /// How it is organised.
+    /// The access method.
     pub method: IndexMethod,
     /// The keys, leading one first.
     pub keys: Vec<IndexKey>,
     /// `INCLUDE` columns.
     pub include: Vec<usize>,
-    /// Refuses equal keys (23505); keys with a NULL are never equal.
+    /// Whether duplicate keys are rejected (23505). Keys that contain NULL are never duplicates.
     pub unique: bool,
-    /// The primary key.
+    /// Whether this is the primary key.
     pub primary: bool,
-    /// The index of the partitioned table that this one of a partition is a part of.
+    /// For an index on a partition, the index of the partitioned table that it is attached to.
     pub parent: Option<RelationId>,
-    /// Belongs to a `PRIMARY KEY` or `UNIQUE` constraint of the same name.
+    /// Whether the index backs a `PRIMARY KEY` or `UNIQUE` constraint of the same name.
     pub constraint: bool,
-    /// A deferrable unique constraint.
+    /// Whether the index backs a deferrable unique constraint.
     pub deferrable: bool,
     /// `INITIALLY DEFERRED`.
     pub deferred: bool,
     /// The predicate of a partial index, over the row at range-table index 0.
     pub predicate: Option<Expr>,
-    /// How many entries it had when it was built, if any: the planner reckons with that density.
+    /// The number of entries when the index was built, if any. The planner derives the tuple
+    /// density from it.
     pub entries_at_build: Option<usize>,
-    /// The predicate's text, for people.
+    /// The text of the predicate, for display.
     pub predicate_text: Option<Arc<str>>,
 }
 
-/// What happens to children when their parent's key goes away.
+/// The referential action on child rows when their parent key is deleted or updated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReferentialAction {
-    /// Refuse, checked at the end of the statement or transaction.
+    /// Raise an error, checked at the end of the statement or transaction.
     #[default]
     NoAction,
-    /// Refuse at once.
+    /// Raise an error immediately.
     Restrict,
     /// Delete or update the children.
     Cascade,
@@ -155,7 +161,7 @@ pub enum ReferentialAction {
     SetDefault,
 }
 
-/// A foreign key of the table that holds it.
+/// A foreign key, stored on the referencing table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ForeignKey {
     /// The constraint's name.
@@ -172,15 +178,16 @@ pub struct ForeignKey {
     pub on_delete: ReferentialAction,
     /// `ON UPDATE`.
     pub on_update: ReferentialAction,
-    /// May be deferred.
+    /// Whether the constraint is deferrable.
     pub deferrable: bool,
     /// `INITIALLY DEFERRED`.
     pub deferred: bool,
     /// `MATCH FULL`.
     pub match_full: bool,
-    /// Every row obeys it; `false` after `NOT VALID`, until it is validated.
+    /// Whether all rows are known to satisfy the constraint. `false` after `NOT VALID`, until it is
+    /// validated.
     pub validated: bool,
-    /// It is part of a foreign key of the partitioned table that this one is a partition of.
+    /// Whether this partition inherits the foreign key from its partitioned table.
     pub inherited: bool,
 }
 
@@ -196,15 +203,15 @@ pub enum Timing {
 /// A trigger.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Trigger {
-    /// Its name, unique for its table.
+    /// The name, unique within its table.
     pub name: Arc<str>,
     /// The function that it calls.
     pub routine: RoutineId,
-    /// What the function is given: `TG_ARGV`.
+    /// The arguments passed to the function as `TG_ARGV`.
     pub args: Vec<Arc<str>>,
     /// When it fires.
     pub timing: Timing,
-    /// `FOR EACH ROW`; otherwise once for a statement.
+    /// Whether this is `FOR EACH ROW`. Otherwise it fires once per statement.
     pub each_row: bool,
     /// Fires for `INSERT`.
     pub insert: bool,
@@ -214,34 +221,36 @@ pub struct Trigger {
     pub delete: bool,
     /// Fires for `TRUNCATE`.
     pub truncate: bool,
-    /// `UPDATE OF`: fires only if one of these columns is assigned to; empty means any.
+    /// The `UPDATE OF` columns: the trigger fires only if one of them is assigned. Empty means any
+    /// column.
     pub columns: Vec<usize>,
-    /// `WHEN`: over the old row at entry 0 and the new row at entry 1 of its level.
+    /// The `WHEN` condition, over the old row at entry 0 and the new row at entry 1 of its level.
     pub when: Option<Expr>,
-    /// `REFERENCING OLD TABLE AS ..`: what the function calls the old rows of the statement.
+    /// `REFERENCING OLD TABLE AS ..`: the name of the transition table with the statement's old
+    /// rows.
     pub old_table: Option<Arc<str>>,
     /// `REFERENCING NEW TABLE AS ..`.
     pub new_table: Option<Arc<str>>,
-    /// Not `DISABLE`d.
+    /// Whether the trigger is enabled.
     pub enabled: bool,
-    /// A constraint trigger that may fire at the end of the transaction.
+    /// Whether this is a constraint trigger that can be deferred to the end of the transaction.
     pub deferrable: bool,
     /// `INITIALLY DEFERRED`.
     pub deferred: bool,
 }
 
-/// What a view shows.
+/// The definition of a view.
 #[derive(Clone, PartialEq)]
 pub struct View {
-    /// The text of the statement that made it.
+    /// The text of the statement that created the view.
     pub text: Arc<str>,
-    /// Its query, read from that text.
+    /// The query, parsed from that text.
     pub query: Box<sqlparser::ast::Query>,
     /// The relations that it reads.
     pub uses: Vec<RelationId>,
 }
 
-/// The text says all that the tree does.
+/// Prints only the text, which determines the syntax tree.
 impl fmt::Debug for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = &self.text;
@@ -249,78 +258,79 @@ impl fmt::Debug for View {
     }
 }
 
-/// What becomes of the rows of a temporary table at the end of a transaction.
+/// The `ON COMMIT` action of a temporary table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnCommit {
-    /// Nothing.
+    /// `PRESERVE ROWS`.
     #[default]
     PreserveRows,
     /// `DELETE ROWS`.
     DeleteRows,
-    /// `DROP`: the table goes with them.
+    /// `DROP`: the table is dropped.
     Drop,
 }
 
-/// A table, or a view.
+/// A table or a view.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Table {
-    /// Its id.
+    /// The object ID.
     pub id: RelationId,
-    /// The schema that it is in.
+    /// The schema that contains the table.
     pub schema: Arc<str>,
-    /// Its name.
+    /// The table name.
     pub name: Arc<str>,
     /// The columns, dropped ones included.
     pub columns: Vec<Column>,
-    /// Constraints checked on the new row, by name as the server does.
+    /// The `CHECK` constraints, ordered by name as the server evaluates them.
     pub checks: Vec<Check>,
     /// Indexes in the order of creation.
     pub indexes: Vec<Index>,
-    /// The names of indexes that `CREATE INDEX CONCURRENTLY` has begun, and not or not yet finished.
+    /// The names of indexes whose `CREATE INDEX CONCURRENTLY` has failed or is still running.
     pub unfinished_indexes: Vec<Arc<str>>,
-    /// Its `EXCLUDE` constraints.
+    /// The `EXCLUDE` constraints.
     pub exclusions: Vec<Exclusion>,
     /// Foreign keys held by this table.
     pub foreign_keys: Vec<ForeignKey>,
     /// `fillfactor`, if given.
     pub fillfactor: Option<u32>,
-    /// What the planner knows of its size: an index was built on it when it had rows.
+    /// The size statistics known to the planner. They are set when an index is built on a non-empty
+    /// table.
     pub stats: Option<TableStats>,
-    /// Its triggers.
+    /// The triggers.
     pub triggers: Vec<Trigger>,
     /// The tables that it inherits from, or the partitioned table that it is a partition of.
     pub parents: Vec<RelationId>,
-    /// It is a partition: what belongs to it.
+    /// The partition bound, if the table is a partition.
     pub partition: Option<Bound>,
-    /// It is partitioned: it has no rows of its own.
+    /// The partitioning scheme, if the table is partitioned. Such a table has no rows of its own.
     pub partitioned: Option<Partitioning>,
-    /// It is a view: it has no rows, and nothing but a name and columns.
+    /// The view definition, if this is a view. A view has only a name and columns, and no rows.
     pub view: Option<View>,
-    /// If it is a temporary table.
+    /// The `ON COMMIT` action, if this is a temporary table.
     pub on_commit: OnCommit,
-    /// It is a composite type: it is no relation for statements, but its rows have a type.
+    /// Whether this is a composite type, which defines a row type but cannot be used as a relation.
     pub is_type: bool,
 }
 
-/// The size of a table when it was counted.
+/// The size of a table when its statistics were last updated.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct TableStats {
-    /// Pages.
+    /// The number of pages.
     pub pages: usize,
-    /// Rows.
+    /// The number of rows.
     pub rows: f64,
-    /// So few rows that reading all of them always costs less than looking one up in an index.
+    /// Whether the table is so small that a sequential scan is always cheaper than an index lookup.
     pub is_small: bool,
 }
 
 impl Table {
-    /// The type of its rows.
+    /// Returns the row type of the table.
     pub fn row_type(&self) -> RowType {
         let columns = self.columns.iter().filter(|c| !c.dropped);
         RowType::new(&self.name, columns.map(|c| (&*c.name, c.declared.ty)))
     }
 
-    /// A table without columns, which is not in the catalogue yet.
+    /// Creates a table without columns that is not in the catalog yet.
     pub fn named(name: &str) -> Table {
         Table {
             id: RelationId(0),
@@ -344,27 +354,27 @@ impl Table {
         }
     }
 
-    /// Removes an unfinished index from the list; whether it was there.
+    /// Removes an unfinished index from the list, and returns whether it was present.
     pub fn remove_unfinished_index(&mut self, name: &str) -> bool {
         let before = self.unfinished_indexes.len();
         self.unfinished_indexes.retain(|n| &**n != name);
         self.unfinished_indexes.len() < before
     }
 
-    /// The planner knows that it is cheaper read from end to end, whatever its indexes.
+    /// Returns whether the planner knows that a sequential scan is cheaper than any index.
     pub fn is_known_small(&self) -> bool {
         self.stats.is_some_and(|stats| stats.is_small)
     }
 
-    /// The position of a live column.
+    /// Returns the position of the non-dropped column with this name.
     pub fn column(&self, name: &str) -> Option<usize> {
         self.columns
             .iter()
             .position(|c| !c.dropped && &*c.name == name)
     }
 
-    /// Whether a column is part of the key of a unique, non-partial, non-expression index: changing
-    /// such a column locks the row at full strength (PostgreSQL's "key update").
+    /// Returns whether a column is part of the key of a unique, non-partial, non-expression index.
+    /// Updating such a column takes the strongest row lock (a "key update" in PostgreSQL).
     pub fn is_key_column(&self, column: usize) -> bool {
         self.indexes.iter().any(|index| {
             index.unique
@@ -376,56 +386,56 @@ impl Table {
     }
 }
 
-/// A view that the engine computes (`pg_locks`): its columns only.
+/// The columns of a system view that the engine computes, such as `pg_locks`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VirtualTable {
-    /// Its name.
+    /// The view name.
     pub name: Arc<str>,
     /// Names and types of its columns.
     pub columns: Vec<(Arc<str>, Type)>,
-    /// The server has more columns, which are not modelled.
+    /// Whether the server has further columns that are not modeled.
     pub is_partial: bool,
 }
 
 /// A sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sequence {
-    /// Its id.
+    /// The object ID.
     pub id: RelationId,
-    /// The schema that it is in.
+    /// The schema that contains the sequence.
     pub schema: Arc<str>,
-    /// Its name.
+    /// The sequence name.
     pub name: Arc<str>,
-    /// The type that bounds it.
+    /// The integer type that bounds its values.
     pub ty: Type,
-    /// First value.
+    /// The start value.
     pub start: i64,
-    /// Step.
+    /// The increment.
     pub increment: i64,
-    /// Least value.
+    /// The minimum value.
     pub min: i64,
-    /// Greatest value.
+    /// The maximum value.
     pub max: i64,
-    /// Starts again after the last value.
+    /// Whether the sequence wraps around after its last value.
     pub cycle: bool,
-    /// The column that owns it (serial, identity): it is dropped with it.
+    /// The owning serial or identity column. The sequence is dropped with it.
     pub owner: Option<(RelationId, usize)>,
 }
 
 /// A user-defined enumeration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnumType {
-    /// Its id.
+    /// The type ID.
     pub id: EnumId,
-    /// The schema that it is in.
+    /// The schema that contains the type.
     pub schema: Arc<str>,
-    /// Its name.
+    /// The type name.
     pub name: Arc<str>,
     /// The labels, in the order that comparison uses.
     pub labels: Vec<Arc<str>>,
 }
 
-/// What a name in `FROM` means.
+/// The relation that a name in `FROM` resolves to.
 #[derive(Clone, Debug)]
 pub enum Relation {
     /// A stored table.
@@ -434,74 +444,77 @@ pub enum Relation {
     Virtual(Arc<VirtualTable>),
     /// A sequence read as a table (`last_value`, `log_cnt`, `is_called`).
     Sequence(Arc<Sequence>),
-    /// An index: reading from it is an error of its own (42809).
+    /// An index. Reading from it is a distinct error (42809).
     Index(RelationId),
 }
 
-/// Looks names up. `schema` is what the statement wrote before the dot; without it, the search path counts.
+/// Resolves names. `schema` is the qualifier written in the statement; if it is `None`, the search
+/// path applies.
 pub trait Catalog {
-    /// Whether there is a schema of this name.
+    /// Returns whether a schema with this name exists.
     fn has_schema(&self, name: &str) -> bool {
         name == PUBLIC
     }
 
-    /// Where a new object goes whose name has no schema: the first one of the search path that there is.
+    /// Returns the schema for a new object with an unqualified name: the first existing schema on
+    /// the search path.
     fn creation_schema(&self) -> Option<Arc<str>> {
         Some(PUBLIC.into())
     }
 
-    /// A relation that can be meant by a name.
+    /// Returns the relation that a name resolves to.
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation>;
 
-    /// A table by its id.
+    /// Returns the table with this ID.
     fn table(&self, id: RelationId) -> Option<Arc<Table>>;
 
-    /// The table that an index belongs to, and the index's position in it.
+    /// Returns the table that an index belongs to, and the position of the index in it.
     fn index(&self, schema: Option<&str>, name: &str) -> Option<(Arc<Table>, usize)>;
 
-    /// The table on which `CREATE INDEX CONCURRENTLY` has begun an index and not finished it.
+    /// Returns the table on which `CREATE INDEX CONCURRENTLY` started this index without finishing
+    /// it.
     fn unfinished_index(&self, schema: Option<&str>, name: &str) -> Option<Arc<Table>> {
         let _ = (schema, name);
         None
     }
 
-    /// The tables that inherit from a table, in the order in which they are read: partitions by their
-    /// bounds, others in order of creation.
+    /// Returns the tables that inherit from a table, in scan order: partitions by their bounds,
+    /// others by creation order.
     fn children(&self, id: RelationId) -> Vec<Arc<Table>> {
         let _ = id;
         Vec::new()
     }
 
-    /// Whether foreign keys refer to a table.
+    /// Returns whether any foreign key references a table.
     fn is_referenced(&self, id: RelationId) -> bool {
         let _ = id;
         false
     }
 
-    /// The functions of a name that users have defined.
+    /// Returns the user-defined functions with this name.
     fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<Routine>> {
         let _ = (schema, name);
         Vec::new()
     }
 
-    /// A function by its id.
+    /// Returns the function with this ID.
     fn routine(&self, id: RoutineId) -> Option<Arc<Routine>> {
         let _ = id;
         None
     }
 
-    /// Whether an extension of this name is installed in the database.
+    /// Returns whether an extension with this name is installed in the database.
     fn extension(&self, name: &str) -> bool {
         let _ = name;
         false
     }
 
-    /// A sequence by name.
+    /// Returns the sequence with this name.
     fn sequence(&self, schema: Option<&str>, name: &str) -> Option<Arc<Sequence>>;
 
-    /// A user-defined enumeration by name.
+    /// Returns the user-defined enum type with this name.
     fn enum_type(&self, schema: Option<&str>, name: &str) -> Option<Arc<EnumType>>;
 
-    /// A user-defined enumeration by id.
+    /// Returns the user-defined enum type with this ID.
     fn enum_by_id(&self, id: EnumId) -> Option<Arc<EnumType>>;
 }

@@ -1,5 +1,5 @@
-//! Changes of the schema. Names are kept as text where the order of effects matters: a table's
-//! foreign key may refer to the table itself.
+//! Plans for DDL statements. Names are kept as text where the order of effects matters, for example
+//! because a table's foreign key may reference the table itself.
 
 use std::sync::Arc;
 
@@ -12,39 +12,39 @@ use crate::plan::query::Query;
 use crate::plan::routine::Routine;
 use crate::plan::types::DeclaredType;
 
-/// A change of the schema.
+/// A bound DDL statement.
 ///
-/// Ids in the catalogue entries ([`crate::plan::catalog::RelationId`]) are 0 in a plan; the engine
-/// gives the true ones when it carries the change out.
+/// The IDs in catalog entries ([`crate::plan::catalog::RelationId`]) are 0 in a plan. The engine
+/// assigns the real ones when it executes the statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ddl {
     /// `CREATE TABLE`. Sequences of serial and identity columns are created with it.
     CreateTable {
         /// The table; its foreign keys are in `foreign_keys`.
         table: Box<Table>,
-        /// Its foreign keys, by name.
+        /// The table's foreign keys, by name.
         foreign_keys: Vec<NewForeignKey>,
-        /// Sequences that its columns own.
+        /// The sequences that the table's columns own.
         sequences: Vec<Sequence>,
-        /// `IF NOT EXISTS`: a notice instead of 42P07.
+        /// `IF NOT EXISTS`: raises a notice instead of 42P07.
         if_not_exists: bool,
-        /// `AS SELECT`: rows to fill it with.
+        /// `AS SELECT`: the query that populates the table.
         fill: Option<Box<Query>>,
     },
     /// `CREATE SCHEMA`.
     CreateSchema {
-        /// Its name.
+        /// The schema name.
         name: Arc<str>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
     },
     /// `DROP SCHEMA`.
     DropSchemas {
-        /// Those that exist.
+        /// The named schemas that exist.
         names: Vec<Arc<str>>,
-        /// Those that do not (`IF EXISTS`): a notice for each.
+        /// The names that do not exist (`IF EXISTS`). Each raises a notice.
         missing: Vec<Arc<str>>,
-        /// `CASCADE`: with all that is in them.
+        /// `CASCADE`: also drops the objects in the schemas.
         cascade: bool,
     },
     /// `CREATE VIEW`.
@@ -62,7 +62,7 @@ pub enum Ddl {
         index: Box<Index>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
-        /// `CONCURRENTLY`: not inside a transaction block (25001).
+        /// `CONCURRENTLY`: not allowed in a transaction block (25001).
         concurrently: bool,
     },
     /// `CREATE SEQUENCE`.
@@ -72,7 +72,7 @@ pub enum Ddl {
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
     },
-    /// `COMMENT ON` a table or one of its columns; nothing shows it.
+    /// `COMMENT ON` a table or one of its columns. The comment cannot be read back.
     Comment {
         /// The table.
         table: Arc<Table>,
@@ -81,16 +81,16 @@ pub enum Ddl {
     CreateEnum(EnumType),
     /// `ALTER TYPE .. ADD VALUE`.
     AddLabel {
-        /// The enumeration.
+        /// The enum type.
         enum_type: Arc<EnumType>,
         /// The new label.
         label: Arc<str>,
-        /// Before which of the others; `None`: it is the last one.
+        /// The position of the label to insert before, or `None` to append.
         before: Option<usize>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
     },
-    /// `CREATE TYPE .. AS (..)`: a table without rows.
+    /// `CREATE TYPE .. AS (..)`, represented as a table without rows.
     CreateComposite(Box<Table>),
     /// `CREATE FUNCTION`.
     CreateRoutine {
@@ -101,16 +101,16 @@ pub enum Ddl {
     },
     /// `DROP FUNCTION`.
     DropRoutines {
-        /// Those that exist.
+        /// The named functions that exist.
         routines: Vec<Arc<Routine>>,
-        /// Those that do not (`IF EXISTS`): a notice for each.
+        /// The names that do not exist (`IF EXISTS`). Each raises a notice.
         missing: Vec<Arc<str>>,
-        /// `CASCADE`: triggers that call them are dropped.
+        /// `CASCADE`: also drops the triggers that call the functions.
         cascade: bool,
     },
-    /// `CREATE EXTENSION` of one that is modelled.
+    /// `CREATE EXTENSION` for a modeled extension.
     CreateExtension {
-        /// Its name.
+        /// The extension name.
         name: Arc<str>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
@@ -124,34 +124,34 @@ pub enum Ddl {
     },
     /// `DROP TABLE`.
     DropTables {
-        /// Those that exist.
+        /// The named tables that exist.
         tables: Vec<Arc<Table>>,
-        /// Those that do not (`IF EXISTS`): a notice for each.
+        /// The names that do not exist (`IF EXISTS`). Each raises a notice.
         missing: Vec<Arc<str>>,
-        /// `CASCADE`: foreign keys that refer to them are dropped.
+        /// `CASCADE`: also drops the foreign keys that reference the tables.
         cascade: bool,
     },
     /// `DROP INDEX`.
     DropIndexes {
-        /// Table and name of each.
+        /// The table and name of each index.
         indexes: Vec<(Arc<Table>, Arc<str>)>,
-        /// Those that do not exist.
+        /// The names that do not exist.
         missing: Vec<Arc<str>>,
         /// `CONCURRENTLY`.
         concurrently: bool,
     },
     /// `DROP SEQUENCE`.
     DropSequences {
-        /// Those that exist.
+        /// The named sequences that exist.
         sequences: Vec<Arc<Sequence>>,
-        /// Those that do not.
+        /// The names that do not exist.
         missing: Vec<Arc<str>>,
     },
-    /// `DROP TYPE` of enumerations.
+    /// `DROP TYPE` for enum types.
     DropEnums {
-        /// Those that exist.
+        /// The named types that exist.
         enums: Vec<Arc<EnumType>>,
-        /// Those that do not.
+        /// The names that do not exist.
         missing: Vec<Arc<str>>,
     },
     /// `TRUNCATE`.
@@ -172,14 +172,14 @@ pub enum AlterTable {
     AddColumn {
         /// The column.
         column: Box<Column>,
-        /// The sequence that it owns.
+        /// The sequence that the column owns, if any.
         sequence: Option<Sequence>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
     },
     /// `DROP COLUMN`.
     DropColumn {
-        /// Its position.
+        /// The column's position.
         column: usize,
         /// `CASCADE`.
         cascade: bool,
@@ -195,20 +195,21 @@ pub enum AlterTable {
     AddForeignKey(NewForeignKey),
     /// `VALIDATE CONSTRAINT`.
     Validate {
-        /// Its name.
+        /// The constraint name.
         name: Arc<str>,
-        /// The table that it refers to, if it is a foreign key.
+        /// The referenced table, if the constraint is a foreign key.
         parent: Option<crate::plan::catalog::RelationId>,
     },
     /// `ATTACH PARTITION`.
     Attach {
-        /// The table.
+        /// The table to attach.
         partition: Arc<Table>,
-        /// What belongs to it.
+        /// The partition bound.
         bound: Bound,
-        /// Its indexes that belong to those of the partitioned table: new ones have no id.
+        /// The partition's indexes that correspond to indexes of the partitioned table. New ones
+        /// have no ID yet.
         indexes: Vec<Index>,
-        /// Its foreign keys that are part of those of the partitioned table.
+        /// The partition's foreign keys that correspond to those of the partitioned table.
         foreign_keys: Vec<NewForeignKey>,
     },
     /// `DETACH PARTITION`.
@@ -220,19 +221,19 @@ pub enum AlterTable {
     AddTrigger(Trigger),
     /// `DROP TRIGGER`.
     DropTrigger {
-        /// Its name.
+        /// The trigger name.
         name: Arc<str>,
     },
     /// `ENABLE TRIGGER` and `DISABLE TRIGGER`.
     SetTrigger {
-        /// Its name; `None`: all that users made.
+        /// The trigger name, or `None` for all user triggers.
         name: Option<Arc<str>>,
-        /// Which of the two.
+        /// True for `ENABLE`, false for `DISABLE`.
         enabled: bool,
     },
     /// `DROP CONSTRAINT`.
     DropConstraint {
-        /// Its name.
+        /// The constraint name.
         name: Arc<str>,
         /// `CASCADE`.
         cascade: bool,
@@ -248,34 +249,34 @@ pub enum AlterTable {
     SetNotNull {
         /// The column.
         column: usize,
-        /// `SET`.
+        /// True for `SET`, false for `DROP`.
         not_null: bool,
     },
     /// `ALTER COLUMN .. TYPE`.
     SetType {
         /// The column.
         column: usize,
-        /// Its new type.
+        /// The new type.
         declared: DeclaredType,
-        /// The new value of a row, over the old one.
+        /// The expression that computes the new value from the old row.
         value: Expr,
-        /// The server writes the table anew for it.
+        /// Whether the change requires a table rewrite.
         rewrites: bool,
         /// The new default.
         default: Option<Expr>,
     },
     /// `RENAME CONSTRAINT`.
     RenameConstraint {
-        /// The constraint.
+        /// The current name.
         from: Arc<str>,
-        /// Its new name.
+        /// The new name.
         to: Arc<str>,
     },
-    /// `SET (..)` of a table.
+    /// `SET (..)` on a table, with the resulting fill factor.
     SetFillFactor(u32),
     /// `RENAME COLUMN`.
     RenameColumn {
-        /// Its position.
+        /// The column's position.
         column: usize,
         /// The new name.
         name: Arc<str>,
@@ -287,31 +288,31 @@ pub enum AlterTable {
     },
 }
 
-/// A foreign key that is to be made; the parent may be the table under construction.
+/// A foreign key to be created. The referenced table may be the one being created.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NewForeignKey {
     /// The constraint's name.
     pub name: Arc<str>,
-    /// Columns of the child.
+    /// The referencing columns.
     pub columns: Vec<usize>,
-    /// The parent; `None` is the table under construction itself.
+    /// The referenced table, or `None` if it is the table being created.
     pub parent: Option<Arc<Table>>,
-    /// Columns of the parent.
+    /// The referenced columns.
     pub parent_columns: Vec<usize>,
-    /// The position of the parent's unique index.
+    /// The position of the referenced table's unique index.
     pub parent_index: usize,
     /// `ON DELETE`.
     pub on_delete: ReferentialAction,
     /// `ON UPDATE`.
     pub on_update: ReferentialAction,
-    /// May be deferred.
+    /// `DEFERRABLE`.
     pub deferrable: bool,
     /// `INITIALLY DEFERRED`.
     pub deferred: bool,
     /// `MATCH FULL`.
     pub match_full: bool,
-    /// Rows that are there already have been checked, or will be: not `NOT VALID`.
+    /// Whether existing rows have been or will be checked. False for `NOT VALID`.
     pub validated: bool,
-    /// It is part of a foreign key of the partitioned table.
+    /// Whether the key is inherited from a foreign key of the partitioned table.
     pub inherited: bool,
 }

@@ -1,14 +1,14 @@
-//! Typed plans: what a statement means once every name and type in it is resolved.
+//! Typed plans: statements with all names and types resolved.
 //!
-//! * [`types`] names the SQL types; [`catalog`] is the schema as plain data.
-//! * [`expr`] holds compiled expressions and their evaluation.
-//! * [`query`], [`mod@write`] and [`ddl`] are the statements; [`cost`] is how the planner chooses
-//!   between the ways to the rows of a table.
+//! * [`types`] defines the SQL types, and [`catalog`] is the schema as plain data.
+//! * [`expr`] contains compiled expressions and their evaluation.
+//! * [`query`], [`mod@write`] and [`ddl`] define the statements, and [`cost`] chooses the access
+//!   path for each table.
 //!
-//! A plan holds `Arc`s of the catalogue entries that it uses, so it is valid for one version of the
-//! catalogue only and must be made again when that changes. The rule of scoping is one sentence:
-//! **every [`query::Query`] and every write (`INSERT`, `UPDATE`, `DELETE`) opens one level**, and
-//! `level` in an expression counts levels outwards from the innermost one.
+//! A plan holds `Arc`s of the catalog entries that it uses, so it is valid for one version of the
+//! catalog and must be rebuilt when that changes. There is one scoping rule: **every
+//! [`query::Query`] and every write (`INSERT`, `UPDATE`, `DELETE`) opens one level**, and `level`
+//! in an expression counts outward from the innermost level.
 
 use std::sync::Arc;
 
@@ -38,40 +38,41 @@ pub use crate::bind::{
 };
 pub use row_order::{is_order_independent, yields_same_bag};
 
-/// What to do.
+/// The kind of statement that a plan executes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PlanKind {
     /// A query.
     Query(Box<query::Query>),
     /// A data-modifying statement.
     Write(Box<write::Write>),
-    /// A change of the schema.
+    /// A DDL statement.
     Ddl(Box<ddl::Ddl>),
-    /// `DO`: a function without a name.
+    /// `DO`, represented as an anonymous function.
     Do(Arc<routine::Routine>),
 }
 
-/// The lock of a statement on a stored table.
+/// A table lock that a statement takes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableLock {
     /// The table.
     pub table: Arc<catalog::Table>,
-    /// How. A table that is read and written is there twice; one that is read twice only once, with
-    /// the stronger mode.
+    /// The lock mode. A table that is both read and written appears twice. One that is read twice
+    /// appears once, with the stronger mode.
     pub mode: TableLockMode,
-    /// The planner looks for ways to find rows of it, and locks all its indexes alike.
+    /// Whether the planner considers access paths for the table, and so locks all its indexes in
+    /// the same mode.
     pub locks_indexes: bool,
 }
 
-/// A statement of which no plan can be made.
+/// The error for a statement that cannot be planned, with the locks that it takes first.
 ///
-/// The server locks a table before it looks at its columns. So such a statement waits like any other, and may
-/// turn out right when the change of the schema is committed that it has waited for.
+/// The server locks a table before it resolves its columns. An invalid statement therefore waits
+/// like any other, and may become valid once the schema change that it waited for commits.
 #[derive(Clone, Debug)]
 pub struct PlanError {
-    /// Why.
+    /// The planning error.
     pub error: Box<DbError>,
-    /// What the server has locked when it finds that out.
+    /// The locks that the server holds when it detects the error.
     pub locks: Vec<TableLock>,
 }
 
@@ -90,22 +91,23 @@ impl From<PlanError> for DbError {
     }
 }
 
-/// A statement ready to run, valid for one version of the catalogue.
+/// A statement that is ready to run, valid for one version of the catalog.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
-    /// What to do.
+    /// The statement to execute.
     pub kind: PlanKind,
     /// The types of `$1`, `$2`, ...
     pub params: Vec<types::Type>,
-    /// Partitions were left out because of the values of parameters: the plan is good for these values.
+    /// Whether partitions were pruned using parameter values, so that the plan is valid only for
+    /// those values.
     pub is_parameter_specific: bool,
-    /// The columns of the answer; empty if the statement returns no rows at all.
+    /// The result columns. Empty if the statement does not return a result set.
     pub columns: Vec<query::OutputColumn>,
     /// The command tag: `SELECT`, `INSERT`, `CREATE TABLE`.
     pub tag: &'static str,
-    /// Stored tables that the statement locks before it starts, in the order in which the server
-    /// locks them (that of analysis).
+    /// The tables that the statement locks before it starts, in the order in which the server locks
+    /// them during parse analysis.
     pub locks: Vec<TableLock>,
-    /// How many common table expressions there are: [`query::CteId`]s are below this.
+    /// The number of common table expressions. Every [`query::CteId`] is less than this.
     pub cte_count: u32,
 }

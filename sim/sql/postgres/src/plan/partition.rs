@@ -1,5 +1,4 @@
-//! Partitioned tables: keys, bounds, and which partition a row belongs to (manual, "Table
-//! Partitioning").
+//! Partition keys and bounds, and the routing of rows to partitions (manual, "Table Partitioning").
 
 use std::cmp::Ordering;
 
@@ -24,26 +23,26 @@ pub enum Strategy {
 /// One key of a partitioned table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PartitionKey {
-    /// The value, over the table's row at range-table index 0.
+    /// The key expression, over the table's row at range-table index 0.
     pub expr: Expr,
-    /// The column, if it is a plain one.
+    /// The column, if the key is a plain column.
     pub column: Option<usize>,
-    /// How the server prints it.
+    /// The key as the server prints it.
     pub text: std::sync::Arc<str>,
-    /// Its type.
+    /// The key's type.
     pub ty: Type,
 }
 
 /// `PARTITION BY`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Partitioning {
-    /// How.
+    /// The partitioning strategy.
     pub strategy: Strategy,
-    /// By what; exactly one key for lists and hashes.
+    /// The partition keys. List and hash partitioning have exactly one.
     pub keys: Vec<PartitionKey>,
 }
 
-/// One end of a range.
+/// One column's value in a range bound.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RangeDatum {
     /// `MINVALUE`.
@@ -54,39 +53,40 @@ pub enum RangeDatum {
     Max,
 }
 
-/// `FOR VALUES ..`: what belongs to a partition.
+/// `FOR VALUES ..`: the keys that belong to a partition.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Bound {
-    /// `DEFAULT`: what belongs to no other.
+    /// `DEFAULT`: the keys that belong to no other partition.
     Default,
-    /// `IN (..)`; NULL may be among them.
+    /// `IN (..)`. The list may include NULL.
     List(Vec<Value>),
     /// `WITH (MODULUS .., REMAINDER ..)`.
     Hash {
-        /// By what the hash is divided.
+        /// The modulus.
         modulus: u64,
-        /// What must be left.
+        /// The required remainder of the key's hash.
         remainder: u64,
         /// The type of the key.
         ty: Type,
     },
-    /// `FROM (..) TO (..)`: the lower end included, the upper one not.
+    /// `FROM (..) TO (..)`.
     Range {
-        /// The lower end.
+        /// The inclusive lower bound.
         from: Vec<RangeDatum>,
-        /// The upper end.
+        /// The exclusive upper bound.
         to: Vec<RangeDatum>,
     },
 }
 
-/// The hash of a partition key, as the server computes it for its type: each function of a type is given
-/// `HASH_PARTITION_SEED`, and the hashes of all keys are combined (`compute_partition_hash_value`).
+/// Computes the hash of a partition key as the server does: each type's hash function is seeded
+/// with `HASH_PARTITION_SEED`, and the hashes of all keys are combined
+/// (`compute_partition_hash_value`).
 fn hash(value: &Value, ty: Type) -> u64 {
     const SEED: i64 = 0x7A5B_2236_7996_DCFD;
     let hashed = match value {
         Value::Null => return 0,
         Value::Int(n) => {
-            // An eight-byte integer has the hash of a four-byte one of the same value.
+            // An eight-byte integer hashes like a four-byte integer of the same value.
             let (low, high) = (*n as u32, (*n >> 32) as u32);
             let folded = match (ty, *n >= 0) {
                 (Type::Int8, true) => low ^ high,
@@ -112,7 +112,7 @@ fn compare_values(a: &Value, b: &Value) -> Ordering {
     order(a, b, &Comparison::Plain)
 }
 
-/// A row's key against one end of a range.
+/// Compares a row's key with a range bound.
 fn compare_key_to_bound(values: &[Value], edges: &[RangeDatum]) -> Ordering {
     for (value, edge) in values.iter().zip(edges) {
         let ordering = match edge {
@@ -127,7 +127,7 @@ fn compare_key_to_bound(values: &[Value], edges: &[RangeDatum]) -> Ordering {
     Ordering::Equal
 }
 
-/// Two ends of ranges against each other.
+/// Compares two range bounds.
 fn compare_bounds(a: &[RangeDatum], b: &[RangeDatum]) -> Ordering {
     for pair in a.iter().zip(b) {
         let ordering = match pair {
@@ -146,7 +146,8 @@ fn compare_bounds(a: &[RangeDatum], b: &[RangeDatum]) -> Ordering {
 }
 
 impl Bound {
-    /// Whether a row with these key values belongs to a partition that is not the default one.
+    /// Returns whether a row with these key values belongs to the partition. Always false for the
+    /// default partition.
     pub fn accepts(&self, values: &[Value]) -> bool {
         match self {
             Bound::Default => false,
@@ -173,7 +174,7 @@ impl Bound {
         }
     }
 
-    /// Whether some row belongs to both.
+    /// Returns whether some row would belong to both partitions.
     pub fn overlaps(&self, other: &Bound) -> bool {
         match (self, other) {
             (Bound::Default, Bound::Default) => true,
@@ -202,8 +203,7 @@ impl Bound {
         }
     }
 
-    /// The order in which the server goes through the partitions of a table: by bound, the default one
-    /// last.
+    /// Orders partitions as the server scans them: by bound, with the default partition last.
     pub fn scan_order(&self, other: &Bound) -> Ordering {
         match (self, other) {
             (Bound::Default, Bound::Default) => Ordering::Equal,
@@ -216,7 +216,7 @@ impl Bound {
                 };
                 match (least(a), least(b)) {
                     (Some(a), Some(b)) => compare_values(&a, &b),
-                    // A partition of nothing but NULL comes after those of values.
+                    // A partition that holds only NULL sorts after those with values.
                     (a, b) => b.is_some().cmp(&a.is_some()),
                 }
             }

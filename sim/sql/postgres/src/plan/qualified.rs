@@ -1,11 +1,12 @@
-//! Names with their schema, as text: what `regclass` and `nextval` read and print.
+//! Parses and formats schema-qualified names, as `regclass` and `nextval` read and print them.
 
 use crate::plan::catalog::{Catalog, Relation, RelationId};
 
-/// The schema in which the objects of users are unless they say otherwise.
+/// The default schema for user objects.
 pub const PUBLIC: &str = "public";
 
-/// Takes a name apart: schema, if written, and name. Unquoted parts are folded to lower case.
+/// Splits a name into its optional schema and its bare name. Unquoted parts are folded to lower
+/// case.
 pub fn split(text: &str) -> (Option<String>, String) {
     let mut parts = vec![String::new()];
     let mut in_quotes = false;
@@ -27,7 +28,7 @@ pub fn split(text: &str) -> (Option<String>, String) {
     (parts.pop(), name)
 }
 
-/// The names of a list such as that of `search_path`.
+/// Parses a comma-separated list of names, such as `search_path`.
 pub fn parse_list(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut in_quotes = false;
@@ -46,7 +47,7 @@ pub fn parse_list(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// An identifier as the server prints it: in quotes if it would be read as another one.
+/// Formats an identifier as the server prints it, with quotes where necessary.
 pub fn quote_identifier(name: &str) -> String {
     let plain = |(i, c): (usize, char)| {
         c == '_' || c.is_ascii_lowercase() || (i > 0 && (c.is_ascii_digit() || c == '$'))
@@ -57,12 +58,13 @@ pub fn quote_identifier(name: &str) -> String {
     }
 }
 
-/// A name that means the same whatever the search path.
+/// Formats a fully qualified name, which does not depend on the search path.
 pub fn full_name(schema: &str, name: &str) -> String {
     format!("{}.{}", quote_identifier(schema), quote_identifier(name))
 }
 
-/// A relation as `regclass` prints it: with its schema only if the search path does not lead to it.
+/// Formats a relation name as `regclass` prints it: qualified only if the search path does not
+/// resolve to it.
 pub fn regclass_name(catalog: &dyn Catalog, schema: Option<&str>, name: &str) -> String {
     let Some(schema) = schema else {
         return quote_identifier(name);
@@ -74,7 +76,7 @@ pub fn regclass_name(catalog: &dyn Catalog, schema: Option<&str>, name: &str) ->
     }
 }
 
-/// The number of a relation; views of the server have none here.
+/// Returns the ID of a relation. System views have none in the simulator.
 fn relation_id(relation: &Relation) -> Option<RelationId> {
     match relation {
         Relation::Table(table) => Some(table.id),

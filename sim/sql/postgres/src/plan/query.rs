@@ -1,4 +1,4 @@
-//! Queries: `SELECT`, `VALUES`, set operations, and what stands in `FROM`.
+//! Plans for queries: `SELECT`, `VALUES`, set operations, range tables and subqueries.
 
 use std::sync::Arc;
 
@@ -9,33 +9,33 @@ use crate::plan::routine::Routine;
 use crate::plan::types::Type;
 use crate::plan::write::Write;
 
-/// A common table expression that is computed once, by its number in the statement.
+/// Identifies a materialized common table expression within a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CteId(pub u32);
 
-/// A sub-select by its number in the statement.
+/// Identifies a subquery within a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SubPlanId(pub u32);
 
 /// A column of a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutputColumn {
-    /// Its name as the server gives it (`?column?`, `count`, ...).
+    /// The column name that the server reports (`?column?`, `count`, ...).
     pub name: Arc<str>,
-    /// Its type.
+    /// The column type.
     pub ty: Type,
 }
 
-/// A query. Opens one level.
+/// A query. It opens one query level.
 ///
-/// Order of evaluation: `with` (lazily, see [`Cte`]), body (from, where, group, having, windows,
-/// targets, distinct), `sort`, row locks, `offset`, `limit`. Row locking sits above the sort and
-/// below the limit: rows are locked one by one until enough survived.
+/// The order of evaluation is `with` (lazily, see [`Cte`]), the body (from, where, group, having,
+/// windows, targets, distinct), `sort`, row locks, `offset` and `limit`. Row locking is above the
+/// sort and below the limit, so rows are locked one by one until enough have qualified.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Query {
-    /// Common table expressions that are computed once. Inlined ones are sub-queries in `FROM`.
+    /// The materialized common table expressions. Inlined ones become subqueries in `FROM`.
     pub with: Vec<Cte>,
-    /// What yields rows.
+    /// The part that produces the rows.
     pub body: Body,
     /// The visible columns: a prefix of the body's targets.
     pub columns: Vec<OutputColumn>,
@@ -47,20 +47,21 @@ pub struct Query {
     pub with_ties: bool,
     /// `OFFSET`.
     pub offset: Option<Expr>,
-    /// Row locks; at most one entry for each range-table index (the strongest is taken already).
+    /// The row locks, at most one per range-table entry. Duplicates are already merged into the
+    /// strongest.
     pub locks: Vec<RowLock>,
 }
 
-/// What yields the rows of a query.
+/// The part of a query that produces its rows.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
     /// `SELECT`.
     Select(Box<Select>),
     /// `VALUES`; every row has as many expressions as there are columns.
     Values(Vec<Vec<Expr>>),
-    /// `UNION`, `INTERSECT`, `EXCEPT`. The arms' columns have the same types already.
+    /// `UNION`, `INTERSECT` or `EXCEPT`. The columns of both arms already have the same types.
     Set {
-        /// Which.
+        /// The set operation.
         op: SetOp,
         /// `ALL`.
         all: bool,
@@ -87,7 +88,7 @@ pub enum SetOp {
 pub struct Select {
     /// `FROM` and `WHERE`.
     pub source: Source,
-    /// `GROUP BY` / aggregates; `None` if neither is there.
+    /// `GROUP BY` and aggregates, or `None` if the query has neither.
     pub grouping: Option<Grouping>,
     /// Window functions, computed over the grouped rows; `Expr::Window(i)` reads the i-th.
     pub windows: Vec<Window>,
@@ -99,34 +100,35 @@ pub struct Select {
     pub distinct: Distinct,
 }
 
-/// Where rows come from: the range table, how it is joined, and which rows pass.
+/// The row source of a statement: its range table, join tree and filter.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Source {
-    /// Everything that columns can come from, in order of appearance. In `UPDATE` and `DELETE`
-    /// index 0 is the target table.
+    /// The range table, in order of appearance. In `UPDATE` and `DELETE`, index 0 is the target
+    /// table.
     pub range: Vec<RangeEntry>,
     /// The joins; `None` means one empty row (no `FROM`).
     pub from: Option<From>,
     /// The `WHERE` conjuncts, in the order written.
     pub filter: Vec<Conjunct>,
-    /// If one stored table is read: the ways to its rows, of which the cheapest is taken.
+    /// For a single-table scan, the candidate access paths, of which the cheapest is used.
     pub access_paths: Option<Box<AccessPaths>>,
-    /// If one stored table is read, whose rows must be among those of a sub-select that locks rows: how the
-    /// planner decides whether that is run again for each row.
+    /// For a single-table scan filtered by a row-locking subquery, the planner's inputs for
+    /// deciding whether to rescan the subquery for each row.
     pub rescan: Option<Box<RescanCandidate>>,
 }
 
-/// `column IN (SELECT .. FOR UPDATE)`: joined to what the sub-select gives once, or run again for each
-/// row of the table that passes everything else. The planner does the latter where it expects one row.
+/// The planning inputs for `column IN (SELECT .. FOR UPDATE)`. The subquery is either run once and
+/// joined, or rescanned for each row that satisfies the other conditions. The planner chooses the
+/// rescan if it expects one row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RescanCandidate {
     /// The condition, by its position in the filter.
     pub conjunct: usize,
-    /// The ways to the rows that pass all other conditions.
+    /// The access paths for the rows that satisfy all other conditions.
     pub outer: AccessPaths,
-    /// The ways to the rows that have one value in the column.
+    /// The access paths for looking up one value of the column.
     pub lookup: AccessPaths,
-    /// No two rows have the same value in the column.
+    /// Whether the column is unique.
     pub unique: bool,
 }
 
@@ -135,44 +137,45 @@ pub struct RescanCandidate {
 pub struct RangeEntry {
     /// The name that qualifies its columns.
     pub alias: Arc<str>,
-    /// What it is.
+    /// The kind of entry.
     pub kind: RangeKind,
     /// Names and types of its columns (a table's dropped columns keep their position).
     pub columns: Vec<OutputColumn>,
-    /// May refer to earlier entries of the same level: as level 0 in function arguments, as level 1
-    /// inside a sub-query.
+    /// Whether the entry may reference earlier entries of the same level: as level 0 in function
+    /// arguments, and as level 1 inside a subquery.
     pub lateral: bool,
-    /// How the rows of a stored table are reached if nothing else of this level is bound yet: through
-    /// an index only if constants, parameters and outer levels say so.
+    /// The access path of a stored table when no other entry of this level has a current row. It
+    /// uses an index only for conditions on constants, parameters and outer levels.
     pub access: Access,
-    /// Every way through an index, best first, those included that need other entries of this level
-    /// to be bound before ([`KeyCondition::uses`]).
+    /// All index paths, best first, including those that need the current rows of other entries of
+    /// this level ([`KeyCondition::uses`]).
     pub paths: Vec<Access>,
-    /// `ONLY`: descendants of the table are left out.
+    /// `ONLY`: the table's descendants are excluded.
     pub only: bool,
-    /// If the table has descendants: the tables whose rows are read, itself included, in order.
-    /// Their rows are bound with the columns of the table.
+    /// If the table has descendants, the tables to scan in order, including the table itself. Their
+    /// rows are mapped to the table's columns.
     pub members: Option<Vec<Member>>,
     /// Byte offset of the name in the text.
     pub position: usize,
 }
 
-/// One of the tables that are read for a table with descendants.
+/// One of the tables that are scanned for a table with descendants.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Member {
     /// The table.
     pub table: Arc<Table>,
-    /// Where each column of the entry is in it; `None` if all are in the same place.
+    /// The position of each of the entry's columns in this table, or `None` if the positions are
+    /// the same.
     pub columns: Option<Arc<[usize]>>,
-    /// It has rows of its own: it is not partitioned.
+    /// Whether the table stores rows itself, that is, it is not partitioned.
     pub stored: bool,
-    /// As [`RangeEntry::access`].
+    /// See [`RangeEntry::access`].
     pub access: Access,
-    /// As [`RangeEntry::paths`].
+    /// See [`RangeEntry::paths`].
     pub paths: Vec<Access>,
 }
 
-/// What a range-table entry is.
+/// The kind of a range-table entry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RangeKind {
     /// A stored table.
@@ -181,29 +184,29 @@ pub enum RangeKind {
     Virtual(Arc<VirtualTable>),
     /// A sequence read as a table: `last_value int8, log_cnt int8, is_called bool`.
     Sequence(Arc<Sequence>),
-    /// A sub-query; it sees this level's row (if `lateral`) as level 1.
+    /// A subquery. If `lateral`, it sees this level's row as level 1.
     Subquery(Box<Query>),
     /// A set-returning or scalar function; arguments are evaluated at this level.
     Function {
-        /// Which.
+        /// The function.
         function: SetFunction,
-        /// Its arguments.
+        /// The arguments.
         args: Vec<Expr>,
         /// `WITH ORDINALITY`: one more column, counting from 1.
         ordinality: bool,
     },
-    /// A set-returning function that a user has defined.
+    /// A user-defined set-returning function.
     Routine {
-        /// Which.
+        /// The function.
         routine: Arc<Routine>,
-        /// The types of its arguments in this call.
+        /// The argument types in this call.
         types: Vec<Type>,
-        /// Its arguments.
+        /// The arguments.
         args: Vec<Expr>,
         /// `WITH ORDINALITY`.
         ordinality: bool,
     },
-    /// A materialised common table expression of this or an outer query.
+    /// A materialized common table expression of this query or an outer one.
     Cte(CteId),
 }
 
@@ -214,7 +217,7 @@ pub enum From {
     Entry(usize),
     /// A join. A comma in `FROM` is a [`Join::Cross`].
     Join {
-        /// Which.
+        /// The join type.
         kind: Join,
         /// The left side.
         left: Box<From>,
@@ -226,7 +229,7 @@ pub enum From {
 }
 
 impl From {
-    /// The entries below it, a bit each.
+    /// Returns the entries in this subtree as a bit set.
     pub fn entries(&self) -> u64 {
         match self {
             From::Entry(entry) => 1 << entry,
@@ -236,10 +239,12 @@ impl From {
 }
 
 impl Source {
-    /// The conditions above an entry: those that a row of it must pass to make any difference, and the others.
+    /// Splits the conditions above an entry into those that can be pushed down to its scan and the
+    /// rest.
     ///
-    /// An outer join keeps the rows of its preserved side whatever its `ON` says. And a row of its other side keeps
-    /// NULLs from standing in its place, which matters unless those would not pass either.
+    /// An outer join keeps the rows of its preserved side regardless of its `ON` clause. On the
+    /// nullable side, a matching row prevents null extension, so a condition above the join can be
+    /// pushed down only if it would also reject the null-extended row.
     pub fn split_conditions(&self, entry: usize) -> (Vec<&Conjunct>, Vec<&Conjunct>) {
         let here = 1u64 << entry;
         let mut needed: Vec<&Conjunct> = self.filter.iter().collect();
@@ -275,7 +280,7 @@ impl Source {
     }
 }
 
-/// Whether a condition is known not to be true if all columns of an entry are NULL.
+/// Returns whether a condition is known not to be true if all columns of an entry are NULL.
 fn rejects_nulls(condition: &Expr, target_entry: usize) -> bool {
     fn is_null(expr: &Expr, target_entry: usize) -> bool {
         match expr {
@@ -294,14 +299,14 @@ fn rejects_nulls(condition: &Expr, target_entry: usize) -> bool {
     }
 }
 
-/// The joins.
+/// The join types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Join {
     /// `CROSS JOIN`, comma.
     Cross,
     /// `JOIN`.
     Inner,
-    /// `LEFT JOIN`: right entries without a match are absent (all NULL).
+    /// `LEFT JOIN`: left rows without a match are extended with NULLs.
     Left,
     /// `RIGHT JOIN`.
     Right,
@@ -316,36 +321,38 @@ pub struct Conjunct {
     pub expr: Expr,
     /// The range-table entries of this level that it reads, as a bit set (bit i = entry i).
     pub uses: u64,
-    /// Contains a volatile function: must be evaluated once for each row, in its place.
+    /// Whether it contains a volatile function. If so, it must be evaluated exactly once per row
+    /// and cannot be moved.
     pub volatile: bool,
 }
 
-/// How the rows of a table are reached that is not read alone ([`Source::ways`]), by a rule for tables that
-/// were never analysed: a condition on the leading column of a usable index means index access.
+/// The access path of a table that is not covered by [`Source::access_paths`]. It follows a rule
+/// for tables that were never analyzed: a condition on the leading column of a usable index selects
+/// an index scan.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Access {
-    /// All rows.
+    /// A sequential scan.
     #[default]
     Sequential,
-    /// Through an index.
+    /// An index scan.
     Index {
-        /// Its position in [`Table::indexes`].
+        /// The index's position in [`Table::indexes`].
         index: usize,
-        /// Conditions on its leading columns, key order; they are also in the filter, which must
-        /// still be checked.
+        /// The conditions on the index's leading columns, in key order. They also remain in the
+        /// filter, which must still be evaluated.
         keys: Vec<KeyCondition>,
     },
 }
 
-/// `index key op operand`.
+/// An index condition of the form `key op operand`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyCondition {
     /// The position of the key in the index.
     pub key: usize,
-    /// How it is compared.
+    /// The operator.
     pub op: KeyOp,
-    /// What with: constants, parameters, outer levels, sub-selects, and entries of this level (in
-    /// `uses`) that must be bound before.
+    /// The operand. It can reference constants, parameters, outer levels, subqueries, and the
+    /// entries of this level in `uses`, which must have a current row.
     pub operand: Expr,
     /// The entries of this level that `operand` reads, as a bit set.
     pub uses: u64,
@@ -368,32 +375,34 @@ pub enum KeyOp {
     Any,
     /// `IS NULL`; the operand is NULL.
     IsNull,
-    /// `@>`: an array that has all elements of the operand.
+    /// `@>`: the array contains all elements of the operand.
     Contains,
 }
 
 /// `GROUP BY` and aggregates. Afterwards `Expr::Group(i)` reads the i-th of: keys, then aggregates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Grouping {
-    /// The keys, evaluated on each source row. Empty without `GROUP BY`: one group, even of no rows.
+    /// The keys, evaluated on each source row. Without `GROUP BY` this is empty and there is one
+    /// group, even if there are no rows.
     pub keys: Vec<Expr>,
     /// The aggregates.
     pub aggregates: Vec<Aggregate>,
     /// `HAVING`, over the group.
     pub having: Option<Expr>,
-    /// `GROUP BY` was written: no rows make no group.
+    /// Whether the query has a `GROUP BY` clause. If so, empty input yields no groups.
     pub explicit: bool,
 }
 
 /// `DISTINCT`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Distinct {
-    /// Not written.
+    /// No `DISTINCT` clause.
     #[default]
     No,
     /// `DISTINCT` over the visible columns.
     All,
-    /// `DISTINCT ON (..)`, positions of targets: the first row of each in sort order.
+    /// `DISTINCT ON (..)`, with the positions of the targets. Keeps the first row of each group in
+    /// sort order.
     On(Vec<usize>),
 }
 
@@ -402,17 +411,17 @@ pub enum Distinct {
 pub struct SortKey {
     /// The position in the targets (for `VALUES` and set operations: in the columns).
     pub target: usize,
-    /// Its type.
+    /// The key's type.
     pub ty: Type,
     /// How its values are compared ([`crate::plan::expr::compare::sort_order`]).
     pub by: Comparison,
     /// `DESC`.
     pub descending: bool,
-    /// NULLs come first.
+    /// Whether NULLs sort first.
     pub nulls_first: bool,
 }
 
-/// The four strengths of row locks, weakest first.
+/// The four row lock modes, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum LockStrength {
     /// `FOR KEY SHARE`.
@@ -425,7 +434,7 @@ pub enum LockStrength {
     Update,
 }
 
-/// What to do when a row cannot be locked at once.
+/// The action to take when a row lock is not immediately available.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum LockWaitPolicy {
     /// Wait.
@@ -442,35 +451,36 @@ pub enum LockWaitPolicy {
 pub struct RowLock {
     /// The entry.
     pub entry: usize,
-    /// How strong.
+    /// The lock strength.
     pub strength: LockStrength,
-    /// If it is busy.
+    /// The wait policy.
     pub wait_policy: LockWaitPolicy,
 }
 
-/// A common table expression that is computed at most once in a statement: when it is first read,
-/// row by row as the reader asks. Data-modifying ones always run to their end, before the statement ends.
+/// A materialized common table expression. It is evaluated at most once per statement, lazily and
+/// row by row as it is read. A data-modifying one always runs to completion before the statement
+/// ends.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cte {
-    /// Its number in the statement.
+    /// The ID within the statement.
     pub id: CteId,
-    /// Its name.
+    /// The name.
     pub name: Arc<str>,
-    /// What it is.
+    /// The definition.
     pub body: CteBody,
-    /// Its columns.
+    /// The output columns.
     pub columns: Vec<OutputColumn>,
 }
 
-/// What computes a common table expression.
+/// The definition of a common table expression.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CteBody {
     /// A query.
     Query(Box<Query>),
     /// A data-modifying statement; its rows are those of `RETURNING`.
     Write(Box<Write>),
-    /// `WITH RECURSIVE`: the rows of `first`, then of `next` as long as it yields any; inside
-    /// `next`, the name reads the rows of the last round.
+    /// `WITH RECURSIVE`: the rows of `first`, then those of `next` until it yields none. Inside
+    /// `next`, the name refers to the rows of the previous iteration.
     Recursive {
         /// The non-recursive arm.
         first: Box<Query>,
@@ -481,21 +491,21 @@ pub enum CteBody {
     },
 }
 
-/// A sub-select inside an expression; its query sees the expression's level as level 1.
+/// A subquery inside an expression. Its query sees the expression's level as level 1.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SubPlan {
-    /// Its number in the statement.
+    /// The ID within the statement.
     pub id: SubPlanId,
     /// The query.
     pub query: Query,
-    /// What is wanted of it.
+    /// How the expression uses the subquery's result.
     pub kind: SubqueryKind,
-    /// Does not depend on any outer row: run at most once in a statement, when first needed
-    /// (PostgreSQL's InitPlan, or a hashed sub-plan).
+    /// Whether the subquery is uncorrelated. If so, it runs at most once per statement, when first
+    /// needed (PostgreSQL's InitPlan or hashed SubPlan).
     pub uncorrelated: bool,
 }
 
-/// What an expression wants of a sub-select.
+/// How an expression uses the result of a subquery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubqueryKind {
     /// One value: NULL if there is no row, error 21000 at the second row.

@@ -1,4 +1,4 @@
-//! Functions that users define, as the catalogue has them.
+//! Catalog entries for user-defined functions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,23 +10,23 @@ use crate::plan::query::OutputColumn;
 use crate::plan::types::composite::RowType;
 use crate::plan::types::{DeclaredType, Type};
 
-/// A function by its object id.
+/// The object ID of a function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RoutineId(pub u32);
 
 /// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ArgumentType {
-    /// A type.
+    /// A concrete type.
     Declared(DeclaredType),
-    /// `anyelement`: in each call, one type for all arguments that are declared so.
+    /// `anyelement`: within one call, all such arguments have the same type.
     AnyElement,
-    /// `anynonarray`: as `anyelement`, but no array.
+    /// `anynonarray`: like `anyelement`, but not an array.
     AnyNonArray,
 }
 
 impl ArgumentType {
-    /// Its name, as messages show it.
+    /// Returns the type name as it appears in messages.
     pub fn name(self) -> &'static str {
         match self {
             ArgumentType::Declared(declared) => declared.ty.name(),
@@ -36,25 +36,25 @@ impl ArgumentType {
     }
 }
 
-/// An argument that a caller gives.
+/// An input argument of a function.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Argument {
-    /// Its name, if it has one.
+    /// The argument name, if any.
     pub name: Option<Arc<str>>,
-    /// Its type.
+    /// The argument type.
     pub ty: ArgumentType,
-    /// `DEFAULT`, already of the type.
+    /// `DEFAULT`, already coerced to the argument type.
     pub default: Option<Expr>,
 }
 
-/// What a function returns.
+/// The return type of a function.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Returns {
     /// One value.
     Value(ArgumentType),
-    /// Nothing.
+    /// `void`.
     Void,
-    /// It is a trigger function.
+    /// `trigger`.
     Trigger,
     /// One row of these columns (`RETURNS table`, several `OUT` arguments).
     Row(Arc<[OutputColumn]>),
@@ -71,26 +71,26 @@ pub enum Body {
     Plpgsql(Arc<plpgsql::Block>),
 }
 
-/// A function.
+/// A user-defined function.
 #[derive(Clone, PartialEq)]
 pub struct Routine {
-    /// Its id; 0 in a plan that is to create it.
+    /// The function's ID. It is 0 in the plan that creates the function.
     pub id: RoutineId,
-    /// The schema that it is in.
+    /// The schema that contains the function.
     pub schema: Arc<str>,
-    /// Its name.
+    /// The function name.
     pub name: Arc<str>,
-    /// What is given to it.
+    /// The input arguments.
     pub args: Vec<Argument>,
-    /// Variables that hold its result: the columns of `RETURNS TABLE`, `OUT` arguments.
+    /// The variables that hold the result: the columns of `RETURNS TABLE`, or the `OUT` arguments.
     pub outputs: Vec<(Arc<str>, DeclaredType)>,
-    /// What it returns.
+    /// The return type.
     pub returns: Returns,
     /// `IMMUTABLE`, `STABLE`, `VOLATILE`.
     pub volatility: Volatility,
-    /// `STRICT`: not called if an argument is NULL, which then is the result.
+    /// `STRICT`: if any argument is NULL, the result is NULL and the function is not called.
     pub strict: bool,
-    /// `SET search_path`: along which its statements look for names.
+    /// `SET search_path`: the search path for the function's statements.
     pub search_path: Option<Arc<str>>,
     /// The body as text.
     pub source: Arc<str>,
@@ -99,23 +99,24 @@ pub struct Routine {
 }
 
 impl Routine {
-    /// Name and argument types, as messages show them: `f(integer, text)`.
+    /// Returns the name and argument types as they appear in messages: `f(integer, text)`.
     pub fn signature(&self) -> String {
         let types: Vec<&str> = self.args.iter().map(|arg| arg.ty.name()).collect();
         format!("{}({})", self.name, types.join(", "))
     }
 
-    /// Whether a trigger may call it.
+    /// Returns whether this is a trigger function.
     pub fn is_trigger(&self) -> bool {
         self.returns == Returns::Trigger
     }
 
-    /// Whether another function has the same name and argument types, so that there cannot be both.
+    /// Returns whether another function has the same schema, name and argument types, so that both
+    /// cannot exist.
     pub fn has_same_signature(&self, other: &Routine) -> bool {
         self.schema == other.schema && self.name == other.name && self.has_same_arg_types(other)
     }
 
-    /// Whether another function has the same argument types.
+    /// Returns whether another function has the same argument types.
     pub fn has_same_arg_types(&self, other: &Routine) -> bool {
         let types = |routine: &Routine| -> Vec<ArgumentType> {
             let plain = |ty| match ty {
@@ -129,8 +130,9 @@ impl Routine {
         types(self) == types(other)
     }
 
-    /// The types of the arguments in a call with these, in which open ones may be
-    /// [`Type::Unknown`]: polymorphic ones resolved. `None`: such a call is not possible.
+    /// Resolves the argument types, including polymorphic ones, for a call with the types `given`,
+    /// which may include [`Type::Unknown`]. Returns `None` if the function does not accept such a
+    /// call.
     pub fn resolve(&self, given: &[Type]) -> Option<Vec<Type>> {
         let required = self.args.iter().filter(|arg| arg.default.is_none()).count();
         if given.len() < required || given.len() > self.args.len() {
@@ -156,7 +158,7 @@ impl Routine {
         Some(types.collect())
     }
 
-    /// The type of its result in a call with these (resolved) argument types.
+    /// Returns the result type of a call with the given resolved argument types.
     pub fn result_type(&self, types: &[Type]) -> Type {
         match &self.returns {
             Returns::Value(ArgumentType::Declared(declared)) => declared.ty,
@@ -175,13 +177,13 @@ impl Routine {
     }
 }
 
-/// The type of a row with these columns.
+/// Returns the type of a row with these columns.
 pub fn row_type(columns: &[OutputColumn]) -> RowType {
     let fields = columns.iter().map(|column| (&*column.name, column.ty));
     RowType::new("record", fields)
 }
 
-/// The text says all that the tree does.
+/// Omits the syntax tree, because the source text determines it.
 impl fmt::Debug for Body {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -1,13 +1,14 @@
-//! Whether a statement shows the order in which tables keep their rows.
+//! Decides whether a statement can observe the physical order of a table's rows.
 //!
-//! Rows of a table have a physical order, which grows with every write. Two runs that differ in nothing
-//! but that order come to the same as long as no statement lets it show. Here it is said which
-//! statements do not: those that find one row by a unique key, that sort by a unique key before they
-//! lock or cut off, or that only ask whether there is a row. Everything else counts as showing it:
-//! what is not listed here shows it.
+//! The rows of a table have a physical order, which every write extends. Two runs that differ only
+//! in that order are equivalent as long as no statement observes it. This module recognizes
+//! statements that cannot: those that find one row by a unique key, that sort by a unique key
+//! before locking or limiting, or that only test whether a row exists. Every other statement is
+//! assumed to observe the order.
 //!
-//! *Blind* means: same rows in the same order, same locks in the same order, same errors, whatever the
-//! order of the stored rows. A *bag* is less: the same rows, in any order.
+//! A statement is *order-independent* if it yields the same rows in the same order, takes the same
+//! locks in the same order and raises the same errors for any order of the stored rows. Yielding
+//! the same *bag* is weaker: the same rows, in any order.
 
 use crate::plan::catalog::{Index, Table};
 use crate::plan::expr::{Aggregate, AggregateFunction, Compare, Comparison, Expr, Function};
@@ -18,7 +19,7 @@ use crate::plan::types::Type;
 use crate::plan::write::{ConflictAction, Insert, Write};
 use crate::plan::{Plan, PlanKind};
 
-/// Whether a statement does the same whatever the order in which its tables keep their rows.
+/// Returns whether a statement behaves the same for any physical row order.
 pub fn is_order_independent(plan: &Plan) -> bool {
     match &plan.kind {
         PlanKind::Query(query) => is_order_independent_query(query),
@@ -27,7 +28,8 @@ pub fn is_order_independent(plan: &Plan) -> bool {
     }
 }
 
-/// Whether a query finds the same rows, in any order: enough for whoever asks only if there are any.
+/// Returns whether a query yields the same rows, in some order, for any physical row order. This
+/// suffices for a caller that only tests whether there are any.
 pub fn yields_same_bag(plan: &Plan) -> bool {
     match &plan.kind {
         PlanKind::Query(query) => is_bag_query(query) || is_order_independent_query(query),
@@ -79,7 +81,8 @@ fn is_order_independent_insert(insert: &Insert) -> bool {
         && insert.returning.exprs.iter().all(is_safe_in_fixed_order)
 }
 
-/// The table has its rows itself, all of them, and each has a key of its own.
+/// Returns whether the table is neither partitioned nor a partition, and has a key that identifies
+/// each row.
 fn is_plain_keyed_table(table: &Table) -> bool {
     table.partitioned.is_none()
         && table.partition.is_none()
@@ -89,13 +92,13 @@ fn is_plain_keyed_table(table: &Table) -> bool {
             .any(|index| identifies_rows(table, index))
 }
 
-/// Every row has a key in this index, and no two have the same.
+/// Returns whether every row has a non-null, unique key in this index.
 fn identifies_rows(table: &Table, index: &Index) -> bool {
     let has_value = |column: Option<usize>| column.is_some_and(|c| table.columns[c].not_null);
     enforces_uniqueness(index) && index.keys.iter().all(|key| has_value(key.column))
 }
 
-/// No two rows have equal keys in this index, NULLs aside.
+/// Returns whether the index guarantees that no two rows have equal non-null keys.
 fn enforces_uniqueness(index: &Index) -> bool {
     let plain = index.keys.iter().all(|key| key.column.is_some());
     index.unique && !index.deferrable && index.predicate.is_none() && plain
@@ -126,7 +129,7 @@ fn is_order_independent_select(query: &Query, select: &Select) -> bool {
             && select.targets.iter().all(is_safe_in_fixed_order);
     }
     if select.grouping.is_some() {
-        // Of one group, one row.
+        // A single group yields a single row.
         let keys = select.grouping.iter().flat_map(|grouping| &grouping.keys);
         return keys.count() == 0 && query.locks.is_empty() && is_bag_select(select);
     }
@@ -142,7 +145,7 @@ fn is_order_independent_select(query: &Query, select: &Select) -> bool {
             .all(|(at, _)| sorts_by_key(query, select, at))
 }
 
-/// Whether the rows of an entry are told apart by what the query sorts by.
+/// Returns whether the query's sort keys uniquely identify the rows of an entry.
 fn sorts_by_key(query: &Query, select: &Select, entry: usize) -> bool {
     let RangeKind::Table(table) = &select.source.range[entry].kind else {
         return false;
@@ -162,7 +165,7 @@ fn sorts_by_key(query: &Query, select: &Select, entry: usize) -> bool {
     table.indexes.iter().any(by_key)
 }
 
-/// Whether a query finds the same rows in some order.
+/// Returns whether a query always yields the same rows, in some order.
 fn is_bag_query(query: &Query) -> bool {
     query.with.is_empty()
         && query.limit.is_none()
@@ -177,7 +180,8 @@ fn is_bag_query(query: &Query) -> bool {
 
 fn is_bag_select(select: &Select) -> bool {
     let grouped = select.grouping.as_ref().is_none_or(|grouping| {
-        // Equal keys may look different (1.0 and 1.00), and then it counts which comes first.
+        // Equal keys may be distinguishable (1.0 and 1.00), in which case the result depends on
+        // which comes first.
         let exact = |key: &Expr| column_type(&select.source, key).is_some_and(is_exact_type);
         grouping.keys.iter().all(exact)
             && grouping
@@ -225,7 +229,7 @@ fn column_type(source: &Source, expr: &Expr) -> Option<Type> {
     }
 }
 
-/// Equal values of the type are the same value.
+/// Returns whether equal values of the type are indistinguishable.
 fn is_exact_type(ty: Type) -> bool {
     is_integer(ty)
         || matches!(
@@ -244,7 +248,7 @@ fn is_integer(ty: Type) -> bool {
     matches!(ty, Type::Int2 | Type::Int4 | Type::Int8)
 }
 
-/// Joined stored tables, and which of their rows pass: row by row, each by itself.
+/// Returns whether the source only joins stored tables and filters each row independently.
 fn is_bag_source(source: &Source) -> bool {
     let entries = source.range.iter().all(|entry| {
         entry.members.is_none()
@@ -270,7 +274,7 @@ fn is_pure_conjunct(conjunct: &Conjunct) -> bool {
     !conjunct.volatile && is_pure_per_row(&conjunct.expr)
 }
 
-/// At most one row of one table, by all columns of a unique key.
+/// Returns whether the source selects at most one row of one table, by all columns of a unique key.
 fn is_unique_lookup(source: &Source) -> bool {
     let ([entry], Some(From::Entry(0))) = (&source.range[..], &source.from) else {
         return false;
@@ -293,7 +297,7 @@ fn is_unique_lookup(source: &Source) -> bool {
         && source.filter.iter().all(is_pure_conjunct)
 }
 
-/// `column = something that is the same for all rows`.
+/// Returns whether `expr` equates `column` with a value that is the same for all rows.
 fn equates_to_constant(expr: &Expr, column: usize) -> bool {
     let Expr::Compare {
         op: Compare::Eq,
@@ -313,7 +317,8 @@ fn equates_to_constant(expr: &Expr, column: usize) -> bool {
     (is_column(&sides.0) && is_constant(&sides.1)) || (is_column(&sides.1) && is_constant(&sides.0))
 }
 
-/// The same for all rows of a level, if it is computed at all.
+/// Returns whether an expression has the same value for all rows of a level, if it is evaluated at
+/// all.
 fn is_constant(expr: &Expr) -> bool {
     match expr {
         Expr::Const(_) | Expr::Param(_) => true,
@@ -333,9 +338,9 @@ fn is_constant(expr: &Expr) -> bool {
 
 fn is_order_independent_subplan(expr: &Expr, plan: &SubPlan) -> bool {
     match expr {
-        // Whether there is a row, or what rows there are.
+        // Only the existence or the set of rows matters here, not their order.
         Expr::Exists(_) | Expr::AnyOfRows { .. } => {
-            // It may be run for each row, and must then lock nothing.
+            // The subquery may run once per row, so it must not lock anything.
             is_bag_query(&plan.query)
                 || (plan.query.locks.is_empty() && is_order_independent_query(&plan.query))
         }
@@ -343,8 +348,8 @@ fn is_order_independent_subplan(expr: &Expr, plan: &SubPlan) -> bool {
     }
 }
 
-/// Computed row by row in any order, as often as the search for rows has it: never fails, does
-/// nothing, and follows from the row.
+/// Returns whether an expression can be evaluated on rows in any order and any number of times: it
+/// never fails, has no side effects and depends only on the row.
 fn is_pure_per_row(expr: &Expr) -> bool {
     if is_constant(expr) {
         return true;
@@ -352,7 +357,7 @@ fn is_pure_per_row(expr: &Expr) -> bool {
     match expr {
         Expr::Column { .. } | Expr::Group { .. } => true,
         Expr::Cast { expr, from, to, .. } => {
-            // Between the widths of integers it fails with one message; the widening ones never do.
+            // A narrowing integer cast can fail. A widening one cannot.
             is_pure_per_row(expr) && is_integer(*from) && matches!(to, Type::Int8)
         }
         Expr::Call { function, args } => {
@@ -388,7 +393,8 @@ fn is_pure_per_row(expr: &Expr) -> bool {
     }
 }
 
-/// Computed for rows that come in an order of their own: may fail, and may do something.
+/// Returns whether an expression is order-independent when its input rows arrive in a fixed order.
+/// It may fail and may have side effects.
 fn is_safe_in_fixed_order(expr: &Expr) -> bool {
     match expr {
         Expr::Const(_) | Expr::Param(_) | Expr::Column { .. } => true,

@@ -2,7 +2,7 @@
 
 use super::catalog::{Table, Timing, Trigger};
 
-/// What a statement does to a table, for triggers.
+/// The operation that fires a trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TriggerOp {
     /// `INSERT`.
@@ -14,7 +14,7 @@ pub enum TriggerOp {
 }
 
 impl TriggerOp {
-    /// `TG_OP`.
+    /// Returns the value of `TG_OP`.
     pub fn name(self) -> &'static str {
         match self {
             TriggerOp::Insert => "INSERT",
@@ -25,13 +25,13 @@ impl TriggerOp {
 }
 
 impl Table {
-    /// Whether a trigger has a table of the changed rows.
+    /// Returns whether any trigger of the table uses a transition table.
     pub fn has_transition_tables(&self) -> bool {
         let mut triggers = self.triggers.iter();
         triggers.any(|t| t.old_table.is_some() || t.new_table.is_some())
     }
 
-    /// Whether there is a trigger of this kind.
+    /// Returns whether the table has an enabled trigger of this kind.
     pub fn has_triggers(&self, timing: Timing, each_row: bool, action: TriggerOp) -> bool {
         self.triggers
             .iter()

@@ -1,4 +1,4 @@
-//! Walking over the expressions of a plan, sub-queries included.
+//! Visitors for the expressions of a plan, including those in subqueries.
 
 use crate::plan::expr::{Aggregate, Expr, HostFunction, Volatility, Window, WindowFunction};
 use crate::plan::query::{
@@ -6,8 +6,8 @@ use crate::plan::query::{
 };
 use crate::plan::write::{ConflictAction, MergeAction, Returning, Write};
 
-/// What is called for every expression: the expression, and how many levels lie between it and the
-/// start. Returning `false` keeps the walk out of its operands.
+/// The callback for each expression. It receives the expression and its depth in query levels below
+/// the starting point. Returning `false` skips the expression's operands.
 pub type Visit<'v> = dyn FnMut(&mut Expr, u32) -> bool + 'v;
 
 /// Visits `expr` and everything in it.
@@ -83,7 +83,7 @@ pub fn operands(e: &mut Expr, depth: u32, visit: &mut Visit<'_>) {
     }
 }
 
-/// Visits everything in a query, whose own level is `depth` from the start.
+/// Visits all expressions of a query whose own level is `depth` levels below the starting point.
 pub fn query(q: &mut Query, depth: u32, visit: &mut Visit<'_>) {
     ctes(&mut q.with, depth, visit);
     match &mut q.body {
@@ -218,7 +218,8 @@ fn conjuncts(list: &mut [Conjunct], depth: u32, visit: &mut Visit<'_>) {
     }
 }
 
-/// Visits everything in a data-modifying statement, whose own level is `depth` from the start.
+/// Visits all expressions of a data-modifying statement whose own level is `depth` levels below the
+/// starting point.
 pub fn write(w: &mut Write, depth: u32, visit: &mut Visit<'_>) {
     match w {
         Write::Insert(insert) => {
@@ -288,7 +289,7 @@ fn returning(r: &mut Returning, depth: u32, visit: &mut Visit<'_>) {
     }
 }
 
-/// The range-table entries of the expression's own level that it reads, as a bit set.
+/// Returns the range-table entries of its own level that an expression reads, as a bit set.
 pub fn entries_used(e: &Expr) -> u64 {
     let mut used = 0;
     expr(&mut e.clone(), 0, &mut |e, depth| {
@@ -302,7 +303,7 @@ pub fn entries_used(e: &Expr) -> u64 {
     used
 }
 
-/// How far the expression may be trusted to give the same value again.
+/// Returns the volatility of an expression.
 pub fn volatility(e: &Expr) -> Volatility {
     let mut worst = Volatility::Immutable;
     expr(&mut e.clone(), 0, &mut |e, _| {
@@ -326,8 +327,8 @@ fn host_volatility(function: HostFunction) -> Volatility {
     function.volatility()
 }
 
-/// The outermost level that a query reads, counted from the query's own level (0: nothing around
-/// it).
+/// Returns how many levels up the outermost reference of a query reaches. 0 means that the query is
+/// uncorrelated.
 pub fn max_outer_level(q: &Query) -> u32 {
     let mut furthest = 0;
     query(&mut q.clone(), 0, &mut |e, depth| {

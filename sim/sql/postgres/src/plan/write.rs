@@ -1,4 +1,4 @@
-//! `INSERT`, `UPDATE` and `DELETE`.
+//! Plans for `INSERT`, `UPDATE`, `DELETE` and `MERGE`.
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ pub enum Write {
     Merge(Merge),
 }
 
-/// `MERGE`. Range-table index 0 is the target's row, which is not bound where nothing matched.
+/// `MERGE`. Range-table index 0 is the target row, which is absent if nothing matched.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Merge {
-    /// `WITH` in front of it.
+    /// The leading `WITH` clause.
     pub with: Vec<Cte>,
     /// The target, at index 0 of `source.range`.
     pub table: Arc<Table>,
@@ -39,11 +39,11 @@ pub struct MergeWhen {
     pub matched: bool,
     /// `AND`.
     pub condition: Option<Expr>,
-    /// What to do.
+    /// The action.
     pub action: MergeAction,
 }
 
-/// What an action of `MERGE` does.
+/// An action of `MERGE`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MergeAction {
     /// `DO NOTHING`.
@@ -72,14 +72,15 @@ pub struct Returning {
     pub columns: Vec<OutputColumn>,
 }
 
-/// `INSERT`. Two range-table entries: 0 is the target's row, 1 what is said at each field.
+/// `INSERT`. It has two range-table entries: 0 is the target row, and the meaning of 1 is
+/// documented on each field.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Insert {
-    /// `WITH` in front of it.
+    /// The leading `WITH` clause.
     pub with: Vec<Cte>,
     /// The target.
     pub table: Arc<Table>,
-    /// Its alias.
+    /// The target's alias.
     pub alias: Arc<str>,
     /// The rows to insert; `None` for `DEFAULT VALUES` (one row of defaults). The query sees the
     /// insert's level as level 1, but never reads its rows.
@@ -96,14 +97,14 @@ pub struct Insert {
 /// `ON CONFLICT`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OnConflict {
-    /// Positions in [`Table::indexes`] of the unique indexes that arbitrate; empty means all of
-    /// them (only for [`ConflictAction::Nothing`]).
+    /// The positions of the arbiter indexes in [`Table::indexes`]. Empty means all unique indexes
+    /// (only for [`ConflictAction::Nothing`]).
     pub arbiters: Vec<usize>,
-    /// What to do.
+    /// The action.
     pub action: ConflictAction,
 }
 
-/// What `ON CONFLICT` does.
+/// The action of `ON CONFLICT`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ConflictAction {
     /// `DO NOTHING`.
@@ -112,7 +113,7 @@ pub enum ConflictAction {
     Update {
         /// The assignments.
         set: Vec<Assignment>,
-        /// `WHERE`: the row is locked all the same when it is not true.
+        /// `WHERE`. The existing row is locked even if the condition is not true.
         filter: Option<Expr>,
     },
 }
@@ -129,16 +130,16 @@ pub struct Assignment {
 /// `UPDATE`. Range-table index 0 is the target's old row; in `RETURNING` the new one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Update {
-    /// `WITH` in front of it.
+    /// The leading `WITH` clause.
     pub with: Vec<Cte>,
     /// The target, at index 0 of `source.range`.
     pub table: Arc<Table>,
     /// The target, `FROM` and `WHERE`.
     pub source: Source,
-    /// `SET (a, b) = (SELECT ..)`: each is run once for each row; the row that it yields is read in
-    /// `set` as range-table entry `source.range.len() + i`.
+    /// `SET (a, b) = (SELECT ..)`. Each subquery runs once per row, and `set` reads its result as
+    /// range-table entry `source.range.len() + i`.
     pub rows: Vec<SubPlan>,
-    /// The assignments; at most one a column.
+    /// The assignments, at most one per column.
     pub set: Vec<Assignment>,
     /// `RETURNING`.
     pub returning: Returning,
@@ -147,7 +148,7 @@ pub struct Update {
 /// `DELETE`. Range-table index 0 is the target's row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Delete {
-    /// `WITH` in front of it.
+    /// The leading `WITH` clause.
     pub with: Vec<Cte>,
     /// The target, at index 0 of `source.range`.
     pub table: Arc<Table>,

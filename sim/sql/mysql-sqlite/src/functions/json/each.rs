@@ -1,19 +1,20 @@
-//! `json_each` and `json_tree` of SQLite.
+//! SQLite's `json_each` and `json_tree` table-valued functions.
 
 use rowlock_model::{Dialect, Row, Value};
 
 use super::{Json, JsonContext, quote};
 use crate::exec::storage::Stop;
 
-/// The columns, without the hidden ones.
+/// The column names, excluding hidden columns.
 pub(crate) const COLUMNS: &[&str] = &[
     "key", "value", "type", "atom", "id", "parent", "fullkey", "path",
 ];
 
-/// The rows of a document, or of what is at a path in it: its members, or with `deep` everything.
+/// Returns the rows for a document, or for the element at a path in it: its direct children or, if
+/// `deep`, the whole subtree.
 ///
 /// # Errors
-/// What is no document, or no path.
+/// Fails on an invalid document or path.
 pub(crate) fn rows(args: &[Value], deep: bool) -> Result<Vec<Row>, Stop> {
     let reader = JsonContext {
         name: "json_each",
@@ -65,7 +66,8 @@ impl RowBuilder {
         }
     }
 
-    /// `head` is the number of the container itself, `at` the place of its value.
+    /// Adds rows for a container's children. `head` is the container's ID, and `at` is the offset
+    /// of its value.
     fn add_children(&mut self, json: &Json, head: usize, at: usize, path: &str) {
         let mut offset = at + header_size(payload_size(json));
         let parent = self.deep.then_some(head);
@@ -122,7 +124,7 @@ impl RowBuilder {
     }
 }
 
-/// A member as part of a path: in quotes unless it is a word.
+/// Formats a key as a path leg, quoted unless it is a plain identifier.
 fn format_leg(key: &str) -> String {
     let is_word = key.starts_with(|c: char| c.is_ascii_alphabetic())
         && key.chars().all(|c| c.is_ascii_alphanumeric());
@@ -132,10 +134,10 @@ fn format_leg(key: &str) -> String {
     }
 }
 
-// Rows are numbered by where their element stands in the binary form of the document ("The SQLite
-// JSONB Format").
+// A row's ID is the offset of its element in the binary encoding of the document ("The SQLite JSONB
+// Format").
 
-/// How many bytes the payload of an element takes.
+/// Returns the size of an element's payload in bytes.
 fn payload_size(json: &Json) -> usize {
     match json {
         Json::Null | Json::Bool(_) => 0,
@@ -168,7 +170,7 @@ fn size(json: &Json) -> usize {
     header_size(payload) + payload
 }
 
-/// Where a part of a document stands in it: the first that is equal.
+/// Returns the offset of the first element of `json` that equals `part`.
 fn offset_of(json: &Json, part: &Json) -> usize {
     fn search(json: &Json, part: &Json, at: usize) -> Option<usize> {
         if json == part {

@@ -1,8 +1,8 @@
 //! The JSON functions of MySQL, MariaDB and SQLite.
 //!
-//! A document is a text. MySQL prints one with the members of an object sorted (shorter names first)
-//! and numbers in their shortest form; MariaDB and SQLite keep the order and the digits, MariaDB with
-//! a space after `,` and `:`, SQLite without.
+//! Documents are stored as text. MySQL prints object members sorted by key (shorter keys first) and
+//! numbers in their shortest form. MariaDB and SQLite preserve member order and digits; MariaDB
+//! prints a space after `,` and `:`, and SQLite does not.
 
 pub(crate) mod each;
 
@@ -27,21 +27,22 @@ enum Json {
     Object(Vec<(String, Json)>),
 }
 
-/// One step of a path.
+/// One leg of a JSON path.
 #[derive(Clone, Debug, PartialEq)]
 enum PathLeg {
     Member(String),
-    /// From the start.
+    /// An array index from the start.
     Element(usize),
-    /// From the end, 0 is behind the last (SQLite's `[#-n]`).
+    /// An array index from the end, where 0 is just past the last element (SQLite's `[#-n]`).
     FromEnd(usize),
 }
 
-/// Calls one of them. Of the functions that take values, the first argument says for each of the
-/// others what its text is: `j` a document, `b` a truth value, `v` a value.
+/// Evaluates a JSON function. For functions that take SQL values, the first argument is a mask with
+/// one character per remaining argument: `j` for a JSON document, `b` for a boolean and `v` for any
+/// other value.
 ///
 /// # Errors
-/// A text that is no document, a path that is none; `unsupported` for wildcards.
+/// Fails on an invalid document or path. Returns `unsupported` for path wildcards.
 pub(crate) fn call(
     function: Function,
     name: &str,
@@ -107,7 +108,8 @@ impl JsonContext<'_> {
         }
     }
 
-    /// The document that an argument is. What is none is an error, on MariaDB NULL.
+    /// Parses an argument as a JSON document. Invalid JSON is an error, except on MariaDB, where it
+    /// yields NULL.
     fn document(&self, value: &Value, number: usize) -> Result<Option<Json>, Stop> {
         if self.dialect == Dialect::MySql && !matches!(value, Value::Text(_)) {
             let message = format!(
@@ -160,7 +162,7 @@ impl JsonContext<'_> {
         }
     }
 
-    /// `->` of SQLite takes a name or a position as well.
+    /// Parses the right operand of `->`. SQLite also accepts a bare key or array index.
     fn arrow_path(&self, value: &Value) -> Result<Option<Vec<PathLeg>>, Stop> {
         if self.dialect != Dialect::Sqlite {
             return self.path(value);
@@ -207,7 +209,7 @@ impl JsonContext<'_> {
                 match items.is_empty() {
                     true => Value::Null,
                     false if self.dialect == Dialect::MariaDb => {
-                        let arg_kind = "several paths in JSON_EXTRACT";
+                        let arg_kind = "JSON_EXTRACT with multiple paths";
                         return Err(DbError::unsupported(arg_kind, None).into());
                     }
                     false => self.serialize(&Json::Array(items)),
@@ -288,7 +290,7 @@ impl JsonContext<'_> {
                 (PathLeg::FromEnd(i), Json::Array(items)) => {
                     items.get(items.len().checked_sub(*i)?)?
                 }
-                // What is no array is an array of itself.
+                // MySQL treats a non-array as a one-element array.
                 (PathLeg::Element(0), _) if self.dialect != Dialect::Sqlite => json,
                 _ => return None,
             };
@@ -296,7 +298,7 @@ impl JsonContext<'_> {
         Some(json)
     }
 
-    /// A value as SQLite gives it to SQL: scalars as themselves.
+    /// Converts JSON to a SQL value as SQLite does: scalars become native values.
     fn to_sql_value(&self, json: &Json) -> Value {
         match json {
             Json::Null => Value::Null,
@@ -335,7 +337,7 @@ impl JsonContext<'_> {
         if sqlite { lower } else { upper }
     }
 
-    /// An SQL value as JSON.
+    /// Converts a SQL value to JSON.
     fn to_json(&self, value: &Value, arg_kind: u8) -> Result<Json, Stop> {
         if arg_kind == b'j' && !value.is_null() {
             return match self.document(value, 1)? {
@@ -356,7 +358,7 @@ impl JsonContext<'_> {
             Value::Bytes(_) => {
                 return Err(match self.dialect {
                     Dialect::Sqlite => errors::sqlite(1, "JSON cannot hold BLOB values").into(),
-                    _ => DbError::unsupported("bytes in JSON", None).into(),
+                    _ => DbError::unsupported("a binary string in JSON", None).into(),
                 });
             }
             Value::Timestamp(micros) if self.dialect == Dialect::MySql => {
@@ -434,7 +436,7 @@ impl JsonContext<'_> {
     }
 }
 
-/// The kinds of the arguments, and they.
+/// Splits the arguments into the type mask and the values.
 fn split_mask(args: &[Value]) -> (&[u8], &[Value]) {
     match args.split_first() {
         Some((Value::Text(mask), rest)) => (mask.as_bytes(), rest),
@@ -442,7 +444,8 @@ fn split_mask(args: &[Value]) -> (&[u8], &[Value]) {
     }
 }
 
-/// Puts a value at a path; `may` says whether it may be new, and whether it may be there already.
+/// Stores a value at a path. `allow` says whether it may be inserted and whether it may replace an
+/// existing value.
 fn set_at_path(
     json: &mut Json,
     legs: &[PathLeg],
@@ -464,7 +467,7 @@ fn set_at_path(
             if !allow.0 {
                 return;
             }
-            // SQLite makes what is missing on the way.
+            // SQLite creates missing intermediate containers.
             let created = match rest.first() {
                 None => value,
                 Some(_) if dialect != Dialect::Sqlite => return,
@@ -533,7 +536,7 @@ fn remove(json: &mut Json, legs: &[PathLeg]) {
     }
 }
 
-/// Whether a document contains another one (`JSON_CONTAINS`).
+/// Returns whether one document contains another (`JSON_CONTAINS`).
 fn contains(whole: &Json, part: &Json) -> bool {
     match (whole, part) {
         (Json::Object(members), Json::Object(candidate)) => candidate.iter().all(|(key, value)| {
@@ -549,7 +552,7 @@ fn contains(whole: &Json, part: &Json) -> bool {
     }
 }
 
-/// A document as MySQL keeps it.
+/// Normalizes a document to the form that MySQL stores.
 fn normalize(json: Json) -> Json {
     match json {
         Json::Number(text) if text.parse::<i64>().is_err() => match text.parse::<u64>() {
@@ -567,7 +570,7 @@ fn normalize(json: Json) -> Json {
     }
 }
 
-/// Members in the order of MySQL: shorter names first; the last of equal names stays.
+/// Sorts object members in MySQL's order, shorter keys first. The last of any duplicate keys wins.
 fn sort_members(json: Json) -> Json {
     let Json::Object(mut members) = json else {
         return json;
@@ -578,7 +581,7 @@ fn sort_members(json: Json) -> Json {
     Json::Object(members)
 }
 
-/// A floating-point number in a document of MySQL.
+/// Formats a floating-point number for a MySQL JSON document.
 fn double_text(x: f64) -> String {
     let text = mysql_float_text(x);
     match text.contains(['.', 'e']) {
@@ -638,7 +641,7 @@ fn quote(text: &str, out: &mut String) {
     out.push('"');
 }
 
-/// The legs of `$.a."b c"[0][#-1]`; `None` if it is no path.
+/// Parses a path such as `$.a."b c"[0][#-1]` into its legs. Returns `None` if the path is invalid.
 fn path(text: &str) -> Option<Vec<PathLeg>> {
     let mut rest = text.trim().strip_prefix('$')?;
     let mut legs = Vec::new();
@@ -671,8 +674,7 @@ fn path(text: &str) -> Option<Vec<PathLeg>> {
     Some(legs)
 }
 
-/// The value of a JSON text, or nothing if it is none.
-/// Whether this is a document.
+/// Returns whether `text` is a valid JSON document.
 pub(crate) fn is_valid(text: &str) -> bool {
     parse(text).is_some()
 }
@@ -687,7 +689,7 @@ fn parse(text: &str) -> Option<Json> {
     (reader.at == reader.bytes.len()).then_some(value)
 }
 
-/// The document in the form in which MySQL stores it.
+/// Returns the document in MySQL's normalized form, or `None` if it is invalid.
 pub(crate) fn normalize_text(text: &str) -> Option<Value> {
     let documents = JsonContext {
         name: "",
@@ -696,7 +698,7 @@ pub(crate) fn normalize_text(text: &str) -> Option<Value> {
     parse(text).map(|json| documents.serialize(&normalize(json)))
 }
 
-/// A document that is a number or text, as that; for comparisons.
+/// Unwraps a JSON number or string to the corresponding SQL value, for comparisons.
 pub(crate) fn to_comparable(value: &Value) -> Value {
     let Value::Text(text) = value else {
         return value.clone();
@@ -711,7 +713,7 @@ pub(crate) fn to_comparable(value: &Value) -> Value {
     }
 }
 
-/// Whether the function's first argument is the mask that [`call`] describes.
+/// Returns whether the function's first argument is the mask described in [`call`].
 pub(crate) fn takes_type_mask(function: Function) -> bool {
     matches!(
         function,
@@ -877,7 +879,7 @@ mod tests {
 
     #[test]
     fn documents_print_as_each_product_prints_them() {
-        // From MySQL 9.7, MariaDB 10.11 and SQLite 3.51.
+        // The expected values come from MySQL 9.7, MariaDB 10.11 and SQLite 3.51.
         let text = Value::text("{\"b\":1, \"a\":[1,2.50,1e3]}");
         for (dialect, expected) in [
             (Dialect::MySql, "{\"a\": [1, 2.5, 1000.0], \"b\": 1}"),

@@ -1,4 +1,4 @@
-//! `DECLARE`, `FETCH`, `MOVE`, `CLOSE`.
+//! Parsing of the cursor statements `DECLARE`, `FETCH`, `MOVE` and `CLOSE`.
 
 use std::sync::Arc;
 
@@ -8,18 +8,19 @@ use sqlparser::tokenizer::Token;
 use super::Control;
 use crate::parse::tokens::Tokens;
 
-/// Which rows `FETCH` and `MOVE` go over.
+/// The direction and row count of `FETCH` and `MOVE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Direction {
-    /// So many rows further on; backwards if negative. `i64::MAX` and `i64::MIN` are all.
+    /// This many rows forward, or backward if negative. `i64::MAX` and `i64::MIN` mean all rows.
     Count(i64),
-    /// `ABSOLUTE`: the row of this number, from the end if negative; 0 is before the first.
+    /// `ABSOLUTE`: the row with this number, counted from the end if negative. 0 is before the
+    /// first row.
     Absolute(i64),
-    /// `RELATIVE`: one row, so far away.
+    /// `RELATIVE`: the single row at this offset from the current one.
     Relative(i64),
 }
 
-/// `DECLARE name .. CURSOR .. FOR query`.
+/// Parses `DECLARE name .. CURSOR .. FOR query`.
 pub(super) fn declare(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     tokens.advance();
     let name = tokens.name()?.into();
@@ -53,7 +54,7 @@ pub(super) fn declare(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     })
 }
 
-/// `FETCH`, `MOVE`.
+/// Parses `FETCH` or `MOVE`.
 pub(super) fn fetch(tokens: &mut Tokens<'_>, is_move: bool) -> Result<Control, DbError> {
     tokens.advance();
     let word = tokens.peek_word().unwrap_or_default();
@@ -103,7 +104,7 @@ pub(super) fn fetch(tokens: &mut Tokens<'_>, is_move: bool) -> Result<Control, D
     })
 }
 
-/// `CLOSE name`, `CLOSE ALL`.
+/// Parses `CLOSE name` or `CLOSE ALL`.
 pub(super) fn close(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     tokens.advance();
     let name: Option<Arc<str>> = match tokens.eat_word("ALL") {

@@ -1,5 +1,5 @@
-//! Statements about the session and its transaction (`BEGIN`, `SET`, `SAVEPOINT`, `LOCK TABLE`), and
-//! those on the schema that the parser of data statements does not have.
+//! The syntax tree of session and transaction control statements (`BEGIN`, `SET`, `SAVEPOINT`,
+//! `LOCK TABLE`), and of the DDL statements that `sqlparser` does not support.
 
 pub use cursor::Direction;
 use std::sync::Arc;
@@ -15,18 +15,18 @@ mod storage;
 pub(super) use parse::parse;
 pub(crate) use storage::boolean_parameter;
 
-/// The transaction characteristics that a statement names; `None` is not mentioned.
+/// The transaction characteristics that a statement specifies. `None` means unspecified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TransactionModes {
     /// `ISOLATION LEVEL`.
     pub isolation: Option<Isolation>,
-    /// `READ ONLY` (true), `READ WRITE`.
+    /// `READ ONLY` (true) or `READ WRITE`.
     pub read_only: Option<bool>,
-    /// `DEFERRABLE` (true), `NOT DEFERRABLE`.
+    /// `DEFERRABLE` (true) or `NOT DEFERRABLE`.
     pub deferrable: Option<bool>,
 }
 
-/// The modes of table locks, weakest first.
+/// The table lock modes, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum TableLockMode {
     /// `ACCESS SHARE`.
@@ -47,39 +47,39 @@ pub enum TableLockMode {
     AccessExclusive,
 }
 
-/// What a setting is set to.
+/// The value assigned to a configuration parameter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Setting {
     /// `DEFAULT`.
     Default,
-    /// Values as written, without quotes; a list only where the statement has one.
+    /// The values as written, without quotes. There are several only if the statement has a list.
     Values(Vec<Arc<str>>),
 }
 
-/// A relation as a control statement names it.
+/// A relation name in a control statement.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RelationName {
     /// The schema, if written.
     pub schema: Option<Arc<str>>,
     /// The name.
     pub name: Arc<str>,
-    /// Byte offset in the text.
+    /// The byte offset in the SQL string.
     pub position: usize,
 }
 
-/// Which constraints `SET CONSTRAINTS` means.
+/// The constraints that `SET CONSTRAINTS` applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Constraints {
     /// `ALL`.
     All,
-    /// By name.
+    /// A list of constraint names.
     Named(Vec<Arc<str>>),
 }
 
-/// One change of `ALTER SEQUENCE`.
+/// One option of `ALTER SEQUENCE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SequenceChange {
-    /// `AS`: an integer of so many bytes.
+    /// `AS`, with the size of the integer type in bytes.
     Type(u8),
     /// `INCREMENT BY`.
     Increment(i64),
@@ -89,7 +89,7 @@ pub enum SequenceChange {
     Max(Option<i64>),
     /// `START WITH`.
     Start(i64),
-    /// `RESTART`; `None` is at the start value.
+    /// `RESTART`; `None` restarts at the start value.
     Restart(Option<i64>),
     /// `CYCLE`, `NO CYCLE`.
     Cycle(bool),
@@ -97,7 +97,7 @@ pub enum SequenceChange {
     Cache,
 }
 
-/// What a role may do with a table (manual, 5.7 "Privileges").
+/// A privilege on a table (manual, 5.7 "Privileges").
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Privilege {
     /// `SELECT`.
@@ -117,7 +117,7 @@ pub enum Privilege {
 }
 
 impl Privilege {
-    /// Every one.
+    /// All table privileges.
     pub const ALL: [Privilege; 7] = [
         Privilege::Select,
         Privilege::Insert,
@@ -128,7 +128,7 @@ impl Privilege {
         Privilege::Trigger,
     ];
 
-    /// As it is written, in capitals.
+    /// Returns the SQL keyword, in uppercase.
     pub fn name(self) -> &'static str {
         match self {
             Privilege::Select => "SELECT",
@@ -142,14 +142,14 @@ impl Privilege {
     }
 }
 
-/// A statement about the session and its transaction, or one that is read in the same way.
+/// A session or transaction control statement, or another statement handled by the same parser.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Control {
     /// `BEGIN` (tag `BEGIN`) or `START TRANSACTION` (tag `START TRANSACTION`).
     Begin {
-        /// What it asks for.
+        /// The requested transaction characteristics.
         modes: TransactionModes,
-        /// Written as `START TRANSACTION`.
+        /// Whether it was written as `START TRANSACTION`.
         start: bool,
     },
     /// `COMMIT`, `END`.
@@ -176,7 +176,7 @@ pub enum Control {
     Set {
         /// `LOCAL`.
         local: bool,
-        /// The name, lower case.
+        /// The parameter name, in lowercase.
         name: Arc<str>,
         /// The value.
         value: Setting,
@@ -187,7 +187,7 @@ pub enum Control {
     Show(Option<Arc<str>>),
     /// `SET CONSTRAINTS .. DEFERRED | IMMEDIATE`.
     SetConstraints {
-        /// Which.
+        /// The affected constraints.
         constraints: Constraints,
         /// `DEFERRED`.
         deferred: bool,
@@ -211,23 +211,23 @@ pub enum Control {
     Prepare {
         /// The name.
         name: Arc<str>,
-        /// Names of the parameter types.
+        /// The names of the parameter types.
         types: Vec<Arc<str>>,
-        /// The statement's text, and its byte offset.
+        /// The SQL text of the statement.
         statement: Arc<str>,
-        /// Where the statement begins in the text.
+        /// The byte offset of the statement in the SQL string.
         offset: usize,
     },
     /// `EXECUTE name [(arguments)]`.
     Execute {
         /// The name.
         name: Arc<str>,
-        /// The text of each argument, an expression without columns.
+        /// The text of each argument, an expression without column references.
         args: Vec<Arc<str>>,
     },
     /// `DEALLOCATE name`; `None` is `ALL`.
     Deallocate(Option<Arc<str>>),
-    /// `DISCARD ALL | PLANS | SEQUENCES | TEMP`, upper case.
+    /// `DISCARD ALL | PLANS | SEQUENCES | TEMP`, with the keyword in uppercase.
     Discard(Arc<str>),
     /// `DECLARE name CURSOR FOR query`.
     Declare {
@@ -244,9 +244,9 @@ pub enum Control {
     Fetch {
         /// The cursor.
         name: Arc<str>,
-        /// Which rows.
+        /// The direction and row count.
         direction: Direction,
-        /// `MOVE`: without giving them.
+        /// Whether this is `MOVE`, which returns no rows.
         is_move: bool,
     },
     /// `CLOSE name`; `None` is `ALL`.
@@ -268,50 +268,50 @@ pub enum Control {
         name: RelationName,
         /// `IF EXISTS`.
         if_exists: bool,
-        /// What to change, in the order written.
+        /// The options, in the order written.
         changes: Vec<SequenceChange>,
     },
-    /// `ALTER INDEX .. SET (fastupdate = ..)`, or `RESET`, which sets the default.
+    /// `ALTER INDEX .. SET (fastupdate = ..)`, or `RESET`, which restores the default.
     SetFastUpdate {
         /// The index.
         name: RelationName,
         /// `IF EXISTS`.
         if_exists: bool,
-        /// On or off.
+        /// The new value.
         on: bool,
     },
     /// `CREATE ROLE`, `CREATE USER`.
     CreateRole {
-        /// Its name.
+        /// The role name.
         name: Arc<str>,
         /// `SUPERUSER`.
         superuser: bool,
     },
     /// `DROP ROLE`, `DROP USER`.
     DropRoles {
-        /// Their names.
+        /// The role names.
         names: Vec<Arc<str>>,
         /// `IF EXISTS`.
         if_exists: bool,
     },
-    /// `GRANT`, `REVOKE` of privileges on tables.
+    /// `GRANT` or `REVOKE` of privileges on tables.
     Grant {
-        /// `GRANT`.
+        /// `true` for `GRANT`, `false` for `REVOKE`.
         is_grant: bool,
-        /// Which privileges.
+        /// The privileges.
         privileges: Vec<Privilege>,
-        /// On which tables.
+        /// The tables.
         tables: Vec<RelationName>,
-        /// Whose.
+        /// The roles that gain or lose the privileges.
         roles: Vec<Arc<str>>,
     },
-    /// `ANALYZE`, `VACUUM`: the tables (empty: all).
+    /// `ANALYZE` or `VACUUM`.
     Maintain {
-        /// `VACUUM`: not inside a transaction block.
+        /// Whether this is `VACUUM`, which cannot run inside a transaction block.
         vacuum: bool,
-        /// `VACUUM FULL`: rewrites the tables.
+        /// Whether this is `VACUUM FULL`, which rewrites the tables.
         full: bool,
-        /// The tables.
+        /// The tables, or empty for all tables.
         tables: Vec<RelationName>,
     },
 }

@@ -1,4 +1,4 @@
-//! Reading statements about the session and its transaction.
+//! The parser for session and transaction control statements.
 
 use std::sync::Arc;
 
@@ -11,10 +11,11 @@ use super::{
 };
 use crate::parse::tokens::Tokens;
 
-/// Parses the statement if it is of this kind. `word` is its first word, in capitals.
+/// Parses a control statement, or returns `None` for any other statement. `word` is its first
+/// keyword, in uppercase.
 ///
 /// # Errors
-/// 42601, or `unsupported`.
+/// Returns a syntax error (42601) or an `unsupported` error.
 pub(in crate::parse) fn parse(
     tokens: &mut Tokens<'_>,
     word: &str,
@@ -137,7 +138,8 @@ fn skip_work(tokens: &mut Tokens<'_>) {
     }
 }
 
-/// `ISOLATION LEVEL ..`, `READ ONLY`, `DEFERRABLE`, in any order, commas optional. A later one wins.
+/// Parses `ISOLATION LEVEL ..`, `READ ONLY` and `DEFERRABLE` in any order, with optional commas. A
+/// later mode overrides an earlier one.
 fn modes(tokens: &mut Tokens<'_>) -> Result<TransactionModes, DbError> {
     let mut modes = TransactionModes::default();
     let mut first = true;
@@ -204,7 +206,8 @@ fn commit_or_rollback(tokens: &mut Tokens<'_>, word: &str) -> Result<Control, Db
     })
 }
 
-/// The name of a setting; `ALL` gives none. Some have names of several words.
+/// Parses the name of a configuration parameter, which may have several words. Returns `None` for
+/// `ALL`.
 fn setting_name(tokens: &mut Tokens<'_>) -> Result<Option<Arc<str>>, DbError> {
     if tokens.eat_word("ALL") {
         return Ok(None);
@@ -385,7 +388,7 @@ fn lock_table(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
 }
 
 fn table_lock_mode(tokens: &mut Tokens<'_>) -> Result<TableLockMode, DbError> {
-    // Longer names first: SHARE is the beginning of two others.
+    // Try longer names first, because SHARE is a prefix of two others.
     let modes: [(&[&str], TableLockMode); 8] = [
         (&["ACCESS", "SHARE"], TableLockMode::AccessShare),
         (&["ACCESS", "EXCLUSIVE"], TableLockMode::AccessExclusive),
@@ -502,7 +505,7 @@ fn maintain(tokens: &mut Tokens<'_>, begin: usize) -> Result<Control, DbError> {
         tables.push(relation(tokens)?);
         if tokens.peek() == Some(&Token::LParen) {
             return Err(DbError::unsupported(
-                "ANALYZE of single columns",
+                "ANALYZE with a column list",
                 Some(begin),
             ));
         }

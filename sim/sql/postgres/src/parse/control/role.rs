@@ -1,4 +1,5 @@
-//! Roles and what they may do: `CREATE ROLE`, `DROP ROLE`, `GRANT`, `REVOKE`, `SET ROLE`.
+//! Parsing of statements for roles and privileges: `CREATE ROLE`, `DROP ROLE`, `GRANT`, `REVOKE`
+//! and `SET ROLE`.
 
 use std::sync::Arc;
 
@@ -12,10 +13,10 @@ fn unsupported<T>(tokens: &Tokens<'_>, feature: &str) -> Result<T, DbError> {
     Err(DbError::unsupported(feature, Some(tokens.position())))
 }
 
-/// Reads what follows `CREATE ROLE`, `CREATE USER`.
+/// Parses the rest of `CREATE ROLE` or `CREATE USER`.
 ///
 /// # Errors
-/// 42601, or `unsupported`.
+/// Returns a syntax error (42601) or an `unsupported` error.
 pub(super) fn create(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     let name = tokens.name()?.into();
     tokens.eat_word("WITH");
@@ -24,30 +25,30 @@ pub(super) fn create(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
         match word.as_str() {
             "SUPERUSER" => superuser = true,
             "NOSUPERUSER" => superuser = false,
-            // Nobody connects as a role here, and these allow nothing that is modelled.
+            // Sessions never log in as a role, and these options affect nothing that is modeled.
             "LOGIN" | "NOLOGIN" | "INHERIT" | "NOINHERIT" | "NOCREATEDB" | "NOCREATEROLE"
             | "NOREPLICATION" | "NOBYPASSRLS" => {}
-            _ => return unsupported(tokens, "this option of a role"),
+            _ => return unsupported(tokens, "this role option"),
         }
         tokens.advance();
     }
     Ok(Control::CreateRole { name, superuser })
 }
 
-/// Reads what follows `DROP ROLE`, `DROP USER`.
+/// Parses the rest of `DROP ROLE` or `DROP USER`.
 ///
 /// # Errors
-/// 42601.
+/// Returns a syntax error (42601).
 pub(super) fn drop(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     let if_exists = tokens.eat_words(&["IF", "EXISTS"]);
     let names = names(tokens)?;
     Ok(Control::DropRoles { names, if_exists })
 }
 
-/// Reads what follows `SET [LOCAL] ROLE`.
+/// Parses the rest of `SET [LOCAL] ROLE`.
 ///
 /// # Errors
-/// 42601.
+/// Returns a syntax error (42601).
 pub(super) fn set(tokens: &mut Tokens<'_>, local: bool) -> Result<Control, DbError> {
     let role: Arc<str> = match tokens.peek() {
         Some(Token::Word(_)) => tokens.name()?.into(),
@@ -60,17 +61,17 @@ pub(super) fn set(tokens: &mut Tokens<'_>, local: bool) -> Result<Control, DbErr
     })
 }
 
-/// Reads what follows `GRANT` (or `REVOKE`): privileges on tables.
+/// Parses the rest of `GRANT` or `REVOKE`. Only table privileges are supported.
 ///
 /// # Errors
-/// 42601, or `unsupported`.
+/// Returns a syntax error (42601) or an `unsupported` error.
 pub(super) fn grant(tokens: &mut Tokens<'_>, is_grant: bool) -> Result<Control, DbError> {
     if !is_grant && tokens.eat_word("GRANT") {
         return unsupported(tokens, "grant options");
     }
     let privileges = privileges(tokens)?;
     if !tokens.eat_word("ON") {
-        return unsupported(tokens, "membership of roles");
+        return unsupported(tokens, "role membership");
     }
     let named = tokens.eat_word("TABLE");
     let kind = tokens.peek_word().unwrap_or_default();
@@ -92,7 +93,7 @@ pub(super) fn grant(tokens: &mut Tokens<'_>, is_grant: bool) -> Result<Control, 
             | "PARAMETER"
     );
     if is_other && !named {
-        return unsupported(tokens, "privileges on other things than tables");
+        return unsupported(tokens, "privileges on objects other than tables");
     }
     let mut tables = vec![super::parse::relation(tokens)?];
     while tokens.eat(&Token::Comma) {
@@ -128,7 +129,7 @@ fn privileges(tokens: &mut Tokens<'_>) -> Result<Vec<Privilege>, DbError> {
     loop {
         let word = tokens.peek_word().unwrap_or_default();
         let Some(privilege) = Privilege::ALL.into_iter().find(|p| p.name() == word) else {
-            return unsupported(tokens, "this privilege, or membership of roles");
+            return unsupported(tokens, "this privilege, or role membership");
         };
         tokens.advance();
         if tokens.peek() == Some(&Token::LParen) {

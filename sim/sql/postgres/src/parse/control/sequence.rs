@@ -1,4 +1,4 @@
-//! `ALTER SEQUENCE`, which the parser of data statements does not have.
+//! Parsing of `ALTER SEQUENCE`, which `sqlparser` does not support.
 
 use rowlock_model::DbError;
 use sqlparser::tokenizer::Token;
@@ -6,10 +6,10 @@ use sqlparser::tokenizer::Token;
 use super::{Control, SequenceChange};
 use crate::parse::tokens::Tokens;
 
-/// Reads what follows `ALTER SEQUENCE`.
+/// Parses the rest of `ALTER SEQUENCE`.
 ///
 /// # Errors
-/// 42601, or `unsupported`.
+/// Returns a syntax error (42601) or an `unsupported` error.
 pub(super) fn alter(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     let if_exists = tokens.eat_words(&["IF", "EXISTS"]);
     let name = super::parse::relation(tokens)?;

@@ -1,4 +1,4 @@
-//! Storage parameters: `ALTER INDEX .. SET (..)`.
+//! Parsing of storage parameters: `ALTER INDEX .. SET (..)`.
 
 use rowlock_model::DbError;
 use sqlparser::tokenizer::Token;
@@ -6,10 +6,10 @@ use sqlparser::tokenizer::Token;
 use super::Control;
 use crate::parse::tokens::Tokens;
 
-/// A parameter that is on or off.
+/// Parses the value of a boolean storage parameter.
 ///
 /// # Errors
-/// 22023 for anything else.
+/// Returns error 22023 if the value is not a boolean.
 pub(crate) fn boolean_parameter(name: &str, value: &str) -> Result<bool, DbError> {
     match value.trim_matches('\'').to_ascii_lowercase().as_str() {
         "on" | "true" | "yes" | "1" => Ok(true),
@@ -21,10 +21,10 @@ pub(crate) fn boolean_parameter(name: &str, value: &str) -> Result<bool, DbError
     }
 }
 
-/// Reads what follows `ALTER INDEX`, if it is about `fastupdate`; else nothing is taken.
+/// Parses the rest of `ALTER INDEX`. Only setting or resetting `fastupdate` is supported.
 ///
 /// # Errors
-/// 42601, or `unsupported`.
+/// Returns a syntax error (42601) or an `unsupported` error.
 pub(super) fn alter_index(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     let if_exists = tokens.eat_words(&["IF", "EXISTS"]);
     let name = super::parse::relation(tokens)?;

@@ -1,7 +1,7 @@
-//! PL/pgSQL: the body of a function or of `DO` as a tree (manual, "PL/pgSQL").
+//! The syntax tree of PL/pgSQL function and `DO` bodies (manual, "PL/pgSQL").
 //!
-//! Expressions and SQL statements inside stay text: they are analysed when they are first run, with the
-//! variables that are then in sight.
+//! Embedded expressions and SQL statements are kept as text. They are analyzed when they first run,
+//! with the variables that are in scope then.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ mod parse;
 
 pub use parse::parse;
 
-/// SQL text of a body: a whole statement. An expression is kept as `SELECT expression`.
+/// An embedded SQL statement. An expression is stored as `SELECT expression`.
 pub type Fragment = Arc<str>;
 
 /// `[<<label>>] [DECLARE ..] BEGIN .. [EXCEPTION ..] END`.
@@ -23,29 +23,29 @@ pub struct Block {
     pub declarations: Vec<Declaration>,
     /// The statements.
     pub body: Vec<Stmt>,
-    /// `EXCEPTION WHEN`; empty if there is none.
+    /// The `EXCEPTION WHEN` handlers, if any.
     pub handlers: Vec<Handler>,
 }
 
-/// A variable.
+/// A variable declaration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Declaration {
-    /// Its name.
+    /// The variable name.
     pub name: Arc<str>,
     /// `CONSTANT`.
     pub constant: bool,
     /// `NOT NULL`.
     pub not_null: bool,
-    /// Its type.
+    /// The declared type.
     pub ty: DeclaredAs,
-    /// What it begins with.
+    /// The initial value.
     pub default: Option<Fragment>,
 }
 
-/// How the type of a variable is given.
+/// The way in which a variable's type is specified.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DeclaredAs {
-    /// By name. A name may turn out to be that of a table, which is the type of its rows.
+    /// A type name. It may resolve to a table, meaning that table's row type.
     Type(Box<DataType>),
     /// `record`.
     Record,
@@ -62,22 +62,22 @@ pub enum DeclaredAs {
 /// `WHEN condition [OR ..] THEN ..`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Handler {
-    /// What it catches.
+    /// The conditions that the handler catches.
     pub conditions: Vec<Condition>,
-    /// What it does.
+    /// The statements of the handler.
     pub body: Vec<Stmt>,
 }
 
-/// What a handler catches.
+/// A condition that a handler catches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// `OTHERS`: all but a cancelled query and a failed assertion.
+    /// `OTHERS`: every error except a canceled query and a failed assertion.
     Others,
-    /// An SQLSTATE; one that ends in `000` is a whole class.
+    /// A SQLSTATE. One that ends in `000` matches its whole class.
     State(Arc<str>),
 }
 
-/// Something that can be assigned to.
+/// The target of an assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     /// A variable: its name, or `$1`.
@@ -91,11 +91,11 @@ pub enum Target {
 pub struct Into {
     /// `STRICT`.
     pub strict: bool,
-    /// Where to.
+    /// The assignment targets.
     pub targets: Vec<Target>,
 }
 
-/// Where the rows of a loop or of `RETURN QUERY` come from.
+/// The source of the rows for a loop or `RETURN QUERY`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RowSource {
     /// A query.
@@ -109,24 +109,24 @@ pub enum RowSource {
 pub struct Raise {
     /// `DEBUG`, `LOG`, `INFO`, `NOTICE`, `WARNING` or `EXCEPTION`.
     pub level: &'static str,
-    /// The format, and the condition if it was named instead.
+    /// The message format or the named condition.
     pub kind: RaiseKind,
-    /// The values of the format's `%`.
+    /// The values for the `%` placeholders in the format.
     pub values: Vec<Fragment>,
     /// `USING`.
     pub options: Vec<(RaiseOption, Fragment)>,
 }
 
-/// What `RAISE` raises.
+/// The subject of a `RAISE` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RaiseKind {
-    /// The error that the handler around it has caught.
+    /// Re-raises the error that the enclosing handler caught.
     Reraise,
-    /// A format.
+    /// A message format.
     Message(Arc<str>),
-    /// A condition, by its SQLSTATE, and the name that was written.
+    /// A condition, with its SQLSTATE and its name as written.
     Condition(Arc<str>, Arc<str>),
-    /// Nothing but options.
+    /// Only `USING` options.
     Options,
 }
 
@@ -143,11 +143,11 @@ pub enum RaiseOption {
     Code,
     /// `CONSTRAINT`.
     Constraint,
-    /// `COLUMN`, `TABLE`, `DATATYPE`, `SCHEMA`: not shown by the model.
+    /// `COLUMN`, `TABLE`, `DATATYPE` or `SCHEMA`, which the simulator does not report.
     Object,
 }
 
-/// What `GET DIAGNOSTICS` reads.
+/// An item that `GET DIAGNOSTICS` reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Diagnostic {
     /// `ROW_COUNT`.
@@ -162,7 +162,7 @@ pub enum Diagnostic {
     Constraint,
 }
 
-/// One statement.
+/// A PL/pgSQL statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Stmt {
     /// `target := expression`.
@@ -180,13 +180,13 @@ pub enum Stmt {
         /// `USING`.
         using: Vec<Fragment>,
     },
-    /// `IF` and `CASE`; a simple `CASE` compares its operand in every condition.
+    /// `IF` or `CASE`. A simple `CASE` repeats its operand in every condition.
     If {
-        /// Conditions and what they lead to.
+        /// Each condition with its statements.
         branches: Vec<(Fragment, Vec<Stmt>)>,
-        /// `ELSE`. Nothing of it in a `CASE` is 20000.
+        /// The `ELSE` branch. A `CASE` without one raises error 20000 if no branch matches.
         otherwise: Option<Vec<Stmt>>,
-        /// Written as `CASE`.
+        /// Whether it was written as `CASE`.
         case: bool,
     },
     /// `LOOP`, `WHILE`.
@@ -202,7 +202,7 @@ pub enum Stmt {
     ForRange {
         /// The label.
         label: Option<Arc<str>>,
-        /// The variable, new for the loop.
+        /// The loop variable, which the loop declares.
         variable: Arc<str>,
         /// `REVERSE`.
         reverse: bool,
@@ -210,7 +210,7 @@ pub enum Stmt {
         from: Fragment,
         /// The last value.
         to: Fragment,
-        /// The step.
+        /// The increment.
         by: Option<Fragment>,
         /// The statements.
         body: Vec<Stmt>,
@@ -219,7 +219,7 @@ pub enum Stmt {
     ForRows {
         /// The label.
         label: Option<Arc<str>>,
-        /// Where each row goes.
+        /// The targets that receive each row.
         targets: Vec<Target>,
         /// The rows.
         rows: RowSource,
@@ -230,7 +230,7 @@ pub enum Stmt {
     ForEach {
         /// The label.
         label: Option<Arc<str>>,
-        /// Where each element goes.
+        /// The target that receives each element.
         target: Target,
         /// The array.
         array: Fragment,
@@ -239,14 +239,14 @@ pub enum Stmt {
     },
     /// `EXIT` (or `CONTINUE`) `[label] [WHEN ..]`.
     Exit {
-        /// `CONTINUE`.
+        /// Whether this is `CONTINUE`.
         is_continue: bool,
-        /// Which loop or block.
+        /// The label of the target loop or block.
         label: Option<Arc<str>>,
         /// `WHEN`.
         when: Option<Fragment>,
     },
-    /// `RETURN [expression]`; the expression, and the variable if it is nothing but one.
+    /// `RETURN [expression]`.
     Return(Option<Fragment>),
     /// `RETURN NEXT [expression]`.
     ReturnNext(Option<Fragment>),
@@ -264,7 +264,8 @@ pub enum Stmt {
     Null,
 }
 
-/// The SQLSTATE of a condition's name (manual, appendix A), of those that code catches or raises.
+/// Returns the SQLSTATE for a condition name (manual, appendix A). Only commonly caught or raised
+/// conditions are listed.
 pub fn condition_sqlstate(name: &str) -> Option<&'static str> {
     CONDITIONS
         .iter()

@@ -1,4 +1,4 @@
-//! From the text of a body to its tree.
+//! The recursive descent parser for PL/pgSQL bodies.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use super::{
 use crate::parse::tokens::{self, Tokens, is_keyword};
 use crate::plan::qualified;
 
-/// Reads a body.
+/// Parses a PL/pgSQL body.
 ///
 /// # Errors
-/// 42601 at its place in `text`, or `unsupported`.
+/// Returns a syntax error (42601) with its position in `text`, or an `unsupported` error.
 pub fn parse(text: &str) -> Result<Block, DbError> {
     let all = tokens::tokenize(text, Dialect::Postgres)?;
     let mut reader = BodyParser {
@@ -33,11 +33,11 @@ pub fn parse(text: &str) -> Result<Block, DbError> {
 
 struct BodyParser<'t> {
     tokens: Tokens<'t>,
-    /// The cursors that were declared, with their queries.
+    /// The declared cursors with their queries.
     cursors: Vec<(Arc<str>, Fragment)>,
 }
 
-/// Where a piece of SQL ends: at one of these words, or tokens, outside of parentheses.
+/// The keywords and tokens that end a SQL fragment when they appear outside parentheses.
 struct Terminators<'u> {
     words: &'u [&'u str],
     tokens: &'u [Token],
@@ -53,7 +53,7 @@ impl BodyParser<'_> {
         Err(DbError::unsupported(feature, Some(self.tokens.position())))
     }
 
-    /// `<<label>>`.
+    /// Parses an optional `<<label>>`.
     fn label(&mut self) -> Result<Option<Arc<str>>, DbError> {
         if !self.tokens.eat(&Token::ShiftLeft) {
             return Ok(None);
@@ -112,7 +112,8 @@ impl BodyParser<'_> {
         Ok(())
     }
 
-    /// `name CURSOR FOR query`, for a loop over it: whether that comes next.
+    /// Parses `name CURSOR FOR query`, for use by a cursor `FOR` loop. Returns whether such a
+    /// declaration was next.
     fn cursor(&mut self) -> Result<bool, DbError> {
         let is_cursor = |at| self.tokens.word_at(at).as_deref() == Some("CURSOR");
         let before = match (1..=3).find(|at| is_cursor(*at)) {
@@ -125,7 +126,7 @@ impl BodyParser<'_> {
         self.tokens.eat_words(before);
         self.tokens.expect_word("CURSOR")?;
         if self.tokens.peek() == Some(&Token::LParen) {
-            return self.unsupported("arguments of a cursor");
+            return self.unsupported("cursor arguments");
         }
         if !self.tokens.eat_word("IS") {
             self.tokens.expect_word("FOR")?;
@@ -231,7 +232,7 @@ impl BodyParser<'_> {
         Ok(Handler { conditions, body })
     }
 
-    /// Statements up to one of the words, which stays.
+    /// Parses statements up to one of the keywords in `until`, which is not consumed.
     fn statements(&mut self, until: &[&str]) -> Result<Vec<Stmt>, DbError> {
         let mut steps = Vec::new();
         loop {
@@ -309,7 +310,8 @@ impl BodyParser<'_> {
         }
     }
 
-    /// Whether a name, perhaps with a field, and `:=` or `=` come next.
+    /// Returns whether the next tokens are a name, optionally with a field, followed by `:=` or
+    /// `=`.
     fn begins_assignment(&self) -> bool {
         let mut tokens = self.tokens.remaining();
         let named = matches!(tokens.next(), Some(Token::Word(_) | Token::Placeholder(_)));
@@ -327,7 +329,7 @@ impl BodyParser<'_> {
     fn assignment(&mut self) -> Result<Stmt, DbError> {
         let target = self.target()?;
         if self.tokens.peek() == Some(&Token::LBracket) {
-            return self.unsupported("assignment to an element of an array");
+            return self.unsupported("assignment to an array element");
         }
         self.tokens.advance();
         let value = self.expression(&STATEMENT_END)?;
@@ -350,7 +352,7 @@ impl BodyParser<'_> {
         }
         let second = self.tokens.name()?;
         if self.tokens.peek() == Some(&Token::Period) {
-            return self.unsupported("a target of three names");
+            return self.unsupported("a three-part assignment target");
         }
         Ok(Target::Field(first, second.into()))
     }
@@ -415,7 +417,7 @@ impl BodyParser<'_> {
         Ok(body)
     }
 
-    /// A loop over a cursor, which has a row variable of its own.
+    /// Parses a loop over a cursor, which declares its own record variable.
     fn cursor_loop(
         &mut self,
         targets: Vec<Target>,
@@ -637,7 +639,7 @@ impl BodyParser<'_> {
         Ok(value)
     }
 
-    /// After `EXECUTE`: the command, `INTO` and `USING` in either order.
+    /// Parses the rest of `EXECUTE`: the command, then `INTO` and `USING` in either order.
     fn execute(&mut self) -> Result<Stmt, DbError> {
         let until = Terminators {
             words: &["INTO", "USING", "LOOP"],
@@ -665,7 +667,7 @@ impl BodyParser<'_> {
         }
     }
 
-    /// Expressions separated by commas.
+    /// Parses a comma-separated list of expressions.
     fn expressions(&mut self, words: &[&str]) -> Result<Vec<Fragment>, DbError> {
         let mut list = Vec::new();
         loop {
@@ -789,7 +791,7 @@ impl BodyParser<'_> {
         Ok(Stmt::GetDiagnostics(items))
     }
 
-    /// An SQL statement, its `INTO` taken out.
+    /// Parses an embedded SQL statement and extracts its `INTO` clause.
     fn sql(&mut self) -> Result<Stmt, DbError> {
         let start = self.tokens.position();
         let mut depth = 0usize;
@@ -843,7 +845,8 @@ impl BodyParser<'_> {
         Ok(format!("SELECT {text}").into())
     }
 
-    /// The text up to an end outside of parentheses, which stays; 42601 if there is none.
+    /// Returns the text up to a terminator outside parentheses, which is not consumed. Fails with
+    /// 42601 if there is none.
     fn text_until(&mut self, until: &Terminators<'_>) -> Result<Arc<str>, DbError> {
         let start = self.tokens.position();
         let mut depth = 0usize;
@@ -875,7 +878,7 @@ impl BodyParser<'_> {
     }
 }
 
-/// A name as the server folds it.
+/// Case-folds an identifier as the server does.
 fn fold_case(name: &str) -> Arc<str> {
     match name.strip_prefix('"').and_then(|n| n.strip_suffix('"')) {
         Some(quoted) => quoted.replace("\"\"", "\"").into(),
@@ -886,7 +889,7 @@ fn fold_case(name: &str) -> Arc<str> {
 fn condition(name: &str, at: usize) -> Result<Arc<str>, DbError> {
     match condition_sqlstate(name) {
         Some(state) => Ok(state.into()),
-        // The server knows more names than are listed here.
+        // The server supports more condition names than the simulator lists.
         None => Err(DbError::unsupported(
             format!("the exception condition {name}"),
             Some(at),
@@ -894,7 +897,7 @@ fn condition(name: &str, at: usize) -> Result<Arc<str>, DbError> {
     }
 }
 
-/// 42601 unless the format has as many `%` as there are values.
+/// Fails with 42601 unless the format has one `%` placeholder per value.
 fn check_format(format: &str, values: usize, at: usize) -> Result<(), DbError> {
     let placeholders = format.replace("%%", "").matches('%').count();
     let message = match placeholders.cmp(&values) {
@@ -905,13 +908,13 @@ fn check_format(format: &str, values: usize, at: usize) -> Result<(), DbError> {
     Err(DbError::postgres("42601", message).at(at))
 }
 
-/// The two sides of `..` outside of parentheses and quotes.
+/// Splits at the first `..` outside parentheses and quotes.
 fn split_range(text: &str) -> Option<(&str, &str)> {
     let at = find_outside(text, |rest| rest.starts_with(".."))?;
     Some((&text[..at], &text[at + 2..]))
 }
 
-/// What stands before and after a word.
+/// Splits at the first occurrence of a keyword outside parentheses and quotes.
 fn split_word<'t>(text: &'t str, word: &str) -> Option<(&'t str, &'t str)> {
     let at = find_outside(text, |rest| {
         let head = rest.get(..word.len() + 2).unwrap_or_default();
@@ -922,7 +925,7 @@ fn split_word<'t>(text: &'t str, word: &str) -> Option<(&'t str, &'t str)> {
     Some((&text[..at], &text[at + word.len() + 2..]))
 }
 
-/// Where `found` says yes, outside of parentheses and quotes.
+/// Returns the first offset outside parentheses and quotes at which `found` returns `true`.
 fn find_outside(text: &str, found: impl Fn(&str) -> bool) -> Option<usize> {
     let mut depth = 0i32;
     let mut quoted = false;

@@ -1,21 +1,21 @@
-//! Choices that were made before: a statement that runs again mostly finds its table as large as it
-//! was.
+//! A cache of access path choices. A statement that runs again usually finds its table the same
+//! size as before.
 
 use std::sync::OnceLock;
 
 use super::{AccessPaths, BestPath, ScanRequirements};
 use crate::plan::catalog::Table;
 
-/// The first choices among the ways to a table. They follow from the ways, so they are no part of what
-/// a plan is.
+/// The first few choices made for a set of access paths. They are derived data, so cloning and
+/// comparing a plan ignores them.
 #[derive(Debug, Default)]
 pub(super) struct PathCache([OnceLock<CacheEntry>; 4]);
 
-/// A choice with what it follows from.
+/// A cached choice with the inputs that determined it.
 #[derive(Debug)]
 struct CacheEntry {
     pages: usize,
-    /// Each index through which a way leads, by its position, with its pages.
+    /// The position and page count of each candidate index.
     index_pages: Vec<(usize, usize)>,
     requirements: ScanRequirements,
     order: usize,
@@ -35,8 +35,8 @@ impl PartialEq for PathCache {
 }
 
 impl AccessPaths {
-    /// The way that costs least for a table that has so many pages, whose indexes (by their position)
-    /// have `index_pages`; in an order of so many keys if that is wanted.
+    /// Returns the cheapest access path for a table with `pages` pages. `index_pages` maps an index
+    /// position to its page count, and `order` is the number of requested sort keys.
     #[inline]
     pub fn choose(
         &self,
@@ -76,7 +76,7 @@ impl AccessPaths {
                 .map(|index_path| (index_path.index, index_pages(index_path.index)))
                 .collect();
             index_pages.dedup();
-            // If somebody else was quicker, nothing is lost.
+            // Losing a race with another thread is harmless.
             let _ = free.set(CacheEntry {
                 pages,
                 index_pages,

@@ -1,4 +1,5 @@
-//! What a way costs, and which of several the planner keeps.
+//! Cost estimates for access paths, and the rules by which the planner keeps or discards a path.
+//! Follows PostgreSQL's `costsize.c` and `add_path`.
 
 use super::selectivity::DISTINCT;
 use super::{AccessPaths, IndexPath, NDistinct, ScanRequirements, Sizes, clamp_rows};
@@ -8,53 +9,54 @@ const RANDOM_PAGE: f64 = 4.0;
 const CPU_TUPLE: f64 = 0.01;
 const CPU_INDEX_TUPLE: f64 = 0.005;
 const CPU_OPERATOR: f64 = 0.0025;
-/// Comparing two rows in a sort.
+/// The cost of comparing two rows in a sort.
 const COMPARISON: f64 = 2.0 * CPU_OPERATOR;
-/// A page of an index that is passed on the way down, in operators.
+/// The cost of descending through one index page, in multiples of `CPU_OPERATOR`.
 const DESCENT: f64 = 50.0;
-/// Costs that differ by less count as equal.
+/// Costs whose ratio is below this factor are treated as equal (`STD_FUZZ_FACTOR`).
 const FUZZ_FACTOR: f64 = 1.01;
 
-/// How rows are reached.
+/// The kind of scan that reads a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanKind {
-    /// The table, from end to end.
+    /// A sequential scan.
     Sequential,
-    /// A way through an index (by its number in [`Ways::list`]), in the order of the index.
+    /// An index scan, which returns rows in index order.
     Index {
-        /// Which.
+        /// The position of the index path in [`AccessPaths::list`].
         path: usize,
-        /// From its end.
+        /// Whether the index is scanned backward.
         backward: bool,
     },
-    /// A bitmap of what an index finds: in physical order.
+    /// A bitmap scan, which returns the matching rows in physical order.
     Bitmap {
-        /// Which.
+        /// The position of the index path.
         path: usize,
     },
 }
 
-/// A way with its costs.
+/// An access path with its estimated costs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Path {
     pub(super) scan_kind: ScanKind,
     pub(super) startup: f64,
     pub(super) total: f64,
     rows: f64,
-    /// How many keys of the order it gives.
+    /// The number of leading `ORDER BY` keys that the output is sorted by.
     pub(super) sorted_keys: usize,
-    /// How many of those need no sort.
+    /// The number of those keys that the scan provides without a sort.
     pub(super) presorted_keys: usize,
 }
 
-/// What the search in an index costs.
+/// The estimated costs and selectivity of an index search.
 pub(super) struct IndexCosts {
     startup: f64,
     total: f64,
     selectivity: f64,
 }
 
-/// Pages of a table fetched for so many rows in no order (Mackert and Lohman).
+/// Estimates the number of table pages read to fetch `rows` rows in random order (the
+/// Mackert-Lohman formula).
 fn pages_fetched(rows: f64, pages: f64) -> f64 {
     let pages = pages.max(1.0);
     let fetched = 2.0 * pages * rows / (2.0 * pages + rows);
@@ -64,11 +66,11 @@ fn pages_fetched(rows: f64, pages: f64) -> f64 {
     }
 }
 
-/// What the search in an index costs.
+/// Estimates the costs of searching an index.
 pub(super) fn index_costs(index_path: &IndexPath, sizes: &Sizes, at: usize) -> IndexCosts {
     let pages = sizes.index_pages[at];
     let tuples = match index_path.partial_density {
-        // The first page of an index has no entries.
+        // The first page of an index holds no entries.
         Some(entries) => (entries as f64 * (pages - 1.0)).min(sizes.rows),
         None => sizes.rows,
     };
@@ -116,7 +118,7 @@ pub(super) fn index_costs(index_path: &IndexPath, sizes: &Sizes, at: usize) -> I
 }
 
 impl Path {
-    /// From end to end.
+    /// Costs a sequential scan.
     pub(super) fn sequential(paths: &AccessPaths, sizes: &Sizes, rows: f64) -> Path {
         let per_row = CPU_TUPLE + CPU_OPERATOR * paths.operator_calls;
         Path {
@@ -129,7 +131,7 @@ impl Path {
         }
     }
 
-    /// Through an index in its order.
+    /// Costs an index scan.
     pub(super) fn index_scan(
         index_path: &IndexPath,
         scan_kind: ScanKind,
@@ -139,7 +141,8 @@ impl Path {
         sorted: usize,
     ) -> Path {
         let fetched = clamp_rows(index.selectivity * sizes.rows);
-        // Without statistics the order of the index says nothing about the order of the rows.
+        // Without statistics, the planner assumes no correlation between index order and physical
+        // order.
         let read = pages_fetched(fetched, sizes.pages) * RANDOM_PAGE;
         let per_row = CPU_TUPLE + CPU_OPERATOR * index_path.filter_calls;
         Path {
@@ -152,7 +155,7 @@ impl Path {
         }
     }
 
-    /// Through a bitmap.
+    /// Costs a bitmap scan.
     pub(super) fn bitmap(
         paths: &AccessPaths,
         at: usize,
@@ -167,7 +170,7 @@ impl Path {
             true => RANDOM_PAGE - (RANDOM_PAGE - SEQ_PAGE) * (read / pages).sqrt(),
             false => RANDOM_PAGE,
         };
-        // A search that gives a bitmap costs a little for each row of the table that passes.
+        // Building the bitmap adds a small cost per qualifying row.
         let startup = index.total + 0.1 * CPU_OPERATOR * rows;
         let per_row = CPU_TUPLE + CPU_OPERATOR * paths.operator_calls;
         Path {
@@ -180,12 +183,12 @@ impl Path {
         }
     }
 
-    /// Which of two bitmaps the planner takes.
+    /// Returns whether the planner prefers this bitmap path to `other`.
     pub(super) fn is_cheaper_bitmap(&self, other: &Path) -> bool {
         self.total < other.total
     }
 
-    /// With a sort of everything by the keys wanted.
+    /// Adds a full sort on the requested keys.
     fn sort(self, keys: usize, request: &ScanRequirements) -> Path {
         let (startup, run) = sort_costs(self.rows, request);
         Path {
@@ -197,7 +200,8 @@ impl Path {
         }
     }
 
-    /// With a sort of each group that is equal in the keys that are there.
+    /// Adds an incremental sort, which sorts each group of rows that are equal in the presorted
+    /// keys.
     fn incremental_sort(
         self,
         paths: &AccessPaths,
@@ -223,7 +227,7 @@ impl Path {
         }
     }
 
-    /// With row locks, offset and limit above.
+    /// Adds row locking, `OFFSET` and `LIMIT` on top of the path.
     fn limit(mut self, request: &ScanRequirements) -> Path {
         if request.locks_rows {
             self.total += CPU_TUPLE * self.rows;
@@ -244,7 +248,7 @@ impl Path {
     }
 }
 
-/// What sorting so many rows costs: before the first one comes, and then.
+/// Returns the startup cost and the run cost of sorting `rows` rows.
 fn sort_costs(rows: f64, request: &ScanRequirements) -> (f64, f64) {
     let rows = rows.max(2.0);
     let kept = match request.limit {
@@ -259,7 +263,7 @@ fn sort_costs(rows: f64, request: &ScanRequirements) -> (f64, f64) {
 }
 
 impl AccessPaths {
-    /// How many groups the first keys of the order make among so many rows.
+    /// Estimates the number of groups that the first `keys` sort keys form among `rows` rows.
     fn estimate_groups(&self, keys: usize, sizes: &Sizes, rows: f64) -> f64 {
         let mut product = 1.0;
         let mut most: f64 = 1.0;
@@ -287,10 +291,10 @@ impl AccessPaths {
     }
 }
 
-/// The paths that the planner keeps.
+/// The candidate paths that the planner keeps.
 pub(super) struct PathList {
     list: Vec<Path>,
-    /// What it costs until the first row counts too.
+    /// Whether startup cost is compared as well as total cost.
     consider_startup: bool,
 }
 
@@ -332,7 +336,8 @@ impl PathList {
         CostComparison::Equal
     }
 
-    /// Takes a path in, unless there is one that is as good in every way, and drops those that it beats.
+    /// Adds a path unless an existing one dominates it, and removes the paths that it dominates
+    /// (`add_path`).
     pub(super) fn add(&mut self, new: Path) {
         let mut accepted = true;
         let mut insert_at = 0;
@@ -382,7 +387,7 @@ impl PathList {
         best
     }
 
-    /// The paths in the order wanted: as they are, or sorted.
+    /// Returns paths that produce the requested order, adding a sort where necessary.
     pub(super) fn with_sort(
         self,
         paths: &AccessPaths,
@@ -407,7 +412,7 @@ impl PathList {
         sorted
     }
 
-    /// The paths with row locks and limit above.
+    /// Returns the paths with row locking and `LIMIT` added on top.
     pub(super) fn with_limit(self, request: &ScanRequirements) -> PathList {
         let mut last = PathList::new(self.consider_startup);
         for path in self.list {
@@ -416,7 +421,8 @@ impl PathList {
         last
     }
 
-    /// The path that is cheapest for a part of the rows.
+    /// Returns the cheapest path for fetching `fraction` of the rows. A value of 1 or more is a row
+    /// count.
     pub(super) fn cheapest(&self, fraction: f64) -> Path {
         let mut best = self.cheapest_total();
         let mut part = fraction;

@@ -1,11 +1,11 @@
-//! Which way the server takes to the rows of one table: from end to end, through an index in its order
-//! or backwards, or through a bitmap of what an index finds; and whether it has to sort then.
+//! Cost-based access path selection for one table: a sequential scan, a forward or backward index
+//! scan, or a bitmap scan, followed by a sort if needed.
 //!
-//! The planner compares costs. They follow from sizes, from what it assumes of conditions when it has no
-//! statistics, and from `LIMIT`; the formulas and constants are those of the manual (20.7.2 "Planner Cost
-//! Constants", 76.1 "Row Estimation Examples", 64.6 "Index Cost Estimation Functions"), tried on
-//! PostgreSQL 15 with its default settings. [`Ways`] is what a statement says; what is known only when
-//! it runs comes in [`Sizes`] and [`Wanted`].
+//! Costs depend on relation sizes, the default selectivities that apply without statistics, and
+//! `LIMIT`. The formulas and constants come from the manual (20.7.2 "Planner Cost Constants", 76.1
+//! "Row Estimation Examples", 64.6 "Index Cost Estimation Functions") and were tested against
+//! PostgreSQL 15 with default settings. [`Ways`] holds the information from the statement;
+//! [`Sizes`] and [`Wanted`] hold the information that is known only at run time.
 
 mod cache;
 mod estimate;
@@ -22,113 +22,116 @@ use self::estimate::{Path, PathList};
 use self::selectivity::Selectivity;
 use crate::plan::query::KeyCondition;
 
-/// The ways to the rows of one table.
+/// The candidate access paths for one table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AccessPaths {
-    /// The share of rows that pass all conditions.
+    /// The selectivity of all predicates combined.
     selectivity: Selectivity,
-    /// Operators that all conditions call for a row.
+    /// The number of operator calls per row for all predicates.
     operator_calls: f64,
-    /// The order wanted, without what is the same in all rows: what is known of the values of each key.
+    /// The estimated number of distinct values of each sort key, omitting keys that are constant
+    /// across rows.
     sort_keys: Vec<NDistinct>,
-    /// Where each of those keys is in `ORDER BY`.
+    /// The position of each of those keys in `ORDER BY`.
     sort_key_positions: Vec<usize>,
-    /// Those through indexes, in the order in which the planner tries them.
+    /// The index paths, in the order in which the planner considers them.
     pub index_paths: Vec<IndexPath>,
     cache: PathCache,
 }
 
-/// How many different values a sort key is taken to have.
+/// The assumed number of distinct values of a sort key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NDistinct {
-    /// As many as rows.
+    /// One per row.
     Unique,
-    /// Two.
+    /// Two values.
     Bool,
-    /// It is not known.
+    /// Unknown.
     Unknown,
 }
 
-/// A way through an index.
+/// An access path through an index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct IndexPath {
-    /// The index, by its position in the table.
+    /// The position of the index in the table.
     pub index: usize,
-    /// Conditions on its keys, in the order of the keys.
+    /// The index conditions, in key order.
     pub keys: Vec<KeyCondition>,
-    /// The share of rows between the ends of the search in the index.
+    /// The fraction of rows between the start and stop keys of the index scan.
     scan_selectivity: Selectivity,
-    /// The share of rows that pass all conditions on keys, and are in the index.
+    /// The fraction of rows that are in the index and satisfy all index conditions.
     index_selectivity: Selectivity,
-    /// Each key is compared with one value, and the index is unique.
+    /// Whether the index is unique and every key is compared with a single value.
     is_unique_lookup: bool,
-    /// How many searches there are: a list of values needs one for each.
+    /// The number of index searches. A list of values needs one per value.
     searches: f64,
-    /// As far as they begin in different places.
+    /// The number of searches that start at different positions.
     distinct_searches: f64,
-    /// Operators to compute what keys are compared with.
+    /// The number of operator calls needed to compute the comparison values.
     operand_calls: f64,
-    /// Operators of the conditions that the index does not answer.
+    /// The number of operator calls for the predicates that the index does not cover.
     filter_calls: f64,
-    /// Entries of a page of a partial index.
+    /// The number of entries per page, for a partial index.
     partial_density: Option<usize>,
-    /// A B-tree.
+    /// Whether the index is a B-tree.
     is_btree: bool,
-    /// How many keys of the order are given by the index, and by the index backwards.
+    /// The number of sort keys that a forward and a backward scan provide.
     sorted_keys: (usize, usize),
-    /// There is a reason to try it without any condition on its keys: it is partial.
+    /// Whether to consider the index even without index conditions, because it is partial.
     always_considered: bool,
 }
 
-/// How large a table is when a statement is planned.
+/// The sizes of a table and its indexes at planning time.
 #[derive(Clone, Debug)]
 pub struct Sizes {
-    /// Pages that the planner reckons with.
+    /// The number of pages that the planner assumes.
     pub pages: f64,
-    /// Rows that it takes the table to have.
+    /// The number of rows that the planner assumes.
     pub rows: f64,
-    /// Pages of the index of each of [`Ways::list`].
+    /// The number of index pages for each path in [`Ways::list`].
     pub index_pages: Vec<f64>,
 }
 
-/// What is wanted of the rows.
+/// The requirements that the rest of the query places on a scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ScanRequirements {
     /// `LIMIT`.
     pub limit: Option<f64>,
     /// `OFFSET`.
     pub offset: f64,
-    /// The share of rows that will be asked for, if it is below 1, or their number; 0: all.
+    /// The expected fetch size, like the planner's `tuple_fraction`: a fraction of the rows if
+    /// below 1, otherwise a row count. 0 means all rows.
     pub tuple_fraction: f64,
-    /// The rows are locked one by one.
+    /// Whether the rows are locked one by one.
     pub locks_rows: bool,
 }
 
-/// The way chosen.
+/// The chosen access path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BestPath {
-    /// Which.
+    /// The kind of scan.
     pub scan: ScanKind,
-    /// How many keys of `ORDER BY` the rows are sorted by already: all, none, or some, by which they
-    /// come in groups that are sorted.
+    /// The number of leading `ORDER BY` keys by which the rows are already sorted. If only some
+    /// are, each group of rows is sorted incrementally.
     pub sorted_keys: usize,
 }
 
-/// The way chosen, and what the planner expects of it.
+/// The chosen access path with the planner's estimates.
 #[derive(Clone, Copy, Debug)]
 pub struct CostedPath {
-    /// Which.
+    /// The path.
     pub path: BestPath,
-    /// What it costs until the first row comes.
+    /// The cost before the first row is returned.
     pub startup: f64,
-    /// What it costs to get all the rows wanted.
+    /// The cost of returning all requested rows.
     pub total: f64,
-    /// How many rows pass the conditions.
+    /// The estimated number of rows that satisfy the predicates.
     pub rows: f64,
 }
 
 impl AccessPaths {
-    /// The sizes of a table that has so many pages, whose indexes have `index_pages`.
+    /// Returns the planner's size estimates for a table with `pages` pages, whose indexes have
+    /// `index_pages`.
     pub fn sizes(
         &self,
         table: &crate::plan::catalog::Table,
@@ -145,7 +148,7 @@ impl AccessPaths {
         }
     }
 
-    /// The way that costs least, with what it costs.
+    /// Returns the cheapest access path with its cost.
     pub fn estimate(
         &self,
         sizes: &Sizes,
@@ -211,7 +214,7 @@ impl AccessPaths {
     }
 }
 
-/// A number of rows as the planner rounds it.
+/// Rounds a row estimate as the planner does (`clamp_row_est`).
 fn clamp_rows(rows: f64) -> f64 {
     rows.round_ties_even().max(1.0)
 }

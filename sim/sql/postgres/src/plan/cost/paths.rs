@@ -1,4 +1,4 @@
-//! What a statement says about the ways to the rows of one table.
+//! Derives the candidate access paths for one table from a statement's predicates and `ORDER BY`.
 
 use super::cache::PathCache;
 use super::selectivity::{ELEMENTS, SelectivityEstimator, operator_calls};
@@ -14,17 +14,19 @@ use rowlock_model::Value;
 /// A key of `ORDER BY`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OrderKey {
-    /// What is sorted by.
+    /// The sort expression.
     pub expr: Expr,
     /// `DESC`.
     pub descending: bool,
-    /// NULLs come first.
+    /// Whether NULLs sort first.
     pub nulls_first: bool,
 }
 
-/// The ways to the rows of a table that is read alone, at `entry`, under `conditions`. `checked`: the
-/// conditions are checked on each row even if its being in a partial index says so already, because the
-/// row is locked or written. `None`: the costs of something are not modelled.
+/// Builds the access paths for a single-table scan of range-table entry `entry` under `conditions`.
+///
+/// If `checked` is set, every condition is evaluated on each row even if a partial index's
+/// predicate implies it, because the row is locked or written. Returns `None` if the statement
+/// involves costs that are not modeled.
 pub fn build_access_paths(
     table: &Table,
     entry: usize,
@@ -57,7 +59,7 @@ pub fn build_access_paths(
         }
     }
     let mut list = Vec::new();
-    // The index that was made last is tried first.
+    // The most recently created index is considered first.
     for (position, index) in table.indexes.iter().enumerate().rev() {
         if !usable[position] {
             continue;
@@ -69,7 +71,7 @@ pub fn build_access_paths(
             }
             continue;
         }
-        // A list of values for a key that is not the first one costs the order.
+        // A value list on a key other than the first loses the index order.
         let keyed = key_conditions(index, entry, conditions, false);
         let listed = |k: &KeyCondition| k.op == KeyOp::Any && k.key > 0;
         let mut plain = keyed.clone();
@@ -134,7 +136,7 @@ fn build_index_path(
             rest += operator_calls(&condition.expr);
         }
     }
-    // The end of a search: equalities, then one key with bounds.
+    // The quals that bound the scan: leading equalities, then one key with range bounds.
     let mut bounding: Vec<&Expr> = Vec::new();
     let mut bounded = 0;
     for key in &index.keys {
@@ -195,7 +197,7 @@ fn build_index_path(
     }
 }
 
-/// How many searches a list of values needs.
+/// Returns the number of index searches that the value lists require.
 fn search_count(keys: &[KeyCondition], counts: impl Fn(usize) -> bool) -> f64 {
     let lists = keys.iter().filter(|k| k.op == KeyOp::Any && counts(k.key));
     lists
@@ -208,7 +210,7 @@ fn search_count(keys: &[KeyCondition], counts: impl Fn(usize) -> bool) -> f64 {
         .max(1.0)
 }
 
-/// How many keys of the order an index gives, read forwards or backwards.
+/// Returns the number of leading sort keys that a forward or backward scan of the index satisfies.
 fn presorted_key_count(
     index: &Index,
     entry: u32,
@@ -236,7 +238,7 @@ fn presorted_key_count(
     count
 }
 
-/// Whether conditions leave one value to an expression.
+/// Returns whether the conditions restrict an expression to a single value.
 fn is_fixed(e: &Expr, conditions: &[Conjunct]) -> bool {
     if walk::entries_used(e) == 0 {
         return true;
@@ -250,7 +252,7 @@ fn is_fixed(e: &Expr, conditions: &[Conjunct]) -> bool {
             let one = |a: &Expr, b: &Expr| a == e && walk::entries_used(b) == 0;
             one(&sides.0, &sides.1) || one(&sides.1, &sides.0)
         }
-        // A boolean column that must be true, or false.
+        // A boolean column that is required to be true or false.
         Expr::Not(inner) => **inner == *e,
         other => other == e,
     })
@@ -272,7 +274,8 @@ fn estimate_n_distinct(subject: &SelectivityEstimator<'_>, e: &Expr) -> NDistinc
     }
 }
 
-/// Whether a condition has a sub-select that the planner makes a join of, or whose costs would count.
+/// Returns whether a condition has a subquery that the planner would turn into a join, or whose
+/// cost would affect the plan.
 fn has_subquery(e: &Expr) -> bool {
     let mut found = false;
     walk::expr(&mut e.clone(), 0, &mut |e, _| {

@@ -1,5 +1,5 @@
-//! How many of a table's rows are expected to pass conditions, by what the server assumes without
-//! statistics (manual, 76.1 "Row Estimation Examples"; the constants are the server's defaults).
+//! Selectivity estimation, using PostgreSQL's defaults for tables without statistics (manual, 76.1
+//! "Row Estimation Examples").
 
 use crate::plan::catalog::Table;
 use crate::plan::expr::{Compare, Expr, Function};
@@ -7,42 +7,43 @@ use crate::plan::types::Type;
 use crate::plan::walk;
 use rowlock_model::Value;
 
-/// Values that a column is taken to have, if nothing is known.
+/// The assumed number of distinct values in a column (`DEFAULT_NUM_DISTINCT`).
 pub(super) const DISTINCT: f64 = 200.0;
-/// Of an order comparison with one value.
+/// The selectivity of an inequality (`DEFAULT_INEQ_SEL`).
 const INEQUALITY: f64 = 0.333_333_333_333_333_3;
-/// Of two that leave a range.
+/// The selectivity of a pair of inequalities that form a range (`DEFAULT_RANGE_INEQ_SEL`).
 const RANGE: f64 = 0.005;
-/// Of `IS NULL`.
+/// The selectivity of `IS NULL` (`DEFAULT_UNK_SEL`).
 const NULL: f64 = 0.005;
-/// Of patterns and of arrays that contain something.
+/// The selectivity of pattern matching and array containment.
 const MATCH: f64 = 0.005;
-/// Of `jsonb` that contains something.
+/// The selectivity of `jsonb` containment.
 const JSON_CONTAINS: f64 = 0.01;
-/// Of a function that says yes or no.
+/// The selectivity of a boolean function.
 const FUNCTION: f64 = 0.333_333_3;
-/// Of anything else.
+/// The selectivity of any other predicate.
 const OTHER: f64 = 0.5;
-/// How many elements an array is taken to have whose length is not known.
+/// The assumed number of elements in an array of unknown length.
 pub(super) const ELEMENTS: usize = 10;
 
-/// The share of rows that pass a condition.
+/// The estimated fraction of rows that satisfy a predicate, using PostgreSQL's defaults for tables
+/// without statistics.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Selectivity {
     Constant(f64),
-    /// Equality with one value of a column that has each value once.
+    /// Equality on a unique column.
     UniqueEq,
-    /// Equality with one of the values that a column is taken to have.
+    /// Equality on a column with the default number of distinct values.
     Eq,
     Not(Box<Selectivity>),
     All(Vec<Selectivity>),
     Any(Vec<Selectivity>),
-    /// Equality with any of so many values that are known to differ.
+    /// Equality with any of this many values, which are known to be distinct.
     DistinctAny(Box<Selectivity>, usize),
 }
 
 impl Selectivity {
-    /// The share, in a table of so many rows.
+    /// Returns the selectivity for a table with `rows` rows.
     pub(super) fn for_rows(&self, rows: f64) -> f64 {
         let fraction = match self {
             Selectivity::Constant(fraction) => *fraction,
@@ -67,12 +68,12 @@ impl Selectivity {
     }
 }
 
-/// A table at an entry of a range table, as conditions see it.
+/// Estimates the selectivity of predicates on one range table entry.
 #[derive(Clone, Copy)]
 pub(super) struct SelectivityEstimator<'a> {
     pub(super) table: &'a Table,
     pub(super) entry: u32,
-    /// Which of its indexes have all rows that pass.
+    /// For each index, whether it contains all rows that satisfy the predicates.
     pub(super) usable: &'a [bool],
 }
 
@@ -99,7 +100,7 @@ impl SelectivityEstimator<'_> {
         })
     }
 
-    /// Equality of an expression with one value.
+    /// Returns the selectivity of comparing an expression with one value for equality.
     fn equality(&self, e: &Expr) -> Selectivity {
         match self.column(e) {
             Some(column) if self.is_unique(column) => Selectivity::UniqueEq,
@@ -110,7 +111,7 @@ impl SelectivityEstimator<'_> {
         }
     }
 
-    /// A side of a comparison that depends on rows of the table, rather than the other one.
+    /// Returns the side of a comparison that depends on the table's rows.
     fn variable_side<'e>(&self, sides: &'e (Expr, Expr)) -> &'e Expr {
         match walk::entries_used(&sides.0) & (1 << self.entry) != 0 {
             true => &sides.0,
@@ -137,7 +138,7 @@ impl SelectivityEstimator<'_> {
         }
     }
 
-    /// One condition.
+    /// Returns the selectivity of one predicate.
     pub(super) fn selectivity(&self, e: &Expr) -> Selectivity {
         match e {
             Expr::Const(Value::Bool(true)) => Selectivity::Constant(1.0),
@@ -206,7 +207,8 @@ impl SelectivityEstimator<'_> {
         }
     }
 
-    /// Conditions that must all hold. Two bounds of one value are a range.
+    /// Returns the selectivity of a conjunction. A lower and an upper bound on the same expression
+    /// count as one range.
     pub(super) fn conjunction_selectivity<'e>(
         &self,
         list: impl IntoIterator<Item = &'e Expr>,
@@ -231,7 +233,7 @@ impl SelectivityEstimator<'_> {
         Selectivity::All(parts)
     }
 
-    /// What a condition bounds, and whether from below.
+    /// Returns the expression that a predicate bounds, and whether it is a lower bound.
     fn bound<'e>(&self, e: &'e Expr) -> Option<(&'e Expr, bool)> {
         let Expr::Compare { op, sides, .. } = e else {
             return None;
@@ -250,7 +252,7 @@ impl SelectivityEstimator<'_> {
     }
 }
 
-/// How many operators and functions are called to compute an expression, as the planner counts them.
+/// Returns the number of operator and function calls in an expression, as the planner counts them.
 pub(super) fn operator_calls(e: &Expr) -> f64 {
     let sum = |list: &[Expr]| list.iter().map(operator_calls).sum::<f64>();
     match e {
@@ -299,7 +301,7 @@ pub(super) fn operator_calls(e: &Expr) -> f64 {
             let texts = [Type::Text, Type::Varchar];
             let same = from == to
                 || texts.contains(from) && texts.contains(to)
-                // Operators take integers of different sizes.
+                // Operators accept mixed integer sizes without a cast.
                 || is_integer(*from) && is_integer(*to);
             operator_calls(expr) + if same { 0.0 } else { 1.0 }
         }

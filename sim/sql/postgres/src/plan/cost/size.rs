@@ -1,21 +1,22 @@
-//! How many rows the server takes a table to have (manual, 76.1 "Row Estimation Examples"): from its
-//! pages, of which it has ten at least if it was never counted, and from the widths of its columns.
+//! Estimates table sizes as PostgreSQL does (manual, 76.1 "Row Estimation Examples"). The row count
+//! is derived from the column widths and the page count, which is at least ten for a table without
+//! statistics.
 
 use crate::plan::catalog::{Column, Index, Table};
 use crate::plan::types::{Modifier, Type};
 
-/// What of a page holds rows.
+/// The bytes of a page that are available for tuples.
 const USABLE_PAGE_BYTES: usize = 8_168;
-/// A row's header, and its line pointer.
+/// The size of a tuple header plus its line pointer, in bytes.
 const TUPLE_OVERHEAD: usize = 24 + 4;
-/// An empty table may be one that will grow.
+/// The minimum page count assumed for a table without statistics, because an empty table may grow.
 const MIN_PAGES: usize = 10;
-/// What a value of no known width is taken to need.
+/// The width assumed for a value of unknown width, in bytes.
 const UNKNOWN_WIDTH: usize = 32;
 
-/// How wide a value is taken to be, in bytes.
+/// Estimates the width of a value, in bytes.
 fn width(ty: Type, modifier: Option<Modifier>) -> usize {
-    // A character may need four bytes; longer texts are taken to be half full.
+    // A character may take four bytes. Longer strings are assumed to be half full.
     let text = |characters: u32| {
         let max_width = 4 * characters as usize + 4;
         match max_width {
@@ -41,14 +42,14 @@ fn column_width(column: &Column) -> usize {
     width(column.declared.ty, column.declared.modifier)
 }
 
-/// How many rows a page of a table is taken to have, if it was never counted.
+/// Estimates the rows per page of a table without statistics.
 pub fn rows_per_page(table: &Table) -> usize {
     let live = table.columns.iter().filter(|column| !column.dropped);
     let data: usize = live.map(column_width).sum();
     (USABLE_PAGE_BYTES / (data + TUPLE_OVERHEAD)).max(1)
 }
 
-/// How many entries a page of an index is taken to have, if it was made on an empty table.
+/// Estimates the entries per page of an index that was created on an empty table.
 pub(super) fn entries_per_page(table: &Table, index: &Index) -> usize {
     let keys = index.keys.iter().map(|key| match key.column {
         Some(column) => column_width(&table.columns[column]),
@@ -60,12 +61,12 @@ pub(super) fn entries_per_page(table: &Table, index: &Index) -> usize {
     (USABLE_PAGE_BYTES / (data + TUPLE_OVERHEAD)).max(1)
 }
 
-/// The number of rows that a table of so many pages is taken to have, if it was never counted.
+/// Estimates the row count of a table that has `pages` pages and no statistics.
 pub fn estimated_rows(table: &Table, pages: usize) -> usize {
     rows_per_page(table) * pages.max(MIN_PAGES)
 }
 
-/// The pages that the planner reckons with.
+/// Returns the page count that the planner assumes for the table.
 pub(super) fn assumed_pages(table: &Table, pages: usize) -> usize {
     match table.stats {
         Some(_) => pages,
@@ -73,7 +74,7 @@ pub(super) fn assumed_pages(table: &Table, pages: usize) -> usize {
     }
 }
 
-/// The rows that the planner takes a table to have.
+/// Returns the row count that the planner assumes for the table.
 pub(super) fn assumed_rows(table: &Table, pages: usize) -> f64 {
     match table.stats {
         Some(stats) => (stats.rows / stats.pages.max(1) as f64 * pages as f64).round_ties_even(),

@@ -1,4 +1,4 @@
-//! Accumulating aggregates.
+//! Accumulators that compute aggregate functions row by row.
 
 use std::cmp::Ordering;
 
@@ -13,7 +13,7 @@ use crate::plan::types::{Type, json, number};
 #[derive(Clone, Debug)]
 pub struct Accumulator {
     state: State,
-    /// With `DISTINCT`: the arguments seen, to be sorted and thinned at the end.
+    /// With `DISTINCT`, the buffered arguments, which are sorted and deduplicated at the end.
     distinct: Option<Vec<Vec<Value>>>,
 }
 
@@ -31,7 +31,7 @@ enum State {
 }
 
 impl Accumulator {
-    /// Of no rows.
+    /// Creates an accumulator that has seen no rows.
     pub fn new(aggregate: &Aggregate) -> Accumulator {
         use AggregateFunction as F;
         let state = match aggregate.function {
@@ -51,11 +51,11 @@ impl Accumulator {
         }
     }
 
-    /// Takes one row in: the values of the arguments. The caller has applied `FILTER`, and gives
-    /// rows in the order of [`Aggregate::sort`]; `DISTINCT` is handled here.
+    /// Adds the argument values of one row. The caller applies `FILTER` and supplies rows in the
+    /// order of [`Aggregate::sort`]. `DISTINCT` is handled here.
     ///
     /// # Errors
-    /// 22003 and what else the aggregate raises.
+    /// Returns 22003 on overflow, or any other error that the aggregate raises.
     pub fn add(&mut self, aggregate: &Aggregate, args: &[Value]) -> Result<(), DbError> {
         match &mut self.distinct {
             Some(seen) => {
@@ -66,10 +66,10 @@ impl Accumulator {
         }
     }
 
-    /// The aggregate's value.
+    /// Returns the aggregate's final value.
     ///
     /// # Errors
-    /// As [`add`](Self::add).
+    /// See [`add`](Self::add).
     pub fn finish(mut self, aggregate: &Aggregate) -> Result<Value, DbError> {
         if let Some(mut rows) = self.distinct.take() {
             if aggregate.sort.is_empty() {
@@ -92,7 +92,7 @@ fn row_order(a: &[Value], b: &[Value], by: &Comparison) -> Ordering {
         .unwrap_or(Ordering::Equal)
 }
 
-/// An integer or numeric argument as a decimal.
+/// Converts an integer or numeric argument to a decimal.
 fn decimal(value: &Value) -> Decimal {
     match value {
         Value::Int(i) => Decimal::from(*i),
@@ -228,7 +228,7 @@ fn finalize(state: State, aggregate: &Aggregate) -> Result<Value, DbError> {
     })
 }
 
-/// The object of names and already converted values, which take turns.
+/// Builds a JSON object from alternating keys and already converted values.
 fn json_object(items: &[Value], binary: bool) -> Value {
     let member = |pair: &[Value]| {
         let name = json::Json::String(pair[0].as_str().unwrap_or_default().to_owned());
@@ -242,7 +242,8 @@ fn json_object(items: &[Value], binary: bool) -> Value {
     }
 }
 
-/// The array of already converted values, as `jsonb` or as the text that `json_agg` makes.
+/// Builds a JSON array from already converted values, as `jsonb` or in the text format of
+/// `json_agg`.
 fn json_array(items: &[Value], binary: bool, rows: bool) -> Value {
     let separator = if rows && !binary { ", \n " } else { ", " };
     let items: Vec<&str> = items.iter().map(|i| i.as_str().unwrap_or("null")).collect();

@@ -1,4 +1,4 @@
-//! Comparing values of one type.
+//! Comparison and ordering of values of the same type.
 
 use std::cmp::Ordering;
 
@@ -9,7 +9,7 @@ use crate::plan::types::datetime::interval_span;
 use crate::plan::types::json;
 
 impl Compare {
-    /// Whether an ordering satisfies the operator.
+    /// Returns whether an ordering satisfies the operator.
     #[inline]
     pub fn holds(self, ordering: Ordering) -> bool {
         match self {
@@ -22,7 +22,7 @@ impl Compare {
         }
     }
 
-    /// The operator with its sides exchanged.
+    /// Returns the commutator: the equivalent operator with its operands swapped.
     #[must_use]
     pub fn flipped(self) -> Compare {
         match self {
@@ -34,7 +34,7 @@ impl Compare {
         }
     }
 
-    /// As SQL writes it.
+    /// Returns the operator's SQL symbol.
     pub fn symbol(self) -> &'static str {
         match self {
             Compare::Eq => "=",
@@ -47,11 +47,11 @@ impl Compare {
     }
 }
 
-/// The order of two values of one type, neither of them NULL at the top. Inside arrays NULL is the
-/// greatest. Floats: NaN equals itself and is the greatest.
+/// Orders two non-NULL values of the same type. Inside arrays, NULL sorts last. NaN equals itself
+/// and is greater than any other float.
 ///
 /// # Panics
-/// If the values are of different kinds: the plan is wrong.
+/// Panics if the values are of different kinds, which indicates a bug in the plan.
 pub fn order(a: &Value, b: &Value, by: &Comparison) -> Ordering {
     match (a, b) {
         (Value::Int(x), Value::Int(y)) => x.cmp(y),
@@ -108,20 +108,20 @@ pub fn order(a: &Value, b: &Value, by: &Comparison) -> Ordering {
     }
 }
 
-/// `a op b` with unknown for NULL.
+/// Evaluates `a op b`. Returns `None` (unknown) if either value is NULL.
 #[inline(always)]
 pub fn compare(op: Compare, a: &Value, b: &Value, by: &Comparison) -> Option<bool> {
     match (a, b, by) {
         (Value::Int(a), Value::Int(b), _) => Some(op.holds(a.cmp(b))),
-        // Texts of different lengths need not be read for that.
+        // Fast path: equality can reject strings of different lengths without reading them.
         (Value::Text(a), Value::Text(b), Comparison::Plain) if op == Compare::Eq => Some(a == b),
         (Value::Null, ..) | (_, Value::Null, _) => None,
         _ => Some(op.holds(order(a, b, by))),
     }
 }
 
-/// Whether two values are the same, NULL being equal to NULL: for `DISTINCT`, grouping and
-/// `IS NOT DISTINCT FROM`.
+/// Returns whether two values are equal, treating NULL as equal to NULL. Used for `DISTINCT`,
+/// grouping and `IS NOT DISTINCT FROM`.
 pub fn is_not_distinct(a: &Value, b: &Value, by: &Comparison) -> bool {
     match (a.is_null(), b.is_null()) {
         (true, true) => true,
@@ -130,7 +130,7 @@ pub fn is_not_distinct(a: &Value, b: &Value, by: &Comparison) -> bool {
     }
 }
 
-/// The order of a sort key: NULLs first or last, then by value, descending or not.
+/// Orders two values of a sort key, honoring its direction and NULL placement.
 pub fn sort_order(
     a: &Value,
     b: &Value,
@@ -152,7 +152,7 @@ pub fn sort_order(
     }
 }
 
-/// A row comparison: fields of both sides with how each pair compares.
+/// Evaluates a row comparison, given each pair of fields and how it is compared.
 pub fn compare_fields<'v>(
     op: Compare,
     fields: impl Iterator<Item = (&'v Value, &'v Value, &'v Comparison)>,

@@ -1,4 +1,4 @@
-//! Evaluation. Column reads and comparisons borrow; nothing is allocated for them.
+//! Expression evaluation. Column reads and comparisons borrow their values and do not allocate.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -14,7 +14,7 @@ use crate::plan::types::output;
 
 static NULL: Value = Value::Null;
 
-/// A value that is there already: that of a constant, a parameter or a column.
+/// Borrows the value of a constant, parameter or column. Returns `None` for other expressions.
 #[inline]
 fn borrow_value<'a>(expr: &'a Expr, scope: &'a Scope<'a>) -> Option<&'a Value> {
     let value = match expr {
@@ -33,10 +33,10 @@ fn borrow_value<'a>(expr: &'a Expr, scope: &'a Scope<'a>) -> Option<&'a Value> {
     Some(value.unwrap_or(&NULL))
 }
 
-/// The value of an expression.
+/// Evaluates an expression.
 ///
 /// # Errors
-/// What the server would raise, or what the host raises.
+/// Returns the error that the server would raise, or an error from the host.
 pub fn eval<'a, H: Host + ?Sized>(
     expr: &'a Expr,
     scope: &'a Scope<'a>,
@@ -184,7 +184,7 @@ pub fn eval<'a, H: Host + ?Sized>(
     })
 }
 
-/// 21000.
+/// Returns error 21000, for a scalar subquery that yields more than one row.
 pub fn too_many_rows() -> DbError {
     DbError::postgres(
         "21000",
@@ -237,10 +237,10 @@ fn eval_min_max<'a, H: Host + ?Sized>(
     Ok(best.unwrap_or(Cow::Borrowed(&NULL)))
 }
 
-/// The truth of a condition: `None` is unknown.
+/// Evaluates a condition. `None` means unknown.
 ///
 /// # Errors
-/// As [`eval`].
+/// See [`eval`].
 pub fn test<'a, H: Host + ?Sized>(
     expr: &'a Expr,
     scope: &'a Scope<'a>,
@@ -251,7 +251,7 @@ pub fn test<'a, H: Host + ?Sized>(
         Expr::Or(parts) => eval_and_or(parts, true, scope, host)?,
         Expr::Not(inner) => test(inner, scope, host)?.map(|b| !b),
         Expr::Compare { op, by, sides } => {
-            // Most comparisons are between a column and a value.
+            // Fast path: most comparisons are between a column and a value.
             if let (Some(left), Some(right)) =
                 (borrow_value(&sides.0, scope), borrow_value(&sides.1, scope))
             {
@@ -313,7 +313,7 @@ pub fn test<'a, H: Host + ?Sized>(
     })
 }
 
-/// AND (`stop` false) and OR (`stop` true).
+/// Evaluates AND (if `stop` is false) or OR (if `stop` is true).
 fn eval_and_or<'a, H: Host + ?Sized>(
     parts: &'a [Expr],
     stop: bool,
@@ -360,7 +360,7 @@ fn any_of_array<'a, H: Host + ?Sized>(
     })
 }
 
-/// ANY (or ALL) of three-valued results.
+/// Combines three-valued results with `ANY` or `ALL`.
 fn quantified(all: bool, results: impl Iterator<Item = Option<bool>>) -> Option<bool> {
     let mut unknown = false;
     for result in results {

@@ -1,4 +1,4 @@
-//! `to_char` of timestamps (manual, 9.8): the patterns of numbers and names.
+//! `to_char` for timestamps (manual, 9.8), with the numeric and name template patterns.
 
 use rowlock_engine::clock;
 use rowlock_model::value::civil;
@@ -31,16 +31,17 @@ const DAYS: [&str; 7] = [
     "Saturday",
 ];
 
-/// The patterns that are modelled; a longer one stands before its beginnings.
+/// The modeled patterns. A pattern appears before any pattern that is a prefix of it.
 const PATTERNS: [&str; 22] = [
     "YYYY", "HH24", "HH12", "Month", "MONTH", "month", "DDD", "Mon", "MON", "mon", "Day", "DAY",
     "day", "Dy", "DY", "dy", "HH", "MM", "MI", "SS", "MS", "US",
 ];
 
-/// `to_char(timestamp, pattern)`; a `timestamptz` is shown in UTC, the zone of the simulated server.
+/// Implements `to_char(timestamp, pattern)`. A `timestamptz` is formatted in UTC, the time zone of
+/// the simulated server.
 ///
 /// # Errors
-/// `unsupported` for a pattern that is not modelled.
+/// Returns `unsupported` for a pattern that is not modeled.
 pub(super) fn to_char(value: &Value, pattern: &str) -> Result<Value, DbError> {
     let (Value::Timestamp(timestamp) | Value::TimestampTz(timestamp)) = value else {
         panic!("to_char got {value:?}");
@@ -64,7 +65,8 @@ pub(super) fn to_char(value: &Value, pattern: &str) -> Result<Value, DbError> {
             continue;
         }
         let found = PATTERNS.iter().find(|p| rest.starts_with(**p));
-        // `AM` and `PM` both show which half of the day it is; `DD` is not the start of `DDth`.
+        // `AM` and `PM` both print the actual meridiem. `DD` followed by a suffix (`DDth`) is
+        // rejected below.
         let (length, text) = match found {
             Some(found) => (found.len(), format_field(found, *timestamp)),
             None if rest.starts_with("AM") || rest.starts_with("PM") => {
@@ -96,7 +98,7 @@ pub(super) fn to_char(value: &Value, pattern: &str) -> Result<Value, DbError> {
     Ok(Value::text(output))
 }
 
-/// Days since 1970.
+/// Returns the number of days since 1970-01-01.
 fn epoch_day(timestamp: i64) -> i64 {
     timestamp.div_euclid(DAY)
 }

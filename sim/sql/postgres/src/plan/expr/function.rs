@@ -1,4 +1,5 @@
-//! The pure functions and operators, resolved to their argument types.
+//! Pure built-in functions and operators, resolved to their argument types, and the dispatcher that
+//! evaluates them.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ pub enum Arithmetic {
     Modulo,
 }
 
-/// Operators on the bits of integers.
+/// The bitwise operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BitOp {
     /// `&`.
@@ -39,7 +40,7 @@ pub enum BitOp {
     Right,
 }
 
-/// How a fraction is dropped.
+/// A rounding mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rounding {
     /// `ceil`.
@@ -52,7 +53,7 @@ pub enum Rounding {
     Zero,
 }
 
-/// Which end of a text.
+/// The side of a string that padding or trimming applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// The start.
@@ -63,13 +64,14 @@ pub enum Side {
     Both,
 }
 
-/// A pure function or operator. Types name the type of the operands (and of the result of
-/// arithmetic). All of them give NULL for a NULL argument unless [`Function::is_strict`] says no.
+/// A pure function or operator. A type payload gives the type of the operands (and of the result,
+/// for arithmetic). The result is NULL if any argument is NULL, unless [`Function::is_strict`]
+/// returns false.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[allow(
     missing_docs,
-    reason = "the variants are named after the SQL functions that they are"
+    reason = "the variants are named after their SQL functions"
 )]
 pub enum Function {
     Arithmetic(Arithmetic, Type),
@@ -78,7 +80,7 @@ pub enum Function {
     Sign(Type),
     Bits(BitOp, Type),
     BitNot(Type),
-    /// The operators of bit strings.
+    /// A bitwise operator on bit strings.
     BitString(BitOp),
     GetBit,
     Power,
@@ -93,7 +95,7 @@ pub enum Function {
     Div,
 
     Concat,
-    /// `concat(..)`: NULLs are left out. Arguments are text.
+    /// `concat(..)`: NULLs are skipped. The arguments are text.
     ConcatAll,
     /// `concat_ws(sep, ..)`.
     ConcatWs,
@@ -128,7 +130,8 @@ pub enum Function {
     QuoteLiteral,
     QuoteIdent,
     Format,
-    /// `LIKE`: text, pattern, and perhaps the escape character; `true` ignores case.
+    /// `LIKE`. The arguments are the text, the pattern and an optional escape character. `true`
+    /// ignores case.
     Like(bool),
     /// The output text of a value, as `concat` and `format` use it.
     Output(Type),
@@ -138,7 +141,8 @@ pub enum Function {
     Decode,
     BytesConcat,
     ConvertTo,
-    /// `int4range(..)` and its kin; here and below, ranges are named by the type of their bounds.
+    /// `int4range(..)` and the other range constructors. Here and below, a range is identified by
+    /// its element type.
     MakeRange(Type),
     RangeOverlaps(Type),
     RangeContains(Type),
@@ -169,7 +173,7 @@ pub enum Function {
     ToTimestamp,
     MakeInterval,
     MakeDate,
-    /// `timestamptz AT TIME ZONE` and `timestamp AT TIME ZONE`: zone first.
+    /// `timestamptz AT TIME ZONE` and `timestamp AT TIME ZONE`. The zone is the first argument.
     AtTimeZone,
     IsFinite,
     JustifyInterval,
@@ -202,10 +206,10 @@ pub enum Function {
     ToJson(Type),
     /// `to_json` of a value of this type.
     JsonOutput(Type),
-    /// `jsonb_build_object`: names and already converted values.
+    /// `jsonb_build_object`, over keys and values that are already converted to JSON.
     JsonbBuildObject,
     JsonbArrayLength,
-    /// `#>` and `#>>` (`true`): along a path of names and positions.
+    /// `#>` and `#>>` (`true`), which follow a path of keys and array indexes.
     JsonPath(bool, Type),
     /// `jsonb - text`, `jsonb - text[]`.
     JsonbDeleteKeys,
@@ -219,19 +223,19 @@ pub enum Function {
     JsonbHasAll,
     JsonbSet,
     JsonStripNulls(Type),
-    /// `json_build_object`: names and already converted values.
+    /// `json_build_object`, over keys and values that are already converted to JSON.
     JsonBuildObject,
-    /// `json_build_array`, `jsonb_build_array`: already converted values.
+    /// `json_build_array` and `jsonb_build_array`, over values that are already converted to JSON.
     JsonBuildArray(Type),
-    /// A row as `json`: names of its fields, and already converted values.
+    /// Converts a row to `json`. The arguments are its field names and already converted values.
     RowToJson,
     NumNulls(bool),
-    /// The field at a place of a row, of this type.
+    /// Extracts the field with the given position and type from a row.
     RowField(usize, Type),
     /// `row IS NULL`, or `row IS NOT NULL`.
     RowIsNull(bool),
 
-    /// `~`; `fold` ignores case (`~*`).
+    /// `~`, or `~*` if `ignore_case` is set.
     RegexpMatch {
         ignore_case: bool,
     },
@@ -239,7 +243,7 @@ pub enum Function {
     ToChar,
 }
 
-/// The integer among the arguments, as the compiler has ensured.
+/// Unwraps an argument that the binder has checked to be an integer.
 pub(super) fn int(value: &Value) -> i64 {
     match value {
         Value::Int(i) => *i,
@@ -247,7 +251,7 @@ pub(super) fn int(value: &Value) -> i64 {
     }
 }
 
-/// The text among the arguments.
+/// Unwraps a text argument.
 pub(super) fn string(value: &Value) -> &str {
     match value {
         Value::Text(s) => s,
@@ -270,7 +274,7 @@ fn bytes(value: &Value) -> &[u8] {
 }
 
 impl Function {
-    /// Whether a NULL argument makes the result NULL without further ado.
+    /// Returns whether the function is strict: any NULL argument makes the result NULL.
     pub fn is_strict(self) -> bool {
         !matches!(
             self,
@@ -296,13 +300,13 @@ impl Function {
         )
     }
 
-    /// The value for these arguments.
+    /// Evaluates the function.
     ///
     /// # Errors
-    /// What the function raises: 22003, 22012, ...
+    /// Returns any error that the function raises, such as 22003 or 22012.
     ///
     /// # Panics
-    /// If the arguments are not of the function's types: the plan is wrong.
+    /// Panics if the arguments do not have the function's types, which indicates a bug in the plan.
     pub fn call(self, args: &[&Value]) -> Result<Value, DbError> {
         if self.is_strict() && args.iter().any(|a| a.is_null()) {
             return Ok(Value::Null);

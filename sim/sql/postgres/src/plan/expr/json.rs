@@ -1,7 +1,7 @@
-//! Functions and operators of `json` and `jsonb`.
+//! Functions and operators for `json` and `jsonb`.
 //!
-//! A `json` value keeps its text, so what is taken out of it is a piece of that text; a `jsonb` value
-//! is printed anew (manual, 8.14 and 9.16).
+//! A `json` value preserves its input text, so an extracted part is a substring of that text. A
+//! `jsonb` value is serialized again (manual, 8.14 and 9.16).
 
 use rowlock_model::{DbError, Value};
 
@@ -20,10 +20,10 @@ fn invalid_parameter(message: impl Into<std::sync::Arc<str>>) -> DbError {
     DbError::postgres("22023", message)
 }
 
-/// The value of a function of JSON.
+/// Evaluates a JSON function.
 ///
 /// # Errors
-/// 22023, 22P02.
+/// Returns 22023 for an invalid argument and 22P02 for invalid input syntax.
 pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError> {
     use Function as F;
     Ok(match function {
@@ -136,10 +136,10 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
     })
 }
 
-/// The elements of an array, for `jsonb_array_elements` and its kin.
+/// Returns the elements of an array, for `jsonb_array_elements` and its variants.
 ///
 /// # Errors
-/// 22023 for anything but an array.
+/// Returns 22023 if the value is not an array.
 pub fn elements(value: &Value, text: bool, binary: bool) -> Result<Vec<Value>, DbError> {
     if value.is_null() {
         return Ok(Vec::new());
@@ -167,10 +167,12 @@ pub fn elements(value: &Value, text: bool, binary: bool) -> Result<Vec<Value>, D
         .collect())
 }
 
-/// Objects as rows of a type (`json_to_recordset` and its kin): fields by their names.
+/// Converts objects to rows of a type, matching fields by name, for `json_to_recordset` and its
+/// variants.
 ///
 /// # Errors
-/// 22023 for what is no object, or no array of objects; what a field raises.
+/// Returns `unsupported` if the value is not an object or an array of objects, or the error from
+/// converting a field.
 pub fn records(value: &Value, set: bool, row: RowType) -> Result<Vec<Vec<Value>>, DbError> {
     if value.is_null() {
         return Ok(match set {
@@ -181,12 +183,20 @@ pub fn records(value: &Value, set: bool, row: RowType) -> Result<Vec<Vec<Value>>
     let objects = match (parse_value(value)?, set) {
         (Json::Array(objects), true) => objects,
         (object @ Json::Object(_), false) => vec![object],
-        _ => return Err(DbError::unsupported("this JSON as rows", None)),
+        _ => {
+            return Err(DbError::unsupported(
+                "converting this JSON value to rows",
+                None,
+            ));
+        }
     };
     let mut records = Vec::with_capacity(objects.len());
     for object in objects {
         let Json::Object(members) = object else {
-            return Err(DbError::unsupported("this JSON as rows", None));
+            return Err(DbError::unsupported(
+                "converting this JSON value to rows",
+                None,
+            ));
         };
         let mut fields = Vec::new();
         for (name, ty) in row.fields() {
@@ -195,7 +205,10 @@ pub fn records(value: &Value, set: bool, row: RowType) -> Result<Vec<Vec<Value>>
                 (None | Some(Json::Null), _) => Value::Null,
                 (Some(value), Type::Json | Type::Jsonb) => Value::text(value.to_string()),
                 (Some(Json::Array(_)), Type::Array(_)) => {
-                    return Err(DbError::unsupported("a JSON array as an array", None));
+                    return Err(DbError::unsupported(
+                        "converting a JSON array to an SQL array",
+                        None,
+                    ));
                 }
                 (Some(Json::String(text)), Type::Enum(_)) => Value::text(text.as_str()),
                 (Some(Json::String(text)), _) => input::parse(text, ty)?,
@@ -207,10 +220,10 @@ pub fn records(value: &Value, set: bool, row: RowType) -> Result<Vec<Vec<Value>>
     Ok(records)
 }
 
-/// The fields of an object as key and value, for `jsonb_each` and its kin.
+/// Returns the key-value pairs of an object, for `jsonb_each` and its variants.
 ///
 /// # Errors
-/// 22023 for anything but an object.
+/// Returns 22023 if the value is not an object.
 pub fn each(value: &Value, text: bool, binary: bool) -> Result<Vec<Vec<Value>>, DbError> {
     if value.is_null() {
         return Ok(Vec::new());
@@ -245,10 +258,10 @@ pub fn each(value: &Value, text: bool, binary: bool) -> Result<Vec<Vec<Value>>, 
         .collect())
 }
 
-/// The keys of an object, for `jsonb_object_keys` and its kin.
+/// Returns the keys of an object, for `jsonb_object_keys` and its variants.
 ///
 /// # Errors
-/// 22023 for anything but an object.
+/// Returns 22023 if the value is not an object.
 pub fn keys(value: &Value, binary: bool) -> Result<Vec<Value>, DbError> {
     if value.is_null() {
         return Ok(Vec::new());
@@ -269,7 +282,8 @@ pub fn keys(value: &Value, binary: bool) -> Result<Vec<Value>, DbError> {
     )))
 }
 
-/// The members of an array or object in their order: that of the text for `json`.
+/// Returns the members of an array or object in order. For `json`, this is the order of the input
+/// text.
 fn members(value: &Value, whole: &Json, binary: bool) -> Vec<(Option<String>, String)> {
     match whole {
         _ if !binary => json::members(string(value))
@@ -286,13 +300,14 @@ fn members(value: &Value, whole: &Json, binary: bool) -> Vec<(Option<String>, St
     }
 }
 
-/// One step into a JSON value.
+/// One element of a JSON path.
 enum PathElement<'a> {
     Name(&'a str),
     Position(i64),
 }
 
-/// The text of what a step leads to. `jsonb` is printed anew, `json` cut out.
+/// Returns the text of the member that a path element selects. `jsonb` is serialized again; `json`
+/// is sliced from the input text.
 fn descend(text: &str, ty: Type, step: &PathElement<'_>) -> Result<Option<String>, DbError> {
     if ty == Type::Json {
         let found = json::members(text).and_then(|members| match step {
@@ -322,7 +337,7 @@ fn descend(text: &str, ty: Type, step: &PathElement<'_>) -> Result<Option<String
     Ok(found.map(Json::to_string))
 }
 
-/// A piece of JSON as `->` or, unquoted, as `->>` gives it.
+/// Converts an extracted member to the result of `->` or, unquoted, of `->>`.
 fn extracted_value(text: Option<String>, as_text: bool) -> Value {
     let Some(text) = text else {
         return Value::Null;
@@ -337,7 +352,7 @@ fn extracted_value(text: Option<String>, as_text: bool) -> Value {
     }
 }
 
-/// `#>` and `#>>`.
+/// Evaluates `#>` and `#>>`.
 fn extract_path(whole: &Value, path: &Value, as_text: bool, ty: Type) -> Result<Value, DbError> {
     let mut text = string(whole).to_owned();
     for name in items(path) {
@@ -386,7 +401,7 @@ fn has_key(whole: &Json, key: &str) -> bool {
     }
 }
 
-/// An already converted value as JSON text.
+/// Returns the JSON text of an already converted value.
 fn json_text(value: &Value) -> &str {
     match value {
         Value::Null => "null",
@@ -394,7 +409,7 @@ fn json_text(value: &Value) -> &str {
     }
 }
 
-/// The name of the pair at this position, as JSON.
+/// Returns the key of the pair at position `pair` as a JSON string.
 fn pair_name(name: &Value, pair: usize) -> Result<Json, DbError> {
     match name {
         Value::Null => {
@@ -407,7 +422,7 @@ fn pair_name(name: &Value, pair: usize) -> Result<Json, DbError> {
     }
 }
 
-/// The object of names and already converted values.
+/// Builds an object from alternating keys and already converted values.
 fn object_from_pairs(args: &[&Value]) -> Result<Json, DbError> {
     let mut fields = Vec::with_capacity(args.len() / 2);
     for (i, pair) in args.chunks(2).enumerate() {
@@ -468,13 +483,14 @@ fn delete_element(whole: Json, at: i64) -> Result<Value, DbError> {
     }
 }
 
-/// What happens at the end of a path.
+/// The modification to apply at the end of a path.
 enum Change {
     Delete,
     Set { value: Json, create: bool },
 }
 
-/// Changes what a path leads to, if it leads anywhere. `depth` counts its elements from 1.
+/// Modifies the member at `path`, if the path exists. `depth` is the one-based position of the
+/// current path element.
 fn modify_path(
     whole: &mut Json,
     path: &[Value],
@@ -527,7 +543,7 @@ fn modify_path(
                 }
                 (Some(i), true, Change::Set { value, .. }) => list[i] = value.clone(),
                 (Some(i), false, _) => modify_path(&mut list[i], rest, depth + 1, change_to)?,
-                // Beyond the end it is appended, before the start put in front.
+                // An index past the end appends; an index before the start prepends.
                 (
                     None,
                     true,
@@ -547,7 +563,7 @@ fn modify_path(
     Ok(())
 }
 
-/// Without the fields of objects that are null.
+/// Recursively removes object fields whose value is null.
 fn strip_nulls(json: Json) -> Json {
     match json {
         Json::Object(fields) => Json::Object(
@@ -562,7 +578,7 @@ fn strip_nulls(json: Json) -> Json {
     }
 }
 
-/// JSON without blanks.
+/// Serializes JSON without whitespace.
 fn compact(json: &Json) -> String {
     match json {
         Json::Array(items) => {
@@ -580,8 +596,8 @@ fn compact(json: &Json) -> String {
     }
 }
 
-/// A value as `json` (`to_json` and what is built of it): arrays without blanks, `json` and `jsonb`
-/// as they are.
+/// Formats a value as `json`, for `to_json` and the functions built on it. Arrays have no
+/// whitespace; `json` and `jsonb` values are unchanged.
 fn json_output(value: &Value, ty: Type) -> String {
     match (value, ty) {
         (Value::Text(text), Type::Json | Type::Jsonb) => text.to_string(),
@@ -593,7 +609,7 @@ fn json_output(value: &Value, ty: Type) -> String {
     }
 }
 
-/// A value as JSON: numbers and booleans as they are, everything else as a string.
+/// Converts a value to JSON. Numbers and booleans keep their type; other scalars become strings.
 fn to_json(value: &Value, ty: Type) -> Json {
     match (value, ty) {
         (Value::Null, _) => Json::Null,

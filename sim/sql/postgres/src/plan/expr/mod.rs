@@ -1,8 +1,8 @@
-//! Compiled expressions and the trait through which they reach the server.
+//! Bound expressions, and the trait through which they access the server.
 //!
-//! Names, types and operators are resolved: an expression only says what to compute. Evaluation
-//! ([`eval`], [`test()`]) reads rows through a [`Scope`] and asks a [`Host`] for everything that is not
-//! a pure function of them.
+//! Names, types and operators are already resolved, so an expression describes only the
+//! computation. Evaluation ([`eval`], [`test()`]) reads rows through a [`Scope`] and calls a
+//! [`Host`] for anything that is not a pure function of those rows.
 
 use std::sync::Arc;
 
@@ -29,16 +29,16 @@ pub use aggregate::Accumulator;
 pub use eval::{eval, test, too_many_rows};
 pub use function::Function;
 
-/// An expression. Its type is known to whoever compiled it and not stored.
+/// A bound expression. The binder knows its type, which is not stored here.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expr {
     /// A constant.
     Const(Value),
-    /// `$1` is 0.
+    /// A parameter, by zero-based index: `$1` is 0.
     Param(usize),
-    /// A column of a range-table entry. An entry that an outer join left out reads as NULL.
+    /// A column of a range-table entry. An entry that an outer join null-extended reads as NULL.
     Column {
-        /// Levels outwards: 0 is the level that the expression belongs to.
+        /// The number of query levels up; 0 is the expression's own level.
         level: u32,
         /// The range-table entry at that level.
         entry: u32,
@@ -47,18 +47,18 @@ pub enum Expr {
     },
     /// A system column of a stored table's row.
     System {
-        /// Levels outwards.
+        /// The number of query levels up.
         level: u32,
         /// The range-table entry.
         entry: u32,
-        /// Which.
+        /// The system column.
         column: SystemColumn,
     },
-    /// A grouping key or aggregate of a level.
+    /// A grouping key or aggregate of a query level.
     Group {
-        /// Levels outwards.
+        /// The number of query levels up.
         level: u32,
-        /// Keys first, then aggregates.
+        /// The position among the grouping keys, which are followed by the aggregates.
         index: u32,
     },
     /// The value of a window function of this level.
@@ -75,10 +75,10 @@ pub enum Expr {
         op: Compare,
         /// How values of the type are compared.
         by: Comparison,
-        /// Left and right.
+        /// The left and right operands.
         sides: Box<(Expr, Expr)>,
     },
-    /// `(a, b) op (c, d)`, lexicographic as the standard says.
+    /// `(a, b) op (c, d)`, compared lexicographically as the SQL standard specifies.
     CompareRows {
         /// The operator.
         op: Compare,
@@ -87,11 +87,11 @@ pub enum Expr {
     },
     /// `IS [NOT] DISTINCT FROM`.
     Distinct {
-        /// `NOT` was *not* written: true if they differ.
+        /// True for `IS DISTINCT FROM`, false for `IS NOT DISTINCT FROM`.
         distinct: bool,
         /// How values of the type are compared.
         by: Comparison,
-        /// Left and right.
+        /// The left and right operands.
         sides: Box<(Expr, Expr)>,
     },
     /// `IS [NOT] NULL`.
@@ -105,12 +105,12 @@ pub enum Expr {
     IsBool {
         /// The operand.
         expr: Box<Expr>,
-        /// Which truth value.
+        /// The truth value to test for.
         value: bool,
         /// `NOT`.
         negated: bool,
     },
-    /// `CASE`; a simple case is rewritten to comparisons of a shared operand by the compiler.
+    /// `CASE`. The binder rewrites a simple `CASE` into comparisons with a shared operand.
     Case {
         /// Conditions and results.
         branches: Vec<(Expr, Expr)>,
@@ -121,16 +121,16 @@ pub enum Expr {
     Coalesce(Vec<Expr>),
     /// `NULLIF`.
     NullIf {
-        /// How the two are compared.
+        /// How the operands are compared.
         by: Comparison,
-        /// First and second.
+        /// The first and second arguments.
         sides: Box<(Expr, Expr)>,
     },
     /// `GREATEST`, `LEAST`.
     MinMax {
-        /// `GREATEST`.
+        /// True for `GREATEST`, false for `LEAST`.
         greatest: bool,
-        /// How they are compared.
+        /// How the operands are compared.
         by: Comparison,
         /// The operands.
         args: Vec<Expr>,
@@ -154,10 +154,11 @@ pub enum Expr {
         all: bool,
         /// The fields of the left side, and how each is compared.
         left: Vec<(Expr, Comparison)>,
-        /// The sub-select ([`crate::plan::query::Wanted::Rows`]), its columns of the same types.
+        /// The subquery ([`crate::plan::query::SubqueryKind::Rows`]). Its columns have the same
+        /// types as the left side.
         plan: Box<SubPlan>,
     },
-    /// A scalar sub-select.
+    /// A scalar subquery.
     Subquery(Box<SubPlan>),
     /// `EXISTS`.
     Exists(Box<SubPlan>),
@@ -165,44 +166,46 @@ pub enum Expr {
     ArraySubquery(Box<SubPlan>),
     /// `ARRAY[..]`.
     Array(Vec<Expr>),
-    /// `ROW(..)` as a value: the text that the server prints.
+    /// `ROW(..)` as a value, represented by the text that the server prints.
     Record(Vec<(Expr, Type)>),
-    /// A conversion.
+    /// A type cast.
     Cast {
         /// The operand.
         expr: Box<Expr>,
-        /// Its type.
+        /// The operand's type.
         from: Type,
         /// The target type.
         to: Type,
-        /// The target's modifier.
+        /// The target type's modifier.
         modifier: Option<Modifier>,
-        /// Explicit casts cut over-long character values, implicit ones refuse (22001).
+        /// Whether the cast is explicit. Explicit casts truncate overlong strings; implicit casts
+        /// raise 22001.
         explicit: bool,
-        /// The target if it is an enumeration.
+        /// The target type's definition, if it is an enum.
         labels: Option<Arc<EnumType>>,
     },
-    /// A pure function or operator; NULL if an argument is, except where the function says otherwise.
+    /// A call of a pure function or operator. The result is NULL if any argument is NULL, unless
+    /// the function documents otherwise.
     Call {
-        /// Which.
+        /// The function.
         function: Function,
-        /// Its arguments.
+        /// The arguments.
         args: Vec<Expr>,
     },
-    /// A function that a user has defined.
+    /// A call of a user-defined function.
     Routine {
-        /// Which.
+        /// The function.
         routine: Arc<Routine>,
-        /// The types of its arguments in this call.
+        /// The argument types in this call.
         types: Arc<[Type]>,
-        /// Its arguments.
+        /// The arguments.
         args: Vec<Expr>,
     },
     /// A function that depends on or changes the server's state.
     Host {
-        /// Which.
+        /// The function.
         function: HostFunction,
-        /// Its arguments.
+        /// The arguments.
         args: Vec<Expr>,
     },
 }
@@ -227,17 +230,17 @@ pub enum Compare {
 /// How two values of one type are ordered.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Comparison {
-    /// By the value itself (text by bytes: collation `C`).
+    /// By the value itself. Text compares bytewise (collation `C`).
     Plain,
-    /// `character(n)`: trailing blanks do not count.
+    /// `character(n)`: trailing spaces are ignored.
     Char,
-    /// An enumeration: by the position of the label.
+    /// An enum: by the position of the label.
     Enum(Arc<EnumType>),
     /// `jsonb`: equality of the canonical text only.
     Jsonb,
 }
 
-/// The system columns that are modelled.
+/// The system columns that are modeled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SystemColumn {
     /// `ctid`, as text `(0,1)`.
@@ -250,12 +253,12 @@ pub enum SystemColumn {
     TableOid,
 }
 
-/// An aggregate of a grouping level.
+/// An aggregate call in a grouped query level.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Aggregate {
-    /// Which.
+    /// The aggregate function.
     pub function: AggregateFunction,
-    /// The arguments, over a source row; empty for `count(*)`.
+    /// The arguments, evaluated on an input row. Empty for `count(*)`.
     pub args: Vec<Expr>,
     /// Types of the arguments.
     pub arg_types: Vec<Type>,
@@ -304,16 +307,17 @@ pub enum AggregateFunction {
     StringAgg,
     /// `array_agg`.
     ArrayAgg,
-    /// `json_object_agg`, `jsonb_object_agg`; names and already converted values.
+    /// `json_object_agg` and `jsonb_object_agg`, over keys and values that are already converted to
+    /// JSON.
     JsonObjectAgg {
         /// `jsonb`.
         binary: bool,
     },
-    /// `json_agg` and (`binary`) `jsonb_agg` of already converted values.
+    /// `json_agg` and `jsonb_agg`, over values that are already converted to JSON.
     JsonAgg {
         /// `jsonb`.
         binary: bool,
-        /// The values are rows, which `json_agg` puts on lines of their own.
+        /// Whether the values are rows, which `json_agg` prints on separate lines.
         rows: bool,
     },
 }
@@ -321,7 +325,7 @@ pub enum AggregateFunction {
 /// A window function call.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Window {
-    /// Which.
+    /// The window function.
     pub function: WindowFunction,
     /// `PARTITION BY`.
     pub partition: Vec<(Expr, Comparison)>,
@@ -346,20 +350,21 @@ pub enum WindowFunction {
     CumeDist,
     /// `ntile(n)`.
     Ntile(Box<Expr>),
-    /// `lead(value, offset, default)`, and `lag` with the sign turned.
+    /// `lead(value, offset, default)` or `lag`, which negates the offset.
     LeadLag {
-        /// `lag`: counted backwards.
+        /// True for `lag`, which counts backward.
         backward: bool,
         /// The value.
         value: Box<Expr>,
-        /// How many rows away.
+        /// The offset from the current row.
         offset: Box<Expr>,
-        /// What there is where no such row is.
+        /// The result if there is no row at that offset.
         default: Box<Expr>,
     },
-    /// `first_value(value)`: of the partition, where the default frame begins.
+    /// `first_value(value)`: the value at the start of the partition, where the default frame
+    /// begins.
     FirstValue(Box<Expr>),
-    /// `last_value(value)`: of the current row's last peer, where the default frame ends.
+    /// `last_value(value)`: the value at the current row's last peer, where the default frame ends.
     LastValue(Box<Expr>),
     /// `nth_value(value, n)` within the default frame.
     NthValue(Box<Expr>, Box<Expr>),
@@ -369,7 +374,7 @@ pub enum WindowFunction {
 }
 
 impl WindowFunction {
-    /// The expressions that it computes for rows, those of an aggregate left out.
+    /// Returns the argument expressions, excluding those of an aggregate.
     pub fn arguments(&self) -> Vec<&Expr> {
         match self {
             WindowFunction::Ntile(e)
@@ -386,7 +391,7 @@ impl WindowFunction {
         }
     }
 
-    /// As [`arguments`](Self::arguments).
+    /// The mutable version of [`arguments`](Self::arguments).
     pub fn arguments_mut(&mut self) -> Vec<&mut Expr> {
         match self {
             WindowFunction::Ntile(e)
@@ -411,25 +416,26 @@ pub enum SetFunction {
     SeriesInt,
     /// `generate_series` over timestamps: from, to, step (interval).
     SeriesTimestamp,
-    /// `unnest` of one array or of several side by side, one column each.
+    /// `unnest` of one or more arrays, with one output column per array.
     Unnest,
-    /// `json_array_elements` and its kin: one column.
+    /// `json_array_elements` and its variants. Returns one column.
     JsonElements {
         /// `_text`.
         text: bool,
         /// `jsonb`.
         binary: bool,
     },
-    /// `json_each` and its kin: key and value.
+    /// `json_each` and its variants. Returns key and value columns.
     JsonEach {
         /// `_text`.
         text: bool,
         /// `jsonb`.
         binary: bool,
     },
-    /// `json_to_recordset` and its kin: a column for each field of the row type. The last argument is the JSON.
+    /// `json_to_recordset` and its variants. Returns one column per field of the row type. The last
+    /// argument is the JSON value.
     JsonRecords {
-        /// An array of them.
+        /// Whether the input is an array of records.
         set: bool,
         /// The fields.
         row: RowType,
@@ -439,9 +445,9 @@ pub enum SetFunction {
         /// `jsonb`.
         binary: bool,
     },
-    /// The rows of an array whose elements are rows, as arrays of their values.
+    /// Expands an array of rows, each represented as an array of its values.
     Rows,
-    /// `pgrowlocks` of one table, named by a text.
+    /// `pgrowlocks` for one table, given by name.
     RowLocks,
     /// Any scalar expression: one row of one column. The only argument is that expression.
     Scalar,
@@ -466,7 +472,8 @@ pub enum HostFunction {
     LastVal,
     /// `pg_[try_]advisory_[xact_]lock[_shared]`: one `bigint`, or two `int`s (another key space).
     AdvisoryLock {
-        /// `try`: returns a boolean and never waits; otherwise returns void.
+        /// The `try` variant, which returns a boolean and never waits. The other variants return
+        /// void.
         try_lock: bool,
         /// `shared`.
         shared: bool,
@@ -502,7 +509,8 @@ pub enum HostFunction {
     SnapshotXmax,
     /// `pg_xact_status(xid8)`, `txid_status(bigint)`.
     XactStatus,
-    /// `pg_visible_in_snapshot(xid8, pg_current_snapshot())`: the xid.
+    /// `pg_visible_in_snapshot(xid8, pg_current_snapshot())`. The only argument is the transaction
+    /// ID.
     XactIsVisible,
     /// `current_setting(name [, missing_ok])`.
     CurrentSetting,
@@ -526,11 +534,11 @@ pub enum HostFunction {
     IsInRecovery,
     /// `pg_notify(channel, payload)`.
     Notify,
-    /// `pg_notification_queue_usage()`: a part of 1.
+    /// `pg_notification_queue_usage()`: a fraction between 0 and 1.
     NotificationQueueUsage,
-    /// `text::regclass`: the name checked (42P01) and written as the server prints it.
+    /// `text::regclass`: checks the name (42P01) and formats it as the server prints it.
     RelationByName,
-    /// `to_regclass`: as `regclass`, but NULL if there is none.
+    /// `to_regclass`: like `regclass`, but returns NULL if the relation does not exist.
     ToRegclass,
     /// `oid::regclass`: the name of a relation.
     RelationName,
@@ -538,19 +546,20 @@ pub enum HostFunction {
     RelationOid,
 }
 
-/// How far a function may be trusted to give the same value again.
+/// The volatility category of a function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Volatility {
-    /// Always.
+    /// Always returns the same result for the same arguments.
     Immutable,
-    /// Within one statement.
+    /// Returns the same result within one statement.
     Stable,
-    /// Never: what it gave in a statement that is suspended must be kept.
+    /// May return a different result on every call, so a suspended statement must keep the results
+    /// that it has obtained.
     Volatile,
 }
 
 impl HostFunction {
-    /// Whether its value is a time of the server's clock.
+    /// Returns whether the function reads the server's clock.
     pub fn reads_clock(self) -> bool {
         matches!(
             self,
@@ -560,7 +569,7 @@ impl HostFunction {
         )
     }
 
-    /// Its class, as `pg_proc.provolatile` has it.
+    /// Returns the function's volatility, as in `pg_proc.provolatile`.
     pub fn volatility(self) -> Volatility {
         match self {
             HostFunction::TransactionTimestamp
@@ -586,24 +595,24 @@ impl HostFunction {
     }
 }
 
-/// What an expression reads: the rows of its level, and the levels around it.
+/// The input of an expression: the current rows of its query level and of the enclosing levels.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope<'a> {
-    /// The values of each range-table entry's current row; an empty slice reads as NULLs (an entry
-    /// that an outer join left out, or that is not bound yet).
+    /// The current row of each range-table entry. An empty slice reads as NULLs; it represents an
+    /// entry that an outer join null-extended or that has no current row yet.
     pub rows: &'a [&'a [Value]],
     /// Keys and aggregates of the current group.
     pub group: &'a [Value],
     /// Values of the window functions for the current row.
     pub windows: &'a [Value],
-    /// The statement's arguments, already of the parameters' types.
+    /// The statement's arguments, already converted to the parameter types.
     pub params: &'a [Value],
-    /// The level around this one.
+    /// The enclosing query level.
     pub outer: Option<&'a Scope<'a>>,
 }
 
 impl<'a> Scope<'a> {
-    /// A scope without rows: for constants, defaults and parameters.
+    /// Creates a scope without rows, for evaluating constants, defaults and parameters.
     pub fn empty(params: &'a [Value]) -> Scope<'a> {
         Scope {
             rows: &[],
@@ -614,10 +623,10 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// The scope that lies `level` levels outwards.
+    /// Returns the scope `level` query levels up.
     ///
     /// # Panics
-    /// If there is none: the plan and its executor disagree.
+    /// Panics if there is no such level, which means that the plan and the executor disagree.
     pub fn at(&'a self, level: u32) -> &'a Scope<'a> {
         let mut scope = self;
         for _ in 0..level {
@@ -627,22 +636,22 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// The server, as an expression sees it.
+/// The server interface that expression evaluation uses.
 pub trait Host {
-    /// What ends an evaluation early: an error, or a wait.
+    /// The reason that an evaluation ends early: an error or a wait.
     type Error: From<DbError>;
 
-    /// Calls a stateful function. Arguments are of the types that [`HostFunction`] names; a strict
-    /// function with a NULL argument is not called.
+    /// Calls a stateful function. The arguments have the types documented on [`HostFunction`]. A
+    /// strict function is not called with a NULL argument.
     ///
     /// # Errors
-    /// What the function raises.
+    /// Returns any error that the function raises.
     fn call(&mut self, function: HostFunction, args: &[Value]) -> Result<Value, Self::Error>;
 
-    /// Calls a function that a user has defined.
+    /// Calls a user-defined function.
     ///
     /// # Errors
-    /// What the function raises.
+    /// Returns any error that the function raises.
     fn call_user_function(
         &mut self,
         routine: &Arc<Routine>,
@@ -650,24 +659,29 @@ pub trait Host {
         args: &[Value],
     ) -> Result<Value, Self::Error> {
         let _ = (types, args);
-        Err(DbError::unsupported(format!("the function {} here", routine.name), None).into())
+        Err(DbError::unsupported(
+            format!("the function {} in this context", routine.name),
+            None,
+        )
+        .into())
     }
 
-    /// The rows of a sub-select, as many as [`SubPlan::wanted`] needs: at most one for `Exists`, at
-    /// most two for `Scalar` and `Row`. `scope` is the scope that contains the sub-select.
+    /// Runs a subquery and returns as many rows as [`SubPlan::kind`] requires: at most one for
+    /// `Exists`, and at most two for `Scalar` and `Row`. `scope` is the scope that contains the
+    /// subquery.
     ///
     /// # Errors
-    /// What the query raises.
+    /// Returns any error that the query raises.
     fn subquery_rows(
         &mut self,
         plan: &SubPlan,
         scope: &Scope<'_>,
     ) -> Result<Arc<[Row]>, Self::Error>;
 
-    /// A system column of the row that is bound to an entry of `scope`.
+    /// Returns a system column of the current row of an entry of `scope`.
     ///
     /// # Errors
-    /// `unsupported` where it is not modelled.
+    /// Returns `unsupported` where the column is not modeled.
     fn read_system_column(
         &mut self,
         column: SystemColumn,

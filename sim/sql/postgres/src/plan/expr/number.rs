@@ -1,4 +1,4 @@
-//! Functions of numbers.
+//! Numeric functions and operators on integers, `numeric` and floats.
 
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
@@ -10,10 +10,11 @@ use crate::plan::types::number::{
     add, checked, divide, division_by_zero, multiply, out_of_range, remainder, round_decimal,
 };
 
-/// The value of a numeric function.
+/// Evaluates a numeric function.
 ///
 /// # Errors
-/// 22003, 22012, 2201F, 2201E.
+/// Returns 22003 on overflow, 22012 on division by zero, and 2201F or 2201E for an invalid argument
+/// of a power or logarithm function.
 pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError> {
     match (function, args) {
         (Function::Arithmetic(op, ty), [Value::Int(a), Value::Int(b)]) => {
@@ -98,7 +99,7 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
     }
 }
 
-/// Zero has no sign in SQL.
+/// Negates a decimal. Zero has no sign in SQL.
 fn negated(a: Decimal) -> Decimal {
     if a.is_zero() { a } else { -a }
 }
@@ -143,7 +144,7 @@ fn float(op: Arithmetic, a: f64, b: f64, ty: Type) -> Result<f64, DbError> {
     check_overflow(result, a.is_finite() && b.is_finite())
 }
 
-/// An infinite result of finite operands is an overflow.
+/// Raises an overflow error if finite operands produced an infinite result.
 fn check_overflow(result: f64, operands_finite: bool) -> Result<f64, DbError> {
     if result.is_infinite() && operands_finite {
         return Err(DbError::postgres("22003", "value out of range: overflow"));
@@ -171,7 +172,7 @@ fn bits(op: BitOp, a: i64, b: i64, ty: Type) -> i64 {
     }
 }
 
-/// To an integer, of scale 0.
+/// Rounds to an integer with scale 0.
 fn round_to_integer(mode: Rounding, a: &Decimal) -> Decimal {
     let mut result = match mode {
         Rounding::Up => a.ceil(),

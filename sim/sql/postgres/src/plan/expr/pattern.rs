@@ -1,9 +1,11 @@
-//! Regular expressions of `~` and `regexp_replace` (manual, 9.7.3).
+//! Regular expressions for `~` and `regexp_replace` (manual, 9.7.3), implemented with the `regex`
+//! crate.
 //!
-//! Whether a text matches does not depend on which of several matches is taken, so an engine with other
-//! preferences than PostgreSQL's gives the same answer. What is replaced does: PostgreSQL takes the longest
-//! match, the engine the first by the order of the pattern; only patterns for which that is the same are
-//! modelled there. A pattern is translated only as far as both read it alike.
+//! Whether a string matches does not depend on which of several matches is preferred, so `~` gives
+//! the same result as PostgreSQL. Replacement does depend on it: PostgreSQL takes the longest
+//! match, while `regex` takes the first in pattern order. `regexp_replace` therefore supports only
+//! patterns for which the two agree. Only syntax that both engines interpret identically is
+//! accepted.
 
 use regex::{Captures, Regex, RegexBuilder};
 use rowlock_model::{DbError, Value};
@@ -11,10 +13,10 @@ use rowlock_model::{DbError, Value};
 use super::Function;
 use super::function::string;
 
-/// The value of a function of patterns: text, then pattern.
+/// Evaluates a regular expression function. The first two arguments are the text and the pattern.
 ///
 /// # Errors
-/// `unsupported` for a pattern that is not modelled.
+/// Returns `unsupported` for a pattern that is not modeled.
 pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError> {
     let (text, pattern) = (string(args[0]), string(args[1]));
     match function {
@@ -34,7 +36,7 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             });
             Ok(Value::text(&*replaced))
         }
-        _ => panic!("{function:?} is not a function of patterns"),
+        _ => panic!("{function:?} is not a regular expression function"),
     }
 }
 
@@ -51,8 +53,8 @@ fn regex(pattern: &str, ignore_case: bool) -> Result<Regex, DbError> {
     built.map_err(|_| unsupported_pattern())
 }
 
-/// Whether the first match is the longest one too: no alternatives, no repeated groups, nothing that
-/// takes as little as it can.
+/// Returns whether the first match is also the longest: the pattern has no alternation, repeated
+/// groups or non-greedy quantifiers.
 fn is_unambiguous(pattern: &str) -> bool {
     let pairs = pattern.chars().zip(pattern.chars().skip(1));
     !pattern.contains('|')
@@ -62,7 +64,8 @@ fn is_unambiguous(pattern: &str) -> bool {
         })
 }
 
-/// The replacement for a match: `\1` to `\9` are its groups, `\&` is all of it.
+/// Expands the replacement string for a match. `\1` to `\9` insert capture groups and `\&` inserts
+/// the whole match.
 fn expand_replacement(replacement: &str, found: &Captures<'_>) -> String {
     let mut out = String::new();
     let mut rest = replacement.chars();
@@ -83,8 +86,8 @@ fn expand_replacement(replacement: &str, found: &Captures<'_>) -> String {
     out
 }
 
-/// Whether both engines read a pattern alike: no constraint escapes, back references, look-around or
-/// embedded options, and only the class escapes that both have.
+/// Returns whether both engines interpret a pattern identically: it has no constraint escapes, back
+/// references, look-around or embedded options, and only the class escapes that both support.
 fn is_portable(pattern: &str) -> bool {
     if pattern.starts_with("***") {
         return false;
@@ -99,7 +102,7 @@ fn is_portable(pattern: &str) -> bool {
                 _ => return false,
             },
             '[' if in_class => {
-                // Only the named classes, `[:alpha:]`, mean the same.
+                // Only named classes such as `[:alpha:]` have the same meaning in both engines.
                 if rest.peek() != Some(&':') {
                     return false;
                 }
@@ -114,7 +117,7 @@ fn is_portable(pattern: &str) -> bool {
                 }
             }
             ']' => in_class = false,
-            // Set operations of the other engine.
+            // These are set operations in the `regex` crate.
             '&' | '~' | '-' if in_class && rest.peek() == Some(&c) => return false,
             '(' if !in_class && rest.peek() == Some(&'?') => {
                 rest.next();

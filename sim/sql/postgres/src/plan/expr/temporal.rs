@@ -1,4 +1,4 @@
-//! Functions of dates, times and intervals.
+//! Functions and operators on dates, times, timestamps and intervals.
 
 use rowlock_engine::clock;
 use rowlock_model::value::civil;
@@ -14,7 +14,7 @@ use crate::plan::types::datetime::{
 
 const SECOND: i64 = 1_000_000;
 
-/// Microseconds of an instant, whichever type holds it.
+/// Returns a timestamp or date in microseconds since 1970.
 fn timestamp_micros(value: &Value) -> i64 {
     match value {
         Value::Timestamp(t) | Value::TimestampTz(t) => *t,
@@ -23,7 +23,7 @@ fn timestamp_micros(value: &Value) -> i64 {
     }
 }
 
-/// An instant in the type of `like`.
+/// Wraps microseconds in the same timestamp type as `like`.
 fn timestamp_like(like: &Value, t: i64) -> Value {
     match like {
         Value::Timestamp(_) => Value::Timestamp(t),
@@ -70,11 +70,12 @@ fn add_intervals(a: (i32, i32, i64), b: (i32, i32, i64)) -> Result<Value, DbErro
         .ok_or_else(overflow)
 }
 
-/// Whether the function only compares instants and moves them by spans; anything else depends on what time
-/// it is.
+/// Returns whether the function only compares timestamps or shifts them by intervals. Any other use
+/// of a timestamp depends on absolute time.
 fn is_shift_invariant(function: Function, args: &[&Value]) -> bool {
     use Function as F;
-    // Days and times of day stay as they are when time goes on: they come from no instant.
+    // Dates and times of day are not derived from a timestamp here, so they do not shift with the
+    // clock.
     let is_timestamp = |v: &&Value| matches!(v, Value::Timestamp(_) | Value::TimestampTz(_));
     let has_date = args.iter().any(|v| matches!(v, Value::Date(_)));
     match function {
@@ -87,10 +88,10 @@ fn is_shift_invariant(function: Function, args: &[&Value]) -> bool {
     }
 }
 
-/// The value of a function of times.
+/// Evaluates a date/time function.
 ///
 /// # Errors
-/// 22008, 22023.
+/// Returns 22008 if a value is out of range and 22023 for an invalid argument.
 pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError> {
     use Function as F;
     if !is_shift_invariant(function, args) {
@@ -198,7 +199,8 @@ fn to_timestamp(seconds: f64) -> Result<Value, DbError> {
     Ok(Value::TimestampTz(micros + 946_684_800 * SECOND))
 }
 
-/// Years, months, weeks, days, hours, minutes (integers) and seconds (float).
+/// Implements `make_interval`. The arguments are years, months, weeks, days, hours and minutes
+/// (integers), and seconds (float).
 fn make_interval(args: &[&Value]) -> Result<Value, DbError> {
     let number = |i: usize| args.get(i).and_then(|v| v.as_int()).unwrap_or(0);
     let seconds = match args.get(6) {
@@ -223,7 +225,7 @@ fn make_date(y: i64, m: i64, d: i64) -> Result<Value, DbError> {
     date(civil::days(y, m as u32, d as u32))
 }
 
-/// A number of `scale` digits after the point.
+/// Builds a decimal with `scale` fractional digits.
 fn scaled(value: i64, scale: u32) -> Decimal {
     Decimal::from_i128_with_scale(i128::from(value), scale)
 }
@@ -271,7 +273,7 @@ fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
         "isodow" => whole((day + 3).rem_euclid(7) + 1),
         "doy" => whole(day - civil::days(y, 1, 1) + 1),
         "week" | "isoyear" => {
-            // The week belongs to the year that its Thursday is in.
+            // An ISO week belongs to the year that contains its Thursday.
             let thursday = day - (day + 3).rem_euclid(7) + 3;
             let (year, _, _) = civil::from_days(thursday);
             if lower == "week" {
@@ -301,7 +303,7 @@ fn extract_interval(field: &str, (months, days, micros): (i32, i32, i64)) -> Opt
     let years = i64::from(months / 12);
     Some(match field {
         "epoch" => {
-            // A year counts 365.25 days, a month 30.
+            // A year counts as 365.25 days and a month as 30 days.
             let seconds = years * 31_557_600
                 + i64::from(months % 12) * 30 * 86_400
                 + i64::from(days) * 86_400;

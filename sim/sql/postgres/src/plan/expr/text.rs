@@ -1,4 +1,4 @@
-//! Functions of text. Positions count characters, from 1.
+//! String functions. Positions count characters and start at 1.
 
 use base64::engine::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -27,21 +27,21 @@ pub(super) fn substring(s: &str, start: i64, count: Option<i64>) -> Result<Strin
         .collect())
 }
 
-/// `left(s, n)`; a negative `n` leaves out the last ones.
+/// `left(s, n)`. A negative `n` drops that many characters from the end.
 pub(super) fn left(s: &str, n: i64) -> String {
     let count = s.chars().count() as i64;
     let keep = if n < 0 { count + n } else { n };
     s.chars().take(keep.max(0) as usize).collect()
 }
 
-/// `right(s, n)`; a negative `n` leaves out the first ones.
+/// `right(s, n)`. A negative `n` drops that many characters from the start.
 pub(super) fn right(s: &str, n: i64) -> String {
     let count = s.chars().count() as i64;
     let keep = if n < 0 { count + n } else { n }.clamp(0, count);
     s.chars().skip((count - keep) as usize).collect()
 }
 
-/// `lpad`, `rpad`; text that is too long is cut at its end.
+/// `lpad` and `rpad`. A string that is too long is truncated on the right.
 pub(super) fn pad(s: &str, length: i64, fill: &str, end: Side) -> String {
     let length = length.max(0) as usize;
     let count = s.chars().count();
@@ -268,7 +268,7 @@ pub(super) fn encode(bytes: &[u8], encoding: &str) -> Result<String, DbError> {
     match encoding.to_ascii_lowercase().as_str() {
         "hex" => Ok(bytes.iter().map(|b| format!("{b:02x}")).collect()),
         "base64" => {
-            // A line ends as soon as it has 76 characters, the last one too.
+            // A newline follows every line of 76 characters, including the last.
             let lines = bytes.chunks(57).map(|line| match line.len() {
                 57 => STANDARD.encode(line) + "\n",
                 _ => STANDARD.encode(line),
@@ -280,7 +280,8 @@ pub(super) fn encode(bytes: &[u8], encoding: &str) -> Result<String, DbError> {
     }
 }
 
-/// Zero and whatever is not ASCII as octal digits, a backslash twice.
+/// Encodes in `escape` format: zero and non-ASCII bytes become octal escapes, and backslashes are
+/// doubled.
 fn escaped(bytes: &[u8]) -> String {
     let mut out = String::new();
     for byte in bytes {
@@ -302,7 +303,7 @@ pub(super) fn decode(text: &str, encoding: &str) -> Result<Vec<u8>, DbError> {
     match encoding.to_ascii_lowercase().as_str() {
         "hex" => input(&format!("\\x{text}")),
         "base64" => from_base64(text),
-        // As the input of a `bytea`, but for `\x`, which begins no hexadecimal digits here.
+        // Same as `bytea` input, except that `\x` does not introduce hex format.
         "escape" if text.starts_with("\\x") => Err(DbError::postgres(
             "22P02",
             "invalid input syntax for type bytea",
@@ -312,8 +313,8 @@ pub(super) fn decode(text: &str, encoding: &str) -> Result<Vec<u8>, DbError> {
     }
 }
 
-/// Base 64 as PostgreSQL reads it: blanks do not count, and after the first `=` every group of four
-/// digits gives as few bytes as the one that was filled up (`encode.c`, observed).
+/// Decodes base64 as PostgreSQL does. Whitespace is ignored, and after the first `=` every group of
+/// four digits yields only as many bytes as the padded group (`encode.c`, observed).
 fn from_base64(text: &str) -> Result<Vec<u8>, DbError> {
     let invalid = |message: String| DbError::postgres("22023", message);
     let mut out = Vec::new();

@@ -1,14 +1,14 @@
-//! Bit strings, held as text of `0` and `1` (manual, "Bit String Types", "Bit String Functions and
-//! Operators"; tried on PostgreSQL 15).
+//! Bit strings, represented as text of `0` and `1` (manual, "Bit String Types" and "Bit String
+//! Functions and Operators"; verified on PostgreSQL 15).
 
 use rowlock_model::{DbError, Value};
 
 use super::Type;
 
-/// Reads binary digits, or hexadecimal ones after an `x`.
+/// Parses binary digits, or hexadecimal digits after an `x`.
 ///
 /// # Errors
-/// 22P02.
+/// Returns 22P02 for an invalid digit.
 pub fn parse(text: &str) -> Result<String, DbError> {
     let invalid = |c: char, what: &str| {
         DbError::postgres("22P02", format!("\"{c}\" is not a valid {what} digit"))
@@ -28,10 +28,10 @@ pub fn parse(text: &str) -> Result<String, DbError> {
     }
 }
 
-/// Brings a bit string to a length: a cast cuts or fills it on the right.
+/// Coerces a bit string to `length`. An explicit cast truncates it or pads it on the right.
 ///
 /// # Errors
-/// 22026 if it is assigned, not cast.
+/// Returns 22026 if the length differs and the cast is not explicit.
 pub fn fit(bits: &str, length: usize, explicit: bool) -> Result<String, DbError> {
     if bits.len() == length {
         return Ok(bits.to_owned());
@@ -47,10 +47,11 @@ pub fn fit(bits: &str, length: usize, explicit: bool) -> Result<String, DbError>
     Ok(format!("{kept:0<length$}"))
 }
 
-/// The number whose two's complement the bits are; fewer bits than the type has are no negative number.
+/// Converts bits to an integer in two's complement. A string that is shorter than the type is never
+/// negative.
 ///
 /// # Errors
-/// 22003 for more bits than the type has.
+/// Returns 22003 if there are more bits than the type has.
 pub fn to_integer(bits: &str, ty: Type) -> Result<Value, DbError> {
     let width = if ty == Type::Int4 { 32 } else { 64 };
     if bits.len() > width {
@@ -64,7 +65,7 @@ pub fn to_integer(bits: &str, ty: Type) -> Result<Value, DbError> {
     }))
 }
 
-/// The last bits of a number.
+/// Returns the lowest `length` bits of an integer.
 pub fn from_integer(value: i64, length: u32) -> String {
     let bit = |place: u32| value >> place.min(63) & 1 == 1;
     let places = (0..length).rev();
@@ -73,7 +74,7 @@ pub fn from_integer(value: i64, length: u32) -> String {
         .collect()
 }
 
-/// Moves bits to the left (or, by a negative number, to the right); zeros come in.
+/// Shifts bits to the left, or to the right if `by` is negative, filling with zeros.
 pub fn shift(bits: &str, by: i64) -> String {
     let length = bits.len();
     let places = usize::try_from(by.unsigned_abs())
@@ -85,10 +86,10 @@ pub fn shift(bits: &str, by: i64) -> String {
     }
 }
 
-/// Combines bits of the same places.
+/// Combines two bit strings bit by bit. `verb` names the operator in the error message.
 ///
 /// # Errors
-/// 22026 for strings of different lengths; `verb` is what the message calls the operator.
+/// Returns 22026 if the strings have different lengths.
 pub fn combine(
     a: &str,
     b: &str,
@@ -104,10 +105,10 @@ pub fn combine(
     Ok(combined.collect())
 }
 
-/// `get_bit`: the bit at a place, the leftmost being 0.
+/// Implements `get_bit`. The leftmost bit has index 0.
 ///
 /// # Errors
-/// 2202E.
+/// Returns 2202E if the index is out of range.
 pub fn bit_at(bits: &str, place: i64) -> Result<i64, DbError> {
     let found = usize::try_from(place)
         .ok()
@@ -128,7 +129,7 @@ pub fn bit_at(bits: &str, place: i64) -> Result<i64, DbError> {
 mod tests {
     use super::*;
 
-    /// Answers of PostgreSQL 15.
+    /// The expected values come from PostgreSQL 15.
     #[test]
     fn hex_hash_prefix_casts_to_integer() {
         let bits = parse("x900150983cd24fb0").unwrap();

@@ -1,25 +1,25 @@
-//! Which type may stand for which: the contents of `pg_cast` for the types that are modelled, and
-//! the categories by which ambiguous operators and functions are resolved.
+//! Type coercion rules: the contents of `pg_cast` for the modeled types, and the type categories
+//! used to resolve ambiguous operators and functions.
 
 use super::Type;
 
-/// In which situations a conversion is applied without being asked for, weakest first.
+/// The contexts in which a cast can be applied, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Context {
     /// In any expression.
     Implicit,
     /// When storing into a column.
     Assignment,
-    /// Only when written.
+    /// Only in an explicit cast.
     Explicit,
 }
 
-/// The groups in which a preferred type wins (`pg_type.typcategory`).
+/// The type categories, each of which may have a preferred type (`pg_type.typcategory`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Category {
     /// Booleans.
     Boolean,
-    /// Numbers and object ids.
+    /// Numbers and object IDs.
     Numeric,
     /// Character types.
     String,
@@ -33,9 +33,9 @@ pub enum Category {
     BitString,
     /// Ranges.
     Range,
-    /// Enumerations.
+    /// Enums.
     Enum,
-    /// Types of no group.
+    /// Types in no other category.
     User,
     /// Rows and `void`.
     Pseudo,
@@ -43,7 +43,7 @@ pub enum Category {
     Unknown,
 }
 
-/// The category of a type.
+/// Returns the category of a type.
 pub fn category(ty: Type) -> Category {
     match ty {
         Type::Bool => Category::Boolean,
@@ -74,7 +74,7 @@ pub fn category(ty: Type) -> Category {
     }
 }
 
-/// Whether a type is the preferred one of its category.
+/// Returns whether a type is the preferred type of its category.
 pub fn is_preferred(ty: Type) -> bool {
     matches!(
         ty,
@@ -82,8 +82,8 @@ pub fn is_preferred(ty: Type) -> bool {
     )
 }
 
-/// Whether values pass from one type to the other unchanged (no function of the source type is
-/// hidden by it): `varchar` to `text`.
+/// Returns whether `from` is binary-coercible to `to`, so that values need no conversion, as from
+/// `varchar` to `text`.
 pub fn is_binary_coercible(from: Type, to: Type) -> bool {
     from == to
         || matches!(
@@ -95,7 +95,7 @@ pub fn is_binary_coercible(from: Type, to: Type) -> bool {
         )
 }
 
-/// The weakest context in which `from` converts to `to`; `None` if never.
+/// Returns the weakest context in which `from` can be cast to `to`, or `None` if there is no cast.
 pub fn cast_context(from: Type, to: Type) -> Option<Context> {
     use Type::{
         Bool, Char, Date, Float4, Float8, Int2, Int4, Int8, Interval, Json, Jsonb, Name, Numeric,
@@ -139,7 +139,7 @@ pub fn cast_context(from: Type, to: Type) -> Option<Context> {
         (Type::Record | Type::Row(_) | Type::Void, _) if category(to) != Category::String => {
             return None;
         }
-        // Everything can be written as text into a column, and read from text when asked to.
+        // I/O conversion: any type has an assignment cast to text, and an explicit cast from text.
         (_, Text | Varchar | Char | Name) if to != Name => Context::Assignment,
         (_, Name) => Context::Explicit,
         (Text | Varchar | Char | Name, _) if !matches!(to, Type::Record | Type::Void) => {
@@ -150,16 +150,16 @@ pub fn cast_context(from: Type, to: Type) -> Option<Context> {
     Some(context)
 }
 
-/// Whether `from` can stand for `to` in `context`.
+/// Returns whether `from` can be coerced to `to` in `context`.
 pub fn can_coerce(from: Type, to: Type, context: Context) -> bool {
     cast_context(from, to).is_some_and(|needed| needed <= context)
 }
 
-/// The common type of `UNION` arms, `CASE` results, `VALUES` columns, `IN` lists: the manual's
-/// rules for "UNION, CASE and related constructs". `Err` gives the two types that do not match.
+/// Returns the common type of `UNION` arms, `CASE` results, `VALUES` columns or an `IN` list
+/// (manual, "UNION, CASE, and Related Constructs").
 ///
 /// # Errors
-/// The types are of different categories or do not convert.
+/// Returns the two mismatched types if they are in different categories or have no implicit cast.
 pub fn common_type(types: &[Type]) -> Result<Type, (Type, Type)> {
     let first = types.first().copied().unwrap_or(Type::Unknown);
     if first != Type::Unknown && types.iter().all(|t| *t == first) {

@@ -1,5 +1,5 @@
-//! Types of rows: those of tables, and those that `CREATE TYPE .. AS (..)` makes. Their values are held
-//! as output text: `(1,x,)`.
+//! Composite types: the row types of tables and those defined by `CREATE TYPE .. AS (..)`. Their
+//! values are represented as output text, such as `(1,x,)`.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -14,12 +14,12 @@ struct RowDescriptor {
     fields: Vec<(String, Type)>,
 }
 
-/// The type of rows with certain fields. Each is kept once for the whole program.
+/// A row type. Each distinct type is interned for the lifetime of the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RowType(&'static RowDescriptor);
 
 impl RowType {
-    /// The type of this name (`record` if it has none) with these fields.
+    /// Returns the row type with the given name (`record` if it is anonymous) and fields.
     pub fn new<'a>(name: &str, fields: impl Iterator<Item = (&'a str, Type)>) -> RowType {
         static KEPT: Mutex<Vec<&'static RowDescriptor>> = Mutex::new(Vec::new());
         let descriptor = RowDescriptor {
@@ -35,20 +35,20 @@ impl RowType {
         RowType(new)
     }
 
-    /// Its name.
+    /// Returns the type name.
     pub fn name(self) -> &'static str {
         &self.0.name
     }
 
-    /// Names and types of its fields.
+    /// Returns the names and types of the fields.
     pub fn fields(self) -> impl Iterator<Item = (&'static str, Type)> {
         self.0.fields.iter().map(|(name, ty)| (name.as_str(), *ty))
     }
 
-    /// The value that a text denotes: each field is read as one of its type.
+    /// Parses a record literal, reading each field as its type.
     ///
     /// # Errors
-    /// 22P02, or what a field raises.
+    /// Returns 22P02 for a malformed literal, or the error from parsing a field.
     pub fn parse(self, text: &str) -> Result<Value, DbError> {
         let malformed = |detail: &str| {
             let message = format!("malformed record literal: \"{text}\"");
@@ -71,7 +71,7 @@ impl RowType {
     }
 }
 
-/// A field of a row: `None` is NULL.
+/// Parses a field of a row. `None` is NULL.
 fn parse_field(part: Option<&str>, ty: Type) -> Result<Value, DbError> {
     match (part, ty) {
         (None, _) => Ok(Value::Null),
@@ -80,22 +80,23 @@ fn parse_field(part: Option<&str>, ty: Type) -> Result<Value, DbError> {
     }
 }
 
-/// The field at a place of a row that is given as text.
+/// Extracts the field at position `at` from the text of a row.
 ///
 /// # Errors
-/// What the type of the field raises.
+/// Returns the error from parsing the field.
 pub fn field(row: &str, at: usize, ty: Type) -> Result<Value, DbError> {
     let parts = split(row).unwrap_or_default();
     parse_field(parts.get(at).and_then(|part| part.as_deref()), ty)
 }
 
-/// Whether all fields of a row are NULL, or with `not_null` whether none is.
+/// Returns whether all fields of a row are NULL or, if `not_null` is set, whether none is.
 pub fn is_null(row: &str, not_null: bool) -> bool {
     let parts = split(row).unwrap_or_default();
     parts.iter().all(|part| part.is_some() == not_null)
 }
 
-/// The fields of a row as text (manual, "Composite Type Input and Output Syntax"); `None` if it is none.
+/// Splits a record literal into its fields (manual, "Composite Type Input and Output Syntax").
+/// Returns `None` if the text is malformed.
 fn split(text: &str) -> Option<Vec<Option<String>>> {
     let inside = text.trim().strip_prefix('(')?.strip_suffix(')')?;
     let mut fields = vec![None::<String>];
@@ -125,7 +126,7 @@ fn split(text: &str) -> Option<Vec<Option<String>>> {
 mod tests {
     use super::*;
 
-    /// As PostgreSQL 15 reads and prints them.
+    /// The expected values come from PostgreSQL 15.
     #[test]
     fn record_input_matches_server() {
         let fields = [("a", Type::Int4), ("b", Type::Text), ("c", Type::Text)];

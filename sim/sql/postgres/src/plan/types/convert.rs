@@ -10,25 +10,26 @@ use rust_decimal::prelude::ToPrimitive;
 use super::{Modifier, Type, bits, coerce, datetime, input, number, output};
 use crate::plan::catalog::EnumType;
 
-/// A conversion, resolved.
+/// A resolved cast.
 #[derive(Clone, Copy, Debug)]
 pub struct Conversion<'a> {
     /// The type of the value.
     pub from: Type,
-    /// The type wanted.
+    /// The target type.
     pub to: Type,
-    /// Its modifier.
+    /// The target type's modifier.
     pub modifier: Option<Modifier>,
-    /// Written in the statement (cuts over-long text) or implied (refuses it).
+    /// Whether the cast is explicit. An explicit cast truncates overlong text; an implicit one
+    /// rejects it.
     pub explicit: bool,
-    /// The target, if it is an enumeration.
+    /// The target type's definition, if it is an enum.
     pub labels: Option<&'a EnumType>,
 }
 
-/// The converted value.
+/// Converts a value.
 ///
 /// # Errors
-/// What the server raises for a value that does not fit.
+/// Returns the server's error if the value is not valid for the target type.
 pub fn convert(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbError> {
     if value.is_null() {
         return Ok(Value::Null);
@@ -263,7 +264,7 @@ fn fit_decimal(d: &Decimal, precision: u32, scale: u32) -> Result<Decimal, DbErr
     Ok(rounded)
 }
 
-/// An instant as [`fit_fraction`] has it; which way it is rounded follows from what time it is.
+/// Rounds a timestamp with [`fit_fraction`]. The direction of rounding depends on absolute time.
 fn fit_timestamp(micros: i64, digits: u32) -> i64 {
     if digits < 6 {
         clock::mark_observed();

@@ -1,5 +1,5 @@
-//! Dates, times and intervals: reading them from text, and their arithmetic. All of it with
-//! `TimeZone = UTC` and `DateStyle = ISO`.
+//! Parsing and arithmetic for dates, times and intervals. Assumes `TimeZone = UTC` and
+//! `DateStyle = ISO`.
 
 use rowlock_engine::clock;
 use rowlock_model::value::civil;
@@ -11,7 +11,7 @@ use super::Type;
 pub const DAY: i64 = civil::DAY_MICROS;
 const SECOND: i64 = 1_000_000;
 
-/// `infinity` of dates and timestamps; `-infinity` is the least value.
+/// The representation of `infinity` for dates and timestamps. `-infinity` is the minimum value.
 pub const INFINITY: i64 = i64::MAX;
 
 fn invalid(ty: Type, text: &str) -> DbError {
@@ -28,7 +28,7 @@ fn field_overflow(text: &str) -> DbError {
     )
 }
 
-/// A date and time of day as written.
+/// The parsed components of a date/time literal.
 struct Parts {
     day: Option<i64>,
     time: Option<i64>,
@@ -36,10 +36,11 @@ struct Parts {
     zone: Option<i64>,
 }
 
-/// Reads `date`, `time`, `timestamp` or `timestamptz`.
+/// Parses a `date`, `time`, `timestamp` or `timestamptz`.
 ///
 /// # Errors
-/// 22007, 22008; `unsupported` for words that read the clock.
+/// Returns 22007 for invalid syntax, 22008 for a field out of range, and `unsupported` for special
+/// inputs that read the clock, such as `now`.
 pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
     let trimmed = text.trim();
     let lower = trimmed.to_ascii_lowercase();
@@ -113,13 +114,14 @@ fn parse_parts(lower: &str, text: &str, ty: Type) -> Result<Parts, DbError> {
     Ok(parts)
 }
 
-/// Digits at the start, and what follows.
+/// Splits off the leading digits.
 fn digits(s: &str) -> Option<(&str, &str)> {
     let end = s.find(|c: char| !c.is_ascii_digit()).unwrap_or(s.len());
     (end > 0).then(|| s.split_at(end))
 }
 
-/// `2026-11-30`: the day (`None` if there is no such day), and what follows.
+/// Parses a date such as `2026-11-30`. Returns the day number (`None` if there is no such day) and
+/// the remaining input.
 fn read_date(s: &str) -> Option<(Option<i64>, &str)> {
     let (year, rest) = digits(s)?;
     let (month, rest) = digits(rest.strip_prefix('-')?)?;
@@ -137,7 +139,7 @@ fn read_date(s: &str) -> Option<(Option<i64>, &str)> {
     Some((number, rest))
 }
 
-/// `12:30`, `12:30:05.25`: microseconds, and what follows.
+/// Parses a time such as `12:30` or `12:30:05.25`. Returns microseconds and the remaining input.
 fn read_time(s: &str) -> Option<(Option<i64>, &str)> {
     let (hour, rest) = digits(s)?;
     let (minute, mut rest) = digits(rest.strip_prefix(':')?)?;
@@ -159,14 +161,14 @@ fn read_time(s: &str) -> Option<(Option<i64>, &str)> {
     Some((fits.then_some(total), rest))
 }
 
-/// The fraction of a second, rounded to microseconds.
+/// Parses the fraction of a second, rounded to microseconds.
 fn fraction_micros(digits: &str) -> i64 {
     let padded = format!("{digits:0<7}");
     let seven: i64 = padded[..7].parse().unwrap_or(0);
     (seven + 5) / 10
 }
 
-/// An offset or zone name: seconds east of UTC.
+/// Parses an offset or zone name as seconds east of UTC.
 fn read_zone(s: &str) -> Option<i64> {
     if matches!(s, "z" | "utc" | "gmt" | "zulu") {
         return Some(0);
@@ -194,10 +196,10 @@ fn read_zone(s: &str) -> Option<i64> {
     (h <= 15 && m < 60).then_some(sign * (h * 3600 + m * 60))
 }
 
-/// The offset of a named zone or offset, in seconds east of UTC.
+/// Returns the offset of a time zone, in seconds east of UTC.
 ///
 /// # Errors
-/// `unsupported` for zones other than UTC and fixed offsets.
+/// Returns `unsupported` for zones other than UTC.
 pub fn zone_offset(name: &str) -> Result<i64, DbError> {
     let lower = name.trim().to_ascii_lowercase();
     if let "utc" | "gmt" | "z" | "etc/utc" = lower.as_str() {
@@ -209,7 +211,7 @@ pub fn zone_offset(name: &str) -> Result<i64, DbError> {
     ))
 }
 
-/// The units of intervals: months, days and microseconds of one.
+/// Returns the months, days and microseconds in one interval unit.
 fn unit(name: &str) -> Option<(i64, i64, i64)> {
     Some(match name {
         "us" | "usec" | "usecs" | "microsecond" | "microseconds" | "microsecs" => (0, 0, 1),
@@ -227,7 +229,7 @@ fn unit(name: &str) -> Option<(i64, i64, i64)> {
     })
 }
 
-/// An interval under construction.
+/// An interval that is being built.
 #[derive(Default)]
 struct IntervalBuilder {
     months: i64,
@@ -236,8 +238,8 @@ struct IntervalBuilder {
 }
 
 impl IntervalBuilder {
-    /// Adds `number` of a unit; fractions of months spill into days (30 a month), fractions of days
-    /// into time.
+    /// Adds `number` of a unit. Fractional months spill into days (30 per month), and fractional
+    /// days into time.
     fn add(&mut self, number: f64, (months, days, micros): (i64, i64, i64)) {
         let (whole, fraction) = (number.trunc(), number.fract());
         if micros != 0 {
@@ -278,10 +280,11 @@ impl IntervalBuilder {
     }
 }
 
-/// Reads an interval: `1 day 02:00:00`, `1.5 hours`, `90 seconds ago`. A bare number counts `field`.
+/// Parses an interval such as `1 day 02:00:00`, `1.5 hours` or `90 seconds ago`. A bare number has
+/// the unit `field`.
 ///
 /// # Errors
-/// 22007, 22015.
+/// Returns 22007 for invalid syntax and 22015 if a field is out of range.
 pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
     let lower = text.trim().to_ascii_lowercase();
     if lower.starts_with('p') {
@@ -313,7 +316,8 @@ pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
                     sum.add(number, unit);
                     i += 2;
                 }
-                // A bare number before a clock counts days, at the end the field that was declared.
+                // A bare number means days if a time follows, and the declared field if it comes
+                // last.
                 (None, Some(next)) if next.contains(':') => {
                     sum.add(number, (0, 1, 0));
                     i += 1;
@@ -336,7 +340,7 @@ pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
     sum.finish(text)
 }
 
-/// Splits at blanks and between a number and its unit.
+/// Splits at whitespace and between a number and its unit.
 fn split_interval(s: &str) -> Option<Vec<String>> {
     let mut words: Vec<String> = Vec::new();
     for part in s.split_whitespace() {
@@ -361,7 +365,7 @@ fn split_interval(s: &str) -> Option<Vec<String>> {
     Some(words)
 }
 
-/// `[-]hh:mm[:ss[.f]]` in an interval: microseconds.
+/// Parses `[-]hh:mm[:ss[.f]]` in an interval as microseconds.
 fn parse_interval_time(word: &str) -> Option<i64> {
     let (sign, rest) = match word.strip_prefix('-') {
         Some(rest) => (-1, rest),
@@ -390,10 +394,10 @@ fn parse_interval_time(word: &str) -> Option<i64> {
     Some(sign * ((hours * 60 + minutes) * 60 * SECOND + micros))
 }
 
-/// An instant plus months, days and microseconds; the day is clipped to the month's end.
+/// Adds months, days and microseconds to a timestamp. The day is clamped to the end of the month.
 ///
 /// # Errors
-/// 22008.
+/// Returns 22008 on overflow.
 pub fn add_interval(
     timestamp: i64,
     (months, days, micros): (i32, i32, i64),
@@ -416,20 +420,20 @@ pub fn add_interval(
     let moved = result
         .checked_add(i64::from(days) * DAY)
         .and_then(|r| r.checked_add(micros));
-    // A little later there may be no such time any more.
+    // Near the end of the range, overflow depends on absolute time.
     if moved.is_none_or(|t| t.unsigned_abs() > i64::MAX as u64 / 2) {
         clock::mark_observed();
     }
     moved.ok_or_else(overflow)
 }
 
-/// `generate_series(from, to, step)` over instants.
+/// Implements `generate_series(from, to, step)` for timestamps.
 ///
 /// # Errors
-/// 22008; 22023 for a step of nothing.
+/// Returns 22008 on overflow and 22023 if the step is zero.
 pub fn series(values: &[Value]) -> Result<Vec<Value>, DbError> {
     let [from, to, step] = values else {
-        panic!("a series of instants got {values:?}");
+        panic!("a timestamp series got {values:?}");
     };
     let timestamp = |v: &Value| match v {
         Value::Timestamp(t) | Value::TimestampTz(t) => Some(*t),
@@ -461,7 +465,7 @@ pub fn series(values: &[Value]) -> Result<Vec<Value>, DbError> {
     Ok(series)
 }
 
-/// The number of days of a month.
+/// Returns the number of days in a month.
 pub fn days_in_month(year: i64, month: u32) -> u32 {
     let next = if month == 12 {
         civil::days(year + 1, 1, 1)
@@ -471,12 +475,12 @@ pub fn days_in_month(year: i64, month: u32) -> u32 {
     (next - civil::days(year, month, 1)) as u32
 }
 
-/// The length by which intervals are compared: months of 30 days, days of 24 hours.
+/// Returns the length by which intervals are compared, with 30 days per month and 24 hours per day.
 pub fn interval_span(months: i32, days: i32, micros: i64) -> i128 {
     (i128::from(months) * 30 + i128::from(days)) * i128::from(DAY) + i128::from(micros)
 }
 
-/// The difference of two instants as days and time.
+/// Returns the difference of two timestamps as days and time.
 pub fn difference(a: i64, b: i64) -> Value {
     let micros = a - b;
     Value::Interval {
@@ -486,10 +490,10 @@ pub fn difference(a: i64, b: i64) -> Value {
     }
 }
 
-/// An interval multiplied by a number; fractions spill down as in input.
+/// Multiplies an interval by a number. Fractions spill into smaller units, as on input.
 ///
 /// # Errors
-/// 22008.
+/// Returns 22008 on overflow.
 pub fn scale_interval(
     (months, days, micros): (i32, i32, i64),
     factor: f64,
@@ -524,10 +528,10 @@ fn round_micro(x: f64) -> f64 {
     (x * 1e6).round_ties_even() / 1e6
 }
 
-/// `date_trunc` of an instant.
+/// Implements `date_trunc` for a timestamp.
 ///
 /// # Errors
-/// 22023 for a field that is not known.
+/// Returns 22023 for an unknown field.
 pub fn truncate(field: &str, timestamp: i64, ty: Type) -> Result<i64, DbError> {
     let day = timestamp.div_euclid(DAY);
     let to = |unit: i64| timestamp.div_euclid(unit) * unit;

@@ -1,4 +1,4 @@
-//! Reading values from text, with the server's messages.
+//! Input functions: parse values from text, with the server's error messages.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use rust_decimal::Decimal;
 
 use super::{Type, bits, datetime, json, number, range};
 
-/// 22P02 (or what the type raises): the text is not a value of the type.
+/// Returns 22P02 for text that is not a valid value of the type.
 pub fn invalid(ty: Type, text: &str) -> DbError {
     DbError::postgres(
         "22P02",
@@ -15,10 +15,11 @@ pub fn invalid(ty: Type, text: &str) -> DbError {
     )
 }
 
-/// The value that `text` denotes in `ty`. Modifiers are applied by the caller.
+/// Parses `text` as a value of `ty`. The caller applies modifiers.
 ///
 /// # Errors
-/// 22P02, 22003, 22007, 22008; `unsupported` for what is not modelled of the type.
+/// Returns 22P02, 22003, 22007 or 22008 for invalid input, and `unsupported` for input that is not
+/// modeled.
 pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
     Ok(match ty {
         Type::Bool => Value::Bool(boolean(text).ok_or_else(|| invalid(ty, text))?),
@@ -130,10 +131,10 @@ fn float(text: &str, ty: Type) -> Result<f64, DbError> {
     })
 }
 
-/// Reads a `numeric`, keeping its scale.
+/// Parses a `numeric`, preserving its scale.
 ///
 /// # Errors
-/// 22P02; `unsupported` for NaN, infinity and more than 28 digits.
+/// Returns 22P02 for invalid syntax, and `unsupported` for NaN, infinity and more than 28 digits.
 pub fn decimal(text: &str) -> Result<Decimal, DbError> {
     let trimmed = text.trim();
     let bad = || invalid(Type::Numeric, text);
@@ -172,7 +173,7 @@ pub fn decimal(text: &str) -> Result<Decimal, DbError> {
     Decimal::try_from_i128_with_scale(value, scale as u32).map_err(|_| number::too_wide())
 }
 
-/// Names are cut at 63 bytes.
+/// Truncates a name to 63 bytes.
 fn clip_name(text: &str) -> &str {
     let mut end = text.len().min(63);
     while !text.is_char_boundary(end) {
@@ -253,7 +254,7 @@ fn tid(text: &str) -> Option<String> {
     Some(format!("({block},{item})"))
 }
 
-/// `{1,2,NULL,"a b"}`, one dimension.
+/// Parses a one-dimensional array literal such as `{1,2,NULL,"a b"}`.
 fn array(text: &str, ty: Type, element: Type) -> Result<Value, DbError> {
     let bad = || DbError::postgres("22P02", format!("malformed array literal: \"{text}\""));
     let inner = text
@@ -291,7 +292,7 @@ fn array(text: &str, ty: Type, element: Type) -> Result<Value, DbError> {
                     ',' => break,
                     '{' | '}' | '"' if c == '{' => {
                         return Err(DbError::unsupported(
-                            format!("{} of several dimensions", ty.name()),
+                            format!("multidimensional {} values", ty.name()),
                             None,
                         ));
                     }

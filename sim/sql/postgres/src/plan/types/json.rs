@@ -1,4 +1,4 @@
-//! JSON as `json` and `jsonb` check and print it.
+//! A JSON parser and printer that match the validation and output of `json` and `jsonb`.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -16,12 +16,12 @@ pub enum Json {
     String(String),
     /// An array.
     Array(Vec<Json>),
-    /// An object; keys in the order of `jsonb` (shorter first, then by bytes), the last of equal
-    /// keys kept.
+    /// An object. Keys are in `jsonb` order (shorter first, then bytewise), and the last of
+    /// duplicate keys is kept.
     Object(Vec<(String, Json)>),
 }
 
-/// The value of a JSON text, or nothing if it is not JSON.
+/// Parses JSON text. Returns `None` if it is invalid.
 pub fn parse(text: &str) -> Option<Json> {
     let mut reader = Reader {
         bytes: text.as_bytes(),
@@ -32,8 +32,8 @@ pub fn parse(text: &str) -> Option<Json> {
     (reader.at == reader.bytes.len()).then_some(value)
 }
 
-/// The members of a JSON array or object as they stand in its text, with their keys if it is an object;
-/// nothing for scalars and for what is not JSON.
+/// Returns the members of a JSON array or object as slices of its text, with their keys for an
+/// object. Returns `None` for a scalar or invalid JSON.
 pub fn members(text: &str) -> Option<Vec<(Option<String>, &str)>> {
     let mut reader = Reader {
         bytes: text.as_bytes(),
@@ -245,8 +245,8 @@ impl Reader<'_> {
     }
 }
 
-/// A number as `numeric` prints it: without an exponent, and zero without a sign. Nothing if it has
-/// more digits than anybody writes.
+/// Formats a number as `numeric` prints it: no exponent, and no sign on zero. Returns `None` if the
+/// exponent is unreasonably large.
 fn normalize_number(text: &str) -> Option<String> {
     const EXPONENT_MAX: i32 = 1_000;
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
@@ -282,7 +282,7 @@ fn normalize_number(text: &str) -> Option<String> {
     })
 }
 
-/// The order of two numbers as [`written_out`] has them.
+/// Compares two numbers in the format of [`normalize_number`].
 fn order_numbers(a: &str, b: &str) -> Ordering {
     fn parts(text: &str) -> (bool, &str, &str) {
         let (negative, text) = match text.strip_prefix('-') {
@@ -305,7 +305,7 @@ fn order_numbers(a: &str, b: &str) -> Ordering {
 }
 
 impl Json {
-    /// An object of these fields: the last of equal names wins.
+    /// Builds an object from fields. The last of duplicate keys wins.
     pub fn object(mut fields: Vec<(String, Json)>) -> Json {
         fields.reverse();
         fields.sort_by(|(a, _), (b, _)| (a.len(), a.as_bytes()).cmp(&(b.len(), b.as_bytes())));
@@ -313,9 +313,10 @@ impl Json {
         Json::Object(fields)
     }
 
-    /// The order of two values in an index: objects, arrays, booleans, numbers, strings, null, from the
-    /// greatest down, except that an empty array at the top is the least of all; more members are
-    /// greater than fewer ([`jsonb` indexing](https://www.postgresql.org/docs/15/datatype-json.html)).
+    /// Compares two values in B-tree order. From greatest to least: objects, arrays, booleans,
+    /// numbers, strings, null. An empty top-level array is less than everything else, and a
+    /// container with more members is greater than one with fewer ([`jsonb`
+    /// indexing](https://www.postgresql.org/docs/15/datatype-json.html)).
     pub fn order(&self, other: &Json) -> Ordering {
         let empty = |json: &Json| matches!(json, Json::Array(items) if items.is_empty());
         match (empty(self), empty(other)) {
@@ -353,7 +354,7 @@ impl Json {
         }
     }
 
-    /// Whether a string or a key in it has the character 0, which `jsonb` cannot keep.
+    /// Returns whether any string or key contains a NUL character, which `jsonb` cannot store.
     pub fn contains_nul(&self) -> bool {
         match self {
             Json::String(s) => s.contains('\0'),
@@ -365,7 +366,7 @@ impl Json {
         }
     }
 
-    /// The field of an object.
+    /// Returns a field of an object.
     pub fn field(&self, name: &str) -> Option<&Json> {
         match self {
             Json::Object(fields) => fields.iter().find(|(k, _)| k == name).map(|(_, v)| v),
@@ -373,7 +374,7 @@ impl Json {
         }
     }
 
-    /// The element of an array; negative positions count from the end.
+    /// Returns an element of an array. Negative indexes count from the end.
     pub fn element(&self, index: i64) -> Option<&Json> {
         match self {
             Json::Array(items) => {
@@ -388,7 +389,7 @@ impl Json {
         }
     }
 
-    /// As `->>` gives it: strings without quotes, nothing for `null`.
+    /// Returns the value as `->>` does: strings without quotes, and `None` for `null`.
     pub fn as_text(&self) -> Option<String> {
         match self {
             Json::Null => None,

@@ -1,4 +1,4 @@
-//! SQL types, as PostgreSQL knows them.
+//! PostgreSQL's data types. The submodules implement their input, output, casts and arithmetic.
 
 use std::fmt;
 
@@ -13,14 +13,16 @@ pub mod number;
 pub mod output;
 pub mod range;
 
-/// A user-defined enumeration, by its position in the catalogue.
+/// Identifies a user-defined enum type by its position in the catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct EnumId(pub u32);
 
-/// A type without its modifier. How values of it are held in a [`rowlock_model::Value`]:
-/// every integer, `oid`, `xid` and `xid8` as `Int`; all character types, `uuid`, `json`, `regclass`
-/// (the relation's name), enumerations (the label), `bit` (its digits), ranges and rows (their output text) as `Text`; `void`
-/// as an empty `Text`.
+/// A type without its modifier.
+///
+/// Values are represented in a [`rowlock_model::Value`] as follows. All integers, `oid`, `xid` and
+/// `xid8` are `Int`. All character types, `uuid`, `json`, `regclass` (the relation name), enums
+/// (the label), `bit` (the digits), and ranges and rows (their output text) are `Text`. `void` is
+/// an empty `Text`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Type {
     /// `boolean`.
@@ -84,31 +86,31 @@ pub enum Type {
     /// A quoted literal or parameter whose type is not resolved yet; never in a finished plan
     /// except as the type of an output column.
     Unknown,
-    /// A user-defined enumeration.
+    /// A user-defined enum type.
     Enum(EnumId),
-    /// A range, by the type of its bounds.
+    /// A range, identified by its element type.
     Range(&'static Type),
     /// A one-dimensional array.
     Array(&'static Type),
 }
 
-/// What a declaration adds to a type: `varchar(20)`, `numeric(10,2)`, `timestamp(0)`.
+/// A type modifier, as in `varchar(20)`, `numeric(10,2)` or `timestamp(0)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Modifier {
-    /// The greatest number of characters.
+    /// The maximum number of characters.
     Length(u32),
-    /// Digits in all, and digits after the point.
+    /// The precision and scale of a `numeric`.
     Decimal {
-        /// Digits in all.
+        /// The total number of digits.
         precision: u32,
-        /// Digits after the point.
+        /// The number of digits after the decimal point.
         scale: u32,
     },
-    /// Digits of the fraction of a second.
+    /// The number of fractional digits of a second.
     Fraction(u32),
 }
 
-/// A type as a column declares it.
+/// A type with its optional modifier, as declared for a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct DeclaredType {
     /// The type.
@@ -124,7 +126,7 @@ impl From<Type> for DeclaredType {
 }
 
 impl Type {
-    /// The name as `format_type` and error messages print it.
+    /// Returns the name as `format_type` and error messages print it.
     pub fn name(self) -> &'static str {
         match self {
             Type::Bool => "boolean",
@@ -187,8 +189,8 @@ impl Type {
         }
     }
 
-    /// The catalogue's short name, as drivers and [`rowlock_model::Column::type_name`] give it:
-    /// `int4`, `timestamptz`, `_text` for an array.
+    /// Returns the short catalog name, as drivers and [`rowlock_model::Column::type_name`] report
+    /// it: `int4`, `timestamptz`, or `_text` for an array.
     pub fn internal_name(self) -> &'static str {
         match self {
             Type::Bool => "bool",

@@ -1,4 +1,4 @@
-//! Arithmetic of numbers with PostgreSQL's ranges, scales and roundings.
+//! Numeric arithmetic with PostgreSQL's ranges, result scales and rounding rules.
 
 use rowlock_model::DbError;
 use rust_decimal::Decimal;
@@ -6,25 +6,26 @@ use rust_decimal::prelude::ToPrimitive;
 
 use super::Type;
 
-/// The number of significant digits that a quotient has at least.
+/// The minimum number of significant digits in a quotient.
 const MIN_SIGNIFICANT: i32 = 16;
 
-/// A number is wider than 28 digits, which is all that is modelled of `numeric`.
+/// Returns the `unsupported` error for a `numeric` with more than 28 digits, the most that is
+/// modeled.
 pub fn too_wide() -> DbError {
     DbError::unsupported("numeric values of more than 28 digits", None)
 }
 
-/// 22003 for an integer type.
+/// Returns error 22003 for an integer type.
 pub fn out_of_range(ty: Type) -> DbError {
     DbError::postgres("22003", format!("{} out of range", ty.name()))
 }
 
-/// 22012.
+/// Returns error 22012.
 pub fn division_by_zero() -> DbError {
     DbError::postgres("22012", "division by zero")
 }
 
-/// Whether an integer fits its type.
+/// Returns whether an integer fits its type.
 pub fn in_range(value: i64, ty: Type) -> bool {
     match ty {
         Type::Int2 => i16::try_from(value).is_ok(),
@@ -34,17 +35,17 @@ pub fn in_range(value: i64, ty: Type) -> bool {
     }
 }
 
-/// An integer checked against its type.
+/// Checks an integer against the range of its type.
 ///
 /// # Errors
-/// 22003.
+/// Returns 22003 if the value is `None` or out of range.
 pub fn checked(value: Option<i64>, ty: Type) -> Result<i64, DbError> {
     value
         .filter(|v| in_range(*v, ty))
         .ok_or_else(|| out_of_range(ty))
 }
 
-/// Rounds to an integer, halves away from zero.
+/// Rounds to `scale` fractional digits, with ties away from zero.
 pub fn round_decimal(value: &Decimal, scale: u32) -> Decimal {
     let mut rounded =
         value.round_dp_with_strategy(scale, rust_decimal::RoundingStrategy::MidpointAwayFromZero);
@@ -52,32 +53,32 @@ pub fn round_decimal(value: &Decimal, scale: u32) -> Decimal {
     rounded
 }
 
-/// `numeric` to an integer type: halves away from zero.
+/// Converts a `numeric` to an integer type, with ties away from zero.
 ///
 /// # Errors
-/// 22003.
+/// Returns 22003 if the result is out of range.
 pub fn decimal_to_int(value: &Decimal, ty: Type) -> Result<i64, DbError> {
     checked(round_decimal(value, 0).to_i64(), ty)
 }
 
-/// A float to an integer type: halves to even.
+/// Converts a float to an integer type, with ties to even.
 ///
 /// # Errors
-/// 22003.
+/// Returns 22003 if the result is out of range.
 pub fn float_to_int(value: f64, ty: Type) -> Result<i64, DbError> {
     let rounded = value.round_ties_even();
     const LIMIT: f64 = 9_223_372_036_854_775_808.0;
-    // NaN is in no range.
+    // NaN fails the range check too.
     if !(-LIMIT..LIMIT).contains(&rounded) {
         return Err(out_of_range(ty));
     }
     checked(Some(rounded as i64), ty)
 }
 
-/// A float to `numeric`, through 15 significant digits.
+/// Converts a float to `numeric`, keeping 15 significant digits.
 ///
 /// # Errors
-/// Infinite, not a number, or too wide.
+/// Returns `unsupported` for infinity, NaN or too many digits.
 pub fn float_to_decimal(value: f64) -> Result<Decimal, DbError> {
     if !value.is_finite() {
         return Err(DbError::unsupported("infinite or NaN numeric values", None));
@@ -87,10 +88,10 @@ pub fn float_to_decimal(value: f64) -> Result<Decimal, DbError> {
     Ok(parsed.normalize())
 }
 
-/// The quotient, with the scale that PostgreSQL selects.
+/// Divides, with the result scale that PostgreSQL selects.
 ///
 /// # Errors
-/// 22012, or too wide.
+/// Returns 22012 on division by zero, and `unsupported` for too many digits.
 pub fn divide(a: &Decimal, b: &Decimal) -> Result<Decimal, DbError> {
     if b.is_zero() {
         return Err(division_by_zero());
@@ -108,13 +109,13 @@ pub fn divide(a: &Decimal, b: &Decimal) -> Result<Decimal, DbError> {
     quotient(a, b, scale)
 }
 
-/// The weight (position of the leading digit in base 10000) and that digit's value.
+/// Returns the weight (the position of the leading base-10000 digit) and the value of that digit.
 fn leading_digit(value: &Decimal) -> (i32, u32) {
     let mantissa = value.mantissa().unsigned_abs();
     if mantissa == 0 {
         return (0, 0);
     }
-    // Aligned to a whole number of base-10000 digits after the point.
+    // Pad to a whole number of base-10000 digits after the decimal point.
     let pad = (4 - value.scale() % 4) % 4;
     let groups_after = (value.scale() + pad) / 4;
     let digits = format!("{mantissa}{}", "0".repeat(pad as usize));
@@ -150,10 +151,10 @@ fn quotient(a: &Decimal, b: &Decimal, scale: i32) -> Result<Decimal, DbError> {
         .map_err(|_| too_wide())
 }
 
-/// The product; its scale is the sum of the scales.
+/// Multiplies. The result scale is the sum of the scales.
 ///
 /// # Errors
-/// Too wide.
+/// Returns `unsupported` for too many digits.
 pub fn multiply(a: &Decimal, b: &Decimal) -> Result<Decimal, DbError> {
     let mantissa = a
         .mantissa()
@@ -162,10 +163,10 @@ pub fn multiply(a: &Decimal, b: &Decimal) -> Result<Decimal, DbError> {
     Decimal::try_from_i128_with_scale(mantissa, a.scale() + b.scale()).map_err(|_| too_wide())
 }
 
-/// Sum or difference; the scale is the larger one.
+/// Adds. The result scale is the larger of the scales.
 ///
 /// # Errors
-/// Too wide.
+/// Returns `unsupported` for too many digits.
 pub fn add(a: &Decimal, b: &Decimal) -> Result<Decimal, DbError> {
     let scale = a.scale().max(b.scale());
     let at = |d: &Decimal| 10i128.pow(scale - d.scale()).checked_mul(d.mantissa());
@@ -176,10 +177,10 @@ pub fn add(a: &Decimal, b: &Decimal) -> Result<Decimal, DbError> {
     Decimal::try_from_i128_with_scale(mantissa, scale).map_err(|_| too_wide())
 }
 
-/// The remainder, with the sign of the dividend.
+/// Returns the remainder, which has the sign of the dividend.
 ///
 /// # Errors
-/// 22012, or too wide.
+/// Returns 22012 on division by zero, and `unsupported` for too many digits.
 pub fn remainder(a: &Decimal, b: &Decimal) -> Result<Decimal, DbError> {
     if b.is_zero() {
         return Err(division_by_zero());

@@ -1,4 +1,5 @@
-//! Values as text, as PostgreSQL prints them with `TimeZone = UTC`, `DateStyle = ISO`.
+//! Output functions: format values as PostgreSQL prints them with `TimeZone = UTC` and
+//! `DateStyle = ISO`.
 
 use rowlock_engine::clock;
 use rowlock_model::Value;
@@ -7,7 +8,7 @@ use rowlock_model::value::civil;
 use super::Type;
 use super::datetime::{DAY, INFINITY};
 
-/// The output text of a value that is not NULL (`t` and `f` for booleans).
+/// Returns the output text of a non-NULL value (`t` and `f` for booleans).
 pub fn text(value: &Value, ty: Type) -> String {
     match value {
         Value::Bool(b) => if *b { "t" } else { "f" }.to_owned(),
@@ -53,7 +54,7 @@ fn timestamp(micros: i64, ty: Type) -> String {
     }
 }
 
-/// `1 year 2 mons -3 days +04:05:06`, as `IntervalStyle = postgres` has it.
+/// Formats an interval in `IntervalStyle = postgres`, such as `1 year 2 mons -3 days +04:05:06`.
 pub fn interval(months: i32, days: i32, micros: i64) -> String {
     let mut out = String::new();
     let mut negative_before = false;
@@ -84,12 +85,13 @@ pub fn interval(months: i32, days: i32, micros: i64) -> String {
     out
 }
 
-/// Shortest digits that read back as the same number; exponents below -4 or from 15 on.
+/// Formats a `double precision` with the shortest digits that round-trip. Uses scientific notation
+/// if the exponent is below -4 or at least 15.
 pub fn float8(x: f64) -> String {
     float(x, &format!("{x:e}"), 15)
 }
 
-/// As [`float8`], for `real`: exponents from 6 on.
+/// Like [`float8`], for `real`. Uses scientific notation from exponent 6.
 pub fn float4(x: f32) -> String {
     float(f64::from(x), &format!("{x:e}"), 6)
 }
@@ -160,7 +162,7 @@ fn array_needs_quotes(text: &str) -> bool {
             .any(|c| matches!(c, '"' | '\\' | '{' | '}' | ',') || c.is_ascii_whitespace())
 }
 
-/// Quotes for arrays (backslashes) or records (doubled marks).
+/// Quotes an element, escaping with backslashes for arrays or by doubling for records.
 fn quote(text: &str, out: &mut String, double: bool) {
     out.push('"');
     for c in text.chars() {
@@ -172,7 +174,7 @@ fn quote(text: &str, out: &mut String, double: bool) {
     out.push('"');
 }
 
-/// `(1,x,)`: a row as text.
+/// Formats a row, such as `(1,x,)`.
 pub fn record(fields: &[(Value, Type)]) -> String {
     let mut out = String::from("(");
     for (i, (value, ty)) in fields.iter().enumerate() {

@@ -1,11 +1,11 @@
-//! Ranges, held as the text that the server prints for them (manual, "Range Types"; tried on
-//! PostgreSQL 15). Bounds are whole numbers inside: numbers, days, or microseconds.
+//! Range types, represented as the text that the server prints (manual, "Range Types"; verified on
+//! PostgreSQL 15). Internally, bounds are integers: numbers, days or microseconds.
 
 use rowlock_model::{DbError, Value};
 
 use super::{Type, input, output};
 
-/// The types whose ranges are modelled, with the names of these ranges.
+/// The modeled range types, by name and element type.
 pub const ELEMENTS: [(&str, &Type); 5] = [
     ("int4range", &Type::Int4),
     ("int8range", &Type::Int8),
@@ -14,27 +14,27 @@ pub const ELEMENTS: [(&str, &Type); 5] = [
     ("tstzrange", &Type::TimestampTz),
 ];
 
-/// The name of the ranges of a type.
+/// Returns the name of the range type for an element type.
 pub fn name(element: Type) -> &'static str {
     let found = ELEMENTS.iter().find(|(_, of)| **of == element);
     found.map_or("anyrange", |(name, _)| name)
 }
 
-/// A range; `None` is the empty one.
+/// A range. `None` is the empty range.
 type Range = Option<Span>;
 
-/// The values between two bounds; a bound that is missing is none.
+/// The values between two bounds. A missing bound is unbounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Span {
     lower: Option<i64>,
     upper: Option<i64>,
-    /// Whether the bounds belong to it.
+    /// Whether the lower and upper bounds are inclusive.
     inclusive: (bool, bool),
 }
 
 impl Span {
-    /// The one form that equal ranges have: those of whole numbers and days begin with a bound that belongs
-    /// to them and end before one that does not. `None` if nothing is inside.
+    /// Returns the canonical form. Ranges of integers and dates have an inclusive lower bound and
+    /// an exclusive upper bound. Returns `None` if the range is empty.
     fn canonical(self, element: Type) -> Range {
         let Span {
             mut lower,
@@ -72,7 +72,7 @@ impl Span {
         after && before
     }
 
-    /// Whether it ends before the other one begins.
+    /// Returns whether this range ends before `other` begins.
     fn is_before(self, other: Span) -> bool {
         match (self.upper, other.lower) {
             (Some(end), Some(begin)) => {
@@ -136,10 +136,10 @@ fn text(range: Range, element: Type) -> String {
     format!("{open}{},{}{close}", bound(span.lower), bound(span.upper))
 }
 
-/// The range between two values, which may be NULL; `bounds` as in `[)`.
+/// Builds a range from two values, which may be NULL. `bounds` gives the inclusivity, such as `[)`.
 ///
 /// # Errors
-/// 22000 for bounds in the wrong order, 42601 for other `bounds`.
+/// Returns 22000 if the bounds are in the wrong order, and 42601 if `bounds` is invalid.
 pub fn make(lower: &Value, upper: &Value, bounds: &str, element: Type) -> Result<String, DbError> {
     let includes = match bounds {
         "[]" => (true, true),
@@ -163,10 +163,11 @@ pub fn make(lower: &Value, upper: &Value, bounds: &str, element: Type) -> Result
     Ok(text(span.canonical(element), element))
 }
 
-/// Reads a range and gives its text as the server prints it.
+/// Parses a range and returns its text as the server prints it.
 ///
 /// # Errors
-/// 22P02, 22000, or what a bound raises.
+/// Returns 22P02 for a malformed literal, 22000 for bounds in the wrong order, or the error from
+/// parsing a bound.
 pub fn parse(source: &str, element: Type) -> Result<String, DbError> {
     let trimmed = source.trim();
     if trimmed.eq_ignore_ascii_case("empty") {
@@ -191,7 +192,7 @@ pub fn parse(source: &str, element: Type) -> Result<String, DbError> {
     )
 }
 
-/// The range that a text is, as [`parse`] and [`make`] give it.
+/// Decodes range text that [`parse`] or [`make`] produced.
 fn read(text: &str, element: Type) -> Range {
     let inner = text.strip_prefix(['[', '('])?.strip_suffix([']', ')'])?;
     let (lower, upper) = inner.split_once(',')?;
@@ -214,7 +215,7 @@ pub fn overlap(a: &str, b: &str, element: Type) -> bool {
     }
 }
 
-/// `@>` of two ranges.
+/// `@>` on two ranges.
 pub fn contains(a: &str, b: &str, element: Type) -> bool {
     match (read(a, element), read(b, element)) {
         (_, None) => true,
@@ -223,7 +224,7 @@ pub fn contains(a: &str, b: &str, element: Type) -> bool {
     }
 }
 
-/// `@>` of a range and a value.
+/// `@>` on a range and a value.
 pub fn contains_value(range: &str, value: &Value, element: Type) -> bool {
     match (read(range, element), number(value)) {
         (Some(range), Some(at)) => range.contains(at),
@@ -231,7 +232,7 @@ pub fn contains_value(range: &str, value: &Value, element: Type) -> bool {
     }
 }
 
-/// `lower` or, if `upper`, the other bound.
+/// Returns the lower bound, or the upper bound if `upper` is set.
 pub fn bound(range: &str, upper: bool, element: Type) -> Value {
     let span = read(range, element);
     value(
@@ -244,7 +245,7 @@ pub fn bound(range: &str, upper: bool, element: Type) -> Value {
 mod tests {
     use super::*;
 
-    /// Answers of PostgreSQL 15.
+    /// The expected values come from PostgreSQL 15.
     #[test]
     fn ranges_are_canonicalized_and_respect_inclusivity() {
         for (source, element, shown) in [
