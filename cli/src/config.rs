@@ -8,7 +8,6 @@ use rowlock::internals::explorer::{Reductions, Strategy};
 use rowlock::internals::model::verdict::Limits;
 use rowlock::internals::model::{Dialect, Guarantee, Isolation};
 use rowlock::internals::real::Target as Live;
-
 use rowlock::run::Checkpoint;
 
 use crate::args;

@@ -1,4 +1,4 @@
 //! Tests of the `rowlock` command that need no database server.
 
 mod cmd;
-mod long;
+mod search_modes;

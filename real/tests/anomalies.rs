@@ -10,10 +10,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use needs::needs;
 use rowlock_real::server::{Flavor, Installed, installed};
 use rowlock_real::{Journal, LiveHarness, Target};
 use rowlock_scenarios::anomaly::{self, Anomaly, Cell};
+
+use needs::needs;
 
 /// The idle harnesses, each with the name of its server.
 type HarnessPool = Arc<Mutex<Vec<(String, LiveHarness)>>>;

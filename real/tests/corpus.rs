@@ -13,13 +13,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use needs::needs;
 use rowlock_model::Dialect;
 use rowlock_real::server::{Flavor, installed};
 use rowlock_real::{Journal, LiveHarness, Target};
 use rowlock_scenarios::replay::{Conclusion, Replay, ReplaySource, StepVerdict, replay};
 use rowlock_scenarios::scenario::{Case, Scenario};
 use rowlock_scenarios::source::Source;
+
+use needs::needs;
 
 /// The number of attempts for a schedule on which the server may choose another permitted outcome.
 const ATTEMPTS: usize = 20;

@@ -13,10 +13,11 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use needs::needs;
 use rowlock_real::LiveHarness;
 use rowlock_real::server::{self, Flavor, MySqlServer};
 use rowlock_scenarios::mysqltest;
+
+use needs::needs;
 
 const EQUAL: &str = include_str!("mysqltest/equal.txt");
 

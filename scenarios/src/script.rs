@@ -9,9 +9,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::schedule::Statement;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, QueryResult, TransactionStatus, Value,
-    schedule::Statement,
 };
 
 use crate::binding::BoundStatement;

@@ -1,7 +1,7 @@
 //! Integration tests of the file formats and of schedule replay.
 
 mod docs;
-mod mistakes;
+mod file_errors;
 mod replay;
 mod schedule;
 mod script;

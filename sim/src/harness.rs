@@ -3,15 +3,13 @@
 use std::fmt;
 use std::time::Duration;
 
-use rowlock_engine::database::{BoxedEngine, Engine};
+use rowlock_engine::database::{self, BoxedEngine, Engine, Progress, Request, ServerEvent};
 use rowlock_model::schedule::{Granularity, SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{DbError, Dialect, Isolation, QueryResult};
 use rowlock_scenarios::harness::{
     Blocked, Completion, Decision, Harness, HarnessError, PausePlan, Paused, StatementResult,
 };
-
-use rowlock_engine::database::{self, Progress, Request, ServerEvent};
 
 /// A session opened through the harness.
 #[derive(Clone, Debug)]

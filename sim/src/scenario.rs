@@ -3,7 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::database::{BoxedEngine, Response};
+use rowlock_explorer::runtime::SimHost;
+use rowlock_explorer::{
+    CommittedState, Control, Explorer, Failure, Monitor, MonitorResult, Observation,
+    ObservationKind, ProcessSpec, StepResult, Worker,
+};
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Host as _, Row, Value};
 use rowlock_scenarios::actor::{EVENT_NOTE, Progress, step};
@@ -13,12 +18,6 @@ use rowlock_scenarios::scenario::{Body, Case, Event, Process, Test, When};
 use rowlock_scenarios::script::{self, PropertyEvent, Script, ScriptState};
 
 use crate::actor;
-use rowlock_engine::database::Response;
-use rowlock_explorer::runtime::SimHost;
-use rowlock_explorer::{
-    CommittedState, Control, Explorer, Failure, Monitor, MonitorResult, Observation,
-    ObservationKind, ProcessSpec, StepResult, Worker,
-};
 
 /// Resolves Rust actors that scenarios refer to with `actor = "..."`. Returns the process
 /// specification, or an error about its parameters, or `None` to fall back to the built-in actors

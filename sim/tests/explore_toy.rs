@@ -6,11 +6,10 @@
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rowlock_explorer::Strategy;
 use rowlock_explorer::toy::{self, Mutant, Toy};
 use rowlock_explorer::{
     CommittedState, Control, DetailedExploration, ExploreError, Explorer, Monitor, MonitorResult,
-    Observation, Random, Reductions, Worker,
+    Observation, Random, Reductions, Strategy, Worker,
 };
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::innodb::{Outcome, Server, Target, report, result_text};
 use rowlock_engine::database::Database;
 use rowlock_mysql::session::state::WaitReason;
+
+use crate::innodb::{Outcome, Server, Target, report, result_text};
 
 #[derive(Default)]
 struct Experiment {

@@ -18,11 +18,11 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::innodb::{Outcome, Server, Target, response_text};
 use goldenscript::{Command, Context, Runner};
-use rowlock_engine::database::Configure;
-use rowlock_engine::database::Database;
+use rowlock_engine::database::{Configure, Database};
 use rowlock_model::schedule::SessionId;
+
+use crate::innodb::{Outcome, Server, Target, response_text};
 
 struct ScriptRunner(Server);
 

@@ -4,6 +4,7 @@
 
 mod anomalies_innodb;
 mod anomalies_sqlite;
+mod binder;
 mod explore_faults;
 mod explore_innodb;
 mod explore_toy;
@@ -12,7 +13,6 @@ mod innodb;
 mod innodb_experiments;
 mod innodb_footprints;
 mod innodb_scripts;
-mod lowering;
 mod modes;
 mod reductions;
 mod scenario_postgres;

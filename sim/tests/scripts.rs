@@ -31,8 +31,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use goldenscript::{Command, Context, Runner};
-use rowlock_engine::database::Configure;
-use rowlock_engine::database::{Engine, Progress, Request, Response, ServerEvent};
+use rowlock_engine::database::{Configure, Engine, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Outcome, QueryResult, TransactionStatus};
 use rowlock_postgres::Postgres;

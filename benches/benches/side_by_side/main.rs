@@ -16,13 +16,14 @@ use std::ops::ControlFlow;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use model::Size;
 use rowlock::internals::engine::database::Database;
 use rowlock::internals::explorer::Random;
 use rowlock::internals::explorer::toy::{self, Toy};
 use rowlock::{Bounds, Explorer, Reductions, Verdict};
 use rowlock_benches::queue_sql;
 use rustix::time::{ClockId, clock_gettime};
+
+use model::Size;
 
 /// A checker configuration that explores the workload exhaustively and returns the numbers of
 /// states and transitions.

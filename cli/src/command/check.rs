@@ -2,13 +2,12 @@
 //! file expects.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use rowlock::internals::explorer::Random;
 use rowlock::internals::model::verdict::{Exploration, Verdict, Violation};
@@ -19,18 +18,14 @@ use rowlock::internals::reports::{
 use rowlock::internals::scenarios::replay::replay;
 use rowlock::internals::scenarios::scenario::Expectation;
 use rowlock::internals::scenarios::{Case, Scenario};
+use rowlock::run::{CaseOutcome, ExploreOptions, check_case, schedule_file, schedule_file_name};
 
 use crate::args::Format;
 use crate::command::replay::report_replay_error;
-use crate::config;
 use crate::exit::{Exit, Failure};
-use crate::harnesses;
-use crate::input;
-use crate::interrupt;
 use crate::output::{Output, ProgressLine};
 use crate::scripts::{ReplayItem, pinned_items, report_case};
-use rowlock::run::{CaseOutcome, ExploreOptions, check_case};
-use rowlock::run::{schedule_file, schedule_file_name};
+use crate::{config, harnesses, input, interrupt};
 
 /// Checks every selected case.
 pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Failure> {

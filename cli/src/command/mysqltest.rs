@@ -10,11 +10,10 @@ use rowlock::internals::real::{LiveHarness, Target as Live};
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::mysqltest::{self, TestError};
 
-use crate::args;
 use crate::config::Target;
 use crate::exit::{Exit, Failure};
-use crate::harnesses;
 use crate::output::Output;
+use crate::{args, harnesses};
 
 /// Runs every script.
 pub(crate) fn run(args: args::Mysqltest, output: &Output) -> Result<Exit, Failure> {

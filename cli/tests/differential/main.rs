@@ -26,17 +26,17 @@ mod projects;
 mod shapes;
 mod statements;
 
-use grammar::Grammar;
 use libtest_mimic::{Arguments, Failed, Trial};
-use pair::{Pair, Side};
 use rowlock::internals::model::Dialect;
-use rowlock::internals::mysql::MySql;
-use rowlock::internals::mysql::flavor;
+use rowlock::internals::mysql::{MySql, flavor};
 use rowlock::internals::postgres::Postgres;
 use rowlock::internals::real::server::{Flavor, installed};
 use rowlock::internals::real::{Journal, LiveHarness, Target};
 use rowlock::internals::sim::harness::SimHarness;
 use rowlock::internals::sqlite::Sqlite;
+
+use grammar::Grammar;
+use pair::{Pair, Side};
 
 fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()

@@ -15,9 +15,10 @@
 
 use std::sync::Arc;
 
-use crate::{TxSession, query};
 use rowlock_claims::retry::{BodyError, TransactionBody};
 use rowlock_model::{Session, Value};
+
+use crate::{TxSession, query};
 
 /// The statement used to create a missing bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -12,10 +12,11 @@
 
 use std::convert::Infallible;
 
-use crate::{Store, TxSession, query};
 use rowlock_claims::retry::{BodyError, TransactionBody, TransactionError};
 use rowlock_claims::sync::Mutex;
 use rowlock_model::{Host, Session, Value};
+
+use crate::{Store, TxSession, query};
 
 /// A process's handle to the graph, shared among its tasks.
 #[derive(Debug)]

@@ -14,9 +14,10 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use crate::{Touch, TouchTarget, TxSession, query};
 use rowlock_claims::retry::{BodyError, TransactionBody};
 use rowlock_model::{Session, Value};
+
+use crate::{Touch, TouchTarget, TxSession, query};
 
 /// A transaction that adds a channel, and the peer's link node if it is missing.
 #[derive(Clone, Debug)]

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use loom::future::block_on;
 use loom::sync::{Arc, Mutex};
 use loom::thread;
+use rowlock_claims::sync::Mutex as AsyncMutex;
 
 use crate::cache::RangeCache;
-use rowlock_claims::sync::Mutex as AsyncMutex;
 
 const KEY: (i64, i64) = (1, 1);
 

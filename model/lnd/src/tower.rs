@@ -26,11 +26,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::cache::{CacheRule, Key, RangeCache};
-use crate::{Store, Touch, TouchTarget, TxSession, query, scalar_int};
 use rowlock_claims::retry::{BodyError, TransactionBody, TransactionError};
 use rowlock_claims::sync::{Mutex, MutexGuard};
 use rowlock_model::{DbError, Host, Session, Value};
+
+use crate::cache::{CacheRule, Key, RangeCache};
+use crate::{Store, Touch, TouchTarget, TxSession, query, scalar_int};
 
 /// When the index mutex is locked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -9,7 +9,7 @@ mod mysql;
 mod pooled;
 pub(crate) mod postgres;
 mod sqlite;
-mod stopped;
+mod suspend;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -10,7 +10,7 @@ use rowlock_scenarios::harness::{Blocked, HarnessError, PausePlan, Paused};
 
 use super::gate::{self, Gates};
 use super::pooled::PoolController;
-use super::stopped::SuspendedBackends;
+use super::suspend::SuspendedBackends;
 use super::{DeadlockTimeouts, harness_error, with_context};
 use crate::postgres::{PostgresConn, PostgresTarget};
 use crate::server::PostgresServer;

@@ -4,17 +4,17 @@
 //! `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
 
 mod blocking;
-mod claim_forms;
+mod claim_strategies;
 mod claims;
 mod errors;
 mod guard;
 mod mariadb;
-mod mysql_stage;
+mod mysql_harness;
 mod needs;
 mod needs_pooler;
 mod pooler;
-mod seam;
 mod servers;
+mod session_traits;
 mod soak;
 mod specs;
 mod sqlite;
@@ -24,11 +24,12 @@ mod worker;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use needs::needs;
-use needs_pooler::needs_pooler;
 use rowlock_model::{Dialect, Host, QueryResult, Session};
 use rowlock_real::server::{self, Flavor, PostgresServer};
 use rowlock_real::{DeadlockTimeouts, LiveHarness, LiveHost, LiveSession};
+
+use needs::needs;
+use needs_pooler::needs_pooler;
 
 /// The result of a test.
 type TestResult = Result<(), Failed>;
@@ -48,7 +49,7 @@ fn main() {
     let on_postgres = [
         values::TESTS,
         errors::TESTS,
-        seam::TESTS,
+        session_traits::TESTS,
         blocking::TESTS,
         servers::TESTS,
         claims::TESTS,
@@ -73,7 +74,7 @@ fn main() {
             Flavor::MariaDb => (Dialect::MariaDb, "mariadb"),
             Flavor::MySql => (Dialect::MySql, "mysql"),
         };
-        for (name, test) in [mariadb::TESTS, mysql_stage::TESTS].concat() {
+        for (name, test) in [mariadb::TESTS, mysql_harness::TESTS].concat() {
             let trial = Trial::test(format!("{folder}::{name}"), move || test(flavor));
             trials.push(needs(trial, dialect, &found));
         }
@@ -84,8 +85,8 @@ fn main() {
         (Dialect::MariaDb, "mariadb"),
         (Dialect::Sqlite, "sqlite"),
     ] {
-        for (name, test) in claim_forms::TESTS {
-            let run = move || test(&claim_forms::test_database(dialect, name));
+        for (name, test) in claim_strategies::TESTS {
+            let run = move || test(&claim_strategies::test_database(dialect, name));
             let trial = Trial::test(format!("{folder}::{name}"), run);
             trials.push(match dialect {
                 Dialect::Sqlite => trial,
@@ -119,7 +120,7 @@ fn main() {
     // Stop the servers before the process exits.
     *SHARED.lock().unwrap_or_else(PoisonError::into_inner) = None;
     mariadb::stop_servers();
-    mysql_stage::stop();
+    mysql_harness::stop();
     conclusion.exit();
 }
 

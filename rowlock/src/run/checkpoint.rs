@@ -1,9 +1,8 @@
 //! Saves the progress of a long search to a file and resumes from it.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use rowlock_explorer::{Checkpoints, ExploreError, Explorer, OnProgress};
 use rowlock_model::verdict::{Exploration, Verdict};

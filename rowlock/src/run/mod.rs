@@ -3,8 +3,8 @@
 //! ```
 //! use std::ops::ControlFlow;
 //!
-//! use rowlock::Verdict;
-//! use rowlock::run::{Explored, Mode, Scenario, Source, explore};
+//! use crate::Verdict;
+//! use crate::run::{Explored, Mode, Scenario, Source, explore};
 //!
 //! let text = r#"
 //! title = "Two sessions increment a counter"

@@ -6,7 +6,7 @@
 
 mod branch;
 mod compare;
-mod fixed;
+mod execute;
 mod mirror;
 mod server_ids;
 mod session_table;
@@ -15,13 +15,13 @@ mod uuid;
 use std::sync::Arc;
 
 use rowlock_model::schedule::Event;
+use rowlock_model::server_id::ServerIdKind;
 
 use crate::expr::EvalError;
 use crate::harness::{Harness, HarnessError};
 use crate::pinned::Pinned;
 use crate::scenario::Case;
 use crate::schedule::ScheduleFile;
-use rowlock_model::server_id::ServerIdKind;
 
 pub use branch::{BranchMatch, find_matching_branch};
 pub use mirror::{Agreement, Difference, Mirror, mirror};
@@ -174,9 +174,9 @@ fn run(
 ) -> Result<Replay, ReplayError> {
     let mut run = match script {
         ReplaySource::Pinned(case, pinned) => {
-            fixed::run_pinned(harness, case, pinned, stop_at_difference)
+            execute::run_pinned(harness, case, pinned, stop_at_difference)
         }
-        ReplaySource::File(file) => fixed::run_file(harness, file, stop_at_difference),
+        ReplaySource::File(file) => execute::run_file(harness, file, stop_at_difference),
     }?;
     let events = run.steps.iter().flat_map(|step| &step.events);
     run.server_ids = collect_server_ids(events, |number| harness.server_id_kind(number));

@@ -3,9 +3,9 @@
 //! first occurrence of an ID pairs it with the value in the same position of the other run.
 
 use rowlock_model::Value;
+use rowlock_model::server_id::ServerIdKind;
 
 use super::uuid::UuidMap;
-use rowlock_model::server_id::ServerIdKind;
 
 /// A bijection between the server-assigned IDs of two runs.
 #[derive(Clone, Debug, Default)]

@@ -11,11 +11,11 @@ mod write;
 use std::sync::Arc;
 
 use rowlock_model::schedule::{Granularity, Schedule};
+use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{Dialect, Isolation};
 
 use crate::source::{FileError, Source};
-use rowlock_model::server_id::ServerIdKind;
 
 /// The first line of a schedule file.
 pub const HEADER: &str = "rowlock schedule 1";

@@ -14,21 +14,13 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use crate::database::Abstraction;
-use crate::database::Audit;
-use crate::database::Backtrack;
-use crate::database::Configure;
-use crate::database::Engine;
-use crate::database::MemoMode;
-use crate::database::Reduce;
-use crate::database::Renaming;
-use crate::database::SubmitResult;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Row, TransactionStatus, Value};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::database::{
-    Database, Footprint, Mark, Pause, Progress, Request, Response, ServerEvent, StatementId, Wait,
+    Abstraction, Audit, Backtrack, Configure, Database, Engine, Footprint, Mark, MemoMode, Pause,
+    Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
 };
 use crate::trace::{TraceEvent, Tracer, VolatileInputs};
 

@@ -6,8 +6,7 @@ use std::ops::Range;
 
 use rowlock_model::Dialect;
 use rowlock_model::schedule::{Schedule, SessionId};
-use rowlock_model::server_id::ServerIdKind;
-use rowlock_model::server_id::{UUID_NODE, collect_server_ids};
+use rowlock_model::server_id::{ServerIdKind, UUID_NODE, collect_server_ids};
 
 /// PostgreSQL process IDs: the highest ones that Linux assigns (`pid_max` is 4,194,304).
 pub const POSTGRES_PROCESS: Range<i64> = 4_190_001..4_190_257;

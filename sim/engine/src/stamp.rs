@@ -1,6 +1,7 @@
 //! Version stamps for data derived from a state, such as plans derived from a schema.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Returns a stamp that has never been used. A per-server counter would not work: after an undo it
 /// would repeat values, giving the same stamp to different versions on different paths. Stamps are

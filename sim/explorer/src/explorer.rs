@@ -6,7 +6,10 @@ use std::future::Future;
 use std::hash::Hash;
 use std::ops::ControlFlow;
 
-use rowlock_engine::database::{BoxedEngine, Engine};
+use rowlock_engine::database::{
+    Abstraction, BoxedEngine, Engine, Progress as Reached, Request, Response, StatementId,
+};
+use rowlock_engine::trace::TraceLevel;
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Limits, Verdict, Violation};
 use rowlock_model::{DbError, Dialect, Guarantee, Isolation};
@@ -30,8 +33,6 @@ use crate::selfcheck::independence::{Dependence, IndependenceChecker};
 use crate::selfcheck::outcomes::{Enumeration, OutcomeHasher, OutcomeSet};
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::trie::Trie;
-use rowlock_engine::database::{Abstraction, Progress as Reached, Request, Response, StatementId};
-use rowlock_engine::trace::TraceLevel;
 
 /// A model checker for concurrent processes that share one database.
 ///

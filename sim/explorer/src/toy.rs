@@ -11,33 +11,24 @@
 //! | `done $1` | marks the running row as done, if this session still owns it |
 //!
 //! Ending a session unlocks its row. A running row whose session is gone becomes pending again when
-//! its lease expires ([`Internal::Expire`] for that session).
+//! its lease expires ([`ServerEvent::Expire`] for that session).
 //!
 //! A [`Mutant`] injects a bug, so that tests can check that the explorer finds it.
 
 use std::sync::Arc;
 
-use rowlock_engine::database::Abstraction;
-use rowlock_engine::database::Audit;
-use rowlock_engine::database::Backtrack;
-use rowlock_engine::database::Configure;
-use rowlock_engine::database::MemoMode;
-use rowlock_engine::database::Pause;
-use rowlock_engine::database::Reduce;
-use rowlock_engine::trace::Tracer;
-use rowlock_engine::trace::VolatileInputs;
-use rowlock_model::schedule::Granularity;
-use rowlock_model::schedule::SessionId;
+use rowlock_engine::database::{
+    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Progress,
+    Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+};
+use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Isolation, QueryResult, Row, Session, TransactionStatus,
     Value,
 };
 
 use crate::{Control, Worker};
-use rowlock_engine::database::{
-    Database, Footprint, Mark, Progress, Renaming, Request, Response, ServerEvent, StatementId,
-    SubmitResult, Wait,
-};
 
 /// A bug injected into the toy database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

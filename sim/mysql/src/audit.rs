@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::database::StatementId;
 use rowlock_model::TransactionStatus;
 use rowlock_model::schedule::SessionId;
 
 use crate::MySql;
 use crate::lock::global_read::GLOBAL;
-use rowlock_engine::database::StatementId;
 
 impl MySql {
     /// Returns the SQL text of a prepared statement.

@@ -4,34 +4,25 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_engine::database::Abstraction;
-use rowlock_engine::database::Audit;
-use rowlock_engine::database::Backtrack;
-use rowlock_engine::database::Configure;
-use rowlock_engine::database::MemoMode;
-use rowlock_engine::database::Reduce;
-use rowlock_engine::database::SubmitResult;
-use rowlock_engine::database::query_committed;
-use rowlock_model::Row;
+use rowlock_engine::database::{
+    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Progress,
+    Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+    query_committed,
+};
+use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Value};
+use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
+use rowlock_sql_mysql_sqlite::parse;
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 use rustc_hash::FxHashMap;
 
-use crate::Store;
-use crate::errors;
 use crate::flavor::Flavor;
 use crate::lock::ListedLock;
 use crate::session::state::{Diagnostic, InfoMessage, PendingRequest, SessionState, WaitReason};
 use crate::session::statement::{Interrupt, ParsedStatement};
 use crate::storage::journal::StatementJournal;
 use crate::storage::object::name;
-use rowlock_engine::database::{
-    Database, Footprint, Mark, Pause, Progress, Renaming, Request, Response, ServerEvent,
-    StatementId, Wait,
-};
-use rowlock_engine::trace::{Tracer, VolatileInputs};
-use rowlock_sql_mysql_sqlite::parse;
-use rowlock_sql_mysql_sqlite::types::DeclaredType;
+use crate::{Store, errors};
 
 /// A parsed SQL string: its statements up to the first syntax error, followed by that error.
 pub(super) type Script = Rc<[Result<Rc<ParsedStatement>, DbError>]>;
@@ -73,7 +64,7 @@ pub(super) fn may_observe_sessions(sql: &str) -> bool {
 }
 
 /// Returns whether the SQL may read session diagnostics beyond the last result: row counts, the
-/// insert ID or warnings. The check is conservative, like [`shows_views`].
+/// insert ID or warnings. The check is conservative, like [`may_observe_sessions`].
 fn may_observe_diagnostics(sql: &str) -> bool {
     const SIGNS: [&str; 8] = [
         "row_count",

@@ -1,7 +1,6 @@
 //! All behavioral differences between the simulated MySQL and MariaDB versions.
 
 use rowlock_model::{Dialect, Isolation};
-
 use rowlock_sql_mysql_sqlite::exec::storage::TieOrder;
 use rowlock_sql_mysql_sqlite::types::Collation;
 

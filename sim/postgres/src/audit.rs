@@ -3,15 +3,14 @@
 
 use std::sync::Arc;
 
-use rowlock_model::schedule::SessionId;
-use rowlock_model::{Row, TransactionStatus};
-
-use crate::{AdvisoryKey, Creation, Postgres, Store, Tag, VersionId};
 use rowlock_engine::database::StatementId;
 use rowlock_engine::trace::TraceEvent;
-use rowlock_sql_postgres::plan::catalog::TEMPORARY;
-use rowlock_sql_postgres::plan::catalog::Table;
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{Row, TransactionStatus};
+use rowlock_sql_postgres::plan::catalog::{TEMPORARY, Table};
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
+
+use crate::{AdvisoryKey, Creation, Postgres, Store, Tag, VersionId};
 
 impl Postgres {
     /// Returns the text of a prepared statement.

@@ -4,32 +4,27 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_engine::database::Audit;
-use rowlock_engine::database::Backtrack;
-use rowlock_engine::database::Configure;
-use rowlock_engine::database::MemoMode;
-use rowlock_engine::database::Reduce;
-use rowlock_engine::database::query_committed;
+use rowlock_engine::database::{
+    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Progress,
+    Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+    query_committed,
+};
+use rowlock_engine::pooler::Poolable;
+use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{
     BatchResult, DbError, Dialect, Isolation, Notice, QueryResult, Row, TransactionStatus, Value,
 };
+use rowlock_sql_postgres::parse;
+use rowlock_sql_postgres::plan::types::Type;
 use rustc_hash::FxHashMap;
 
 use crate::lock::{Deadlock, DeadlockCheck};
-use crate::session::result_cache::ResultInterner;
+use crate::session::result_interner::ResultInterner;
 use crate::session::settings::{SettingStack, Settings};
 use crate::session::state::{BlockState, PendingRequest, SessionState, WaitReason};
 use crate::session::statement::{Attempt, Interrupt, Parsed};
 use crate::{Message, StatementJournal, Store, errors};
-use rowlock_engine::database::{
-    Abstraction, Database, Footprint, Mark, Pause, Progress, Renaming, Request, Response,
-    ServerEvent, StatementId, SubmitResult, Wait,
-};
-use rowlock_engine::pooler::Poolable;
-use rowlock_engine::trace::{Tracer, VolatileInputs};
-use rowlock_sql_postgres::parse;
-use rowlock_sql_postgres::plan::types::Type;
 
 /// The result of parsing an SQL text: its statements or a syntax error.
 type Script = Result<Rc<[Rc<Parsed>]>, DbError>;

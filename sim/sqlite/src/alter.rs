@@ -4,10 +4,6 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, ErrorClass, Value};
-
-use crate::ddl::sql_error;
-use crate::exec::Exec;
-use crate::image::SchemaEntry;
 use rowlock_sql_mysql_sqlite::catalog::{KeyPart, Table};
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
@@ -16,6 +12,10 @@ use rowlock_sql_mysql_sqlite::parse::rewrite;
 use rowlock_sql_mysql_sqlite::plan::expr::{Expr, Unary};
 use rowlock_sql_mysql_sqlite::plan::{Ddl, PlanKind, Redefinition};
 use rowlock_sql_mysql_sqlite::value::truth;
+
+use crate::ddl::sql_error;
+use crate::exec::Exec;
+use crate::image::SchemaEntry;
 
 /// Returns whether SQLite accepts `expr` as the constant default of an added column: a literal,
 /// optionally with a sign or a cast.

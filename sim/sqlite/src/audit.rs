@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::database::StatementId;
 use rowlock_model::schedule::SessionId;
 
 use crate::Sqlite;
 use crate::session::Lock;
-use rowlock_engine::database::StatementId;
 
 impl Sqlite {
     /// Returns the text of a prepared statement.

@@ -3,18 +3,17 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_engine::database::Abstraction;
-use rowlock_engine::database::Audit;
-use rowlock_engine::database::Backtrack;
-use rowlock_engine::database::Configure;
-use rowlock_engine::database::MemoMode;
-use rowlock_engine::database::Pause;
-use rowlock_engine::database::Reduce;
-use rowlock_engine::database::Renaming;
-use rowlock_engine::database::SubmitResult;
-use rowlock_model::schedule::Granularity;
-use rowlock_model::schedule::SessionId;
+use rowlock_engine::database::{
+    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Progress,
+    Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+};
+use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
+use rowlock_sql_mysql_sqlite::exec::Executor;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::parse::Parsed;
+use rowlock_sql_mysql_sqlite::plan::PlanKind;
 
 use crate::Sqlite;
 use crate::exec::Exec;
@@ -23,14 +22,6 @@ use crate::object::{Inner, Key, Object};
 use crate::session::{Counts, Lock, LockRequest, PendingRequest, SessionState, Settings};
 use crate::statement::Interrupt;
 use crate::transaction::closed_error;
-use rowlock_engine::database::{
-    Database, Footprint, Mark, Progress, Request, Response, ServerEvent, StatementId, Wait,
-};
-use rowlock_engine::trace::{Tracer, VolatileInputs};
-use rowlock_sql_mysql_sqlite::exec::Executor;
-use rowlock_sql_mysql_sqlite::exec::storage::Stop;
-use rowlock_sql_mysql_sqlite::parse::Parsed;
-use rowlock_sql_mysql_sqlite::plan::PlanKind;
 
 /// The progress of a request that is being executed.
 struct RequestState {

@@ -4,9 +4,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, Row, Value};
-
-use crate::exec::{Exec, compare_keys, duplicate_error};
-use crate::image::{Schema, SchemaEntry};
 use rowlock_sql_mysql_sqlite::catalog::{Index, Table, View};
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::Executor;
@@ -17,6 +14,9 @@ use rowlock_sql_mysql_sqlite::plan::query::Query;
 use rowlock_sql_mysql_sqlite::plan::trigger::Trigger;
 use rowlock_sql_mysql_sqlite::plan::{Ddl, Redefinition};
 use rowlock_sql_mysql_sqlite::types::Affinity;
+
+use crate::exec::{Exec, compare_keys, duplicate_error};
+use crate::image::{Schema, SchemaEntry};
 
 pub(super) fn sql_error(message: impl Into<String>) -> Stop {
     errors::sqlite(1, message).into()

@@ -6,21 +6,12 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, Row, Value};
-
-use crate::foreign_key;
-use crate::image::{Image, master_rows};
-use crate::optimizer;
-use crate::session::{Counts, Settings};
-use crate::table_info;
-use crate::tracing::StatementTrace;
-use crate::trigger::TriggerContext;
 use rowlock_engine::server_ids::random;
 use rowlock_engine::trace::ScanPredicate;
-use rowlock_sql_mysql_sqlite::catalog::VirtualTable;
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{DbError, Dialect, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{
-    ConflictAction, ForeignKey, Index, KeyPart, Table, TableId,
+    ConflictAction, ForeignKey, Index, KeyPart, Table, TableId, VirtualTable,
 };
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::Executor;
@@ -34,6 +25,12 @@ use rowlock_sql_mysql_sqlite::plan::expr::{Comparison, Expr, HostFunction};
 use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time};
 use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
 use rowlock_sql_mysql_sqlite::value::{as_int_truncated, compare, sqlite_text, truth};
+
+use crate::image::{Image, master_rows};
+use crate::session::{Counts, Settings};
+use crate::tracing::StatementTrace;
+use crate::trigger::TriggerContext;
+use crate::{foreign_key, optimizer, table_info};
 
 /// The number of milliseconds from Julian day 0 to 1970-01-01.
 const EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;

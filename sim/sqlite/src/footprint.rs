@@ -2,10 +2,10 @@
 //! explorer.
 
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use crate::Sqlite;
 use crate::session::Lock;
-use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// The commit order. Every connection that takes a snapshot reads it.
 const COMMITS: u64 = 1;

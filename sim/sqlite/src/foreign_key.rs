@@ -7,14 +7,14 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
-
-use crate::image::Image;
-use crate::session::Settings;
 use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, Table};
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::plan::expr::Comparison;
 use rowlock_sql_mysql_sqlite::value::compare;
+
+use crate::image::Image;
+use crate::session::Settings;
 
 /// Returns the `SQLITE_CONSTRAINT_FOREIGNKEY` error.
 pub(super) fn violation_error() -> DbError {

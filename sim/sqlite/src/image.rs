@@ -11,9 +11,8 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::{Row, Value};
-
 use rowlock_engine::world::Digest;
+use rowlock_model::{Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, Table, TableId, View, VirtualTable};
 use rowlock_sql_mysql_sqlite::plan::trigger::Trigger;
 use rowlock_sql_mysql_sqlite::types::{Affinity, DeclaredType};

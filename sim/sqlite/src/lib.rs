@@ -31,11 +31,12 @@ use rustc_hash::FxHashMap;
 use self::database::{Script, StatementIds};
 use self::image::Schema;
 pub use self::object::{Counters, Key, Object};
-use self::object::{File, Inner};
-use self::session::SessionState;
 use rowlock_engine::world::{Slot, World};
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::plan::Plan;
+
+use self::object::{File, Inner};
+use self::session::SessionState;
 
 /// The result of `sqlite_version()`. It matches the version bundled with the live sessions.
 const VERSION: &str = "3.51.3";

@@ -5,10 +5,10 @@
 
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::errors;
 
 use crate::Sqlite;
 use crate::session::{Lock, LockRequest};
-use rowlock_sql_mysql_sqlite::errors;
 
 /// The reason why a lock is not available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

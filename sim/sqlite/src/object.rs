@@ -3,12 +3,12 @@
 use std::hash::Hash;
 use std::rc::Rc;
 
+use rowlock_engine::world::{self, Digest, World};
 use rowlock_model::schedule::SessionId;
 
 use crate::image::Image;
 use crate::session::SessionState;
 use crate::wal::Wal;
-use rowlock_engine::world::{self, Digest, World};
 
 /// Identifies an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

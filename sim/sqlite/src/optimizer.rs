@@ -7,7 +7,6 @@
 //! column selects 10 of them, and a range bound selects a quarter.
 
 use rowlock_model::DbError;
-
 use rowlock_sql_mysql_sqlite::bind::{nullable_entries, rebase_to_entry};
 use rowlock_sql_mysql_sqlite::catalog::{Index, KeyPart, Table};
 use rowlock_sql_mysql_sqlite::errors;

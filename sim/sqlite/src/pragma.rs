@@ -4,14 +4,14 @@ use std::rc::Rc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Row, Value};
+use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
+use rowlock_sql_mysql_sqlite::parse::Parsed;
+use rowlock_sql_mysql_sqlite::parse::ast::{Control, Ident};
 
 use crate::Sqlite;
 use crate::session::{INERT_COUNT, Lock, LockRequest, Synchronous};
 use crate::statement::Interrupt;
 use crate::wal::CheckpointMode;
-use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
-use rowlock_sql_mysql_sqlite::parse::Parsed;
-use rowlock_sql_mysql_sqlite::parse::ast::{Control, Ident};
 
 /// A numeric per-connection setting that has no effect visible to other connections.
 struct InertPragma {
@@ -29,7 +29,7 @@ const fn inert(name: &'static str, default: i64, returns_value: bool) -> InertPr
     }
 }
 
-/// The inert settings, in the order of [`Settings::quiet`](super::session::Settings).
+/// The inert settings, in the order of [`Settings::quiet`](crate::session::Settings).
 const INERT_PRAGMAS: [InertPragma; INERT_COUNT] = [
     inert("cache_size", -2_000, false),
     inert("mmap_size", 0, true),

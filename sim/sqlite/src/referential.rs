@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use rowlock_model::{Dialect, Row, Value};
-
-use crate::exec::{ChildReference, Exec};
-use crate::foreign_key;
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, ForeignKey, ReferentialAction, Table};
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::exec::eval::{Frame, eval};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, Storage};
+
+use crate::exec::{ChildReference, Exec};
+use crate::foreign_key;
 
 impl Exec<'_> {
     /// Returns the foreign keys that reference a table, each with its child table and the

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use rowlock_model::{Row, Value};
-
-use crate::exec::Exec;
-use crate::image::SchemaEntry;
 use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::plan::Ddl;
 use rowlock_sql_mysql_sqlite::value::as_int_truncated;
+
+use crate::exec::Exec;
+use crate::image::SchemaEntry;
 
 /// The table name.
 pub(super) const NAME: &str = "sqlite_sequence";

@@ -4,12 +4,12 @@ use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::Request;
+use rowlock_engine::world::Digest;
 use rowlock_model::{DbError, QueryResult, TransactionStatus};
 
 use crate::image::{Image, TempTables};
 use crate::wal::CheckpointMode;
-use rowlock_engine::database::Request;
-use rowlock_engine::world::Digest;
 
 /// A connection's lock level on the file (see "File Locking And Concurrency In SQLite Version 3",
 /// section 3). In WAL mode, `Shared` is a read mark and `Reserved` is the write lock, and the

@@ -4,17 +4,9 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Value};
-
-use crate::ddl::precheck;
-use crate::exec::Exec;
-use crate::foreign_key::{self, CheckTiming};
-use crate::image::{Schema, is_temporary};
-use crate::session::{Lock, LockRequest};
-use crate::tracing::StatementTrace;
-use crate::{CachedPlan, Sqlite};
-use rowlock_engine::trace::TraceEvent;
 use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
@@ -23,6 +15,14 @@ use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::parse::ast::{Control, Statement};
 use rowlock_sql_mysql_sqlite::plan::{Ddl, Plan, PlanKind, TableUse};
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
+
+use crate::ddl::precheck;
+use crate::exec::Exec;
+use crate::foreign_key::{self, CheckTiming};
+use crate::image::{Schema, is_temporary};
+use crate::session::{Lock, LockRequest};
+use crate::tracing::StatementTrace;
+use crate::{CachedPlan, Sqlite};
 
 /// The reason why a statement did not produce a result.
 #[derive(Debug)]

@@ -2,13 +2,13 @@
 //! `PRAGMA index_list`.
 
 use rowlock_model::{Dialect, Row, Value};
-
-use crate::image::Schema;
 use rowlock_sql_mysql_sqlite::catalog::{Index, ReferentialAction, Table};
 use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
 use rowlock_sql_mysql_sqlite::parse::ast::{ColumnOption, Statement};
 use rowlock_sql_mysql_sqlite::parse::parse;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
+
+use crate::image::Schema;
 
 const STANDARD_TYPES: [&str; 6] = ["ANY", "BLOB", "INT", "INTEGER", "REAL", "TEXT"];
 

@@ -1,8 +1,7 @@
 //! Records the rows that a statement reads and writes, for the explorer's anomaly checks.
 
-use rowlock_model::Row;
-
 use rowlock_engine::trace::{ScanPredicate, ScanVisibility, TraceEvent, TracedScan};
+use rowlock_model::Row;
 use rowlock_sql_mysql_sqlite::catalog::Table;
 use rowlock_sql_mysql_sqlite::exec::storage::StoredRow;
 

@@ -2,18 +2,17 @@
 
 use std::rc::Rc;
 
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::errors;
+use rowlock_sql_mysql_sqlite::parse::ast::BeginKind;
 
-use crate::Sqlite;
-use crate::foreign_key;
 use crate::lock::LockError;
 use crate::session::{Lock, LockRequest, Savepoint};
 use crate::statement::Interrupt;
 use crate::wal::Wal;
-use rowlock_engine::trace::TraceEvent;
-use rowlock_sql_mysql_sqlite::errors;
-use rowlock_sql_mysql_sqlite::parse::ast::BeginKind;
+use crate::{Sqlite, foreign_key};
 
 fn error(message: &str) -> Interrupt {
     Interrupt::error(errors::sqlite(1, message))

@@ -5,8 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::{Dialect, Row, Value};
-
-use crate::exec::Exec;
 use rowlock_sql_mysql_sqlite::bind_in_trigger;
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, StoredRow};
@@ -15,6 +13,8 @@ use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time, Trigger};
 use rowlock_sql_mysql_sqlite::plan::{Plan, PlanKind};
 use rowlock_sql_mysql_sqlite::value::truth;
+
+use crate::exec::Exec;
 
 /// The row change for which triggers are fired.
 pub(super) struct TriggerContext<'r> {

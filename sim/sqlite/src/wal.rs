@@ -7,12 +7,12 @@
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Row, Value};
+use rowlock_sql_mysql_sqlite::errors;
 
 use crate::Sqlite;
 use crate::image::Image;
 use crate::session::{Lock, LockRequest};
 use crate::statement::Interrupt;
-use rowlock_sql_mysql_sqlite::errors;
 
 /// The number of bytes of values that fit in a page besides its header.
 const PAGE_FILL: usize = 3_500;

@@ -17,12 +17,12 @@
 use rowlock_claims::claim::{
     Advisory, AdvisoryOptions, ClaimError, Pool, Settlement, Table, advisory_round,
 };
+use rowlock_explorer::{Control, ProcessSpec, Worker};
 use rowlock_model::Session;
 
 use super::ActorError;
 use super::lease::next_round;
 use super::params::Params;
-use rowlock_explorer::{Control, ProcessSpec, Worker};
 
 /// The configuration of the actor.
 #[derive(Clone)]

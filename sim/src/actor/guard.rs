@@ -16,12 +16,12 @@
 use std::sync::Arc;
 
 use rowlock_claims::guard::{Deadline, Guard, GuardError, GuardOptions, Mutation, Ownership};
+use rowlock_explorer::runtime::{SimHost, SimSession};
+use rowlock_explorer::{ProcessSpec, Worker};
 use rowlock_model::{BatchResult, DbError, Dialect, Host, QueryResult, Session, Value};
 
 use super::ActorError;
 use super::params::{Params, invalid_param};
-use rowlock_explorer::runtime::{SimHost, SimSession};
-use rowlock_explorer::{ProcessSpec, Worker};
 
 /// The configuration of the actor.
 #[derive(Clone)]

@@ -23,11 +23,11 @@ use rowlock_claims::claim::{
     ClaimError, Lease, LeaseDuration, LeaseOptions, Pool, Recovery, RoundStats, Settlement, Table,
     TokenRule, lease_round,
 };
+use rowlock_explorer::{Control, ProcessSpec, Worker};
 use rowlock_model::{Host, Session};
 
 use super::ActorError;
 use super::params::Params;
-use rowlock_explorer::{Control, ProcessSpec, Worker};
 
 /// The configuration of the actor.
 #[derive(Clone)]

@@ -13,25 +13,23 @@
 //! claim strategy; see [`rules`].
 
 mod advisory;
+pub mod claim_monitors;
 mod guard;
 mod lease;
 mod params;
-mod path_rules;
-mod paths;
 mod row_lock;
-pub mod rules;
 mod transaction;
+mod write_path;
+mod write_path_monitors;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rowlock_explorer::{Explorer, ProcessSpec};
 use rowlock_model::Value;
-use rowlock_model::invariants::claim;
-use rowlock_model::invariants::guard as guarded;
-use rowlock_model::invariants::write_path as written;
+use rowlock_model::invariants::{claim, guard as guarded, write_path as written};
 
 use params::Params;
-use rowlock_explorer::{Explorer, ProcessSpec};
 
 /// The names of all actors.
 pub const NAMES: [&str; 6] = [
@@ -70,7 +68,7 @@ pub fn process(
         "lease-worker" => lease::process(label, &mut params)?,
         "row-lock-worker" => row_lock::process(label, &mut params)?,
         "transaction" => transaction::process(label, &mut params)?,
-        "write-path" => paths::process(label, &mut params)?,
+        "write-path" => write_path::process(label, &mut params)?,
         _ => {
             return Err(ActorError {
                 param: None,
@@ -108,31 +106,31 @@ pub fn add_monitors<'a>(
     }
     let is_enabled = |invariant| (lease || row_lock) && !except.contains(&invariant);
     if is_enabled(claim::ONE_LIVE_HOLDER) {
-        explorer = explorer.monitor(rules::OneLiveHolder);
+        explorer = explorer.monitor(claim_monitors::OneLiveHolder);
     }
     if is_enabled(claim::ONLY_THE_HOLDER_SETTLES) {
-        explorer = explorer.monitor(rules::OnlyTheHolderSettles);
+        explorer = explorer.monitor(claim_monitors::OnlyTheHolderSettles);
     }
     if is_enabled(claim::SETTLED_ONCE) {
-        explorer = explorer.monitor(rules::SettledOnce);
+        explorer = explorer.monitor(claim_monitors::SettledOnce);
     }
     if is_enabled(claim::ATTEMPTS_ARE_COUNTED) && lease {
-        explorer = explorer.monitor(rules::EveryClaimCounts);
+        explorer = explorer.monitor(claim_monitors::EveryClaimCounts);
     }
     if is_enabled(claim::ATTEMPTS_ARE_COUNTED) && row_lock {
-        explorer = explorer.monitor(rules::EveryRetryCounts);
+        explorer = explorer.monitor(claim_monitors::EveryRetryCounts);
     }
     if guard && !except.contains(&guarded::ONE_WRITER) {
-        explorer = explorer.monitor(rules::OneWriter);
+        explorer = explorer.monitor(claim_monitors::OneWriter);
     }
     if guard && !except.contains(&guarded::SUCCESS_WAS_ALONE) {
-        explorer = explorer.monitor(rules::SuccessIsExclusive);
+        explorer = explorer.monitor(claim_monitors::SuccessIsExclusive);
     }
     if transaction && !except.contains(&written::REPORTED_IS_STORED) {
-        explorer = explorer.monitor(path_rules::CommitIsStored);
+        explorer = explorer.monitor(write_path_monitors::CommitIsStored);
     }
     if path {
-        explorer = path_rules::add_monitors(explorer, &except);
+        explorer = write_path_monitors::add_monitors(explorer, &except);
     }
     explorer
 }

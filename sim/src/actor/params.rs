@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use rowlock_claims::claim::{Clock, FifoGuard, Mutation, Settlement, Table};
 use rowlock_model::Value;
-use rowlock_model::invariants::claim;
-use rowlock_model::invariants::guard as guarded;
-use rowlock_model::invariants::write_path as written;
+use rowlock_model::invariants::{claim, guard as guarded, write_path as written};
 
 use super::ActorError;
 

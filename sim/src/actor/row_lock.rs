@@ -17,12 +17,12 @@
 use rowlock_claims::claim::{
     ClaimError, ClaimIsolation, Pool, RowLock, RowLockOptions, Settlement, Table, row_lock_round,
 };
+use rowlock_explorer::{Control, ProcessSpec, Worker};
 use rowlock_model::{Isolation, Session};
 
 use super::ActorError;
 use super::lease::next_round;
 use super::params::Params;
-use rowlock_explorer::{Control, ProcessSpec, Worker};
 
 /// The parsed parameters of the actor.
 #[derive(Clone)]

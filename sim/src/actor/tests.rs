@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 use rowlock_model::Value;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
-use super::rules::{EveryClaimCounts, OneLiveHolder, OnlyTheHolderSettles, SettledOnce};
-use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
+use super::claim_monitors::{EveryClaimCounts, OneLiveHolder, OnlyTheHolderSettles, SettledOnce};
 
 fn error(actor: &str, params: &[(&str, Value)]) -> String {
     let params: BTreeMap<Arc<str>, Value> = params

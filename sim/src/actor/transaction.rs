@@ -18,12 +18,12 @@ use std::time::Duration;
 use rowlock_claims::retry::{
     BodyError, Mutation, RetryPolicy, TrackedSession, TransactionBody, transaction,
 };
+use rowlock_explorer::{ProcessSpec, Worker};
 use rowlock_model::{DbError, Host, Session, Value};
 use rowlock_scenarios::sql_text;
 
 use super::ActorError;
 use super::params::{Params, invalid_param};
-use rowlock_explorer::{ProcessSpec, Worker};
 
 /// The parsed parameters of the actor.
 #[derive(Clone)]

@@ -4,21 +4,21 @@
 //! caller waits for a query to finish, from one server timer to the next (deadlock checks, timeouts
 //! and sleeps).
 
-mod cache;
+mod prefix_cache;
 
 use std::collections::BTreeSet;
 
+use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::value::civil;
 use rowlock_model::{BatchResult, DbError, ErrorClass, Isolation, Notice, QueryResult, Value};
+use rowlock_postgres::{DeadlockTimer, Message, Postgres, pid};
 use rowlock_scenarios::harness::HarnessError;
 use rowlock_scenarios::spec::{
     ConnectionIndex, ErrorReport, Notification, QueryStatus, Results, SpecHarness, Table,
 };
 
-use self::cache::PrefixCache;
-use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
-use rowlock_postgres::{DeadlockTimer, Message, Postgres, pid};
+use self::prefix_cache::PrefixCache;
 
 /// The state of one client connection.
 #[derive(Clone, Debug)]

@@ -6,13 +6,13 @@
 //! `cargo test --release -p rowlock-sim --test reductions --
 //! --ignored` runs 5,000 programs per set. `ROWLOCK_PROGRAMS_SEED=N` selects another set.
 
-mod commute;
-mod confuse;
+mod dpor;
+mod fingerprint;
 mod guarantees;
+mod independence;
 mod programs;
 mod rare;
 mod registers;
-mod runs;
 mod varied;
 
 use proptest::strategy::{Strategy, ValueTree};

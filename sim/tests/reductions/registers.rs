@@ -5,26 +5,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use rowlock_engine::database::Abstraction;
-use rowlock_engine::database::Audit;
-use rowlock_engine::database::Backtrack;
-use rowlock_engine::database::Configure;
-use rowlock_engine::database::MemoMode;
-use rowlock_engine::database::Pause;
-use rowlock_engine::database::Reduce;
-use rowlock_engine::database::Renaming;
-use rowlock_engine::database::SubmitResult;
-use rowlock_engine::database::query_committed;
 use rowlock_engine::database::{
-    Database, Footprint, Mark, Progress, Request, Response, ServerEvent, StatementId, Wait,
+    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Progress,
+    Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+    query_committed,
 };
-use rowlock_engine::trace::Tracer;
-use rowlock_engine::trace::VolatileInputs;
+use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
-use rowlock_model::Row;
-use rowlock_model::schedule::Granularity;
-use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, Isolation, QueryResult, Session as _, Value};
+use rowlock_model::schedule::{Granularity, SessionId};
+use rowlock_model::{DbError, Dialect, Isolation, QueryResult, Row, Session as _, Value};
 
 /// The number of registers.
 const REGISTERS: usize = 3;

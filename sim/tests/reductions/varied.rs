@@ -10,7 +10,7 @@ use rowlock_model::verdict::Bounds;
 use rowlock_postgres::Postgres;
 
 use super::programs::{self, Program, script};
-use super::{Subject, check, check_reductions, commute, confuse, long_test_rng, quick, rng};
+use super::{Subject, check, check_reductions, independence, fingerprint, long_test_rng, quick, rng};
 
 #[derive(Debug)]
 struct ByRow<S>(S);
@@ -68,9 +68,9 @@ fn faulty_programs() -> impl Strategy<Value = FaultyProgram> {
 fn check_all<S: Subject>(cases: u32, rng: TestRng, programs: &impl Strategy<Value = S>) {
     check(cases, rng, programs, |program| {
         if S::COUNTS_STATES {
-            commute::check_independence(program)?;
+            independence::check_independence(program)?;
         }
-        confuse::check_no_false_merge(program)?;
+        fingerprint::check_no_false_merge(program)?;
         check_reductions(program)
     });
 }

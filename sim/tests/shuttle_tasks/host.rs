@@ -10,8 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use rowlock_engine::database::Audit;
-use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
+use rowlock_engine::database::{Audit, Database, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Elapsed, Host, Isolation, QueryResult, Session, Task, Value,

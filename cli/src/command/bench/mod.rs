@@ -1,7 +1,7 @@
 //! `rowlock bench claims`: measures how many rows per second each claim strategy claims and
 //! settles.
 
-mod place;
+mod database;
 mod plot;
 mod work;
 
@@ -13,7 +13,7 @@ use rowlock::internals::model::Dialect;
 use crate::args::{BenchClaims, BenchFormat};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use place::BenchDatabase;
+use database::BenchDatabase;
 use work::{Load, Measurement, Workload};
 
 /// The measurements of one configuration on one server, for each strategy and baseline.

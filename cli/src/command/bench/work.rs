@@ -10,7 +10,7 @@ use rowlock::internals::claims::claim::{
 use rowlock::internals::model::{Dialect, Session, Value};
 use rowlock::internals::real::{LiveHost, LiveSession};
 
-use super::place::{BenchDatabase, connect, run};
+use super::database::{BenchDatabase, connect, run};
 
 /// A method of claiming and acknowledging rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

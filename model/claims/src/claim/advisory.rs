@@ -16,18 +16,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
+
 use super::error::{ClaimError, Phase};
 use super::keys::{KeyGuard, KeyTable};
 use super::mutation::Mutation;
 use super::pool::{Pool, Pooled};
 use super::settle::{Job, Settlement, send_settlement};
+use super::sql::{Params, Statement};
 use super::statements::{AdvisoryStatements, SqlOptions};
 use super::table::{ClaimStrategy, Table};
-use super::text::{Params, Statement};
 use super::token::Clock;
 use crate::retry::Begin;
 use crate::sync::Lock;
-use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
 
 /// The time allowed for releasing a dropped delivery before its connection is closed instead.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

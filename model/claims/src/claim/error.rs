@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use rowlock_model::{DbError, Dialect, ErrorClass};
+
 use super::table::DeclarationError;
 use super::version::Version;
-use rowlock_model::{DbError, Dialect, ErrorClass};
 
 /// The operation that was in progress when the connection was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

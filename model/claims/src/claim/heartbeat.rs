@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::{Dialect, ErrorClass, Host};
+
 use super::lease::Shared;
 use super::pool::Pooled;
-use super::text::Params;
-use rowlock_model::{Dialect, ErrorClass, Host};
+use super::sql::Params;
 
 /// Renews the leases of all held deliveries every half lease period, until the task is aborted.
 ///

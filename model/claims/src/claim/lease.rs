@@ -14,6 +14,10 @@
 
 use std::sync::Arc;
 
+use rowlock_model::{
+    DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Task, Value,
+};
+
 use super::advisory::is_true;
 use super::error::{ClaimError, Phase};
 use super::mutation::Mutation;
@@ -23,15 +27,12 @@ use super::settle::{
     Job, Settlement, commit, run_settlement, send_settlement, sort_in_claim_order,
 };
 use super::slot::{Settling, SlotKey, Slots};
+use super::sql::{IdListStatement, Params, Statement};
 use super::statements::{FifoGuard, LeaseClaim, LeaseStatements, SqlOptions, fence_column};
 use super::table::{ClaimStrategy, Table};
-use super::text::{IdListStatement, Params, Statement};
 use super::token::{Clock, LeaseDuration, Token, TokenRule};
 use crate::retry::Begin;
 use crate::sync::Lock;
-use rowlock_model::{
-    DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Task, Value,
-};
 
 /// Options for a lease queue.
 #[derive(Clone, Debug, Default)]

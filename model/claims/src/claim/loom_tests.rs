@@ -4,12 +4,12 @@
 use loom::future::block_on;
 use loom::sync::{Arc, Mutex};
 use loom::thread;
+use rowlock_model::Value;
 
 use super::keys::KeyTable;
 use super::slot::Slots;
 use super::token::Token;
 use crate::sync::{Mutex as AsyncMutex, Semaphore};
-use rowlock_model::Value;
 
 fn token(expiry_micros: i64) -> Token {
     Token {

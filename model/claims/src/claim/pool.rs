@@ -3,8 +3,9 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use crate::sync::{Lock, Permit, Semaphore};
 use rowlock_model::{DbError, Host};
+
+use crate::sync::{Lock, Permit, Semaphore};
 
 /// A bounded pool of reusable connections. Waiters are served in FIFO order.
 ///

@@ -10,18 +10,19 @@
 
 use std::sync::Arc;
 
+use rowlock_model::{Dialect, Host, Isolation, QueryResult, Session, Value};
+
 use super::advisory::is_true;
 use super::error::{ClaimError, Phase};
 use super::mutation::Mutation;
 use super::pool::{Pool, Pooled};
 use super::queue_key;
 use super::settle::{Job, Settlement, run_settlement};
+use super::sql::{Params, Statement};
 use super::statements::{FifoGuard, RowLockStatements, SqlOptions};
 use super::table::{ClaimStrategy, DeclarationError, Table};
-use super::text::{Params, Statement};
 use super::token::Clock;
 use crate::retry::Begin;
-use rowlock_model::{Dialect, Host, Isolation, QueryResult, Session, Value};
 
 /// The isolation level of a claim's transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

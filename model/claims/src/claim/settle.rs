@@ -4,11 +4,12 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::error::{ClaimError, Phase};
-use super::table::Table;
-use super::text::{Params, Statement};
-use crate::retry::Begin;
 use rowlock_model::{Column, DbError, ErrorClass, Host, QueryResult, Row, Session, Value};
+
+use super::error::{ClaimError, Phase};
+use super::sql::{Params, Statement};
+use super::table::Table;
+use crate::retry::Begin;
 
 /// The disposition of a claimed row.
 ///

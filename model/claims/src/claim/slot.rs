@@ -15,9 +15,10 @@
 //! A settlement waits while its slot is being renewed, and then uses the token that the renewal
 //! left. The state machine is tested with loom (`RUSTFLAGS="--cfg loom"`).
 
+use rowlock_model::Value;
+
 use super::token::Token;
 use crate::sync::{Lock, Notify};
-use rowlock_model::Value;
 
 /// The index of a slot. Free indexes are reused, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,10 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use rowlock_model::{Dialect, Host, Session, Value};
+
 use super::error::{ClaimError, Phase};
 use super::pool::Pool;
 use super::table::ClaimStrategy;
-use rowlock_model::{Dialect, Host, Session, Value};
 
 /// The numeric part of a server's version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -2,12 +2,13 @@
 
 use std::future::Future;
 
+use rowlock_model::Host;
+
 use super::advisory::Advisory;
 use super::error::{ClaimError, Recovery};
 use super::lease::Lease;
 use super::row_lock::RowLock;
 use super::settle::{Job, Settlement};
-use rowlock_model::Host;
 
 /// Processes claimed jobs.
 pub trait Handler: Send + Sync {

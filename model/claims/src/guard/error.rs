@@ -4,8 +4,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::redact::Secrets;
 use rowlock_model::DbError;
+
+use super::redact::Secrets;
 
 /// An error from acquiring, verifying or releasing a guard.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

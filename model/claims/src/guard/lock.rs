@@ -3,12 +3,13 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use rowlock_model::{DbError, ErrorClass, Host, QueryResult, Session, Value};
+
 use super::deadline::Deadline;
 use super::error::{Cause, GuardError};
 use super::key::Key;
 use super::mutation::Mutation;
 use super::redact::Secrets;
-use rowlock_model::{DbError, ErrorClass, Host, QueryResult, Session, Value};
 
 const TIMEOUT: &str = "SELECT set_config('lock_timeout', $1, false)";
 const LOCK: &str = "SELECT pg_advisory_lock($1)";

@@ -3,11 +3,12 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use rowlock_model::{Host, Session, Value};
+
 use super::error::{Cause, GuardError};
 use super::lock::{Guard, GuardOptions};
 use super::mutation::Mutation;
 use super::plan::{Operation, OperationKind, Plan};
-use rowlock_model::{Host, Session, Value};
 
 /// The system that receives the writes. It uses its own client, never the guard's connection.
 pub trait Destination: Send {

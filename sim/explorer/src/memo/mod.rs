@@ -17,20 +17,16 @@ mod server;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use rowlock_engine::database::Audit;
-use rowlock_engine::database::Backtrack;
-use rowlock_engine::database::BoxedEngine;
-use rowlock_engine::database::Configure;
-use rowlock_engine::database::Reduce;
+use rowlock_engine::database::{
+    Abstraction, Audit, Backtrack, BoxedEngine, Configure, Database, Footprint, Mark, MemoMode,
+    Pause, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult,
+    Wait,
+};
+use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Row, Value};
 
 use self::server::{LazyServer, Operation, Outcome, union_footprints};
-use rowlock_engine::database::{
-    Abstraction, Database, Footprint, Mark, MemoMode, Pause, Progress, Renaming, Request, Response,
-    ServerEvent, StatementId, SubmitResult, Wait,
-};
-use rowlock_engine::trace::{Tracer, VolatileInputs};
 
 /// A database that memoizes its steps by state, while enabled with [`Database::remember`].
 #[derive(Clone, Debug)]

@@ -3,15 +3,13 @@
 use std::collections::hash_map::Entry;
 use std::rc::Rc;
 
-use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::database::{
+    BoxedEngine, Footprint, Mark, MemoMode, Progress, Request, Response, ServerEvent, StatementId,
+};
 use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 use rustc_hash::FxHashMap;
-
-use rowlock_engine::database::{
-    Footprint, Mark, MemoMode, Progress, Request, Response, ServerEvent, StatementId,
-};
 
 /// The maximum number of entries in the memo table. The table is cleared when it grows larger.
 const ENTRIES_MAX: usize = 1 << 17;

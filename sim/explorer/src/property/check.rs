@@ -1,7 +1,7 @@
 //! Checks state properties (invariants, end conditions and reachability queries) and classifies
 //! terminal states.
 
-use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::database::{BoxedEngine, ServerEvent};
 use rowlock_engine::uncommitted;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Row, Value};
@@ -9,7 +9,6 @@ use rowlock_model::{Row, Value};
 use super::monitor::{PropertyKind, StateProperty};
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::trie::Action;
-use rowlock_engine::database::ServerEvent;
 
 /// The classification of a state in which no work is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,16 +19,16 @@ use std::fmt::Write as _;
 use std::hash::Hash;
 use std::rc::Rc;
 
+use rowlock_engine::trace::{
+    ScanPredicate, ScanVisibility, TraceEvent, TracedScan, is_same_version,
+};
+use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Guarantee, Row};
 use rustc_hash::FxHashMap;
 
 use super::adya::Anomaly;
 use crate::state::global::{GlobalState, PathAbort};
-use rowlock_engine::trace::{
-    ScanPredicate, ScanVisibility, TraceEvent, TracedScan, is_same_version,
-};
-use rowlock_engine::world::Digest;
 
 /// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

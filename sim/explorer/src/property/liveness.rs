@@ -8,6 +8,8 @@
 //! Reductions are disabled, because they preserve terminal states and safety violations but not
 //! cycles.
 
+use rowlock_engine::database::Response;
+use rowlock_engine::trace::{TraceEvent, TraceLevel};
 use rowlock_model::schedule::{Choice, SessionId};
 use rowlock_model::verdict::Unsupported;
 use rowlock_model::{ErrorClass, Guarantee};
@@ -21,8 +23,6 @@ use crate::state::choices::{is_fault, is_work};
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::graph;
 use crate::state::hash::StateKey;
-use rowlock_engine::database::Response;
-use rowlock_engine::trace::{TraceEvent, TraceLevel};
 
 /// The number of transitions between progress reports.
 const REPORT_EVERY: u64 = 1_024;

@@ -5,10 +5,9 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::Hash;
 
+use rowlock_engine::database::{Response, StatementId};
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::{DbError, ErrorClass, Row, Value};
-
-use rowlock_engine::database::{Response, StatementId};
 
 /// An event that is passed to a monitor.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +84,7 @@ impl<'a> CommittedState<'a> {
     /// Runs a query on the current committed state, outside any session.
     ///
     /// # Errors
-    /// Returns the server's error, which the monitor should pass on as [`Remark::Failed`].
+    /// Returns the server's error, which the monitor should pass on as [`MonitorResult::Failed`].
     pub fn query(&mut self, sql: &str, args: &[Value]) -> Result<Vec<Row>, DbError> {
         (self.run)(sql, args)
     }
@@ -138,7 +137,7 @@ pub trait Monitor {
         false
     }
 
-    /// Returns whether the monitor must report [`Remark::Happened`] at least once.
+    /// Returns whether the monitor must report [`MonitorResult::Happened`] at least once.
     fn must_happen(&self) -> bool {
         false
     }

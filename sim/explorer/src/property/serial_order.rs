@@ -3,13 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::database::{BoxedEngine, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{QueryResult, Row};
 
 use super::serializability::{LoggedStatement, NAME, Transaction};
 use crate::state::global::PathAbort;
-use rowlock_engine::database::{Progress, Request, Response, ServerEvent};
 
 /// The maximum number of order prefixes to try. There are exponentially many.
 const TRIED_MAX: usize = 50_000;

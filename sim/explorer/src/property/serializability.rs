@@ -23,7 +23,9 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::hash::Hash;
 
-use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::database::{BoxedEngine, Progress, Request, Response};
+use rowlock_engine::trace::{TraceEvent, TraceLevel, VolatileInputs};
+use rowlock_engine::world::Digest;
 use rowlock_model::ErrorClass;
 use rowlock_model::schedule::SessionId;
 use rustc_hash::FxHashMap;
@@ -31,9 +33,6 @@ use rustc_hash::FxHashMap;
 use super::serial_order::{LoggedTransaction, SerialOrderSearch, table_contents};
 use crate::state::global::{GlobalState, PathAbort, open_session};
 use crate::state::hash::mix;
-use rowlock_engine::database::{Progress, Request, Response};
-use rowlock_engine::trace::{TraceEvent, TraceLevel, VolatileInputs};
-use rowlock_engine::world::Digest;
 
 /// The name of the property.
 pub(crate) const NAME: &str = rowlock_model::Guarantee::Serializable.name();

@@ -6,10 +6,10 @@
 
 use std::rc::Rc;
 
+use rowlock_engine::database::Footprint;
 use rustc_hash::FxHashMap;
 
 use crate::state::graph::PackedChoice;
-use rowlock_engine::database::Footprint;
 
 /// The id of an interned footprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

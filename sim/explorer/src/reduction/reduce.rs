@@ -15,10 +15,11 @@
 //! *Symmetry* of identical workers: see [`super::symmetry`].
 //!
 //! *Row order* and *absolute time* are part of a state only if some program observes them. The
-//! server implements this; see [`Matters`].
+//! server implements this; see [`Abstraction`].
 //!
 //! `docs/soundness.md` explains why each reduction is sound and which test would fail otherwise.
 
+use rowlock_engine::database::{Abstraction, Footprint, MemoMode};
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashSet;
 
@@ -28,7 +29,6 @@ use crate::state::global::{GlobalState, Phase};
 use crate::state::graph::PackedChoice;
 use crate::state::hash::mix;
 use crate::state::trie::{Action, NodeId};
-use rowlock_engine::database::{Abstraction, Footprint, MemoMode};
 
 /// The state-space reductions that the exhaustive search uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

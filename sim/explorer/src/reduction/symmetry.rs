@@ -9,16 +9,15 @@
 //!
 //! The reduction is sound only while identities are unobservable. It is disabled for the whole
 //! search by a process that reads its name, a statement that may expose session ids
-//! ([`Database::shows_sessions`]), an error that names sessions, or a monitor that distinguishes
+//! ([`Database::exposes_session_ids`]), an error that names sessions, or a monitor that distinguishes
 //! processes.
 
+use rowlock_engine::database::Renaming;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
-
 use rustc_hash::FxHashMap;
 
 use crate::state::global::{Connection, GlobalState, ProcessState, Timer};
 use crate::state::hash::mix;
-use rowlock_engine::database::Renaming;
 
 /// The classes of identical processes, and the canonical permutation of the current state.
 #[derive(Clone, Debug, Default)]

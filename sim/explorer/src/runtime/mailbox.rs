@@ -38,13 +38,13 @@ impl HostRequest {
 /// The response to a [`HostRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum HostResponse {
-    /// The response to [`Ask::Exec`].
+    /// The response to [`HostRequest::Exec`].
     Exec(Result<QueryResult, DbError>),
-    /// The response to [`Ask::Batch`].
+    /// The response to [`HostRequest::Batch`].
     Batch(Result<BatchResult, DbError>),
-    /// The response to [`Ask::Connect`]. The new session takes the process's next free index.
+    /// The response to [`HostRequest::Connect`]. The new session takes the process's next free index.
     Connected(Result<(), DbError>),
-    /// The response to [`Ask::Sleep`].
+    /// The response to [`HostRequest::Sleep`].
     Slept,
     /// The response to a request whose future was dropped. Only its completion is observable.
     Discarded,

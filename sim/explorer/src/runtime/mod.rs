@@ -11,10 +11,10 @@
 //! thread-local variable while the process is polled. This keeps every future `Send`, as the traits
 //! require, without a lock or an async runtime.
 
+mod executor;
+mod handles;
 mod mailbox;
-mod process;
-mod session;
 
+pub(crate) use executor::{Completion, PollResult, ProcessInput, Program, RunningProcess, Start};
+pub use handles::{SimHost, SimSession, SimTask};
 pub(crate) use mailbox::{EmittedEvent, HostRequest, HostResponse, Label, Observed};
-pub(crate) use process::{Completion, PollResult, ProcessInput, Program, RunningProcess, Start};
-pub use session::{SimHost, SimSession, SimTask};

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use rowlock_engine::database::MemoMode;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Unsupported};
 
@@ -15,7 +16,6 @@ use crate::state::global::{GlobalMark, GlobalState, PathAbort};
 use crate::state::graph::{PackedChoice, StateGraph};
 use crate::state::hash::StateKey;
 use crate::state::visited::VisitedTable;
-use rowlock_engine::database::MemoMode;
 
 /// A progress report of a search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

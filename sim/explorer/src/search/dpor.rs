@@ -12,6 +12,7 @@
 //! All choices of one process are dependent on each other. Steps that commit are dependent on each
 //! other if any property reads committed state.
 
+use rowlock_engine::database::Footprint;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::Unsupported;
 
@@ -25,7 +26,6 @@ use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::graph::PackedChoice;
 use crate::state::hash::mix;
-use rowlock_engine::database::Footprint;
 
 /// The maximum number of events per execution. A longer execution indicates a loop in the program.
 const DEPTH_MAX: usize = 120;

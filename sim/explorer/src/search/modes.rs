@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use rowlock_engine::database::Abstraction;
 use rowlock_model::Guarantee;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
@@ -16,7 +17,6 @@ use crate::property::liveness::{LivenessChecker, LivenessResult};
 use crate::selfcheck::outcomes::OutcomeSet;
 use crate::state::choices::is_fault;
 use crate::state::global::{Budget, PathAbort};
-use rowlock_engine::database::Abstraction;
 
 /// The state limit of the search that minimizes a counterexample found by another mode.
 const MINIMIZE_STATES_MAX: u64 = 50_000;

@@ -1,5 +1,6 @@
 //! Replays a sequence of choices and records the effect of each.
 
+use rowlock_engine::database::Response;
 use rowlock_model::schedule::{Choice, Event, Schedule, Statement};
 use rowlock_model::{Outcome, QueryResult};
 
@@ -7,7 +8,6 @@ use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::runtime::HostRequest;
 use crate::state::global::{GlobalState, PathAbort};
-use rowlock_engine::database::Response;
 
 /// The result of replaying a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,14 +9,14 @@
 use std::fmt;
 use std::hash::Hasher as _;
 
+use rowlock_engine::database::Footprint;
+use rowlock_engine::world::Digest;
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashSet;
 
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::trie::describe_request;
-use rowlock_engine::database::Footprint;
-use rowlock_engine::world::Digest;
 
 /// Two steps that are dependent although their footprints do not conflict.
 #[derive(Clone, Debug, PartialEq, Eq)]

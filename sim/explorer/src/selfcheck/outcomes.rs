@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::database::{Abstraction, BoxedEngine};
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
@@ -12,7 +12,6 @@ use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::reduction::symmetry::Symmetry;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::hash::mix;
-use rowlock_engine::database::Abstraction;
 
 /// The terminal states and violations of all interleavings.
 #[derive(Clone, Debug, Default)]
@@ -95,8 +94,8 @@ pub(crate) struct OutcomeHasher {
 }
 
 impl OutcomeHasher {
-    /// Returns the hashes of the current terminal state for [`Survey::terminal`] and
-    /// [`Survey::exact`].
+    /// Returns the hashes of the current terminal state for [`OutcomeSet::terminal`] and
+    /// [`OutcomeSet::exact`].
     pub(crate) fn hashes(&mut self, global: &mut GlobalState) -> (u128, u128) {
         let state = (global.fingerprint(), global.db.rules_version());
         let known = self.cache.entry(state);

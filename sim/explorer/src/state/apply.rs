@@ -1,5 +1,7 @@
 //! Applies a choice to the global state: the transition function of the model checker.
 
+use rowlock_engine::database::{Footprint, Progress, Request, Response, ServerEvent, SubmitResult};
+use rowlock_engine::trace::{TraceLevel, Tracer};
 use rowlock_model::ErrorClass;
 use rowlock_model::schedule::{Choice, Loss, ProcessId, SessionId};
 use rowlock_model::verdict::Unsupported;
@@ -12,11 +14,9 @@ use super::trie::{Action, NodeId};
 use crate::error::ExploreError;
 use crate::reduction::footprints::{ExplorerObject, Fault};
 use crate::runtime::{HostResponse, ProcessInput};
-use rowlock_engine::database::{Footprint, Progress, Request, Response, ServerEvent, SubmitResult};
-use rowlock_engine::trace::{TraceLevel, Tracer};
 
 impl GlobalState {
-    /// Applies a choice returned by [`choices`](World::choices).
+    /// Applies a choice returned by [`choices`](GlobalState::choices).
     #[inline]
     pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
         self.effects.response = None;

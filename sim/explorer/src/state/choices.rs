@@ -1,10 +1,10 @@
 //! Enumerates the choices that are enabled in a global state.
 
+use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::{Choice, Loss, ProcessId, RequestId, SessionId};
 
 use super::global::{ClientState, GlobalState, Phase};
 use super::trie::Action;
-use rowlock_engine::database::ServerEvent;
 
 /// The offset after a deadline at which the clock also stops, in microseconds. It is large enough
 /// that `<` and `<=` agree and that a live server can reproduce it, and small enough that nothing

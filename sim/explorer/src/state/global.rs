@@ -7,7 +7,8 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::database::{BoxedEngine, Mark, MemoMode, Progress, Request, Response};
+use rowlock_engine::trace::{TraceEvent, TraceLevel};
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::{Bounds, Unsupported};
 use rowlock_model::{DbError, ErrorClass, Isolation};
@@ -20,8 +21,6 @@ use crate::property::dependency_graph::History;
 use crate::property::monitor::DynMonitor;
 use crate::property::serializability::SerializabilityChecker;
 use crate::reduction::footprints::ExplorerObject;
-use rowlock_engine::database::{Mark, MemoMode, Progress, Request, Response};
-use rowlock_engine::trace::{TraceEvent, TraceLevel};
 
 /// The lifecycle phase of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -253,7 +252,7 @@ pub(crate) struct GlobalState {
     pub(crate) identity_observed: bool,
     /// Whether a process has read its clock and the server has been informed.
     pub(crate) clock_observed: bool,
-    /// Whether to track footprints for [`World::take_footprint`].
+    /// Whether to track footprints for [`GlobalState::take_footprint`].
     pub(crate) tracks_footprints: bool,
     /// The server's memoization mode during a stateful search.
     pub(crate) memo_mode: MemoMode,

@@ -78,5 +78,5 @@ impl Hasher for IdentityHasher {
     }
 }
 
-/// Builds [`Identity`].
+/// Builds [`IdentityHasher`].
 pub(crate) type BuildIdentityHasher = BuildHasherDefault<IdentityHasher>;

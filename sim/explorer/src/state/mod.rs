@@ -6,7 +6,7 @@ pub(crate) mod deliver;
 pub(crate) mod global;
 pub(crate) mod graph;
 pub(crate) mod hash;
+pub(crate) mod observe;
 pub(crate) mod path_count;
 pub(crate) mod trie;
 pub(crate) mod visited;
-pub(crate) mod watch;

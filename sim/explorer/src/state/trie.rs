@@ -18,6 +18,7 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use rowlock_engine::database::{Request, StatementId};
 use rowlock_model::Dialect;
 use rustc_hash::FxHashMap;
 
@@ -26,7 +27,6 @@ use crate::runtime::{
     Completion, EmittedEvent, HostRequest, HostResponse, Label, Observed, PollResult, ProcessInput,
     Program, RunningProcess,
 };
-use rowlock_engine::database::{Request, StatementId};
 
 /// The id of a trie node, which identifies one history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

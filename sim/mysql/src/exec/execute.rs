@@ -5,6 +5,10 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
+use rowlock_sql_mysql_sqlite::errors::with_period;
+use rowlock_sql_mysql_sqlite::exec::Executor;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::plan::TableUse;
 
 use super::handler::{Handler, StatementInfo};
 use super::program::CallerContext;
@@ -13,10 +17,6 @@ use crate::errors;
 use crate::lock::mdl::MdlMode;
 use crate::session::statement::{Interrupt, PlannedStatement, stop_to_interrupt};
 use crate::storage::journal::StatementJournal;
-use rowlock_sql_mysql_sqlite::errors::with_period;
-use rowlock_sql_mysql_sqlite::exec::Executor;
-use rowlock_sql_mysql_sqlite::exec::storage::Stop;
-use rowlock_sql_mysql_sqlite::plan::TableUse;
 
 /// The tables that a statement uses, with their metadata lock modes.
 #[derive(Clone, Copy, Debug, Default)]

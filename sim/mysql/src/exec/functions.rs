@@ -2,19 +2,18 @@
 //! `GET_LOCK()` and `LAST_INSERT_ID()`.
 
 use rowlock_engine::trace::TraceEvent;
-use rowlock_engine::uncommitted;
+use rowlock_engine::{server_ids, uncommitted};
 use rowlock_model::Value;
+use rowlock_sql_mysql_sqlite::errors::illegal_type;
+use rowlock_sql_mysql_sqlite::exec::storage::{Host, Stop};
+use rowlock_sql_mysql_sqlite::functions::temporal::truncate;
+use rowlock_sql_mysql_sqlite::plan::expr::HostFunction;
 
 use super::handler::Handler;
 use crate::errors;
 use crate::lock::user_lock::UserLockError;
 use crate::session::state::WaitReason;
 use crate::storage::journal::JournalEntry;
-use rowlock_engine::server_ids;
-use rowlock_sql_mysql_sqlite::errors::illegal_type;
-use rowlock_sql_mysql_sqlite::exec::storage::{Host, Stop};
-use rowlock_sql_mysql_sqlite::functions::temporal::truncate;
-use rowlock_sql_mysql_sqlite::plan::expr::HostFunction;
 
 /// Returns the `CONNECTION_ID()` of a session.
 pub(crate) fn connection_id(session: rowlock_model::schedule::SessionId) -> i64 {

@@ -4,8 +4,17 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::trace::{ScanPredicate, TraceEvent};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Row, Value};
+use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table, VirtualTable};
+use rowlock_sql_mysql_sqlite::exec::storage::{
+    AccessPath, AccessPlan, Candidate, InsertOutcome, NewRow, Purpose, Scan, SourcePlan, Stop,
+    Storage, StoredRow, TieOrder,
+};
+use rowlock_sql_mysql_sqlite::plan::Upsert;
+use rowlock_sql_mysql_sqlite::plan::program::TriggerTiming;
+use rowlock_sql_mysql_sqlite::plan::query::{self, KeyOp, LockStrength};
 
 use super::program::Invocation;
 use super::row_ref;
@@ -22,15 +31,6 @@ use crate::storage::scan::{ScanPlan, ScanStop, ScannedRow};
 use crate::storage::store::Store;
 use crate::storage::write::WriteError;
 use crate::utility::lock_views::{self, Reader};
-use rowlock_engine::trace::{ScanPredicate, TraceEvent};
-use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table, VirtualTable};
-use rowlock_sql_mysql_sqlite::exec::storage::{
-    AccessPath, AccessPlan, Candidate, InsertOutcome, NewRow, Purpose, Scan, SourcePlan, Stop,
-    Storage, StoredRow, TieOrder,
-};
-use rowlock_sql_mysql_sqlite::plan::Upsert;
-use rowlock_sql_mysql_sqlite::plan::program::TriggerTiming;
-use rowlock_sql_mysql_sqlite::plan::query::{self, KeyOp, LockStrength};
 
 /// The properties of the running statement that affect the storage engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub struct Handler<'a> {
     pub session: SessionId,
     /// The values of the `?` parameters.
     pub args: &'a [Value],
-    /// See [`Facts`].
+    /// See [`StatementInfo`].
     pub info: StatementInfo,
     /// The reason for waiting, if the pass ended with [`Stop::Wait`].
     pub waiting: Option<WaitReason>,

@@ -5,6 +5,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::{Row, Value};
+use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
+use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop};
+use rowlock_sql_mysql_sqlite::plan::program::{Event, TriggerTiming};
+use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
 
 use super::handler::Handler;
 use crate::errors;
@@ -13,10 +17,6 @@ use crate::storage::journal::JournalEntry;
 use crate::storage::key::{Key, Pos};
 use crate::storage::layout::TableLayout;
 use crate::storage::write::{WriteError, WriteProgress};
-use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
-use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop};
-use rowlock_sql_mysql_sqlite::plan::program::{Event, TriggerTiming};
-use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
 
 impl Handler<'_> {
     /// Adds the hidden columns to a new row and fills in its `AUTO_INCREMENT` value.

@@ -3,11 +3,11 @@
 //! from index order: integers are little-endian and strings start with their length.
 
 use rowlock_model::Value;
+use rowlock_sql_mysql_sqlite::exec::storage::StoredRow;
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use crate::storage::key::{Key, KeyField};
 use crate::storage::layout::TableLayout;
-use rowlock_sql_mysql_sqlite::exec::storage::StoredRow;
-use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 /// Returns the row reference of a row.
 pub(crate) fn encode_row_ref(layout: &TableLayout, row: &StoredRow<Key>) -> Vec<u8> {

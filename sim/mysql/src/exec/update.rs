@@ -3,6 +3,8 @@
 use std::rc::Rc;
 
 use rowlock_model::Row;
+use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
+use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, StoredRow};
 
 use super::handler::Handler;
 use crate::errors;
@@ -11,8 +13,6 @@ use crate::storage::journal::JournalEntry;
 use crate::storage::key::Key;
 use crate::storage::layout::TableLayout;
 use crate::storage::write::WriteError;
-use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
-use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, StoredRow};
 
 impl Handler<'_> {
     /// Records the `AUTO_INCREMENT` value of the last written row. The client receives it as the

@@ -3,6 +3,7 @@
 
 use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::{LockKind, Mode, RecordLock, RowWait, TableMode, must_wait};
 use crate::storage::key::Pos;
@@ -10,7 +11,6 @@ use crate::storage::layout::{IndexLayout, TableLayout};
 use crate::storage::object::name;
 use crate::storage::records::Record;
 use crate::storage::store::Store;
-use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// The action to take when a lock cannot be granted immediately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Store {
     /// implicit lock is made explicit first.
     ///
     /// # Errors
-    /// See [`Refused`].
+    /// See [`LockError`].
     #[expect(
         clippy::too_many_arguments,
         reason = "a lock request needs all of these"
@@ -130,7 +130,7 @@ impl Store {
     /// transactions. Leaves no lock if there is no conflict.
     ///
     /// # Errors
-    /// See [`Refused`].
+    /// See [`LockError`].
     pub fn lock_gap_for_insert(
         &mut self,
         session: SessionId,
@@ -150,7 +150,7 @@ impl Store {
     /// itself acts as an implicit lock.
     ///
     /// # Errors
-    /// See [`Refused`].
+    /// See [`LockError`].
     pub fn lock_for_change(
         &mut self,
         session: SessionId,

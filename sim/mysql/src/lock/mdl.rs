@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 
 use crate::storage::object::name;
 use crate::storage::store::Store;
-use rowlock_engine::world::Digest;
 
 /// The mode of a metadata lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -21,10 +21,11 @@ use rowlock_model::schedule::SessionId;
 
 pub use self::acquire::{LockError, LockGrant, LockWaitPolicy};
 pub use self::report::{ListedLock, mode_name};
-use crate::storage::key::Pos;
-use crate::storage::layout::IndexId;
 use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
+
+use crate::storage::key::Pos;
+use crate::storage::layout::IndexId;
 
 /// The strength of a record lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -16,6 +16,7 @@
 
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 
 use super::{LockKind, Mode};
 use crate::exec::handler::Handler;
@@ -26,7 +27,6 @@ use crate::storage::layout::{IndexLayout, TableLayout};
 use crate::storage::records::Record;
 use crate::storage::scan::{Cursor, CursorPosition, ScanPlan, ScanStop};
 use crate::storage::store::Store;
-use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 
 /// The pause that a scan has already taken at its current position. It is reset once the scan moves
 /// on.

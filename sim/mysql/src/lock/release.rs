@@ -3,6 +3,7 @@
 
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::acquire::waits_for;
 use super::{LockKind, Mode, RecordLock, must_wait};
@@ -11,7 +12,6 @@ use crate::storage::key::Pos;
 use crate::storage::layout::{IndexId, IndexLayout};
 use crate::storage::object::name;
 use crate::storage::store::Store;
-use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 impl Store {
     /// Releases all record and table locks of a transaction, visiting positions in the reverse of

@@ -6,11 +6,11 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 
 use crate::storage::object::name;
 use crate::storage::store::Store;
-use rowlock_engine::world::Digest;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct UserLock {
@@ -65,7 +65,7 @@ impl Store {
     /// Acquires a user lock, or increments its count if the session already holds it.
     ///
     /// # Errors
-    /// See [`UserRefused`]. After a successful wait, the session holds the lock.
+    /// See [`UserLockError`]. After a successful wait, the session holds the lock.
     pub fn acquire_user_lock(
         &mut self,
         session: SessionId,

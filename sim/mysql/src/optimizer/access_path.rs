@@ -15,12 +15,6 @@
 use std::convert::Infallible;
 use std::hash::Hash;
 
-use super::range::{ColumnPredicate, KeyRange, like_prefix, ranges};
-use super::sargable::sargable_predicates;
-use super::{cost, impossible_where, index_merge};
-use crate::flavor::Server;
-use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
-use crate::storage::store::Store;
 use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, AccessPlan, Purpose, SourcePlan};
@@ -28,6 +22,13 @@ use rowlock_sql_mysql_sqlite::plan::expr::Expr;
 use rowlock_sql_mysql_sqlite::plan::query::{
     From, HintKind, Join, KeyOp, RangeEntry, RangeKind, SortBy, SortKey,
 };
+
+use super::range::{ColumnPredicate, KeyRange, like_prefix, ranges};
+use super::sargable::sargable_predicates;
+use super::{cost, impossible_where, index_merge};
+use crate::flavor::Server;
+use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
+use crate::storage::store::Store;
 
 /// A candidate access path for a table.
 #[derive(Clone, Debug)]

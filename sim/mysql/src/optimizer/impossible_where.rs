@@ -4,13 +4,14 @@
 //! values, `NULL` in a `NOT NULL` column, or an empty range on an indexed column. In that case they
 //! take no locks, not even on the table.
 
+use rowlock_sql_mysql_sqlite::exec::storage::SourcePlan;
+use rowlock_sql_mysql_sqlite::plan::query::{KeyOp, RangeEntry, RangeKind};
+
 use super::range::{ColumnPredicate, key_field_for};
 use super::sargable::is_index_compatible;
 use crate::storage::key::KeyField;
 use crate::storage::layout::TableLayout;
 use crate::storage::store::Store;
-use rowlock_sql_mysql_sqlite::exec::storage::SourcePlan;
-use rowlock_sql_mysql_sqlite::plan::query::{KeyOp, RangeEntry, RangeKind};
 
 /// Returns whether the `WHERE` predicates with constant operands are contradictory.
 pub(crate) fn is_impossible(store: &Store, plan: &SourcePlan<'_>) -> bool {

@@ -7,6 +7,8 @@
 
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, Purpose, Scan, SourcePlan, Stop};
+use rowlock_sql_mysql_sqlite::plan::query::{ArmCondition, KeyCondition, KeyOp, RangeKind};
 
 use super::access_path::{candidates, is_covered};
 use super::cost;
@@ -17,8 +19,6 @@ use crate::storage::journal::ScanState;
 use crate::storage::layout::{IndexLayout, TableLayout};
 use crate::storage::scan::ScanStop;
 use crate::storage::store::Store;
-use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, Purpose, Scan, SourcePlan, Stop};
-use rowlock_sql_mysql_sqlite::plan::query::{ArmCondition, KeyCondition, KeyOp, RangeKind};
 
 /// Returns the index merge access path for an entry, if the server would choose it.
 pub(crate) fn index_merge_access(

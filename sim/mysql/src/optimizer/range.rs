@@ -4,14 +4,14 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use rowlock_model::Value;
+use rowlock_sql_mysql_sqlite::plan::query::KeyOp;
+use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
+use rowlock_sql_mysql_sqlite::value::{as_datetime, as_float, parse_numeric_prefix};
 use rust_decimal::Decimal;
 
 use super::impossible_where::satisfies;
 use crate::storage::key::{Key, KeyField};
 use crate::storage::layout::{IndexLayout, TableLayout};
-use rowlock_sql_mysql_sqlite::plan::query::KeyOp;
-use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
-use rowlock_sql_mysql_sqlite::value::{as_datetime, as_float, parse_numeric_prefix};
 
 /// A range of index records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -1,12 +1,13 @@
 //! Determines which predicates are sargable, that is, usable to restrict an index scan.
 
-use super::range::ColumnPredicate;
-use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
 use rowlock_sql_mysql_sqlite::exec::storage::{Purpose, SourcePlan};
 use rowlock_sql_mysql_sqlite::plan::expr::{Comparison, Expr};
 use rowlock_sql_mysql_sqlite::plan::query::{Body, KeyCondition, KeyOp, Query, RangeKind, SubPlan};
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
+
+use super::range::ColumnPredicate;
+use crate::storage::store::Store;
 
 /// Returns the predicates of an entry that can restrict an index once the entries in `bound` have
 /// been read.

@@ -5,12 +5,12 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::{Request, Response};
+use rowlock_engine::world::Digest;
 use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus, Value};
 
 use crate::flavor::Flavor;
 use crate::storage::journal::StatementJournal;
-use rowlock_engine::database::{Request, Response};
-use rowlock_engine::world::Digest;
 
 /// The action that follows the end of a transaction (`completion_type`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -199,7 +199,7 @@ pub struct PendingRequest {
 pub struct SessionState {
     /// The session's settings.
     pub settings: Settings,
-    /// See [`NextModes`].
+    /// See [`NextTransaction`].
     pub next: NextTransaction,
     /// Whether a transaction is open.
     pub in_transaction: bool,

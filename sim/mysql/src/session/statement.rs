@@ -7,6 +7,17 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Dialect, Isolation, Notice, QueryResult, Value};
+use rowlock_sql_mysql_sqlite::bind;
+use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
+use rowlock_sql_mysql_sqlite::errors::commit_not_allowed;
+use rowlock_sql_mysql_sqlite::exec::Outcome;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::parse::{Parsed as Tree, ast};
+use rowlock_sql_mysql_sqlite::plan::program::{IntoTarget, Locals};
+use rowlock_sql_mysql_sqlite::plan::query::{
+    Body, LockStrength, LockWaitPolicy, Query, RangeEntry, RangeKind,
+};
+use rowlock_sql_mysql_sqlite::plan::{Ddl, InsertSource, Plan, PlanKind};
 
 use super::open_tables::table_lock_requests;
 use super::state::{InfoMessage, WaitReason};
@@ -17,18 +28,6 @@ use crate::exec::handler::StatementInfo;
 use crate::lock::mdl::MdlMode;
 use crate::storage::catalog::NameResolver;
 use crate::storage::journal::StatementJournal;
-use rowlock_sql_mysql_sqlite::bind;
-use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
-use rowlock_sql_mysql_sqlite::errors::commit_not_allowed;
-use rowlock_sql_mysql_sqlite::exec::Outcome;
-use rowlock_sql_mysql_sqlite::exec::storage::Stop;
-use rowlock_sql_mysql_sqlite::parse::Parsed as Tree;
-use rowlock_sql_mysql_sqlite::parse::ast;
-use rowlock_sql_mysql_sqlite::plan::program::{IntoTarget, Locals};
-use rowlock_sql_mysql_sqlite::plan::query::{
-    Body, LockStrength, LockWaitPolicy, Query, RangeEntry, RangeKind,
-};
-use rowlock_sql_mysql_sqlite::plan::{Ddl, InsertSource, Plan, PlanKind};
 
 /// A parsed statement with its most recently cached plan.
 #[derive(Debug)]

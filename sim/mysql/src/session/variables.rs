@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Value};
+use rowlock_sql_mysql_sqlite::parse::ast::Scope;
+use rowlock_sql_mysql_sqlite::plan::query;
 
 use super::state::{Completion, Settings};
 use crate::errors;
 use crate::flavor::{Flavor, Server};
 use crate::storage::store::Store;
-use rowlock_sql_mysql_sqlite::parse::ast::Scope;
-use rowlock_sql_mysql_sqlite::plan::query;
 
 /// The value type of a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,7 +176,7 @@ const VARIABLES: &[VariableDef] = {
 /// by their codes: `m` for MySQL 9.7, `0` for MariaDB 10.11 and `8` for MariaDB 11.8.
 const NAMES: &str = include_str!("variables.txt");
 
-/// Returns the error for a variable that is not [modeled](Known).
+/// Returns the error for a variable that is not [modeled](VariableDef).
 fn unmodeled_variable_error(flavor: Flavor, name: &str) -> DbError {
     let mark = match flavor.server {
         Server::MySql97 => 'm',

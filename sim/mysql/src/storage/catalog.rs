@@ -5,16 +5,16 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, TableId, View};
+use rowlock_sql_mysql_sqlite::plan::program::{Locals, Program, ProgramKind, TriggerTiming};
+use rowlock_sql_mysql_sqlite::plan::query::Kind;
 
 use super::layout::TableLayout;
 use crate::exec::program::StoredProgram;
 use crate::flavor::Flavor;
 use crate::utility::lock_views;
-use rowlock_engine::world::Digest;
-use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, TableId, View};
-use rowlock_sql_mysql_sqlite::plan::program::{Locals, Program, ProgramKind, TriggerTiming};
-use rowlock_sql_mysql_sqlite::plan::query::Kind;
 
 /// The schema of the server's only user database.
 #[derive(Clone, Debug, Default)]

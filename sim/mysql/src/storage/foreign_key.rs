@@ -7,13 +7,13 @@ use std::rc::Rc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Row, Value};
+use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, ReferentialAction};
 
 use super::key::{Key, KeyField, Pos};
 use super::layout::{IndexLayout, TableLayout};
 use super::store::Store;
 use super::write::{CascadedWrite, ForeignKeyError, WriteError, WriteProgress};
 use crate::lock::{LockKind, LockWaitPolicy, Mode, TableMode};
-use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, ReferentialAction};
 
 /// Returns the first index whose leading columns are `columns`, with its position.
 fn supporting_index<'s>(

@@ -10,16 +10,16 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::world::Digest;
 use rowlock_model::{DbError, QueryResult, Row, Value};
+use rowlock_sql_mysql_sqlite::exec::storage::{AccessPlan, Stop};
+use rowlock_sql_mysql_sqlite::plan::program::{Locals, ProgramKind};
 
 use super::key::Key;
 use super::scan::{Cursor, ScanPlan, ScannedRow};
 use super::write::WriteProgress;
 use crate::exec::auto_increment::AutoIncReservation;
 use crate::exec::program::{Activation, CallerContext};
-use rowlock_engine::world::Digest;
-use rowlock_sql_mysql_sqlite::exec::storage::{AccessPlan, Stop};
-use rowlock_sql_mysql_sqlite::plan::program::{Locals, ProgramKind};
 
 /// The recorded result of one storage call.
 #[derive(Clone, Debug, PartialEq)]

@@ -4,10 +4,9 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 
 use rowlock_model::Value;
+use rowlock_sql_mysql_sqlite::types::{Collation, CollationOrder};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
-
-use rowlock_sql_mysql_sqlite::types::{Collation, CollationOrder};
 
 /// One field of an index key. Apart from `NULL`, which sorts first, all fields of a column have the
 /// same kind, so they sort in column order.

@@ -3,12 +3,12 @@
 use std::hash::{Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use rowlock_model::Value;
-
-use super::key::{Key, KeyField};
 use rowlock_engine::world::Digest;
+use rowlock_model::Value;
 use rowlock_sql_mysql_sqlite::catalog::{Index, Table};
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
+
+use super::key::{Key, KeyField};
 
 /// Identifies an index for as long as it exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

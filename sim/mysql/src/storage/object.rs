@@ -4,7 +4,9 @@
 use std::hash::Hash;
 use std::rc::Rc;
 
+use rowlock_engine::world::{self, Digest, World};
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::catalog::Schema;
 use super::key::Key as RecordKey;
@@ -15,8 +17,6 @@ use crate::lock::mdl::MdlTable;
 use crate::lock::user_lock::UserLocks;
 use crate::session::state::{SessionState, Settings};
 use crate::txn::trx::Trx;
-use rowlock_engine::world::{self, Digest, World};
-use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// Identifies an index record by table, index and key.
 pub(crate) type RecordRef = (TableId, IndexId, RecordKey);
@@ -71,7 +71,7 @@ pub enum Key {
     Records(IndexId),
     /// An [`Object::Locks`].
     Locks(IndexId),
-    /// An [`Object::Numbers`].
+    /// An [`Object::AutoIncrement`].
     AutoIncrement(TableId),
 }
 

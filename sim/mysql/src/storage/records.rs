@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::ops::Bound;
 
+use rowlock_engine::world::Digest;
 use rowlock_model::Row;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::key::{Key, Pos};
 use super::layout::IndexId;
-use rowlock_engine::world::Digest;
-use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// The transaction that wrote a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

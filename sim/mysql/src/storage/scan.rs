@@ -9,6 +9,7 @@ use std::hash::Hash;
 use std::ops::Bound;
 use std::rc::Rc;
 
+use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Row};
 
@@ -19,7 +20,6 @@ use super::store::Store;
 use crate::lock::pause::PauseTaken;
 use crate::lock::{LockError, LockGrant, LockKind, LockWaitPolicy, Mode};
 use crate::optimizer::range::{KeyFilter, KeyRange};
-use rowlock_engine::world::Digest;
 
 /// The position of a scan within its current range.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -184,7 +184,7 @@ impl Store {
     /// Returns the next row of a scan.
     ///
     /// # Errors
-    /// See [`ScanStop`]. After [`Refused::Wait`], the same call resumes where it waited: at the
+    /// See [`ScanStop`]. After [`Lock::Wait`], the same call resumes where it waited: at the
     /// record if it still exists, or else at the next one.
     pub fn scan_next(
         &mut self,

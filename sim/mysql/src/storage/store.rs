@@ -2,8 +2,12 @@
 
 use std::rc::Rc;
 
+use rowlock_engine::database::{Footprint, Mark};
+use rowlock_engine::server_ids::RandomUsage;
+use rowlock_engine::world::{Renaming, Slot, World};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Value};
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::catalog::Schema;
 use super::key::{Key as RecordKey, Pos};
@@ -16,10 +20,6 @@ use crate::lock::user_lock::UserLocks;
 use crate::lock::{RecordLock, RecordLocks};
 use crate::session::state::{SessionState, Settings};
 use crate::txn::trx::Trx;
-use rowlock_engine::database::{Footprint, Mark};
-use rowlock_engine::server_ids::RandomUsage;
-use rowlock_engine::world::{Renaming, Slot, World};
-use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// All state of one server. Every read and write goes through the store, so that undo, footprints
 /// and the fingerprint account for it.

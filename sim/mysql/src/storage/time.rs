@@ -1,7 +1,6 @@
 //! InnoDB's storage format for temporal values.
 
 use rowlock_model::Value;
-
 use rowlock_sql_mysql_sqlite::functions::temporal::datetime_text;
 use rowlock_sql_mysql_sqlite::value::mysql_text;
 

@@ -7,8 +7,10 @@
 
 use std::ops::Bound;
 
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::key::{Key, KeyField, Pos};
 use super::layout::{IndexLayout, TableLayout};
@@ -16,8 +18,6 @@ use super::records::{Record, Version, Writer};
 use super::store::Store;
 use crate::lock::{LockError, LockKind, LockWaitPolicy, Mode, TableMode};
 use crate::txn::trx::Undo;
-use rowlock_engine::trace::TraceEvent;
-use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// The reason why a row was not written.
 #[derive(Clone, Debug, PartialEq)]
@@ -116,7 +116,7 @@ impl Store {
     /// Inserts a row. `check` is the lock mode for duplicate key checks.
     ///
     /// # Errors
-    /// See [`Obstacle`].
+    /// See [`WriteError`].
     pub fn insert_row(
         &mut self,
         session: SessionId,
@@ -384,7 +384,7 @@ impl Store {
     /// Updates a row from `old` to `new`.
     ///
     /// # Errors
-    /// See [`Obstacle`].
+    /// See [`WriteError`].
     pub fn update_row(
         &mut self,
         session: SessionId,
@@ -508,7 +508,7 @@ impl Store {
     /// replacement row if the delete is part of a `REPLACE`.
     ///
     /// # Errors
-    /// See [`Obstacle`].
+    /// See [`WriteError`].
     pub fn delete_row(
         &mut self,
         session: SessionId,

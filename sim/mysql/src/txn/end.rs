@@ -1,7 +1,9 @@
 //! Commit, rollback and rollback to a savepoint, read view lifetime, and the purge of old versions.
 
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::trx::Undo;
 use crate::storage::key::{Key, Pos};
@@ -9,8 +11,6 @@ use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
 use crate::storage::object::{RecordRef, name};
 use crate::storage::records::{Version, Writer};
 use crate::storage::store::Store;
-use rowlock_engine::trace::TraceEvent;
-use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 impl Store {
     /// Registers InnoDB in the session's transaction, which happens on its first read or lock.

@@ -2,15 +2,15 @@
 
 use std::hash::Hash;
 
+use rowlock_engine::world::Digest;
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use crate::lock::{RowWait, TableMode};
 use crate::storage::key::{Key, Pos};
 use crate::storage::layout::IndexId;
 use crate::storage::records::Record;
-use rowlock_engine::world::Digest;
-use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// An undo log entry for one physical change.
 #[derive(Clone, Debug, PartialEq)]

@@ -5,6 +5,11 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_mysql_sqlite::catalog::Table;
+use rowlock_sql_mysql_sqlite::exec::Executor;
+use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
+use rowlock_sql_mysql_sqlite::plan::Alter;
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use super::algorithm::Algorithm;
 use super::ddl::{add_foreign_key_indexes, table_exists_error};
@@ -12,11 +17,6 @@ use crate::database::MySql;
 use crate::exec::handler::Handler;
 use crate::storage::journal::StatementJournal;
 use crate::storage::layout::{TableLayout, clustered_index_position};
-use rowlock_sql_mysql_sqlite::catalog::Table;
-use rowlock_sql_mysql_sqlite::exec::Executor;
-use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
-use rowlock_sql_mysql_sqlite::plan::Alter;
-use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 /// The source of the values for a column of the altered table.
 #[derive(Clone, PartialEq)]

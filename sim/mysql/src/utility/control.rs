@@ -7,6 +7,10 @@ use std::sync::Arc;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, QueryResult, Value};
+use rowlock_sql_mysql_sqlite::parse::ast::{
+    self, Control, Node, NodeKind, Scope, SetItem, Show, TableLock,
+};
+use rowlock_sql_mysql_sqlite::{BoundScalar, bind_scalar};
 
 use crate::database::MySql;
 use crate::errors;
@@ -18,10 +22,6 @@ use crate::lock::mdl::MdlMode;
 use crate::session::state::{Completion, NextTransaction, Savepoint};
 use crate::session::statement::{Interrupt, ParsedStatement, mdl_error_to_interrupt, notices};
 use crate::storage::journal::StatementJournal;
-use rowlock_sql_mysql_sqlite::parse::ast::{
-    self, Control, Node, NodeKind, Scope, SetItem, Show, TableLock,
-};
-use rowlock_sql_mysql_sqlite::{BoundScalar, bind_scalar};
 
 impl MySql {
     /// Executes a control statement.

@@ -4,8 +4,13 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::stamp;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Row};
+use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
+use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
+use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Storage};
+use rowlock_sql_mysql_sqlite::plan::query::{OutputColumn, Query};
 
 use crate::database::MySql;
 use crate::exec::execute::UsedTables;
@@ -14,11 +19,6 @@ use crate::session::state::InfoMessage;
 use crate::session::statement::{Interrupt, notices, stop_to_interrupt};
 use crate::storage::journal::StatementJournal;
 use crate::storage::layout::{IndexId, TableLayout};
-use rowlock_engine::stamp;
-use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
-use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
-use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Storage};
-use rowlock_sql_mysql_sqlite::plan::query::{OutputColumn, Query};
 
 impl MySql {
     /// Executes `CREATE TABLE .. SELECT`. The source is read as for `INSERT .. SELECT`, and a

@@ -4,9 +4,13 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::stamp;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Row, Value};
+use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
+use rowlock_sql_mysql_sqlite::errors::cannot_drop;
+use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
 
 use crate::database::MySql;
 use crate::errors;
@@ -16,10 +20,6 @@ use crate::session::statement::{Interrupt, PlannedStatement, notices};
 use crate::storage::journal::StatementJournal;
 use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
 use crate::storage::records::{Record, Version, Writer};
-use rowlock_engine::stamp;
-use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
-use rowlock_sql_mysql_sqlite::errors::cannot_drop;
-use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
 
 impl MySql {
     pub(crate) fn ddl(

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::{Index, KeyPart, ReferentialAction, Table, VirtualTable};
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use super::show::{describe_extra, describe_key, type_text};
 use crate::flavor::Flavor;
 use crate::storage::layout::TableLayout;
 use crate::storage::store::Store;
-use rowlock_sql_mysql_sqlite::catalog::{Index, KeyPart, ReferentialAction, Table, VirtualTable};
-use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 const TEXT: DeclaredType = DeclaredType::Varchar(64);
 const LONG_TEXT: DeclaredType = DeclaredType::Text(4_294_967_295);

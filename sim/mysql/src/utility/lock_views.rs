@@ -5,9 +5,11 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::uncommitted;
+use rowlock_engine::{server_ids, uncommitted};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Row, Value};
+use rowlock_sql_mysql_sqlite::catalog::VirtualTable;
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use crate::exec::functions::connection_id;
 use crate::flavor::Flavor;
@@ -16,9 +18,6 @@ use crate::lock::mdl::kind_and_name;
 use crate::session::state::WaitReason;
 use crate::storage::key::Pos;
 use crate::storage::store::Store;
-use rowlock_engine::server_ids;
-use rowlock_sql_mysql_sqlite::catalog::VirtualTable;
-use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 const TEXT: DeclaredType = DeclaredType::Varchar(1024);
 const NUMBER: DeclaredType = DeclaredType::Int {

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Value};
+use rowlock_sql_mysql_sqlite::errors::syntax;
+use rowlock_sql_mysql_sqlite::parse::ast::{self, Control, Node, Statement};
 
 use crate::database::{MySql, may_observe_sessions};
 use crate::errors;
 use crate::session::statement::{Interrupt, ParsedStatement};
 use crate::storage::journal::StatementJournal;
-use rowlock_sql_mysql_sqlite::errors::syntax;
-use rowlock_sql_mysql_sqlite::parse::ast::{self, Control, Node, Statement};
 
 impl MySql {
     /// Executes `PREPARE name FROM text`. Any previous statement with that name is deallocated,

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Row, Value};
+use rowlock_sql_mysql_sqlite::catalog::{self, Index, ReferentialAction, Table};
+use rowlock_sql_mysql_sqlite::collate::like;
+use rowlock_sql_mysql_sqlite::parse::ast::{Show, ShowFilter, TableName};
+use rowlock_sql_mysql_sqlite::plan::expr::{Expr, HostFunction};
+use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
 use super::lock_views::{self, Reader};
 use crate::database::MySql;
 use crate::flavor::Flavor;
 use crate::session::statement::{Interrupt, ParsedStatement};
 use crate::storage::layout::TableLayout;
-use rowlock_sql_mysql_sqlite::catalog::{self, Index, ReferentialAction, Table};
-use rowlock_sql_mysql_sqlite::collate::like;
-use rowlock_sql_mysql_sqlite::parse::ast::{Show, ShowFilter, TableName};
-use rowlock_sql_mysql_sqlite::plan::expr::{Expr, HostFunction};
-use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
 /// Builds a result set whose columns are all reported as `varchar`.
 pub(crate) fn text_result(columns: &[&str], rows: Vec<Vec<Value>>) -> QueryResult {

@@ -4,13 +4,6 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use rowlock_model::Value;
-use smallvec::SmallVec;
-
-use super::bound::{BoundRow, OuterScope};
-use super::order::label_position;
-use super::source::Sink;
-use super::{Exec, Flow, Stop};
-use crate::{IndexSearch, RelId, Store, VersionId, compare_values};
 use rowlock_sql_postgres::plan::catalog::{
     Catalog as _, EnumType, Index, IndexKey, IndexMethod, Table,
 };
@@ -19,6 +12,13 @@ use rowlock_sql_postgres::plan::expr::compare::compare;
 use rowlock_sql_postgres::plan::expr::{Compare, Expr};
 use rowlock_sql_postgres::plan::query::{From, KeyCondition, KeyOp, RangeKind, Source};
 use rowlock_sql_postgres::plan::types::Type;
+use smallvec::SmallVec;
+
+use super::bound::{BoundRow, OuterScope};
+use super::order::label_position;
+use super::source::Sink;
+use super::{Exec, Flow, Stop};
+use crate::{IndexSearch, RelId, Store, VersionId, compare_values};
 
 /// The estimated cost of deduplicating the values of a subquery.
 const DEDUP_COST: f64 = 0.02;

@@ -2,10 +2,10 @@
 //! them.
 
 use rowlock_model::{Row, Value};
+use rowlock_sql_postgres::plan::expr::{Expr, Scope};
 use smallvec::SmallVec;
 
 use crate::VersionId;
-use rowlock_sql_postgres::plan::expr::{Expr, Scope};
 
 /// The current row of one range-table entry.
 #[derive(Clone, Debug, Default)]

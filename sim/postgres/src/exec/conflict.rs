@@ -7,6 +7,9 @@
 //! the row was deleted or updated by the time it is locked, the whole process restarts.
 
 use rowlock_model::Row;
+use rowlock_sql_postgres::plan::catalog::{Index, Table};
+use rowlock_sql_postgres::plan::expr;
+use rowlock_sql_postgres::plan::write::{ConflictAction, OnConflict};
 
 use super::bound::{BoundRow, OuterScope};
 use super::foreign_key::RowEvent;
@@ -15,9 +18,6 @@ use super::trigger::{TriggerOp, assigned_columns};
 use super::write::{RowWriteResult, lock_mode_for_assignments};
 use super::{Exec, Stop, walk};
 use crate::{Creation, Follow, LockOutcome, UniqueCheck, VersionId, WaitPolicy, errors};
-use rowlock_sql_postgres::plan::catalog::{Index, Table};
-use rowlock_sql_postgres::plan::expr;
-use rowlock_sql_postgres::plan::write::{ConflictAction, OnConflict};
 
 /// The outcome of a speculative insertion.
 enum SpeculativeInsert {

@@ -2,13 +2,13 @@
 
 use rowlock_engine::clock;
 use rowlock_model::{Row, Value};
+use rowlock_sql_postgres::plan::catalog::{Exclusion, Index, Table};
+use rowlock_sql_postgres::plan::expr;
+use rowlock_sql_postgres::plan::types::Type;
 
 use super::bound::{BoundRow, OuterScope};
 use super::{Exec, Stop, walk};
 use crate::{IndexKeyValues, RowLock, UniqueCheck, VersionId, errors};
-use rowlock_sql_postgres::plan::catalog::{Exclusion, Index, Table};
-use rowlock_sql_postgres::plan::expr;
-use rowlock_sql_postgres::plan::types::Type;
 
 impl Exec<'_> {
     /// Computes generated columns and checks `NOT NULL` and `CHECK`.

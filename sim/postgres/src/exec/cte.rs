@@ -8,12 +8,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::Row;
+use rowlock_sql_postgres::plan::query::{Cte, CteBody, CteId};
 
 use super::bound::OuterScope;
 use super::order::GroupKey;
 use super::select::RowSink;
 use super::{Exec, Flow, Stop};
-use rowlock_sql_postgres::plan::query::{Cte, CteBody, CteId};
 
 /// The evaluation state of a common table expression.
 #[derive(Clone, Debug, Default)]

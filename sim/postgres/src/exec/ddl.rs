@@ -1,12 +1,22 @@
 //! Executes DDL statements.
 //!
 //! All table locks are acquired beforehand ([`locks`]), so the changes themselves do not wait and
-//! are made exactly once. Catalog entries are replaced as a whole; see [`super::super::catalog`].
+//! are made exactly once. Catalog entries are replaced as a whole; see [`crate::catalog`].
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::{
+    Check, Column, EnumType, ForeignKey, Index, IndexMethod, Sequence, TEMPORARY, Table, TableStats,
+};
+use rowlock_sql_postgres::plan::cost::estimated_rows;
+use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl, NewForeignKey};
+use rowlock_sql_postgres::plan::partition::Bound as Belonging;
+use rowlock_sql_postgres::plan::query::Query;
+use rowlock_sql_postgres::plan::routine::{Argument, ArgumentType};
+use rowlock_sql_postgres::plan::types::{EnumId, Type};
+use rowlock_sql_postgres::plan::{descendants, expr};
 
 use super::bound::{BoundRow, OuterScope};
 use super::constraint::{format_key, output_text};
@@ -15,18 +25,6 @@ use super::{Exec, Stop};
 use crate::session::state::BlockState;
 use crate::storage::catalog::{Edit, NewName, Schema, temporary_schema};
 use crate::{Entry, IndexSpec, LockMode, RelId, Tag, VersionId, compare_values, errors};
-use rowlock_sql_postgres::plan::catalog::TEMPORARY;
-use rowlock_sql_postgres::plan::catalog::{
-    Check, Column, EnumType, ForeignKey, Index, IndexMethod, Sequence, Table, TableStats,
-};
-use rowlock_sql_postgres::plan::cost::estimated_rows;
-use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl, NewForeignKey};
-use rowlock_sql_postgres::plan::descendants;
-use rowlock_sql_postgres::plan::expr;
-use rowlock_sql_postgres::plan::partition::Bound as Belonging;
-use rowlock_sql_postgres::plan::query::Query;
-use rowlock_sql_postgres::plan::routine::{Argument, ArgumentType};
-use rowlock_sql_postgres::plan::types::{EnumId, Type};
 
 /// Returns whether the server would prefer a sequential scan to an index lookup of one row. The
 /// lookup costs a little over 8. The scan costs 1 per page and 0.0125 per row read and compared

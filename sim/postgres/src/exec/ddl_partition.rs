@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use rowlock_model::DbError;
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Index, RelationId, Table};
+use rowlock_sql_postgres::plan::ddl::NewForeignKey;
+use rowlock_sql_postgres::plan::partition::Bound;
+use rowlock_sql_postgres::plan::{column_map, descendants};
 
 use super::ddl::resolve_foreign_key;
 use super::partition::to_ancestor_row;
 use super::{Exec, Stop};
 use crate::RelId;
 use crate::storage::catalog::Edit;
-use rowlock_sql_postgres::plan::catalog::{Catalog as _, Index, RelationId, Table};
-use rowlock_sql_postgres::plan::ddl::NewForeignKey;
-use rowlock_sql_postgres::plan::partition::Bound;
-use rowlock_sql_postgres::plan::{column_map, descendants};
 
 impl Exec<'_> {
     /// Executes `ATTACH PARTITION`.

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
+use rowlock_sql_postgres::plan::qualified;
+use rowlock_sql_postgres::plan::routine::Routine;
 
 use super::{Exec, Stop};
 use crate::storage::catalog::{Edit, NewName, Schema};
 use crate::{LockMode, RelId};
-use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
-use rowlock_sql_postgres::plan::qualified;
-use rowlock_sql_postgres::plan::routine::Routine;
 
 /// The objects in a set of schemas, in creation order.
 struct SchemaContents {

@@ -3,13 +3,13 @@
 //! the earlier one to end.
 
 use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::{Exclusion, Table};
+use rowlock_sql_postgres::plan::expr;
 
 use super::bound::{BoundRow, OuterScope};
 use super::constraint::output_text;
 use super::{Exec, Stop};
 use crate::{VersionId, errors};
-use rowlock_sql_postgres::plan::catalog::{Exclusion, Table};
-use rowlock_sql_postgres::plan::expr;
 
 impl Exec<'_> {
     /// Checks a new row version. If `lenient`, returns whether it violates a constraint. Otherwise

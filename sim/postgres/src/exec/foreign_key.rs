@@ -16,8 +16,14 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::{
+    ForeignKey, Index, ReferentialAction, Table, Timing, Trigger,
+};
+use rowlock_sql_postgres::plan::write::Assignment;
+use rowlock_sql_postgres::plan::{column_map, descendants};
 
 use super::bound::OuterScope;
 use super::constraint::{format_key, output_text};
@@ -30,12 +36,6 @@ use crate::{
     Creation, Entry, LockMode, LockOutcome, LockScope, RelId, RowLock, Snapshot, Tag, UniqueCheck,
     VersionId, WaitPolicy, errors,
 };
-use rowlock_engine::world::Digest;
-use rowlock_sql_postgres::plan::catalog::{
-    ForeignKey, Index, ReferentialAction, Table, Timing, Trigger,
-};
-use rowlock_sql_postgres::plan::write::Assignment;
-use rowlock_sql_postgres::plan::{column_map, descendants};
 
 /// A row change that foreign keys may have to check.
 #[derive(Clone, Debug, PartialEq)]

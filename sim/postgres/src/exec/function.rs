@@ -4,19 +4,19 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::server_ids::{random, random_uuid};
 use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence};
+use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SetFunction, json};
+use rowlock_sql_postgres::plan::qualified;
+use rowlock_sql_postgres::plan::types::datetime;
 
 use super::{Exec, Stop};
 use crate::txn::two_phase::is_dummy_session;
 use crate::utility::role::SUPERUSER;
 use crate::{AdvisoryKey, Entry, LockMode, LockScope, Store, Tag, WaitPolicy, errors, pid};
-use rowlock_engine::server_ids::{random, random_uuid};
-use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence};
-use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SetFunction, json};
-use rowlock_sql_postgres::plan::qualified;
-use rowlock_sql_postgres::plan::types::datetime;
 
 /// Returns the value of type `void`.
 fn void() -> Value {

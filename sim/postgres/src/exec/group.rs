@@ -4,16 +4,16 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use rowlock_model::{DbError, Value};
-
-use super::bound::{BoundRow, OuterScope};
-use super::order::{GroupKey, RowComparator};
-use super::{Exec, Flow, Stop};
-use crate::RelId;
 use rowlock_sql_postgres::plan::catalog::{IndexMethod, Table};
 use rowlock_sql_postgres::plan::expr::{
     self, Accumulator, Aggregate, AggregateFunction, Expr, Window, WindowFunction,
 };
 use rowlock_sql_postgres::plan::query::{Access, Grouping, RangeKind, Select};
+
+use super::bound::{BoundRow, OuterScope};
+use super::order::{GroupKey, RowComparator};
+use super::{Exec, Flow, Stop};
+use crate::RelId;
 
 /// An intermediate row between the source and the target list.
 struct IntermediateRow {

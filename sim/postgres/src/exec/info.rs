@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use rowlock_engine::clock;
-
-use super::walk::{self, Visitor};
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::query::{
@@ -12,6 +10,8 @@ use rowlock_sql_postgres::plan::query::{
 };
 use rowlock_sql_postgres::plan::write::Write;
 use rowlock_sql_postgres::plan::{Plan, PlanKind};
+
+use super::walk::{self, Visitor};
 
 /// The properties of a planned statement that every execution needs.
 #[derive(Clone, Debug, Default)]

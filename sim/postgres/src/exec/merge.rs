@@ -8,15 +8,15 @@
 //! insert speculatively.
 
 use rowlock_model::{DbError, Row};
+use rowlock_sql_postgres::plan::catalog::Timing;
+use rowlock_sql_postgres::plan::expr;
+use rowlock_sql_postgres::plan::write::{Assignment, Merge, MergeAction, MergeWhen};
 
 use super::bound::{BoundRow, BoundRows, OuterScope};
 use super::trigger::{TriggerOp, assigned_columns};
 use super::write::RowWriteResult;
 use super::{Exec, Flow, Stop};
 use crate::{RowLock, VersionId};
-use rowlock_sql_postgres::plan::catalog::Timing;
-use rowlock_sql_postgres::plan::expr;
-use rowlock_sql_postgres::plan::write::{Assignment, Merge, MergeAction, MergeWhen};
 
 /// The outcome of the `WHEN MATCHED` actions for a row.
 enum MatchOutcome {

@@ -27,7 +27,6 @@
 
 mod access_path;
 mod bound;
-mod condition;
 mod conflict;
 mod constraint;
 mod cte;
@@ -44,6 +43,7 @@ mod order;
 mod partition;
 mod routine;
 mod run;
+mod scan_predicate;
 mod select;
 mod source;
 mod table;
@@ -66,16 +66,17 @@ pub(crate) use self::foreign_key::RowEvent;
 pub(crate) use self::info::{PlanInfo, locking_command_name};
 pub(super) use self::routine::FrameEnd;
 pub(crate) use self::view::{view, view_name};
+use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SystemColumn};
+use rowlock_sql_postgres::plan::query::{SubPlan, SubqueryKind};
+use rowlock_sql_postgres::plan::routine::Routine;
+use rowlock_sql_postgres::plan::types::Type;
+
 use crate::session::state::TransactionModes;
 use crate::storage::catalog::Schema;
 use crate::{
     Follow, IndexKeyValues, LockOutcome, RelId, RowLock, Snapshot, StatementJournal, Stop, Store,
     VersionId, WaitPolicy,
 };
-use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SystemColumn};
-use rowlock_sql_postgres::plan::query::{SubPlan, SubqueryKind};
-use rowlock_sql_postgres::plan::routine::Routine;
-use rowlock_sql_postgres::plan::types::Type;
 
 /// Whether a row consumer wants more rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

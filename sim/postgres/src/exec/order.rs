@@ -4,12 +4,12 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use rowlock_model::Value;
-
-use super::Exec;
-use crate::compare_values;
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, EnumType};
 use rowlock_sql_postgres::plan::query::SortKey;
 use rowlock_sql_postgres::plan::types::Type;
+
+use super::Exec;
+use crate::compare_values;
 
 /// An `ORDER BY` clause, prepared for comparing rows.
 #[derive(Clone, Debug)]

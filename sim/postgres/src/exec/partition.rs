@@ -5,16 +5,16 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
-
-use super::bound::{BoundRow, OuterScope};
-use super::constraint::{failing_row, output_text};
-use super::{Exec, Stop};
-use crate::{LockMode, RelId, VersionId};
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
 use rowlock_sql_postgres::plan::partition::Bound as Belonging;
 use rowlock_sql_postgres::plan::query::RangeEntry;
 use rowlock_sql_postgres::plan::write::Assignment;
 use rowlock_sql_postgres::plan::{column_map, descendants};
+
+use super::bound::{BoundRow, OuterScope};
+use super::constraint::{failing_row, output_text};
+use super::{Exec, Stop};
+use crate::{LockMode, RelId, VersionId};
 
 /// The scope for expressions that have no parameters and no outer levels.
 const EMPTY_SCOPE: OuterScope<'static> = OuterScope {

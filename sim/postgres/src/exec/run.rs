@@ -2,14 +2,14 @@
 //! fires the queued triggers.
 
 use rowlock_model::{Row, Value};
+use rowlock_sql_postgres::plan::query::Query;
+use rowlock_sql_postgres::plan::write::Write;
+use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
 use super::bound::OuterScope;
 use super::{Exec, Flow, Stop};
 use crate::Entry;
 use crate::utility::control::lock_mode;
-use rowlock_sql_postgres::plan::query::Query;
-use rowlock_sql_postgres::plan::write::Write;
-use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
 /// The result of a statement.
 #[derive(Debug, Default)]

@@ -9,17 +9,17 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::{Row, Value};
-
-use super::bound::{BoundRow, OuterScope};
-use super::order::GroupKey;
-use super::{Exec, Flow, Stop};
-use crate::{LockOutcome, RowLock, WaitPolicy, errors};
 use rowlock_sql_postgres::plan::cost::ScanRequirements;
 use rowlock_sql_postgres::plan::expr::{self, Scope};
 use rowlock_sql_postgres::plan::query::{
     Body, Distinct, LockStrength, LockWaitPolicy, Query, RangeKind, RowLock as LockClause, Select,
     SetOp, SortKey, Source,
 };
+
+use super::bound::{BoundRow, OuterScope};
+use super::order::GroupKey;
+use super::{Exec, Flow, Stop};
+use crate::{LockOutcome, RowLock, WaitPolicy, errors};
 
 /// A callback that consumes the rows of a query.
 pub(super) type RowSink<'s> = &'s mut dyn FnMut(&mut Exec<'_>, Row) -> Result<Flow, Stop>;

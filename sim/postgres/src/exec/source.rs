@@ -13,11 +13,6 @@
 use std::rc::Rc;
 
 use rowlock_model::{Row, Value};
-
-use super::access_path::SemiJoinStrategy;
-use super::bound::{BoundRow, OuterScope};
-use super::{Exec, Flow, Stop};
-use crate::{VersionId, compare_values};
 use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::cost::{BestPath, ScanRequirements};
 use rowlock_sql_postgres::plan::expr::compare::compare;
@@ -26,6 +21,11 @@ use rowlock_sql_postgres::plan::query::{
     Access, Body, Conjunct, CteBody, From, Join, KeyCondition, KeyOp, Query, RangeEntry, RangeKind,
     Source,
 };
+
+use super::access_path::SemiJoinStrategy;
+use super::bound::{BoundRow, OuterScope};
+use super::{Exec, Flow, Stop};
+use crate::{VersionId, compare_values};
 
 /// A callback that consumes the rows of a source.
 pub(super) type Sink<'s> = &'s mut dyn FnMut(&mut Exec<'_>, &mut [BoundRow]) -> Result<Flow, Stop>;

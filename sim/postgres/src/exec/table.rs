@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use rowlock_engine::uncommitted;
 use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, RelationId, Sequence, Table};
+use rowlock_sql_postgres::plan::expr::{Scope, SystemColumn};
+use rowlock_sql_postgres::plan::query::{KeyCondition, KeyOp};
+use rowlock_sql_postgres::plan::types::Type;
 
 use super::bound::{BoundRow, OuterScope};
 use super::partition::to_ancestor_row;
 use super::source::{Sink, has_equality_on_all_keys};
 use super::{Exec, Flow, Stop};
 use crate::{IndexSearch, VersionId, compare_values};
-use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, RelationId, Sequence, Table};
-use rowlock_sql_postgres::plan::expr::{Scope, SystemColumn};
-use rowlock_sql_postgres::plan::query::{KeyCondition, KeyOp};
-use rowlock_sql_postgres::plan::types::Type;
 
 /// The result of an index search.
 #[derive(Default)]

@@ -7,15 +7,15 @@
 
 use rowlock_engine::trace::{ScanVisibility, TraceEvent, TracedScan};
 use rowlock_model::{Row, Value};
+use rowlock_sql_postgres::plan::expr::{Aggregate, AggregateFunction, Expr};
+use rowlock_sql_postgres::plan::query::{LockWaitPolicy, Query, RowLock, Select, Source};
 
 use super::bound::{BoundRow, OuterScope};
-use super::condition::{Cutoff, ScanState, sort_columns};
 use super::order::RowComparator;
+use super::scan_predicate::{Cutoff, ScanState, sort_columns};
 use super::write::RowWriteResult;
 use super::{Exec, Flow, Stop};
 use crate::{LockOutcome, Store, VersionId};
-use rowlock_sql_postgres::plan::expr::{Aggregate, AggregateFunction, Expr};
-use rowlock_sql_postgres::plan::query::{LockWaitPolicy, Query, RowLock, Select, Source};
 
 /// A row version that was bound to a range table entry.
 struct TracedRow {

@@ -9,6 +9,8 @@
 use std::sync::Arc;
 
 use rowlock_model::{Row, Value};
+use rowlock_sql_postgres::plan::catalog::{Table, Timing, Trigger};
+use rowlock_sql_postgres::plan::expr;
 pub(super) use rowlock_sql_postgres::plan::trigger::TriggerOp;
 use rowlock_sql_postgres::plan::trigger::is_of_kind;
 use smallvec::SmallVec;
@@ -17,8 +19,6 @@ use super::bound::{BoundRow, OuterScope};
 use super::write::RowWriteResult;
 use super::{Exec, Stop};
 use crate::{Follow, LockOutcome, RelId, RowLock, VersionId, WaitPolicy, errors};
-use rowlock_sql_postgres::plan::catalog::{Table, Timing, Trigger};
-use rowlock_sql_postgres::plan::expr;
 
 /// The context of one trigger invocation.
 #[derive(Clone, Copy)]

@@ -9,6 +9,12 @@ use std::sync::Arc;
 
 use rowlock_engine::uncommitted;
 use rowlock_model::{Row, Value};
+use rowlock_sql_postgres::plan::catalog::{Table, Timing};
+use rowlock_sql_postgres::plan::expr::Host as _;
+use rowlock_sql_postgres::plan::query::{Cte, Source};
+use rowlock_sql_postgres::plan::write::{
+    Assignment, ConflictAction, Delete, Insert, OnConflict, Returning, Update, Write,
+};
 use smallvec::SmallVec;
 
 use super::bound::{BoundRow, BoundRows, OuterScope};
@@ -19,12 +25,6 @@ use super::select::RowSink;
 use super::trigger::{TriggerOp, assigned_columns};
 use super::{Exec, Flow, Stop};
 use crate::{Follow, LockOutcome, RowLock, VersionId, WaitPolicy, WriteOutcome, errors};
-use rowlock_sql_postgres::plan::catalog::{Table, Timing};
-use rowlock_sql_postgres::plan::expr::Host as _;
-use rowlock_sql_postgres::plan::query::{Cte, Source};
-use rowlock_sql_postgres::plan::write::{
-    Assignment, ConflictAction, Delete, Insert, OnConflict, Returning, Update, Write,
-};
 
 impl Exec<'_> {
     /// Executes a data-modifying statement and passes its `RETURNING` rows to `sink`. Returns the

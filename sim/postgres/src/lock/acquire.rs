@@ -1,5 +1,6 @@
 //! Acquires heavyweight locks and manages the resulting waits.
 
+use rowlock_engine::world::Slot;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
@@ -7,7 +8,6 @@ use super::queue::QueuePlacement;
 use super::{LockMode, LockModeSet, LockQueue, LockScope, Tag, WaitPolicy, WaitRecord};
 use crate::storage::object::name;
 use crate::{Entry, Object, StatementJournal, Stop, Store, Suspended, VersionId, Xid};
-use rowlock_engine::world::Slot;
 
 /// The result of a lock request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -24,8 +24,9 @@ pub use self::deadlock::{Deadlock, DeadlockCheck};
 pub use self::listing::HeldLock;
 pub(super) use self::listing::{SHARED_RELATIONS, is_shared};
 pub use self::queue::{LockQueue, Waiter};
-use crate::{Key, Object, RelId, Store, VersionId, Xid};
 use rowlock_engine::world::{Digest, World};
+
+use crate::{Key, Object, RelId, Store, VersionId, Xid};
 pub use rowlock_sql_postgres::parse::control::TableLockMode as LockMode;
 
 /// A bit set of lock modes.

@@ -2,11 +2,11 @@
 
 use std::hash::Hash;
 
+use rowlock_engine::world::{Digest, World};
 use rowlock_model::schedule::SessionId;
 
 use super::{LockMode, LockModeSet, Tag, conflicts};
 use crate::Object;
-use rowlock_engine::world::{Digest, World};
 
 /// A waiting lock request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -1,11 +1,11 @@
 //! Queries about lock waits, used by SQL functions and reports.
 
+use rowlock_engine::database::Wait;
 use rowlock_model::schedule::SessionId;
 
 use super::{AdvisoryKey, Tag, WaitRecord};
 use crate::txn::two_phase::is_dummy_session;
 use crate::{Object, RelId, Store};
-use rowlock_engine::database::Wait;
 
 impl Store {
     /// Returns all waits with their blockers, ordered by session. Prepared transactions are omitted

@@ -11,17 +11,17 @@
 
 use std::hash::Hash;
 
+use rowlock_engine::world::{Digest, World};
 use rowlock_model::schedule::SessionId;
 use smallvec::SmallVec;
 
 use super::{LockMode, LockRequestResult, LockScope, Tag, WaitPolicy, deadlock_error};
-use crate::errors;
 use crate::storage::object::name;
 use crate::storage::version::{Creation, Hold, Version};
 use crate::{
     Entry, Holder, Object, Snapshot, StatementJournal, Stop, Store, Suspended, VersionId, Xid,
+    errors,
 };
-use rowlock_engine::world::{Digest, World};
 
 /// The four row lock strengths, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -2,7 +2,7 @@
 
 pub(crate) mod notify;
 pub(crate) mod parameters;
-pub(crate) mod result_cache;
+pub(crate) mod result_interner;
 pub(crate) mod settings;
 pub(crate) mod state;
 pub(crate) mod statement;

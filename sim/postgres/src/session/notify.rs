@@ -12,12 +12,12 @@ use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::world::{Digest, World};
 use rowlock_model::schedule::SessionId;
 
 use super::state::BlockState;
 use crate::storage::object::name;
 use crate::{Object, SessionState, Store};
-use rowlock_engine::world::{Digest, World};
 
 /// A notification as delivered to a listener.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

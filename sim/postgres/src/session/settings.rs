@@ -13,11 +13,11 @@ use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::world::{Digest, Renaming};
 use rowlock_model::{DbError, Isolation};
 use smallvec::SmallVec;
 
 use crate::errors;
-use rowlock_engine::world::{Digest, Renaming};
 
 /// The setting values of one session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -5,14 +5,14 @@ use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::{Request, Response};
+use rowlock_engine::world::{Digest, World};
 use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus};
 
 use super::notify::NotifyState;
 use super::settings::{SettingStack, Settings};
 use crate::utility::cursor::Cursor;
 use crate::{Object, RelId, Snapshot, StatementJournal, VersionId};
-use rowlock_engine::database::{Request, Response};
-use rowlock_engine::world::{Digest, World};
 
 /// The state of a session's transaction block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -8,6 +8,13 @@ use std::sync::Arc;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Dialect, Isolation, QueryResult, Value};
+use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
+use rowlock_sql_postgres::plan::ddl::Ddl;
+use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::variables::Variables;
+use rowlock_sql_postgres::plan::{
+    Plan, PlanError, PlanKind, TableLock, bind, bind_in_routine, bind_with_values,
+};
 
 use super::state::{BlockState, DeferredCheck, Transaction, TransactionModes, WaitReason};
 use crate::exec::{Exec, PlanInfo, StatementContext, locking_command_name};
@@ -16,14 +23,6 @@ use crate::storage::object::name;
 use crate::utility::control;
 use crate::{
     LockScope, Postgres, RelId, Snapshot, StatementJournal, Stop, Store, Tag, WaitPolicy, errors,
-};
-use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
-use rowlock_sql_postgres::plan::bind;
-use rowlock_sql_postgres::plan::ddl::Ddl;
-use rowlock_sql_postgres::plan::types::Type;
-use rowlock_sql_postgres::plan::variables::Variables;
-use rowlock_sql_postgres::plan::{
-    Plan, PlanError, PlanKind, TableLock, bind_in_routine, bind_with_values,
 };
 
 /// A parsed statement with its cached plan.

@@ -10,17 +10,18 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::schedule::SessionId;
-use rowlock_sql_postgres::plan::catalog::TEMPORARY;
-
-use crate::{Object, RelId};
 use rowlock_engine::stamp;
 use rowlock_engine::world::{Digest, World};
+use rowlock_model::schedule::SessionId;
 use rowlock_sql_postgres::parse::control::Privilege;
-use rowlock_sql_postgres::plan::catalog::{self, EnumType, Relation, RelationId, Sequence, Table};
+use rowlock_sql_postgres::plan::catalog::{
+    self, EnumType, Relation, RelationId, Sequence, TEMPORARY, Table,
+};
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 use rowlock_sql_postgres::plan::types::{EnumId, Type};
+
+use crate::{Object, RelId};
 
 /// One version of the database schema.
 #[derive(Clone, Debug, Default, PartialEq)]

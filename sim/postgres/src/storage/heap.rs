@@ -4,6 +4,8 @@ use std::cell::OnceCell;
 use std::ops::Deref;
 use std::rc::Rc;
 
+use rowlock_engine::trace::TraceEvent;
+use rowlock_engine::world::{Digest, Slot, World};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
 use rustc_hash::FxHashMap;
@@ -16,8 +18,6 @@ use crate::txn::xact::RelationChanges;
 use crate::{
     Entry, Holder, Object, RelId, Snapshot, StatementJournal, Store, Version, VersionId, Xid,
 };
-use rowlock_engine::trace::TraceEvent;
-use rowlock_engine::world::{Digest, Slot, World};
 
 /// The tuple versions of a table, in physical order.
 #[derive(Clone, Debug)]

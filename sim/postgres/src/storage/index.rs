@@ -6,13 +6,13 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::rc::Rc;
 
+use rowlock_engine::clock;
+use rowlock_engine::world::Slot;
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
 use super::object::{Key as ObjectKey, name};
 use crate::{Object, RelId, Store, VersionId, compare_keys};
-use rowlock_engine::clock;
-use rowlock_engine::world::Slot;
 
 /// The key of an index entry, with one value per key column.
 pub type Key = Rc<[Value]>;

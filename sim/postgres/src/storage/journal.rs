@@ -14,6 +14,7 @@
 use std::hash::Hash;
 use std::rc::Rc;
 
+use rowlock_engine::world::{Digest, World};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
 
@@ -22,7 +23,6 @@ use crate::exec::FrameEnd;
 use crate::lock::row::{LockOutcome, RowLockState};
 use crate::lock::{LockMode, Tag};
 use crate::{Object, Snapshot, Store, VersionId};
-use rowlock_engine::world::{Digest, World};
 
 /// The reason why a statement stopped before completing.
 #[derive(Clone, Debug, PartialEq, Eq)]

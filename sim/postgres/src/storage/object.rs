@@ -3,13 +3,13 @@
 
 use std::hash::Hash;
 
+use rowlock_engine::world::{self, Digest, World};
 use rowlock_model::schedule::SessionId;
 
 use super::catalog::FIRST_ID;
 use super::store::{Server, Store};
 use crate::lock::{LockQueue, Tag};
 use crate::{Catalog, Heap, Index, RelId, SessionState, Ssi, Version, Xact};
-use rowlock_engine::world::{self, Digest, World};
 
 /// An object in the server's state.
 #[derive(Clone, Debug)]

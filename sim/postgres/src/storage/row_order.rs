@@ -4,8 +4,9 @@
 //! same under any order. Every other statement observes it when it scans a whole table, uses an
 //! index that may contain equal keys, or appends rows.
 
-use crate::{RelId, Store, Tag};
 use rowlock_engine::database::Abstraction;
+
+use crate::{RelId, Store, Tag};
 
 impl Store {
     /// Sets how the fingerprint treats physical row order.

@@ -6,8 +6,15 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::{Abstraction, Footprint, Mark};
 use rowlock_engine::trace::TraceEvent;
+use rowlock_engine::world::{Digest, Renaming, Slot, World};
+use rowlock_engine::{server_ids, stamp};
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_postgres::plan::catalog::Catalog as _;
+use rowlock_sql_postgres::plan::qualified::{self, PUBLIC};
+use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::variables::Variables;
 use rustc_hash::FxHashMap;
 
 use super::catalog::{Schema, temporary_schema};
@@ -18,14 +25,6 @@ use crate::session::statement::Planned;
 use crate::txn::two_phase::{FIRST_DUMMY_SESSION, is_dummy_session};
 use crate::utility::role::SUPERUSER;
 use crate::{Catalog, Level, Prepared, RelId, SessionState, Ssi, VersionId, Xact};
-use rowlock_engine::database::{Abstraction, Footprint, Mark};
-use rowlock_engine::server_ids;
-use rowlock_engine::stamp;
-use rowlock_engine::world::{Digest, Renaming, Slot, World};
-use rowlock_sql_postgres::plan::catalog::Catalog as _;
-use rowlock_sql_postgres::plan::qualified::{self, PUBLIC};
-use rowlock_sql_postgres::plan::types::Type;
-use rowlock_sql_postgres::plan::variables::Variables;
 
 /// Server-wide state.
 #[derive(Clone, Debug, PartialEq, Eq)]

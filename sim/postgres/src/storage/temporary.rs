@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_postgres::plan::catalog::{OnCommit, Table};
 
 use super::catalog::{Edit, temporary_schema};
 use crate::{Store, Tag};
-use rowlock_sql_postgres::plan::catalog::{OnCommit, Table};
 
 impl Store {
     /// Returns the temporary tables of a session.

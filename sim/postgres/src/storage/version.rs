@@ -4,13 +4,13 @@ use std::cell::OnceCell;
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
+use rowlock_engine::world::{Digest, Renaming, Slot, World};
 use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
 
 use super::object::Key;
 use crate::txn::ssi::row_size;
 use crate::{Object, Owner, RelId, RowLock, Store, Xid, Xmax};
-use rowlock_engine::world::{Digest, Renaming, Slot, World};
 
 /// A handle to a row version. It is valid while the version exists; see [`Store::row`].
 pub type VersionId = Slot;

@@ -3,6 +3,7 @@
 
 use std::hash::Hash;
 
+use rowlock_engine::world::{Digest, World};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
@@ -11,14 +12,12 @@ use super::catalog::{CatalogRow, NewName};
 use super::index::{Key, mark_key_observed};
 use super::object::name;
 use super::version::{Creation, Hold};
-use crate::errors;
 use crate::lock::row::TupleStatus;
 use crate::lock::{LockRequestResult, LockScope, Tag, WaitPolicy, deadlock_error};
 use crate::{
     Entry, Object, RelId, RowLock, Snapshot, StatementJournal, Stop, Store, Suspended, VersionId,
-    Xid,
+    Xid, errors,
 };
-use rowlock_engine::world::{Digest, World};
 
 /// The result of an update or delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

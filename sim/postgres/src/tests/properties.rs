@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use rowlock_engine::database::Footprint;
 
 use super::*;
-use rowlock_engine::database::Footprint;
 
 const SESSIONS: u8 = 3;
 

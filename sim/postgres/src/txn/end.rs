@@ -3,14 +3,14 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::{Request, Response};
+use rowlock_engine::server_ids;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
 use crate::session::state::{BlockState, PendingRequest, WaitReason};
 use crate::storage::object::name;
 use crate::{Store, errors};
-use rowlock_engine::database::{Request, Response};
-use rowlock_engine::server_ids;
 
 /// Returns the process ID of a session, as reported by `pg_backend_pid()`.
 pub fn pid(session: SessionId) -> i64 {

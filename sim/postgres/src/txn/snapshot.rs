@@ -2,9 +2,10 @@
 
 use std::hash::Hash;
 
-use crate::{Object, Store};
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::schedule::SessionId;
+
+use crate::{Object, Store};
 
 /// An MVCC snapshot. It sees everything committed up to `csn` and its own transaction's writes from
 /// commands before `cid`.

@@ -13,6 +13,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use rowlock_engine::trace::TraceEvent;
+use rowlock_engine::world::{Digest, Slot};
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
@@ -21,7 +22,6 @@ use crate::storage::object::{Key, Object, name};
 use crate::storage::store::Server;
 use crate::storage::version::Creation;
 use crate::{Store, VersionId, Xact, Xid, errors};
-use rowlock_engine::world::{Digest, Slot};
 
 /// The ID of the first dummy session. Lower IDs belong to client sessions.
 pub(crate) const FIRST_DUMMY_SESSION: u8 = 192;

@@ -4,6 +4,9 @@
 use std::collections::BTreeMap;
 use std::hash::Hash;
 
+use rowlock_engine::trace::TraceEvent;
+use rowlock_engine::world::{Digest, World};
+use rowlock_model::Row;
 use rowlock_model::schedule::SessionId;
 use smallvec::SmallVec;
 
@@ -11,9 +14,6 @@ use crate::lock::{LockMode, Tag, WaitRecord};
 use crate::storage::object::{Key, name};
 use crate::storage::version::{Creation, Deletion, Hold};
 use crate::{Object, RelId, Store, VersionId, Xid};
-use rowlock_engine::trace::TraceEvent;
-use rowlock_engine::world::{Digest, World};
-use rowlock_model::Row;
 
 /// The owner of a change or lock: a session and a nesting level of its transaction. Level 0 is the
 /// top-level transaction, and each open savepoint adds one. A savepoint's work passes to its parent

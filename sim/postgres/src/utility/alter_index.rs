@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Notice, QueryResult};
+use rowlock_sql_postgres::parse::control::RelationName;
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, IndexMethod, Relation, Table};
 
 use crate::session::statement::{Attempt, Interrupt};
 use crate::storage::catalog::Edit;
 use crate::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
-use rowlock_sql_postgres::parse::control::RelationName;
-use rowlock_sql_postgres::plan::catalog::{Catalog as _, IndexMethod, Relation, Table};
 
 impl Postgres {
     /// Sets whether a GIN index collects new entries in a pending list.

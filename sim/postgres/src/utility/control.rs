@@ -19,17 +19,16 @@ use std::sync::{Arc, LazyLock};
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Notice, QueryResult, Value};
+use rowlock_sql_postgres::parse::control::{
+    Constraints, Control, RelationName, Setting, TableLockMode, TransactionModes as Asked,
+};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
+use rowlock_sql_postgres::plan::{descendants, qualified};
 
 use crate::session::notify::ListenAction;
 use crate::session::state::{BlockState, PreparedText, Savepoint, TransactionModes};
 use crate::session::statement::{Attempt, Interrupt, Parsed};
 use crate::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
-use rowlock_sql_postgres::parse::control::{
-    Constraints, Control, RelationName, Setting, TableLockMode, TransactionModes as Asked,
-};
-use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
-use rowlock_sql_postgres::plan::descendants;
-use rowlock_sql_postgres::plan::qualified;
 
 /// Returns a transaction-level setting as `SHOW` prints it.
 pub(crate) fn transaction_setting(modes: TransactionModes, name: &str) -> Option<Arc<str>> {

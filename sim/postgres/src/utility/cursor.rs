@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Row};
-
-use crate::session::state::BlockState;
-use crate::session::statement::{Attempt, Interrupt, Parsed};
-use crate::{Postgres, RelId, errors};
 use rowlock_sql_postgres::parse::StatementKind;
 use rowlock_sql_postgres::parse::control::Direction;
 use rowlock_sql_postgres::plan::PlanKind;
 use rowlock_sql_postgres::plan::query::{Body, From, Query};
+
+use crate::session::state::BlockState;
+use crate::session::statement::{Attempt, Interrupt, Parsed};
+use crate::{Postgres, RelId, errors};
 
 /// An open cursor with its materialized result.
 #[derive(Clone, Debug, PartialEq)]

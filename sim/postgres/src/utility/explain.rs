@@ -2,14 +2,14 @@
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
-
-use crate::Postgres;
-use crate::session::statement::Parsed;
 use rowlock_sql_postgres::plan::PlanKind;
 use rowlock_sql_postgres::plan::cost::{ScanKind, ScanRequirements};
 use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::query::{Body, From, Query, RangeKind, Select, Source};
 use rowlock_sql_postgres::plan::write::Write;
+
+use crate::Postgres;
+use crate::session::statement::Parsed;
 
 impl Postgres {
     /// Returns the plan nodes of a statement from the top down, named as in `EXPLAIN (COSTS OFF)`.

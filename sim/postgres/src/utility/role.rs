@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Notice, QueryResult};
+use rowlock_sql_postgres::parse::control::{Privilege, RelationName};
+use rowlock_sql_postgres::plan::ddl::Ddl;
+use rowlock_sql_postgres::plan::{PlanKind, TableLock};
 
 use crate::session::state::WaitReason;
 use crate::session::statement::{Attempt, Interrupt, Planned};
 use crate::storage::catalog::{CatalogRow, Edit, Schema};
 use crate::{Postgres, RelId, Stop, errors};
-use rowlock_sql_postgres::parse::control::{Privilege, RelationName};
-use rowlock_sql_postgres::plan::ddl::Ddl;
-use rowlock_sql_postgres::plan::{PlanKind, TableLock};
 
 /// The role that every session starts with.
 pub(crate) const SUPERUSER: &str = "postgres";

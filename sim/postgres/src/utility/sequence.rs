@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Notice, QueryResult};
+use rowlock_sql_postgres::parse::control::{RelationName, SequenceChange};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence};
+use rowlock_sql_postgres::plan::types::Type;
 
 use crate::session::statement::{Attempt, Interrupt};
 use crate::storage::catalog::Edit;
 use crate::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
-use rowlock_sql_postgres::parse::control::{RelationName, SequenceChange};
-use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence};
-use rowlock_sql_postgres::plan::types::Type;
 
 /// Returns the minimum and maximum value of a sequence data type.
 fn bounds(ty: Type) -> (i64, i64) {

@@ -12,8 +12,7 @@ use rust_decimal::Decimal;
 use rust_decimal::prelude::{FromPrimitive, ToPrimitive};
 
 use crate::collate;
-use crate::functions::json;
-use crate::functions::temporal;
+use crate::functions::{json, temporal};
 use crate::plan::expr::Comparison;
 use crate::types::Affinity;
 

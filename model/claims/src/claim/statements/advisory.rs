@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
+use rowlock_model::Dialect;
+
 use super::TakeStatements;
 use super::builder::SqlBuilder;
 use crate::claim::mutation::Mutation;
+use crate::claim::sql::{Arg, SqlWriter, Statement};
 use crate::claim::table::{DeclarationError, KeyPart};
-use crate::claim::text::{Arg, SqlWriter, Statement};
-use rowlock_model::Dialect;
 
 impl SqlBuilder<'_> {
     /// Returns the parts of the advisory key, validated for the dialect.

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use rowlock_model::Dialect;
+
 use super::{SqlOptions, fence_column};
 use crate::claim::mutation::Mutation;
+use crate::claim::sql::{Arg, SqlWriter};
 use crate::claim::table::{ClaimStrategy, DeclarationError, Table, TimestampType};
-use crate::claim::text::{Arg, SqlWriter};
 use crate::claim::token::{Clock, TokenRule};
-use rowlock_model::Dialect;
 
 /// Generates the SQL statements for one table.
 pub(super) struct SqlBuilder<'t> {

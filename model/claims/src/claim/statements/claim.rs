@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use rowlock_model::Dialect;
+
 use super::LeaseClaim;
 use super::builder::SqlBuilder;
 use crate::claim::mutation::Mutation;
+use crate::claim::sql::{IdListStatement, SqlWriter, Statement};
 use crate::claim::table::DeclarationError;
-use crate::claim::text::{IdListStatement, SqlWriter, Statement};
-use rowlock_model::Dialect;
 
 impl SqlBuilder<'_> {
     /// Writes a `SELECT` of the first claimable rows in claim order, optionally locking them. In a

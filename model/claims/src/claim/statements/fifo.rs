@@ -1,11 +1,12 @@
 //! SQL for FIFO queues, in which only the first unfinished row is claimed, and only while no other
 //! row is in flight.
 
+use rowlock_model::Dialect;
+
 use super::builder::SqlBuilder;
 use crate::claim::mutation::Mutation;
+use crate::claim::sql::{Arg, SqlWriter, Statement};
 use crate::claim::table::{ClaimStrategy, DeclarationError};
-use crate::claim::text::{Arg, SqlWriter, Statement};
-use rowlock_model::Dialect;
 
 /// The mutual exclusion that claimers of a FIFO queue use while they look for its head.
 ///

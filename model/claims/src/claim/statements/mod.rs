@@ -12,13 +12,14 @@ mod settle;
 
 use std::sync::Arc;
 
+use rowlock_model::Dialect;
+
 use super::mutation::Mutation;
 use super::settle::Settlement;
+use super::sql::{IdListStatement, Statement};
 use super::table::{ClaimStrategy, DeclarationError, Table};
-use super::text::{IdListStatement, Statement};
 use super::token::{Clock, TokenRule};
 use builder::SqlBuilder;
-use rowlock_model::Dialect;
 
 pub use fifo::FifoGuard;
 pub(super) use fifo::GuardStatements;

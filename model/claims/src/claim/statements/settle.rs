@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
+use rowlock_model::Dialect;
+
 use super::SettlementStatements;
 use super::builder::SqlBuilder;
 use crate::claim::mutation::Mutation;
+use crate::claim::sql::{Arg, SqlWriter, Statement};
 use crate::claim::table::{ClaimStrategy, DeadLetter};
-use crate::claim::text::{Arg, SqlWriter, Statement};
 use crate::claim::token::Clock;
-use rowlock_model::Dialect;
 
 impl SqlBuilder<'_> {
     pub(super) fn settlements(&self) -> SettlementStatements {

@@ -5,11 +5,12 @@ mod fifo;
 mod lease;
 mod row_lock;
 mod slots;
-mod texts;
+mod sql;
+
+use rowlock_model::{DbError, Dialect, Host, QueryResult, Value};
 
 use super::*;
 use crate::fake::{FakeHost, affected, rows};
-use rowlock_model::{DbError, Dialect, Host, QueryResult, Value};
 
 /// Microseconds per second.
 const SECOND: i64 = 1_000_000;

@@ -1,8 +1,9 @@
 //! Call-by-call tests of the row-lock strategy.
 
+use rowlock_model::Isolation;
+
 use super::*;
 use crate::fake::Call;
-use rowlock_model::Isolation;
 
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 

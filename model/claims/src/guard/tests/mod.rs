@@ -7,9 +7,10 @@ use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Waker};
 
+use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
+
 use super::*;
 use crate::fake::{Call, FakeHost, FakeSession, rows};
-use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
 
 const PID: i64 = 4711;
 

@@ -5,6 +5,11 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Value};
+use rowlock_sql_mysql_sqlite::catalog::Table;
+use rowlock_sql_mysql_sqlite::errors::with_period;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::parse::ast::{Node, NodeKind, TableName};
+use rowlock_sql_mysql_sqlite::plan::program::{Event, Locals, ProgramKind, TriggerTiming};
 
 use super::{Activation, CallerContext, Invocation, SavedCounters, StoredProgram};
 use crate::database::MySql;
@@ -13,11 +18,6 @@ use crate::exec::handler::Handler;
 use crate::lock::mdl::MdlMode;
 use crate::session::statement::{Interrupt, ParsedStatement, mdl_error_to_interrupt};
 use crate::storage::journal::{JournalEntry, StatementJournal};
-use rowlock_sql_mysql_sqlite::catalog::Table;
-use rowlock_sql_mysql_sqlite::errors::with_period;
-use rowlock_sql_mysql_sqlite::exec::storage::Stop;
-use rowlock_sql_mysql_sqlite::parse::ast::{Node, NodeKind, TableName};
-use rowlock_sql_mysql_sqlite::plan::program::{Event, Locals, ProgramKind, TriggerTiming};
 
 impl MySql {
     /// Starts or resumes a `CALL`.

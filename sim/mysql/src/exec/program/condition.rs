@@ -2,13 +2,13 @@
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Value};
+use rowlock_sql_mysql_sqlite::parse::ast::Node;
+use rowlock_sql_mysql_sqlite::plan::program::{DiagnosticsItem, IntoTarget, Signal};
 
 use crate::database::MySql;
 use crate::errors;
 use crate::session::statement::{Interrupt, ParsedStatement, notices};
 use crate::storage::journal::StatementJournal;
-use rowlock_sql_mysql_sqlite::parse::ast::Node;
-use rowlock_sql_mysql_sqlite::plan::program::{DiagnosticsItem, IntoTarget, Signal};
 
 impl MySql {
     /// Executes `SIGNAL` or `RESIGNAL`, which raises an error or a warning.

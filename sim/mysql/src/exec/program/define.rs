@@ -3,8 +3,16 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::stamp;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
+use rowlock_sql_mysql_sqlite::parse::ast::{Control, Node, SetItem, Statement};
+use rowlock_sql_mysql_sqlite::plan::program::{
+    Event, Instruction, Locals, Program, ProgramKind, TriggerTiming,
+};
+use rowlock_sql_mysql_sqlite::plan::{Plan, PlanKind, TableUse};
+use rowlock_sql_mysql_sqlite::{bind, bind_scalar};
 
 use super::StoredProgram;
 use crate::database::MySql;
@@ -13,14 +21,6 @@ use crate::lock::mdl::{self, MdlMode};
 use crate::session::statement::PlannedStatement;
 use crate::session::variables;
 use crate::storage::catalog::NameResolver;
-use rowlock_engine::stamp;
-use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
-use rowlock_sql_mysql_sqlite::parse::ast::{Control, Node, SetItem, Statement};
-use rowlock_sql_mysql_sqlite::plan::program::{
-    Event, Instruction, Locals, Program, ProgramKind, TriggerTiming,
-};
-use rowlock_sql_mysql_sqlite::plan::{Plan, PlanKind, TableUse};
-use rowlock_sql_mysql_sqlite::{bind, bind_scalar};
 
 /// Returns the name of a program's metadata lock.
 pub(crate) fn lock_name(kind: ProgramKind, name: &str) -> Arc<str> {

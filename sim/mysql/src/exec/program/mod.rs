@@ -1,7 +1,7 @@
 //! Execution of stored programs: procedures, functions and triggers.
 //!
 //! A running program ([`Activation`]) consists of a program counter into flat code and the values
-//! of its variables. Each of its statements has its own journal ([`Run`]). A `CALL` stores the
+//! of its variables. Each of its statements has its own journal ([`StatementJournal`]). A `CALL` stores the
 //! activation in its journal. So does a statement that fires a trigger or calls a function: it
 //! stops as if it were waiting, the program runs to completion, and the statement is replayed up to
 //! that point. A program can therefore wait anywhere.
@@ -24,12 +24,12 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::world::Digest;
 use rowlock_model::{DbError, QueryResult, Row, Value};
+use rowlock_sql_mysql_sqlite::plan::program::{Instruction, Locals, Program, ProgramKind};
 
 use crate::session::statement::ParsedStatement;
 use crate::storage::journal::StatementJournal;
-use rowlock_engine::world::Digest;
-use rowlock_sql_mysql_sqlite::plan::program::{Instruction, Locals, Program, ProgramKind};
 
 /// A stored program, with the plans of its statements.
 #[derive(Debug)]

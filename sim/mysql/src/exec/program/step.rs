@@ -5,17 +5,17 @@ use std::rc::Rc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
+use rowlock_sql_mysql_sqlite::catalog::Column;
+use rowlock_sql_mysql_sqlite::errors::with_full_name;
+use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
+use rowlock_sql_mysql_sqlite::plan::program::{Instruction, IntoTarget, ProgramKind, TriggerRow};
+use rowlock_sql_mysql_sqlite::value::truth;
 
 use super::{Activation, ActiveHandler, OpenCursor};
 use crate::database::MySql;
 use crate::errors;
 use crate::session::statement::Interrupt;
 use crate::storage::journal::StatementJournal;
-use rowlock_sql_mysql_sqlite::catalog::Column;
-use rowlock_sql_mysql_sqlite::errors::with_full_name;
-use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
-use rowlock_sql_mysql_sqlite::plan::program::{Instruction, IntoTarget, ProgramKind, TriggerRow};
-use rowlock_sql_mysql_sqlite::value::truth;
 
 /// The maximum number of instructions that a program may execute. On a real server an infinite loop
 /// runs until it is killed.

@@ -2,13 +2,13 @@
 //! "Trapping Errors").
 
 use rowlock_model::{DbError, ErrorClass, Value};
+use rowlock_sql_postgres::parse::plpgsql::{Block, Condition, Handler};
+use rowlock_sql_postgres::plan::types::Type;
 
 use super::frame::{Frame, Slot};
 use super::step::Control;
 use super::{FrameEntry, FrameResult};
 use crate::exec::{Exec, Stop};
-use rowlock_sql_postgres::parse::plpgsql::{Block, Condition, Handler};
-use rowlock_sql_postgres::plan::types::Type;
 
 impl Exec<'_> {
     /// Runs the body of a block. If it fails with an error that a handler catches, runs that

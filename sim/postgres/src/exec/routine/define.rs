@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
+use rowlock_sql_postgres::plan::catalog::Trigger;
+use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 
 use crate::exec::{Exec, Stop};
 use crate::storage::catalog::{CatalogRow, Edit, NewName};
-use rowlock_sql_postgres::plan::catalog::Trigger;
-use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 
 /// Checks that `new` may replace an existing function, and returns that function's ID.
 fn check_replaceable(known: &Routine, new: &Routine, replace: bool) -> Result<Value, Stop> {

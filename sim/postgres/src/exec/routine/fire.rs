@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::Timing;
+use rowlock_sql_postgres::plan::types::Type;
 
 use super::frame::{Datum, Frame, Record, Slot, SlotType, row_type_columns};
 use super::{Body, FrameEntry, FrameResult};
 use crate::errors;
 use crate::exec::trigger::TriggerContext;
 use crate::exec::{Exec, Stop};
-use rowlock_sql_postgres::plan::catalog::Timing;
-use rowlock_sql_postgres::plan::types::Type;
 
 impl Exec<'_> {
     /// Calls the function of a trigger and returns the row that it returns.

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
-
-use crate::exec::{Exec, Stop};
 use rowlock_sql_postgres::parse::plpgsql::Target;
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
 use rowlock_sql_postgres::plan::query::OutputColumn;
@@ -13,6 +11,8 @@ use rowlock_sql_postgres::plan::types::coerce::{Context, can_coerce};
 use rowlock_sql_postgres::plan::types::convert::{Conversion, convert};
 use rowlock_sql_postgres::plan::types::{DeclaredType, Type, output};
 use rowlock_sql_postgres::plan::variables::{Variable, VariableKind, Variables};
+
+use crate::exec::{Exec, Stop};
 
 /// A composite value together with its column descriptions.
 #[derive(Clone, Debug, PartialEq)]

@@ -33,13 +33,6 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Notice, Row, Value};
 
 pub(crate) use self::frame::State;
-use self::frame::{Datum, Frame, Record};
-use super::bound::OuterScope;
-use super::select::RowSink;
-use super::{Exec, Flow, Stop};
-use crate::session::statement::{Planned, plan_function_statement, reject_writes};
-use crate::utility::control::lock_mode;
-use crate::{Entry, StatementJournal, Store, errors};
 use rowlock_sql_postgres::parse::Statement;
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::expr::{self, Expr, Scope, Volatility};
@@ -47,8 +40,15 @@ use rowlock_sql_postgres::plan::query::OutputColumn;
 use rowlock_sql_postgres::plan::routine::{Body, Returns, Routine};
 use rowlock_sql_postgres::plan::types::{Type, output};
 use rowlock_sql_postgres::plan::variables::Variables;
-use rowlock_sql_postgres::plan::{PlanError, TableLock};
-use rowlock_sql_postgres::plan::{PlanKind, argument_variables};
+use rowlock_sql_postgres::plan::{PlanError, PlanKind, TableLock, argument_variables};
+
+use self::frame::{Datum, Frame, Record};
+use super::bound::OuterScope;
+use super::select::RowSink;
+use super::{Exec, Flow, Stop};
+use crate::session::statement::{Planned, plan_function_statement, reject_writes};
+use crate::utility::control::lock_mode;
+use crate::{Entry, StatementJournal, Store, errors};
 
 /// The maximum call depth. Deeper calls are unsupported; the server's limit is its stack size.
 const MAX_CALL_DEPTH: usize = 24;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, ErrorClass};
+use rowlock_sql_postgres::parse::plpgsql::{Raise, RaiseKind, RaiseOption, condition_sqlstate};
 
 use super::frame::Frame;
 use crate::exec::{Exec, Stop};
-use rowlock_sql_postgres::parse::plpgsql::{Raise, RaiseKind, RaiseOption, condition_sqlstate};
 
 impl Exec<'_> {
     pub(super) fn raise(&mut self, frame: &mut Frame<'_>, raise: &Raise) -> Result<(), Stop> {

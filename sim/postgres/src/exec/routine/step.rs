@@ -5,10 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
-
-use super::frame::{Datum, Frame, Record, Slot, SlotType, row_type_columns, shared_columns};
-use super::{Planned, snapshot_mode};
-use crate::exec::{Exec, Flow, Stop};
 use rowlock_sql_postgres::parse::plpgsql::{
     Block, Declaration, DeclaredAs, Diagnostic, Fragment, Into, RowSource, Stmt, Target,
 };
@@ -19,6 +15,10 @@ use rowlock_sql_postgres::plan::routine::Returns;
 use rowlock_sql_postgres::plan::types::{Type, output};
 use rowlock_sql_postgres::plan::variables::Variables;
 use rowlock_sql_postgres::plan::{PlanKind, variable_type, walk};
+
+use super::frame::{Datum, Frame, Record, Slot, SlotType, row_type_columns, shared_columns};
+use super::{Planned, snapshot_mode};
+use crate::exec::{Exec, Flow, Stop};
 
 /// The number of rows that a query loop fetches in its first batch and in later batches.
 const FETCH_BATCH_SIZES: (usize, usize) = (10, 50);

@@ -14,12 +14,12 @@ use std::sync::Arc;
 
 use rowlock_engine::uncommitted;
 use rowlock_model::{Row, Value};
+use rowlock_sql_postgres::plan::catalog::{RelationId, VirtualTable};
+use rowlock_sql_postgres::plan::types::Type;
 
 use super::{Exec, Stop};
 use crate::lock::SHARED_RELATIONS;
 use crate::{LockMode, Prepared, RelId, Tag};
-use rowlock_sql_postgres::plan::catalog::{RelationId, VirtualTable};
-use rowlock_sql_postgres::plan::types::Type;
 
 /// The name, OID and columns of a view.
 type Definition = (&'static str, u32, &'static [(&'static str, Type)]);

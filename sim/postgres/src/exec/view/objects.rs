@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
-
-use crate::exec::{Exec, Stop};
-use crate::storage::catalog::Schema;
 use rowlock_sql_postgres::plan::catalog::{Table, VirtualTable};
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
 use rowlock_sql_postgres::plan::types::Type;
+
+use crate::exec::{Exec, Stop};
+use crate::storage::catalog::Schema;
 
 /// The name and columns of a catalog. Names in the information schema are schema-qualified.
 type Definition = (&'static str, &'static [(&'static str, Type)]);

@@ -2,11 +2,11 @@
 //! tuple headers.
 
 use rowlock_model::{Row, Value};
+use rowlock_sql_postgres::plan::catalog::Relation;
 
 use super::decode_rows;
 use crate::exec::{Exec, Stop};
 use crate::{LockMode, LockedRow, errors, pid};
-use rowlock_sql_postgres::plan::catalog::Relation;
 
 impl Exec<'_> {
     /// Returns the result of `pgrowlocks` for the named table.

@@ -4,10 +4,11 @@
 //! locks on a page are promoted to a page lock. More than 31 tuple and page locks on a relation are
 //! promoted to a relation lock.
 
+use rowlock_sql_postgres::plan::catalog::Table;
+
 use super::{SxactId, Target};
 use crate::storage::object::name;
 use crate::{RelId, Store};
-use rowlock_sql_postgres::plan::catalog::Table;
 
 /// The maximum number of tuple locks on a page before promotion (`max_pred_locks_per_page`).
 const MAX_LOCKS_PER_PAGE: usize = 2;

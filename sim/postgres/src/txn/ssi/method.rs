@@ -14,14 +14,14 @@
 
 use std::collections::BTreeMap;
 
+use rowlock_engine::hash::hash_text;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
+use rowlock_sql_postgres::plan::catalog::IndexMethod;
 
 use super::{SxactId, Target};
 use crate::storage::object::Key;
 use crate::{RelId, Store, compare_values};
-use rowlock_engine::hash::hash_text;
-use rowlock_sql_postgres::plan::catalog::IndexMethod;
 
 /// The average number of rows per bucket above which a bucket is added.
 const ROWS_PER_BUCKET: usize = 307;

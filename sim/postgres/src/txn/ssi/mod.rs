@@ -32,12 +32,12 @@ use std::hash::Hash;
 
 pub use self::page::PageFill;
 pub(crate) use self::page::row_size;
+use rowlock_engine::world::{Digest, Slot, World};
 use rowlock_model::schedule::SessionId;
 
 use super::two_phase::is_dummy_session;
 use crate::storage::object::name;
 use crate::{Object, RelId, Store, VersionId, Xid};
-use rowlock_engine::world::{Digest, Slot, World};
 
 /// Identifies a SERIALIZABLE transaction, even after it has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -11,13 +11,12 @@ use crate::catalog::{Relation, Table, View};
 use crate::errors;
 use crate::functions::table_function::TableFunction;
 use crate::parse::ast::{self, Hint, Ident, JoinKind, TableName, TableRef};
-use crate::plan::TableUse;
 use crate::plan::expr::{Compare, Expr};
 use crate::plan::query::{
     Body, Conjunct, Cte, CteBody, From, HintKind, IndexHint, Join, OutputColumn, Query, RangeEntry,
     RangeKind,
 };
-use crate::plan::walk;
+use crate::plan::{TableUse, walk};
 use crate::types::{Affinity, Collation, DeclaredType};
 
 impl Binder<'_> {

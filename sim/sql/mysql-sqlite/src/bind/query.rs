@@ -5,11 +5,8 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Dialect, Value};
 
 use super::aggregate::sort_key;
-use super::conditions;
-use super::eliminate;
 use super::names::Level;
-use super::rules::{self};
-use super::{Binder, Clause, VisibleCte};
+use super::{Binder, Clause, VisibleCte, conditions, eliminate, rules};
 use crate::errors;
 use crate::parse::ast::{self, Node, NodeKind};
 use crate::plan::expr::Expr;

@@ -5,22 +5,20 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Dialect};
 
 use super::aggregate::sort_key;
-use super::conditions;
 use super::from::conjunct;
 use super::group::GroupContext;
 use super::query::plain_query;
 use super::rules::{self, TypedExpr};
-use super::{Binder, Clause};
+use super::{Binder, Clause, conditions};
 use crate::errors;
 use crate::parse::ast::{self, Node, NodeKind, SelectItem};
-use crate::plan::TableUse;
 use crate::plan::cache::AccessPathCache;
 use crate::plan::expr::{Expr, Unary, WindowKind};
 use crate::plan::query::{
     Body, Conjunct, Grouping, KeyCondition, KeyOp, LockStrength, OutputColumn, Query, RangeKind,
     Select, SortBy, SortKey, Source,
 };
-use crate::plan::walk;
+use crate::plan::{TableUse, walk};
 
 impl Binder<'_> {
     pub(super) fn select(

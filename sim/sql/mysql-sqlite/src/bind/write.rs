@@ -14,8 +14,7 @@ use crate::parse::ast::{self, Ident, Node, NodeKind, SelectItem, TableRef};
 use crate::plan::cache::AccessPathCache;
 use crate::plan::expr::Expr;
 use crate::plan::query::{Body, OutputColumn, Query, RangeKind, SortKey, Source};
-use crate::plan::walk;
-use crate::plan::{Assignment, Delete, PlanKind, TableUse, Update};
+use crate::plan::{Assignment, Delete, PlanKind, TableUse, Update, walk};
 
 /// The column that a name in an `INSERT` column list or a `SET` list refers to.
 pub(super) enum TargetColumn {

@@ -10,8 +10,7 @@ use rust_decimal::prelude::ToPrimitive;
 use super::storage::Stop;
 use crate::catalog::Column;
 use crate::errors;
-use crate::functions::json;
-use crate::functions::temporal;
+use crate::functions::{json, temporal};
 use crate::types::DeclaredType;
 use crate::value::{
     apply_affinity, as_datetime, as_decimal, as_float, mysql_text, parse_numeric_prefix,

@@ -6,14 +6,12 @@ use std::rc::Rc;
 use rowlock_model::{DbError, Dialect, Row, Value};
 
 use super::storage::{Host, Stop};
-use crate::collate;
-use crate::errors;
-use crate::functions;
 use crate::functions::arithmetic::{binary, cast, date_add, unary};
 use crate::plan::expr::{Compare, Comparison, Expr, Match};
 use crate::plan::query::{Cte, SubPlan};
 use crate::types::{Affinity, Collation};
 use crate::value::{apply_affinity, compare, mysql_text, sqlite_text, truth};
+use crate::{collate, errors, functions};
 
 /// A row as seen by expressions.
 #[derive(Clone, Debug, PartialEq)]

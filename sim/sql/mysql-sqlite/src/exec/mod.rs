@@ -4,12 +4,12 @@
 //! and set operations work on the joined rows (`select`). Writes are applied row by row (`write`).
 
 pub mod assign;
-mod condition;
 pub mod eval;
 mod filesort;
 mod group;
 mod insert;
 mod join;
+mod scan_predicate;
 mod select;
 mod semijoin;
 pub mod storage;

@@ -5,10 +5,8 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, Row, Value};
 
-use super::Executor;
-use super::filesort;
 use super::join::ReadRequest;
-use super::semijoin;
+use super::{Executor, filesort, semijoin};
 use crate::exec::eval::{Frame, eval, eval_predicate};
 use crate::exec::storage::{AccessPlan, Purpose, Stop, Storage, TieOrder};
 use crate::plan::expr::{AggregateKind, Comparison, Expr};

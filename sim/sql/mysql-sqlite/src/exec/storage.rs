@@ -37,6 +37,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use rowlock_engine::trace::ScanPredicate;
 use rowlock_model::{DbError, Row, Value};
 
 use crate::catalog::{ConflictAction, Table, VirtualTable};
@@ -45,7 +46,6 @@ use crate::plan::expr::HostFunction;
 use crate::plan::program::TriggerTiming;
 use crate::plan::query::{LockClause, RangeEntry, SortKey, Source};
 use crate::plan::{Upsert, UpsertTarget};
-use rowlock_engine::trace::ScanPredicate;
 
 /// The reason that a statement stopped before completing.
 #[derive(Clone, Debug, PartialEq)]
@@ -185,7 +185,7 @@ pub struct Scan<'p> {
     pub table: &'p Arc<Table>,
     /// The access path that [`Storage::choose`] selected.
     pub access: &'p AccessPath,
-    /// The values of the operands of each condition in [`Access::conditions`]; a NULL operand of a
+    /// The values of the operands of each condition in [`AccessPath::conditions`]; a NULL operand of a
     /// comparison other than [`crate::plan::query::KeyOp::Is`] matches nothing.
     pub bounds: Vec<Vec<Value>>,
     /// How the rows are used.

@@ -11,13 +11,11 @@ pub mod temporal;
 
 use std::cmp::Ordering;
 
-use sha2::{Digest, Sha256};
-
+use rowlock_engine::hash;
 use rowlock_model::{Dialect, Value};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
-
-use rowlock_engine::hash;
+use sha2::{Digest, Sha256};
 
 use crate::errors;
 use crate::exec::storage::Stop;
@@ -105,7 +103,7 @@ pub enum Function {
     /// `ELT(n, ..)`.
     Elt,
     /// `TIMESTAMPDIFF(unit, a, b)`. The first argument is the unit's ordinal in
-    /// [`super::expr::IntervalUnit`].
+    /// [`crate::expr::IntervalUnit`].
     TimestampDiff,
     /// `UNIX_TIMESTAMP(x)`.
     UnixTimestamp,

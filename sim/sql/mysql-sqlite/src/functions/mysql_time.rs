@@ -4,8 +4,7 @@ use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 
-use super::Function;
-use super::temporal;
+use super::{Function, temporal};
 use crate::exec::storage::Stop;
 use crate::value::{as_datetime, as_decimal, as_int_truncated, mysql_text};
 

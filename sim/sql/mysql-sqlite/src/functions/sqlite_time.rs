@@ -3,8 +3,7 @@
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
 
-use super::Function;
-use super::temporal;
+use super::{Function, temporal};
 use crate::exec::storage::Stop;
 use crate::value::{as_float, parse_numeric_prefix, sqlite_text};
 

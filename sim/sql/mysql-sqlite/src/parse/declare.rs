@@ -7,7 +7,7 @@ use rowlock_model::DbError;
 
 use super::Parser;
 use super::program::Cursor;
-use super::steps::UNPATCHED;
+use super::program_body::UNPATCHED;
 use crate::errors;
 use crate::parse::ast::{ColumnDef, Control, Ident, Node, NodeKind, Query, Statement, TypeName};
 use crate::parse::lex::TokenKind;

@@ -1,5 +1,5 @@
 //! Parses the headers of `CREATE PROCEDURE`, `CREATE FUNCTION` and `CREATE TRIGGER`.
-//! [`super::steps`] parses the statements in their bodies.
+//! [`super::program_body`] parses the statements in their bodies.
 
 use std::sync::Arc;
 

@@ -100,7 +100,7 @@ pub enum Expr {
         all: bool,
         /// The fields of the left side, each with its comparison rule.
         left: Vec<(Expr, Comparison)>,
-        /// The subquery ([`super::query::Wanted::Rows`]).
+        /// The subquery ([`super::query::SubqueryKind::Rows`]).
         plan: Box<SubPlan>,
     },
     /// `IS [NOT] NULL`.

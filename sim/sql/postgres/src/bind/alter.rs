@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use rowlock_model::DbError;
-use sqlparser::ast;
-use sqlparser::ast::{AlterColumnOperation, AlterTableOperation};
+use sqlparser::ast::{self, AlterColumnOperation, AlterTableOperation};
 
 use super::ddl::bound_ddl;
 use super::from::name_offset;

@@ -1,16 +1,17 @@
 //! Binds function calls: special syntactic forms, polymorphic functions and overload resolution.
 
 use rowlock_model::{DbError, Value};
-use sqlparser::ast;
 use sqlparser::ast::{
-    DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments,
+    self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
+    FunctionArguments,
 };
 
 use super::datatype::array_of;
 use super::names::ExprContext;
 use super::operator::{Candidate, Implementation, candidate, resolve_overload};
 use super::{
-    Binder, Typed, constant, error, functions, ident, reject_if, server, start_offset, unsupported,
+    Binder, Typed, builtins, constant, error, functions, ident, reject_if, start_offset,
+    unsupported,
 };
 use crate::parse::tokens::start_of;
 use crate::plan::expr::{Compare, Expr, Function, HostFunction};
@@ -197,7 +198,7 @@ impl Binder<'_> {
             | "pg_snapshot_xmax"
             | "txid_snapshot_xmax"
             | "pg_visible_in_snapshot" => return self.snapshot_function(&call),
-            name if super::series::returns_set(name) => {
+            name if super::set_returning::returns_set(name) => {
                 if let ExprContext::Clause(clause) = self.level().context {
                     return error(
                         "0A000",
@@ -288,7 +289,7 @@ impl Binder<'_> {
                     return error("42725", format!("function {signature} is not unique"), at);
                 }
                 if is_plain
-                    && (server::has_function(name, &shown)
+                    && (builtins::has_function(name, &shown)
                         || (candidates.is_empty() && is_unmodeled_builtin(name)))
                     && self.catalog.routines(None, name).is_empty()
                 {

@@ -10,11 +10,10 @@ use super::from::{name_offset, undefined_relation};
 use super::table::bare_column;
 use super::{Binder, BoundStatement, error, ident, reject_if, unsupported};
 use crate::parse::control::TableLockMode;
-use crate::plan::PlanKind;
 use crate::plan::catalog::{EnumType, Relation, RelationId, Sequence, Table};
 use crate::plan::ddl::Ddl;
-use crate::plan::qualified;
 use crate::plan::types::{EnumId, Type};
+use crate::plan::{PlanKind, qualified};
 
 /// The extensions that are modeled.
 const EXTENSIONS: [&str; 3] = ["pgrowlocks", "btree_gist", "uuid-ossp"];

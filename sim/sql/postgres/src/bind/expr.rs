@@ -1,8 +1,7 @@
 //! Binds scalar expressions: literals, casts, operators, predicates, arrays and subqueries.
 
 use rowlock_model::{DbError, Value};
-use sqlparser::ast;
-use sqlparser::ast::{BinaryOperator, Expr as Tree, InTarget, Spanned, UnaryOperator};
+use sqlparser::ast::{self, BinaryOperator, Expr as Tree, InTarget, Spanned, UnaryOperator};
 
 use super::{
     Binder, Typed, constant, end_offset, error, ident, reject_if, start_offset, unsupported,

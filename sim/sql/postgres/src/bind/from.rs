@@ -4,14 +4,13 @@
 use std::sync::Arc;
 
 use rowlock_model::DbError;
-use sqlparser::ast;
-use sqlparser::ast::{JoinConstraint, JoinOperator, TableFactor};
+use sqlparser::ast::{self, JoinConstraint, JoinOperator, TableFactor};
 
 use super::names::{ExprContext, NamedColumn, Namespace, entry};
 use super::operator::resolve_overload;
 use super::query::apply_column_aliases;
 use super::select::conjuncts;
-use super::series::returns_set;
+use super::set_returning::returns_set;
 use super::{Binder, CteSource, Typed, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::parse::tokens::start_of;

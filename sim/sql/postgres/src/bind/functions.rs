@@ -1,14 +1,14 @@
 //! The signatures of the modeled built-in functions, by name.
 
-use super::operator::{Candidate, Implementation, candidate};
-use crate::plan::expr::function::{Arithmetic, Rounding, Side};
-use crate::plan::expr::{Function, HostFunction};
-use crate::plan::types::{Type, range};
-
 use Type::{
     Bool, Bytea, Date, Float4, Float8, Int2, Int4, Int8, Interval, Json, Jsonb, Name, Numeric,
     RegClass, Text, Time, Timestamp, TimestampTz, Uuid, Void, Xid8,
 };
+
+use super::operator::{Candidate, Implementation, candidate};
+use crate::plan::expr::function::{Arithmetic, Rounding, Side};
+use crate::plan::expr::{Function, HostFunction};
+use crate::plan::types::{Type, range};
 
 /// `text[]`.
 const TEXT_ARRAY: Type = Type::Array(&Type::Text);

@@ -9,8 +9,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, ErrorClass, Value};
-use sqlparser::ast;
-use sqlparser::ast::Spanned;
+use sqlparser::ast::{self, Spanned};
 
 use crate::parse::control::TableLockMode;
 use crate::parse::tokens::{end_of, has_location, start_of};
@@ -24,6 +23,7 @@ use crate::plan::{Plan, PlanError, PlanKind, TableLock};
 pub(crate) mod access;
 mod aggregate;
 mod alter;
+mod builtins;
 mod call;
 mod coerce;
 mod column;
@@ -47,8 +47,7 @@ mod retype;
 mod routine;
 mod row;
 mod select;
-mod series;
-mod server;
+mod set_returning;
 mod table;
 mod trigger;
 pub mod variables;

@@ -534,7 +534,7 @@ impl Binder<'_> {
                         at,
                     );
                 }
-                if super::server::has_operator(symbol, &a, &b) {
+                if super::builtins::has_operator(symbol, &a, &b) {
                     return unsupported(format!("the operator {a} {symbol} {b}"), at);
                 }
                 error(

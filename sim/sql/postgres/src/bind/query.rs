@@ -4,8 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use rowlock_model::DbError;
-use sqlparser::ast;
-use sqlparser::ast::{SetExpr, SetOperator, SetQuantifier, visit_relations};
+use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier, visit_relations};
 
 use super::names::{ExprContext, Level};
 use super::{
@@ -14,14 +13,13 @@ use super::{
 };
 use crate::parse::control::TableLockMode;
 use crate::parse::locks::{self, LockingClause};
-use crate::plan::PlanKind;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::{
     Body, Cte, CteBody, OutputColumn, Query, RangeKind, RowLock, Select, SetOp, SortKey,
 };
 use crate::plan::types::coerce::{Context, common_type};
 use crate::plan::types::{DeclaredType, Type};
-use crate::plan::walk;
+use crate::plan::{PlanKind, walk};
 
 /// The clauses that follow the body of a query.
 pub(super) struct QueryTail<'a> {

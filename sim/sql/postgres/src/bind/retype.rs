@@ -10,9 +10,8 @@ use super::{Binder, BoundStatement, Typed, reject_if, unsupported};
 use crate::plan::catalog::Table;
 use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::Expr;
-use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
-use crate::plan::types::{DeclaredType, Modifier};
+use crate::plan::types::{DeclaredType, Modifier, Type};
 use crate::plan::walk;
 
 impl Binder<'_> {

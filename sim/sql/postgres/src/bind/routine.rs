@@ -16,15 +16,14 @@ use super::{
     unsupported,
 };
 use crate::parse::{self, Statement, StatementKind, plpgsql};
-use crate::plan::PlanKind;
 use crate::plan::catalog::Relation;
 use crate::plan::ddl::Ddl;
 use crate::plan::expr::{Expr, Volatility};
-use crate::plan::qualified;
 use crate::plan::query::{OutputColumn, RangeKind};
 use crate::plan::routine::{Argument, ArgumentType, Body, Returns, Routine, RoutineId};
 use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::types::{DeclaredType, Type};
+use crate::plan::{PlanKind, qualified};
 
 /// A resolved call: the function, and the types and expressions of its arguments.
 type RoutineCall = (Arc<Routine>, Vec<Type>, Vec<Expr>);

@@ -7,8 +7,9 @@ use sqlparser::ast;
 
 use super::names::ExprContext;
 use super::query::QueryTail;
-use super::series;
-use super::{Binder, Typed, column, error, ident, reject_if, start_offset, unsupported};
+use super::{
+    Binder, Typed, column, error, ident, reject_if, set_returning, start_offset, unsupported,
+};
 use crate::parse::locks;
 use crate::parse::tokens::start_of;
 use crate::plan::cost::OrderKey;
@@ -50,7 +51,7 @@ impl Binder<'_> {
         // is rejected.
         let movable = tail.locks.is_empty();
         let moved = movable
-            .then(|| series::move_srf_into_from(select, &|name| self.is_scalar_srf(name)))
+            .then(|| set_returning::move_srf_into_from(select, &|name| self.is_scalar_srf(name)))
             .flatten();
         let select = moved.as_ref().unwrap_or(select);
         let from = self.from(&select.from)?;
@@ -196,7 +197,7 @@ impl Binder<'_> {
         let plain = schema
             .as_deref()
             .is_none_or(|schema| schema == "pg_catalog");
-        if plain && super::series::returns_scalar_set(&name) {
+        if plain && super::set_returning::returns_scalar_set(&name) {
             return true;
         }
         let routines = self.catalog.routines(schema.as_deref(), &name);

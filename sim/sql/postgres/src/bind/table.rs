@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
-use sqlparser::ast;
-use sqlparser::ast::{ColumnOption, TableConstraint};
+use sqlparser::ast::{self, ColumnOption, TableConstraint};
 
 use super::ddl::{bound_ddl, plain_column};
 use super::from::name_offset;
@@ -12,10 +11,9 @@ use super::names::{ExprContext, Level};
 use super::{Binder, BoundStatement, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::parse::tokens::start_of;
-use crate::plan::catalog::TEMPORARY;
 use crate::plan::catalog::{
     Check, Column, Identity, Index, IndexKey, IndexMethod, OnCommit, ReferentialAction, RelationId,
-    Sequence, Table,
+    Sequence, TEMPORARY, Table,
 };
 use crate::plan::ddl::{Ddl, NewForeignKey};
 use crate::plan::expr::{Expr, HostFunction, Volatility};

@@ -2,15 +2,15 @@
 //!
 //! `sqlparser` accepts only column names there, but PostgreSQL also accepts function calls and
 //! parenthesized expressions (manual, `INSERT`). Each such expression is replaced by a placeholder
-//! name that encodes its source range, and [`read_back`] parses it from there.
+//! name that encodes its source range, and [`decode`] parses it from there.
 
+use rowlock_model::Dialect;
 use sqlparser::ast::{Expr, Ident};
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::tokens::{self, end_of, is_keyword, placeholder_token, start_of};
-use rowlock_model::Dialect;
 
 const MARK: &str = "\u{1f}on conflict:";
 

@@ -2,7 +2,7 @@
 //!
 //! `sqlparser` accepts only `FOR UPDATE` and `FOR SHARE` with a single table name. Each locking
 //! clause is therefore replaced by `FOR UPDATE OF "<placeholder>"`, where the placeholder name
-//! encodes the whole clause. It stays attached to its query block, and [`read_back`] decodes it.
+//! encodes the whole clause. It stays attached to its query block, and [`decode`] decodes it.
 
 use rowlock_model::DbError;
 use sqlparser::ast::{LockClause, ObjectNamePart};

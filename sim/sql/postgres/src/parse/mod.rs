@@ -17,11 +17,11 @@ use sqlparser::parser::{Parser, ParserError, ParserOptions};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 pub mod arbiter;
+mod compat;
 pub mod control;
 pub mod like;
 pub mod locks;
 pub mod plpgsql;
-mod postgres;
 pub mod procedure;
 pub mod tokens;
 pub mod trigger;
@@ -169,14 +169,14 @@ fn parse_one(
     let mut folded = locks::encode(text, part)?;
     if dialect == Dialect::Postgres {
         arbiter::encode(&mut folded);
-        postgres::reject_foreign_syntax(text, &mut folded, next)?;
-        let gap = postgres::unsupported_syntax_error(&folded);
+        compat::reject_foreign_syntax(text, &mut folded, next)?;
+        let gap = compat::unsupported_syntax_error(&folded);
         procedure::rewrite_as_function(&mut folded);
         trigger::drop_arguments(&mut folded);
         like::drop_options(&mut folded);
-        postgres::drop_planner_hints(&mut folded);
-        postgres::quote_row_stars(&mut folded);
-        let folded = postgres::end_select_lists(folded);
+        compat::drop_planner_hints(&mut folded);
+        compat::quote_row_stars(&mut folded);
+        let folded = compat::end_select_lists(folded);
         return parse_data(text, folded, next, dialect).map_err(|e| gap.unwrap_or(e));
     }
     parse_data(text, folded, next, dialect)

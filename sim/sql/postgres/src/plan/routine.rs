@@ -3,8 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::parse::Statement;
-use crate::parse::plpgsql;
+use crate::parse::{Statement, plpgsql};
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::OutputColumn;
 use crate::plan::types::composite::RowType;

@@ -10,8 +10,7 @@ use std::fmt::Write as _;
 
 use rowlock_model::{DbError, Dialect, Value};
 
-use super::Function;
-use super::temporal;
+use super::{Function, temporal};
 use crate::errors;
 use crate::exec::storage::Stop;
 use crate::value::{mysql_float_text, mysql_text, sqlite_text};

@@ -4,8 +4,8 @@
 //! Costs depend on relation sizes, the default selectivities that apply without statistics, and
 //! `LIMIT`. The formulas and constants come from the manual (20.7.2 "Planner Cost Constants", 76.1
 //! "Row Estimation Examples", 64.6 "Index Cost Estimation Functions") and were tested against
-//! PostgreSQL 15 with default settings. [`Ways`] holds the information from the statement;
-//! [`Sizes`] and [`Wanted`] hold the information that is known only at run time.
+//! PostgreSQL 15 with default settings. [`AccessPaths`] holds the information from the statement;
+//! [`Sizes`] and [`ScanRequirements`] hold the information that is known only at run time.
 
 mod cache;
 mod estimate;
@@ -88,7 +88,7 @@ pub struct Sizes {
     pub pages: f64,
     /// The number of rows that the planner assumes.
     pub rows: f64,
-    /// The number of index pages for each path in [`Ways::list`].
+    /// The number of index pages for each path in [`AccessPaths::list`].
     pub index_pages: Vec<f64>,
 }
 

@@ -1,5 +1,7 @@
 //! Derives the candidate access paths for one table from a statement's predicates and `ORDER BY`.
 
+use rowlock_model::Value;
+
 use super::cache::PathCache;
 use super::selectivity::{ELEMENTS, SelectivityEstimator, operator_calls};
 use super::{AccessPaths, IndexPath, NDistinct, size};
@@ -9,7 +11,6 @@ use crate::plan::expr::{Compare, Expr};
 use crate::plan::query::{Conjunct, KeyCondition, KeyOp};
 use crate::plan::types::Type;
 use crate::plan::walk;
-use rowlock_model::Value;
 
 /// A key of `ORDER BY`.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,11 +1,12 @@
 //! Selectivity estimation, using PostgreSQL's defaults for tables without statistics (manual, 76.1
 //! "Row Estimation Examples").
 
+use rowlock_model::Value;
+
 use crate::plan::catalog::Table;
 use crate::plan::expr::{Compare, Expr, Function};
 use crate::plan::types::Type;
 use crate::plan::walk;
-use rowlock_model::Value;
 
 /// The assumed number of distinct values in a column (`DEFAULT_NUM_DISTINCT`).
 pub(super) const DISTINCT: f64 = 200.0;

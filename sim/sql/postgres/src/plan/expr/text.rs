@@ -5,8 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use rowlock_model::{DbError, Value};
 
 use super::function::Side;
-use crate::plan::types::Type;
-use crate::plan::types::input;
+use crate::plan::types::{Type, input};
 
 /// `substring(s from start for count)`.
 pub(super) fn substring(s: &str, start: i64, count: Option<i64>) -> Result<String, DbError> {

@@ -1,12 +1,11 @@
 //! Monitors for the invariants that the write paths provide to their callers. They check the events
 //! that the `write-path` and `transaction` actors emit.
 
-use rowlock_model::Value;
-use rowlock_model::invariants::write_path;
-
 use rowlock_explorer::{
     CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
 };
+use rowlock_model::Value;
+use rowlock_model::invariants::write_path;
 
 /// Adds all write-path monitors to `explorer`, apart from those named in `except`.
 pub(super) fn add_monitors(mut explorer: Explorer, except: &[&str]) -> Explorer {

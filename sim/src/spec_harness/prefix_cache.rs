@@ -9,11 +9,11 @@
 //! If a spec can observe transaction ids or object ids, which keep growing, no state ever recurs
 //! and the cache is not used.
 
+use rowlock_engine::database::{Backtrack, Mark, Response};
 use rowlock_model::Notice;
 use rowlock_scenarios::spec::ConnectionIndex;
 
 use super::SimSpecHarness;
-use rowlock_engine::database::{Backtrack, Mark, Response};
 
 /// A query message and its response.
 #[derive(Clone, Debug)]

@@ -5,12 +5,10 @@
 //! process holds nothing. Claimed rows are identified by id only, so a scenario can use only one
 //! queue table.
 
-use rowlock_model::Value;
-use rowlock_model::invariants::claim;
-use rowlock_model::invariants::guard as guarded;
-use rowlock_model::schedule::{Choice, ProcessId};
-
 use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
+use rowlock_model::Value;
+use rowlock_model::invariants::{claim, guard as guarded};
+use rowlock_model::schedule::{Choice, ProcessId};
 
 /// An event about a row, emitted by the library in one process.
 struct RowEvent<'a> {

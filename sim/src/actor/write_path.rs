@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use rowlock_claims::claim::Pool;
 use rowlock_claims::retry::{RetryPolicy, TransactionError};
+use rowlock_explorer::{ProcessSpec, Worker};
 use rowlock_lnd::bucket::{BucketError, CreateBucket, InsertMode};
 use rowlock_lnd::cache::CacheRule;
 use rowlock_lnd::graph::{Edge, Graph};
@@ -33,7 +34,6 @@ use rowlock_model::{Host, Task as _, Value};
 
 use super::ActorError;
 use super::params::{Params, invalid_param};
-use rowlock_explorer::{ProcessSpec, Worker};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {

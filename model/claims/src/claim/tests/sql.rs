@@ -1,13 +1,14 @@
 //! Tests of the generated SQL text.
 
+use std::time::Duration;
+
 use super::*;
 use crate::claim::settle::Settlement;
+use crate::claim::sql::{Params, Statement};
 use crate::claim::statements::{
     AdvisoryStatements, LeaseClaim, LeaseStatements, RowLockStatements, SettlementStatements,
     SqlOptions,
 };
-use crate::claim::text::{Params, Statement};
-use std::time::Duration;
 
 /// Returns the SQL of a statement with a limit of seven rows.
 fn text(statement: &Statement) -> String {

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use rowlock_engine::trace::{PredicateResult, ScanPredicate};
 use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::expr::{self, Expr, Host, HostFunction, Scope, SystemColumn};
+use rowlock_sql_postgres::plan::query::{Conjunct, Query, RangeKind, Select, Source, SubPlan};
 
 use super::bound::{BoundRow, OuterScope};
 use super::order::RowComparator;
 use super::partition::to_ancestor_row;
 use super::{Exec, walk};
-use rowlock_sql_postgres::plan::expr::{self, Expr, Host, HostFunction, Scope, SystemColumn};
-use rowlock_sql_postgres::plan::query::{Conjunct, Query, RangeKind, Select, Source, SubPlan};
 
 /// The scan of one entry for one combination of rows of the other entries.
 pub(super) struct ScanState {

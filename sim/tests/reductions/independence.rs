@@ -5,11 +5,9 @@
 
 use proptest::strategy::Strategy;
 use proptest::test_runner::TestRng;
-
 use rowlock_explorer::toy::Mutant;
 
-use super::{Subject, check, programs, quick, runs};
-use super::{innodb_rng, long_test_rng, rng, sqlite_rng};
+use super::{Subject, check, innodb_rng, long_test_rng, programs, quick, rng, dpor, sqlite_rng};
 
 /// The maximum number of states examined per program.
 const STATES_MAX: usize = 300;
@@ -59,7 +57,7 @@ fn independent_sql_steps_do_not_disable_each_other() {
 #[test]
 fn step_that_disables_a_choice_enabled_by_another_is_found() {
     let found = |mutant| {
-        let explorer = runs::lease(mutant).undeclared_exclusion(STATES_MAX);
+        let explorer = dpor::lease(mutant).undeclared_exclusion(STATES_MAX);
         explorer.expect("the exploration runs")
     };
     assert_eq!(found(Mutant::DoneWithoutOwner), None);

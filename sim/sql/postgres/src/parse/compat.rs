@@ -5,9 +5,8 @@
 use rowlock_model::DbError;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use crate::plan::STAR;
-
 use super::tokens::{is_keyword, start_of, syntax_error_at_end, syntax_error_near};
+use crate::plan::STAR;
 
 /// Rejects the syntax of other databases, at the same position as PostgreSQL.
 ///

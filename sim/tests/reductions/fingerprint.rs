@@ -8,8 +8,7 @@ use rowlock_explorer::{Explorer, InjectedBug, ProcessSpec, Worker};
 use rowlock_model::{Isolation, Session as _};
 use rowlock_postgres::Postgres;
 
-use super::{Subject, check, programs, quick};
-use super::{innodb_rng, long_test_rng, rng, sqlite_rng};
+use super::{Subject, check, innodb_rng, long_test_rng, programs, quick, rng, sqlite_rng};
 
 /// The maximum number of states examined per program.
 const STATES_MAX: usize = 300;

@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use rowlock_model::{Dialect, Value};
+
 use super::settle::Settlement;
 use super::table::TimestampType;
 use super::token::Token;
-use rowlock_model::{Dialect, Value};
 
 /// The meaning of a statement parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -1,17 +1,16 @@
 //! Tests the binder against results recorded from PostgreSQL 15 (with `TimeZone = UTC`).
 //!
-//! * `lowering/expressions.txt`: the result of `SELECT <expression>` for each expression, either
+//! * `binder/expressions.txt`: the result of `SELECT <expression>` for each expression, either
 //!   `= name, type: value` or `! SQLSTATE message @byte`.
-//! * `lowering/statements.txt`: the result columns that the server describes for each statement
+//! * `binder/statements.txt`: the result columns that the server describes for each statement
 //!   (`= name type, name type`), or the error from parse analysis. `setup` lines create the schema.
-//! * `lowering/programs.txt`: statements from known bugs in queues, outboxes and locks. Each block
+//! * `binder/programs.txt`: statements from known bugs in queues, outboxes and locks. Each block
 //!   starts with an empty schema, and every statement must bind.
 
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, ErrorClass, Row, Value};
 use rowlock_sql_postgres::parse::{self, StatementKind};
-use rowlock_sql_postgres::plan::bind;
 use rowlock_sql_postgres::plan::catalog::{
     Catalog, EnumType, ForeignKey, Relation, RelationId, Sequence, Table, VirtualTable,
 };
@@ -19,7 +18,7 @@ use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::expr::{Host, HostFunction, Scope, SystemColumn, eval};
 use rowlock_sql_postgres::plan::query::{Body, SubPlan};
 use rowlock_sql_postgres::plan::types::{EnumId, Type, output};
-use rowlock_sql_postgres::plan::{Plan, PlanKind};
+use rowlock_sql_postgres::plan::{Plan, PlanKind, bind};
 
 /// A catalog built by applying DDL plans. It also serves as an evaluation host that supports
 /// nothing.
@@ -243,7 +242,7 @@ fn expressions_match_postgresql() {
         "1 @@@ 2",
     ];
     compare(
-        include_str!("lowering/expressions.txt"),
+        include_str!("binder/expressions.txt"),
         &unsupported,
         |expression| format_result(evaluate(expression)),
     );
@@ -251,7 +250,7 @@ fn expressions_match_postgresql() {
 
 #[test]
 fn parse_analysis_matches_postgresql() {
-    let file = include_str!("lowering/statements.txt");
+    let file = include_str!("binder/statements.txt");
     let mut schema = Schema::default();
     for setup in file.lines().filter_map(|l| l.strip_prefix("setup ")) {
         match plan(setup, &schema) {
@@ -283,7 +282,7 @@ fn parse_analysis_matches_postgresql() {
 
 #[test]
 fn programs_of_known_bugs_bind() {
-    let file = include_str!("lowering/programs.txt");
+    let file = include_str!("binder/programs.txt");
     for block in file.split("\n\n").filter(|b| !b.trim().is_empty()) {
         let mut schema = Schema::default();
         for statement in block.lines().filter(|l| !l.starts_with('#')) {

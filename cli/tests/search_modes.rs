@@ -207,7 +207,7 @@ fn parallel_seeds_match_individual_runs() {
 /// such a case.
 #[test]
 fn every_search_mode_gives_the_expected_verdict() {
-    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/ways");
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/search_modes");
     let check = ["check", files.to_str().expect("text")];
     let all = cases(&check);
     assert!(all.len() > 30);
