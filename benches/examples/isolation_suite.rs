@@ -85,7 +85,7 @@ impl SpecResults {
                 Some(format!("differs in line {}", difference.line))
             }
             (PermutationStatus::Unsupported(what), _) => {
-                Some(what.trim_start_matches("not modelled: ").to_owned())
+                Some(what.trim_start_matches("not modeled: ").to_owned())
             }
             (PermutationStatus::Stuck(why), _) => Some(why.clone()),
         }

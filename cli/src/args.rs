@@ -187,14 +187,14 @@ pub(crate) struct Check {
     pub(crate) no_coverage: bool,
     /// Search with delay bounds 0 to 3 first, then exhaustively
     #[arg(long, conflicts_with = "random")]
-    pub(crate) anytime: bool,
+    pub(crate) iterative: bool,
     /// Use stateless dynamic partial-order reduction (DPOR) instead of the stateful search; suited
     /// to small programs and to cross-checking
-    #[arg(long, conflicts_with_all = ["random", "anytime"])]
-    pub(crate) run_by_run: bool,
+    #[arg(long, conflicts_with_all = ["random", "iterative"])]
+    pub(crate) dpor: bool,
     /// Save search progress to this file periodically, and resume from it if it exists (single case
     /// only)
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["random", "anytime", "run_by_run"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["random", "iterative", "dpor"])]
     pub(crate) checkpoint: Option<PathBuf>,
     /// Interval between checkpoints
     #[arg(long, value_name = "DURATION", default_value = "30s")]

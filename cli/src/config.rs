@@ -69,8 +69,8 @@ impl Check {
             random: args.random,
             strategy: parse_strategy(&args.strategy)?,
             coverage: !args.no_coverage,
-            iterative: args.anytime,
-            dpor: args.run_by_run,
+            iterative: args.iterative,
+            dpor: args.dpor,
             checkpoint: parse_checkpoint(args.checkpoint, &args.checkpoint_every)?,
             jobs: usize::from(args.jobs),
             guarantees: Guarantee::parse_list(args.guarantee.as_deref().unwrap_or_default())

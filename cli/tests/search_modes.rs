@@ -211,7 +211,7 @@ fn every_search_mode_gives_the_expected_verdict() {
     let check = ["check", files.to_str().expect("text")];
     let all = cases(&check);
     assert!(all.len() > 30);
-    for mode in ["--reduce=none", "--anytime", "--run-by-run", "--random=300"] {
+    for mode in ["--reduce=none", "--iterative", "--dpor", "--random=300"] {
         let found = cases(&[&check[..], &[mode]].concat());
         assert_eq!(found.len(), all.len());
         for (found, case) in found.iter().zip(&all) {
@@ -242,7 +242,7 @@ fn every_search_mode_gives_the_expected_verdict() {
 #[test]
 fn loops_give_the_expected_verdict() {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/loops");
-    for mode in ["--reduce=all", "--reduce=none", "--anytime"] {
+    for mode in ["--reduce=all", "--reduce=none", "--iterative"] {
         let found = cases(&["check", files.to_str().expect("text"), mode]);
         assert!(found.len() > 10);
     }
@@ -258,8 +258,8 @@ fn every_search_mode_respects_its_limits() {
     let scenario = scenario.to_str().expect("text");
     for mode in [
         "--reduce=none",
-        "--anytime",
-        "--run-by-run",
+        "--iterative",
+        "--dpor",
         "--random=1000000",
     ] {
         let (text, _) = run(&["check", scenario, mode, "--max-memory=4K"]);

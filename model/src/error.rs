@@ -183,7 +183,7 @@ impl DbError {
         let mut error = DbError::new(
             ErrorClass::Unsupported,
             "unsupported",
-            format!("not modelled: {what}"),
+            format!("not modeled: {what}"),
         );
         error.position = position;
         error

@@ -84,7 +84,7 @@ fn print_case(case: &Case, pinned: &[String], output: &Output) -> Result<(), Fai
     }
     for property in &case.properties {
         let when = match property.when {
-            When::Always => "always",
+            When::Always => "never",
             When::Sometimes => "sometimes",
             When::AtEnd => "at end",
         };

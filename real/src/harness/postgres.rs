@@ -227,7 +227,7 @@ impl PostgresHarness {
         }
         let mut session = self
             .target
-            .with_application_name("rowlock set-up")
+            .with_application_name("rowlock setup")
             .connect()
             .await
             .map_err(with_context("cannot connect for the setup"))?;

@@ -372,7 +372,7 @@ fn setup_errors() -> TestResult {
         .expect_err("a syntax error");
     assert_eq!(
         error.message,
-        "set-up failed: error 42601: syntax error at or near \"TABEL\", at `TABEL u (id int)`"
+        "setup failed: error 42601: syntax error at or near \"TABEL\", at `TABEL u (id int)`"
     );
     // The harness is still usable.
     harness.reset(&[])?;

@@ -309,7 +309,7 @@ fn reset(flavor: Flavor) -> TestResult {
             .reset(&["CREATE TABLE t (".to_owned()])
             .expect_err("invalid SQL");
         assert!(
-            error.message.starts_with("set-up failed: error 1064"),
+            error.message.starts_with("setup failed: error 1064"),
             "{error}"
         );
         Ok(())

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use rowlock_engine::database::Response;
-use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
+use rowlock_explorer::{NO_CONTENTION, NO_END, CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 use rowlock_model::{DbError, ErrorClass, Guarantee};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::actor::EVENT_NOTE;
@@ -165,14 +165,14 @@ pub(crate) fn vacuous_hint(case: &Case, reason: &str) -> Option<String> {
         Body::Steps(program) => program.repeat && program.until.is_none() && program.rounds == 0,
         Body::Actor { .. } => false,
     };
-    if reason.starts_with("no run came to its end") {
+    if reason.starts_with(NO_END) {
         let process = case.processes.iter().find(is_endless)?;
         return Some(format!(
             "`{}` repeats forever; add an `until` condition or set `bounds = {{ rounds = 2 }}`",
             process.group
         ));
     }
-    (reason == "nothing contended").then(|| {
+    (reason == NO_CONTENTION).then(|| {
         "no two processes ever conflicted on a row or a lock; if this is intended, set \
          `contention = \"none\"`"
             .to_owned()

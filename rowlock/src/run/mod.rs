@@ -282,7 +282,7 @@ fn locate_non_step_sql(case: &Case, description: &str, at: Option<usize>) -> Opt
         Some(Test::Sql(text)) => text,
         // Bindings are rewritten to placeholders, so error positions do not match the source text.
         Some(Test::Event(event)) => return Some(event.query.as_ref()?.text.span.clone()),
-        None if description.starts_with("the set-up") => case.setup.as_ref()?,
+        None if description.starts_with("the setup") => case.setup.as_ref()?,
         None => {
             let mut processes = case.processes.iter();
             let process = processes.find(|p| is("the connect script of", &p.label))?;

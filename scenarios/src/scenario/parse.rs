@@ -29,6 +29,7 @@ const VARIANT_KEYS: [&str; 16] = [
     "contention",
     "guarantees",
     "process",
+    "never",
     "always",
     "sometimes",
     "at_end",
@@ -177,7 +178,7 @@ fn case(
     let properties = if processes_are_valid {
         properties(&mut table, database, &mut processes, reader)
     } else {
-        table.ignore(&["always", "sometimes", "at_end"]);
+        table.ignore(&["never", "always", "sometimes", "at_end"]);
         Vec::new()
     };
     let pinned = if processes_are_valid {
@@ -303,6 +304,8 @@ fn properties(
     let mut groups = Groups::new(processes);
     let mut found: Vec<Property> = Vec::new();
     let kinds = [
+        ("never", "a `never`", When::Always),
+        // An accepted alias of `never`.
         ("always", "an `always`", When::Always),
         ("sometimes", "a `sometimes`", When::Sometimes),
         ("at_end", "an `at_end`", When::AtEnd),

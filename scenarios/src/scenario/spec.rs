@@ -386,7 +386,7 @@ mod tests {
              session one step a { SELECT 1 }",
         )
         .expect("the spec should be valid");
-        let setup = scenario.cases[0].setup.clone().expect("a set-up");
+        let setup = scenario.cases[0].setup.clone().expect("a setup");
         let found = statements(&setup.text, Dialect::Postgres);
         let texts: Vec<&str> = found.iter().map(|at| &setup.text[at.clone()]).collect();
         assert!(

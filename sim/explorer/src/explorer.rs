@@ -918,14 +918,17 @@ impl ActiveExploration {
             return Some(NO_END.to_owned());
         }
         if self.contention_expected && !self.global.contention.found {
-            return Some("nothing contended".to_owned());
+            return Some(NO_CONTENTION.to_owned());
         }
         None
     }
 }
 
-/// The reason reported when a property of terminal states was never evaluated.
-pub(crate) const NO_END: &str = "no execution finished within the bounds";
+/// The reason of a `vacuous` verdict when no two processes accessed the same row or lock.
+pub const NO_CONTENTION: &str = "no two processes conflicted";
+
+/// The reason of a `vacuous` verdict when every execution was cut off by a bound.
+pub const NO_END: &str = "no execution finished within the bounds";
 
 /// Treats an unsupported feature as no finding, since no search continues past one.
 fn ignore_unsupported<T>(abort: PathAbort) -> Result<Option<T>, ExploreError> {

@@ -40,7 +40,7 @@ mod state;
 pub mod toy;
 
 pub use error::ExploreError;
-pub use explorer::{DetailedExploration, Explorer};
+pub use explorer::{DetailedExploration, Explorer, NO_CONTENTION, NO_END};
 pub use program::{Control, Failure, ProcessResult, ProcessSpec, StepResult, Worker};
 pub use property::monitor::{
     CommittedState, FnMonitor, Monitor, MonitorResult, NoDeadlock, Observation, ObservationKind,
