@@ -57,7 +57,7 @@ process = [
     ] },
 ]
 
-[[always]]
+[[never]]
 name = 'no deadlock'
 event = \"step.class == 'deadlock'\"
 at_most = 0
@@ -108,7 +108,7 @@ SELECT (SELECT COUNT(*) FROM job FORCE INDEX (gp) WHERE grp = 'g')
 name = 'producer'
 step = [{ name = 'add', sql = \"INSERT INTO job VALUES (3, 5, 'g')\" }]
 
-[[always]]
+[[never]]
 name = 'a guard passes only if nothing of the group is in work'
 event = 'check.free == 1'
 sql = \"SELECT 1 WHERE IS_FREE_LOCK('held') = 0\"

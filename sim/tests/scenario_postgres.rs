@@ -90,7 +90,7 @@ contention = 'none'
 name = 'p'
 step = [{ name = 'add', sql = 'UPDATE job SET n = n + 1', retry = ['connection-lost'] }]
 
-[[always]]
+[[never]]
 name = 'once'
 sql = 'SELECT n FROM job WHERE n > 1'
 ";

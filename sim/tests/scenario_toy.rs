@@ -56,7 +56,7 @@ name = 'finish'
 when = 'claim.rows > 0'
 sql = 'done :claim.row'
 
-[[always]]
+[[never]]
 name = 'no row twice'
 event = 'claim.rows > 0'
 per = 'claim.row'
