@@ -256,12 +256,7 @@ fn every_search_mode_respects_its_limits() {
         .replace("<> 8", "<> 24");
     fs::write(&scenario, many).expect("written");
     let scenario = scenario.to_str().expect("text");
-    for mode in [
-        "--reduce=none",
-        "--iterative",
-        "--dpor",
-        "--random=1000000",
-    ] {
+    for mode in ["--reduce=none", "--iterative", "--dpor", "--random=1000000"] {
         let (text, _) = run(&["check", scenario, mode, "--max-memory=4K"]);
         assert!(
             text.contains("incomplete: 4096 bytes of memory"),

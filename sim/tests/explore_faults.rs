@@ -332,7 +332,10 @@ fn writers_of_different_tables_do_not_contend() {
             .process("p", write("job"))
     };
     let found = run(two().process("q", write("other")));
-    assert_eq!(found.verdict, Verdict::Vacuous("no two processes conflicted".into()));
+    assert_eq!(
+        found.verdict,
+        Verdict::Vacuous("no two processes conflicted".into())
+    );
     let found = run(two().process("q", write("job")));
     assert_eq!(found.verdict, Verdict::Holds);
 }

@@ -486,7 +486,10 @@ fn process_blocked_forever_is_a_violation() {
 fn no_contention_is_vacuous() {
     let alone = || Explorer::new(Toy::new(2)).steps("worker", (), toy::worker);
     let found = alone().run().expect("the exploration runs");
-    assert_eq!(found.verdict, Verdict::Vacuous("no two processes conflicted".into()));
+    assert_eq!(
+        found.verdict,
+        Verdict::Vacuous("no two processes conflicted".into())
+    );
     let found = alone()
         .allow_no_contention()
         .run()

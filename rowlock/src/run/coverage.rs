@@ -6,7 +6,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use rowlock_engine::database::Response;
-use rowlock_explorer::{NO_CONTENTION, NO_END, CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
+use rowlock_explorer::{
+    CommittedState, Monitor, MonitorResult, NO_CONTENTION, NO_END, Observation, ObservationKind,
+};
 use rowlock_model::{DbError, ErrorClass, Guarantee};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::actor::EVENT_NOTE;

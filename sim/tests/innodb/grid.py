@@ -1,8 +1,9 @@
-"""Every kind of condition with every kind of statement, over the tables `l` and `l2` of `observe.py`.
+"""Combines every kind of predicate and statement on the tables `l` and `l2` of `observe.py`.
 
     python3 grid.py SHARE FILE mysql-9.7=/path/to/socket mariadb-10.11=/path/to/socket ...
 
-writes that share (1 is all of some 3800 statements) in the format of `footprints.txt`, each at three levels.
+Writes the fraction SHARE of the statements (1 means all, about 3800) in the format of
+`footprints.txt`, each at three isolation levels.
 """
 
 import random
@@ -13,7 +14,7 @@ import observe
 
 
 def of_column(index, column, hit, miss, last, before, behind, *more):
-    """Conditions that meet a value, miss it, or lie outside of all values; and some more."""
+    """Returns predicates that match a value, miss it or are out of range, and some others."""
     values = (
         f"{column}{op}{value}"
         for op, values in (

@@ -1,7 +1,7 @@
-"""What the scripts beside this one share: lock lists and waits of a live MySQL or MariaDB, as the golden files have them.
+"""Shared helpers that read the locks and waits of a live MySQL or MariaDB in golden file format.
 
-MySQL lists its locks in `performance_schema.data_locks`. MariaDB prints them in its monitor; they are translated to
-MySQL's notation.
+MySQL lists its locks in `performance_schema.data_locks`. MariaDB prints them in the InnoDB monitor
+output, from which they are translated to MySQL's notation.
 """
 
 import re
@@ -15,7 +15,7 @@ LEVELS = {
 
 
 class Tables:
-    """Columns of the indexes of a database, to read the fields of records that MariaDB prints."""
+    """The index columns of a database, used to decode the records that MariaDB prints."""
 
     def __init__(self, cursor, database):
         self.database = database
@@ -43,7 +43,7 @@ class Tables:
         self.clustered = {name.split("/")[1]: index for name, index in cursor.fetchall()}
 
     def fields(self, table, index):
-        """The columns of a record of an index that lists show."""
+        """Returns the columns of an index record that appear in lock lists."""
         columns = self.indexes[(table, index)]
         key = self.clustered[table]
         if index == key:
@@ -53,7 +53,7 @@ class Tables:
         return columns + [c for c in self.indexes[(table, key)] if c not in columns]
 
     def decode(self, table, index, record):
-        """The fields of a record as MySQL shows them."""
+        """Returns the fields of a record as MySQL displays them."""
         if index == "GEN_CLUST_INDEX":
             return "0x" + record[0]
         shown = []
@@ -74,7 +74,10 @@ class Tables:
 
 
 def monitor(cursor):
-    """The transactions of MariaDB's monitor: the number of the connection, whether it waits for a row, its lines."""
+    """Returns the transactions in MariaDB's monitor output.
+
+    Each has its connection ID, whether it is waiting for a row lock, and its output lines.
+    """
     cursor.execute("show engine innodb status")
     text = cursor.fetchall()[0][2]
     text = text[text.find("LIST OF TRANSACTIONS") :]
@@ -88,14 +91,14 @@ def monitor(cursor):
 
 
 def mariadb_locks(cursor, tables):
-    """The locks of every connection of MariaDB, sorted."""
+    """Returns the sorted locks of every MariaDB connection."""
     return {connection: _monitor_locks(lines, tables) for connection, _, lines in monitor(cursor)}
 
 
 def _monitor_locks(lines, tables):
     locks = []
     lock = record = None
-    # What a transaction waits for is printed once more before its locks.
+    # The lock that a transaction is waiting for is also printed before its lock list.
     skipping = False
     for line in lines:
         if line.startswith("------- TRX HAS BEEN WAITING"):
@@ -148,8 +151,11 @@ def _monitor_locks(lines, tables):
 
 
 def mysql_locks(cursor, database):
-    """The locks of every connection of MySQL, sorted. A lock that another session made of an implicit one is listed
-    under the thread of that session, so transactions are told apart by their table locks."""
+    """Returns the sorted locks of every MySQL connection.
+
+    An implicit lock that another session converted to an explicit one is listed under the thread
+    of that session, so transactions are identified by their table locks.
+    """
     cursor.execute(
         "select l.engine_transaction_id, t.processlist_id, l.lock_type, l.object_name, l.index_name, l.lock_mode, "
         "l.lock_data, l.lock_status from performance_schema.data_locks l "

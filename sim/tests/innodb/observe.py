@@ -1,14 +1,15 @@
-"""Random single statements on live MySQL and MariaDB servers: result, plan and exact lock list.
+"""Records the result, plan and exact locks of random statements on live MySQL and MariaDB servers.
 
     python3 observe.py SEED COUNT FILE mysql-9.7=/path/to/socket mariadb-10.11=/path/to/socket ...
 
-writes COUNT random statements, each at three levels on each server, in the format of `footprints.txt`. Then
+Writes COUNT random statements, each run at three isolation levels on each server, in the format of
+`footprints.txt`. Then
 
     ROWS=FILE cargo test -p rowlock-sim --test innodb_footprints -- --ignored rows_of_a_file
 
-says which of them the simulator answers and locks in another way. Needs PyMySQL and a server on which the user
-root may do everything: it drops and creates the database `lab`. Where a server lists locks only in its monitor
-(MariaDB), they are translated to MySQL's notation.
+reports those for which the simulator's result or locks differ. Requires PyMySQL and a server on
+which the user root has all privileges, because the script drops and creates the database `lab`.
+Locks that a server lists only in its monitor output (MariaDB) are translated to MySQL's notation.
 """
 
 import random
@@ -358,7 +359,7 @@ def serve(server, stmts, out, levels):
 
 
 def write(path, stmts, out):
-    """The rows of a file: for each statement the servers that agree."""
+    """Writes the output file, grouping the servers that agree on each statement."""
     with open(path, "w") as f:
         for fx, qs in FIX.items():
             f.write("fixture " + fx + " " + "; ".join(qs) + "\n")

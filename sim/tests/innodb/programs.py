@@ -1,4 +1,7 @@
-"""Random scripts of two to four sessions on small tables, for `sessions.py`. Same seed, same scripts."""
+"""Generates random scripts of two to four sessions on small tables, for `sessions.py`.
+
+The same seed produces the same scripts.
+"""
 
 import random
 
@@ -153,7 +156,7 @@ LEVELS = [["rr"], ["rr"], ["rr"], ["rc"], ["rc"], ["ser"]]
 
 
 def script(r):
-    """Set-up and steps."""
+    """Returns the setup and the steps of a random script."""
     setup, statements = TABLES[r.choice(list(TABLES))]
     fill = lambda sql: "".join(str(r.randint(1, 7)) if c == "#" else c for c in sql)
     own = []
@@ -169,11 +172,11 @@ def script(r):
     steps = []
     ends = False
     while any(own):
-        # Most of the time transactions are open together.
+        # Make the transactions overlap most of the time.
         going = [lines for lines in own if len(lines) > 1] if r.random() < 0.8 else []
         lines = r.choice(going or [lines for lines in own if lines])
         if not ends and len(lines) == 1 and len(steps) > 2:
-            # Before the first transaction ends everybody's locks are looked at.
+            # List the locks of all sessions before the first transaction ends.
             steps.append("LOCKS:")
             ends = True
         steps.append(lines.pop(0))
@@ -182,7 +185,7 @@ def script(r):
 
 
 def scripts(seed, count):
-    """So many scripts, as `sessions.read` gives them."""
+    """Generates `count` scripts in the format that `sessions.read` returns."""
     r = random.Random(seed)
     made = []
     for number in range(count):

@@ -1,11 +1,14 @@
-"""Scripts of several sessions on live MySQL and MariaDB servers: replies, who blocks whom, who goes on, lock lists.
+"""Runs multi-session scripts on live MySQL and MariaDB servers.
+
+Records results, blocked sessions and their blockers, resumed sessions, and lock lists.
 
     python3 sessions.py IN OUT mysql-9.7=/path/to/socket mariadb-10.11=/path/to/socket ...
 
-runs the scripts of a file in the format of `experiments.txt` (what it says of outcomes is not looked at) and writes them
-with what the servers answered. A line `levels rr rc+si` after the name says at which levels; without it they run at `rr`,
-and on MariaDB with the snapshot isolation that it has by default. `random:SEED:COUNT` instead of a file makes up scripts.
-Needs PyMySQL, and servers as `observe.py` does. Then
+Runs the scripts of a file in the format of `experiments.txt`, ignoring any recorded outcomes, and
+writes them with the results from the servers. A line `levels rr rc+si` after the name selects the
+isolation levels. Without it, scripts run at `rr`, on MariaDB with its default snapshot isolation
+setting. Pass `random:SEED:COUNT` instead of a file to generate scripts. Requires PyMySQL and the
+same server setup as `observe.py`. To compare the simulator with the output, run
 
     ROWS=OUT cargo test -p rowlock-sim --test innodb_experiments -- --ignored scripts_of_a_file
 """
@@ -20,7 +23,7 @@ import pymysql
 import live
 
 SETTLED = 0.004
-"""How long a session that is not blocked may take before it is asked for again, in seconds."""
+"""The interval, in seconds, between polls of a session that is running and not blocked."""
 
 
 def value(x):
@@ -32,7 +35,7 @@ def value(x):
 
 
 class Session:
-    """A connection whose statements run in a thread of their own."""
+    """A connection whose statements run in a separate thread."""
 
     def __init__(self, runner, name):
         self.name = name
@@ -75,7 +78,7 @@ class Session:
 
 
 class Runner:
-    """A script on one server at one level."""
+    """Runs a script on one server at one isolation level."""
 
     def __init__(self, server, socket, level, database):
         self.maria = server != "mysql-9.7"
@@ -94,7 +97,7 @@ class Runner:
         )
 
     def run(self, setup, init, script):
-        """The events of a script."""
+        """Runs a script and returns its events."""
         self.init = init
         self.sessions = {}
         self.events = []
@@ -132,7 +135,7 @@ class Runner:
             else:
                 names = {session.id: name for name, session in self.sessions.items()}
                 lines = [f"{names[i]}:{line}" for i, of in locks.items() if i in names for line in of]
-            # Row numbers of tables without a key differ from server to server.
+            # Row IDs of tables without a key differ between servers.
             lines = [re.sub(r"\b0x[0-9a-fA-F]{12}\b", "row number", line) for line in lines]
             self.events.append(("locks " + " | ".join(sorted(lines))).rstrip())
             return
@@ -155,11 +158,11 @@ class Runner:
                 other.reported = True
                 self.events.append(f"{name} goes on {other.reply}")
         if what.split()[0] in ("commit", "rollback", "delete", "update", "replace"):
-            # Purge comes soon, not at once.
+            # Purge runs shortly afterward, not immediately.
             time.sleep(0.02)
 
     def settle(self):
-        """Waits until each session has answered or is blocked; who is, and by whom."""
+        """Waits until each session is idle or blocked, and returns those blocked with blockers."""
         begun = time.time()
         calm = 0
         while True:
@@ -168,7 +171,7 @@ class Runner:
                 return {}
             waits = self.waits()
             busy = [session for session in busy if session.busy()]
-            # Deadlocks are found by another thread of the server, a moment after the wait began.
+            # A separate server thread detects deadlocks, shortly after the wait begins.
             calm = calm + 1 if all(session.id in waits for session in busy) else 0
             if calm >= 4:
                 return self.blockers(busy, waits)
@@ -177,7 +180,7 @@ class Runner:
             time.sleep(SETTLED)
 
     def waits(self):
-        """Connections that wait, and for what."""
+        """Returns the waiting connections and the object that each is waiting for."""
         waits = {}
         if self.maria:
             waits = {connection: "row" for connection, waiting, _ in live.monitor(self.admin) if waiting}
@@ -196,9 +199,9 @@ class Runner:
         return dict(self.admin.fetchall())
 
     def blockers(self, busy, waits):
-        """For each blocked session what it waits for, and by whom rows are held."""
+        """Returns the wait of each blocked session and, for row locks, the holders."""
         if self.maria:
-            # The view is kept for a tenth of a second.
+            # The server caches the view for 100 ms.
             time.sleep(0.12)
             self.admin.execute(
                 "select r.trx_mysql_thread_id, b.trx_mysql_thread_id from information_schema.innodb_lock_waits w "
@@ -228,7 +231,7 @@ class Runner:
 
 
 def read(path):
-    """The scripts of a file: name, levels, set-up, initial statements of sessions, script."""
+    """Reads the scripts of a file: name, levels, setup, initial session statements and steps."""
     scripts = []
     for line in open(path):
         line = line.rstrip("\n")
@@ -245,7 +248,7 @@ def read(path):
 
 
 def default_levels(server, levels):
-    """The levels of a server: snapshot isolation is MariaDB's only."""
+    """Returns the isolation levels for a server. Only MariaDB has snapshot isolation."""
     plain = [level.split("+")[0].split("-")[0] for level in levels or ["rr"]]
     if server == "mysql-9.7":
         return list(dict.fromkeys(plain))

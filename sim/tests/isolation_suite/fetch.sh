@@ -1,10 +1,10 @@
 #!/bin/sh
-# Puts PostgreSQL's isolation suite (`specs` and `expected`) into the directory given as argument.
+# Downloads PostgreSQL's isolation suite (`specs` and `expected`) into the given directory.
 #
-# It is part of PostgreSQL's source and not of this project. On a Debian-like machine the source
-# package comes from where the machine gets its packages; the list of sources is derived from the
-# machine's own, used once, and deleted. ROWLOCK_ISOLATION_SUITE, if set, names a directory that has
-# the suite already (`src/test/isolation` of a source tree).
+# The suite is part of the PostgreSQL source, not of this project. On a Debian-like machine, the
+# source package comes from the machine's package repositories. A temporary source list is derived
+# from the machine's own, used once, and deleted. ROWLOCK_ISOLATION_SUITE, if set, names a directory
+# that already contains the suite (`src/test/isolation` of a source tree).
 set -eu
 target=$1
 [ -d "$target/specs" ] && [ -d "$target/expected" ] && exit 0
@@ -34,11 +34,11 @@ apt() {
 }
 apt update >&2
 cd "$work/source"
-# A newer security version may have no source there; any source of the major version will do.
+# A newer security update may have no source package. Any source of the major version works.
 version=$(dpkg-query -W -f '${Version}' postgresql-15 2>/dev/null || true)
 { [ -n "$version" ] && apt source --download-only "postgresql-15=$version" >&2; } \
     || apt source --download-only postgresql-15 >&2
 tar --wildcards -xf postgresql-15_*.orig.tar.bz2 --strip-components=4 \
     '*/src/test/isolation/specs' '*/src/test/isolation/expected'
-# Last, so that a directory that is there is complete.
+# Move the directories last, so that they are complete whenever they exist.
 mv expected specs "$target/"

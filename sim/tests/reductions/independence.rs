@@ -7,7 +7,7 @@ use proptest::strategy::Strategy;
 use proptest::test_runner::TestRng;
 use rowlock_explorer::toy::Mutant;
 
-use super::{Subject, check, innodb_rng, long_test_rng, programs, quick, rng, dpor, sqlite_rng};
+use super::{Subject, check, dpor, innodb_rng, long_test_rng, programs, quick, rng, sqlite_rng};
 
 /// The maximum number of states examined per program.
 const STATES_MAX: usize = 300;

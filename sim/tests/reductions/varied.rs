@@ -10,7 +10,9 @@ use rowlock_model::verdict::Bounds;
 use rowlock_postgres::Postgres;
 
 use super::programs::{self, Program, script};
-use super::{Subject, check, check_reductions, independence, fingerprint, long_test_rng, quick, rng};
+use super::{
+    Subject, check, check_reductions, fingerprint, independence, long_test_rng, quick, rng,
+};
 
 #[derive(Debug)]
 struct ByRow<S>(S);

@@ -1,4 +1,4 @@
-# Queues, stores and schedulers of programs written in Go, Python and JavaScript, on MySQL and MariaDB.
+# Queues, stores and schedulers of Go, Python and JavaScript programs, on MySQL and MariaDB.
 
 == kine: mysql
 on mysql mariadb mariadb_11_8

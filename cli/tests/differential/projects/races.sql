@@ -1,4 +1,4 @@
-# Races that people reported: who waits for whom, who fails.
+# Reported race conditions: which session waits for which, and which one fails.
 
 == kestra: running jobs of a dead worker are resubmitted while it finishes one
 on mysql mariadb mariadb_11_8
@@ -37,7 +37,7 @@ a: commit
 b: commit
 a: select k, v from t order by k
 
-# Which of the two is the victim is open in the simulator.
+# The simulator may choose either transaction as the victim.
 == tiflow: replace with an own key and a unique one, on MariaDB 11.8
 on mariadb_11_8
 a: create table t (id int primary key auto_increment, k int not null, v int, unique key k (k))

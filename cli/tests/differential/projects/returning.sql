@@ -1,4 +1,4 @@
-# What only MariaDB has.
+# Features that only MariaDB supports.
 
 == claims that return their rows
 on mariadb mariadb_11_8

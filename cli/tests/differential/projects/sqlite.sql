@@ -1,4 +1,4 @@
-# What programs do with SQLite.
+# Statements that applications run on SQLite.
 
 == huey: sqlite storage
 on sqlite sqlite_wal
@@ -279,7 +279,8 @@ a: ALTER TABLE m DROP COLUMN g
 a: ALTER TABLE m DROP COLUMN f
 a: ALTER TABLE m RENAME COLUMN b TO "bb"
 a: ALTER TABLE m RENAME COLUMN a TO aa
-# With rows and a CHECK SQLite answers with a column of its own query, without rows.
+# If the table has rows and there is a CHECK, SQLite returns an empty result with a column from its
+# internal query.
 differs a: ALTER TABLE m ADD COLUMN n INTEGER NOT NULL DEFAULT 3 CHECK (n > 0)
 a: ALTER TABLE m ADD COLUMN o INTEGER NOT NULL
 a: ALTER TABLE m ADD COLUMN o INTEGER CHECK (id > 5)

@@ -1,4 +1,4 @@
-# pg_stat_activity: what a session does and waits for.
+# pg_stat_activity: the current activity and wait event of a session.
 
 setup {
  CREATE TABLE t (id int PRIMARY KEY, v int);

@@ -1,4 +1,4 @@
-# Which rows of pg_locks each kind of statement makes, and when they go.
+# The pg_locks rows that each kind of statement creates, and when they are removed.
 
 setup {
  CREATE TABLE p (id int PRIMARY KEY, v int UNIQUE);
@@ -78,7 +78,7 @@ permutation ab asel asel1 aselh aupd lk fast aend
 permutation ab asp aupd lk arel lk aend
 permutation ab asp aupd lk art lk aend
 
-# Strong locks take weak ones out of the fast path.
+# Strong locks move weak locks out of the fast path.
 permutation ab aselh alock lk aend
 permutation ab alock2 alock aselh lk aend
 permutation bb bh ab alock lk fast aend bh lk fast bend

@@ -1,4 +1,4 @@
-# What pgrowlocks lists, and what stays in xmax after the end of a transaction.
+# The output of pgrowlocks, and the value that remains in xmax after a transaction ends.
 
 setup {
  CREATE EXTENSION IF NOT EXISTS pgrowlocks;
