@@ -18,7 +18,7 @@ use super::{Body, Case, Expectation, Process, Program, Property, Scenario, When,
 use crate::source::{FileError, Problem, Source};
 
 /// The keys that a variant may override.
-const VARIANT_KEYS: [&str; 16] = [
+const VARIANT_KEYS: [&str; 17] = [
     "databases",
     "isolation",
     "setup",

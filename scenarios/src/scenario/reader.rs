@@ -99,10 +99,17 @@ impl<'a> Table<'a> {
         keys: &[&'static str],
         not_inherited: &[&'static str],
     ) -> Table<'a> {
+        // `always` is an alias of `never`, so either spelling overrides the other.
+        let canonical = |key| if key == "always" { "never" } else { key };
+        let is_overridden = |key| {
+            over.entries
+                .iter()
+                .any(|e| canonical(e.key) == canonical(key))
+        };
         let mut merged = self.clone();
         merged.entries.retain(|entry| {
             !(not_inherited.contains(&entry.key)
-                || keys.contains(&entry.key) && over.entries.iter().any(|e| e.key == entry.key))
+                || keys.contains(&entry.key) && is_overridden(entry.key))
         });
         let given = over.entries.iter().filter(|e| keys.contains(&e.key));
         merged.entries.extend(given.cloned());
