@@ -4,11 +4,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rowlock::internals::explorer::{Reductions, Strategy};
-use rowlock::internals::model::verdict::Limits;
-use rowlock::internals::model::{Dialect, Guarantee, Isolation};
-use rowlock::internals::real::Target as Live;
+use rowlock::live::Target as Live;
 use rowlock::run::Checkpoint;
+use rowlock::{Dialect, Guarantee, Isolation, Limits, Reductions, Strategy};
 
 use crate::args;
 use crate::exit::Failure;

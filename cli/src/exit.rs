@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use rowlock::internals::reports::Diagnostic;
+use rowlock::report::Diagnostic;
 
 /// The exit status of a command. The numeric codes are documented in `rowlock --help` and in the
 /// README.

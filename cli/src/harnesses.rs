@@ -1,13 +1,13 @@
 //! Creates the harnesses that run schedules, on the simulator or on a live server.
 
 use rowlock::internals::engine::pooler::Pooler;
-use rowlock::internals::model::{DbError, Dialect};
 use rowlock::internals::mysql::MySql;
 use rowlock::internals::postgres::Postgres;
-use rowlock::internals::real::LiveHarness;
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::sim::harness::SimHarness;
 use rowlock::internals::sqlite::Sqlite;
+use rowlock::live::LiveHarness;
+use rowlock::{DbError, Dialect};
 
 use crate::config::{CaseFilter, Target};
 use crate::exit::Failure;

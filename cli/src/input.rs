@@ -3,12 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rowlock::internals::model::{Dialect, Isolation};
-use rowlock::internals::reports::Diagnostic;
 use rowlock::internals::scenarios::scenario::default_isolation;
-use rowlock::internals::scenarios::schedule::ScheduleFile;
 use rowlock::internals::scenarios::spec::Spec;
-use rowlock::internals::scenarios::{FileError, Scenario, Source};
+use rowlock::report::Diagnostic;
+use rowlock::run::{FileError, Scenario, ScheduleFile, Source};
+use rowlock::{Dialect, Isolation};
 
 use crate::exit::Failure;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anstream::{AutoStream, ColorChoice};
 use indicatif::{ProgressBar, ProgressStyle};
-use rowlock::internals::explorer::Progress;
+use rowlock::Progress;
 use rowlock::internals::reports::layout::{pluralize, with_separators};
 use rowlock::internals::reports::style::paint;
-use rowlock::internals::reports::{Palette, RenderOptions};
+use rowlock::report::{Palette, RenderOptions};
 
 use crate::args::{ColorMode, Global};
 use crate::exit::Failure;

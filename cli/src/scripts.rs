@@ -1,11 +1,11 @@
 //! Collects the schedules that a command runs, from schedule files and from the pinned schedules of
 //! scenarios.
 
-use rowlock::internals::model::ErrorClass;
-use rowlock::internals::reports::{Case as Named, Diagnostic};
+use rowlock::ErrorClass;
 use rowlock::internals::scenarios::pinned::Pinned;
 use rowlock::internals::scenarios::replay::{ReplayError, ReplaySource};
-use rowlock::internals::scenarios::{Case, Scenario};
+use rowlock::report::{Case as Named, Diagnostic};
+use rowlock::run::{Case, Scenario};
 
 use crate::config::CaseFilter;
 use crate::exit::Failure;

@@ -1,6 +1,6 @@
 //! Repository maintenance tasks. Run them with `cargo xtask <task>`.
 //!
-//! The checks of the repository's conventions are in `tests/tidy.rs` and run with `cargo test`.
+//! The checks of the repository's conventions are in `tests/tidy` and run with `cargo test`.
 
 mod track_record;
 

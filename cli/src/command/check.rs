@@ -9,16 +9,14 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use rowlock::internals::explorer::Random;
-use rowlock::internals::model::verdict::{Exploration, Verdict, Violation};
 use rowlock::internals::reports::replay::{self as report, ReplayReport, Summary};
-use rowlock::internals::reports::{
-    Case as Named, CaseResult, Columns, Diagnostic, Tally, json, terminal,
-};
 use rowlock::internals::scenarios::replay::replay;
 use rowlock::internals::scenarios::scenario::Expectation;
-use rowlock::internals::scenarios::{Case, Scenario};
-use rowlock::run::{CaseOutcome, ExploreOptions, check_case, schedule_file, schedule_file_name};
+use rowlock::report::{Case as Named, CaseResult, Columns, Diagnostic, Tally, json, terminal};
+use rowlock::run::{
+    Case, CaseOutcome, ExploreOptions, Scenario, check_case, schedule_file, schedule_file_name,
+};
+use rowlock::{Exploration, Random, Verdict, Violation};
 
 use crate::args::Format;
 use crate::command::replay::report_replay_error;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use rowlock::internals::reports::style::paint;
-use rowlock::internals::scenarios::Scenario;
+use rowlock::run::Scenario;
 
 use crate::exit::{Exit, Failure};
 use crate::input;

@@ -2,8 +2,8 @@
 //! results.
 
 use rowlock::internals::reports::replay::{self as report, MirrorReport};
-use rowlock::internals::reports::{Columns, json};
 use rowlock::internals::scenarios::replay::mirror;
+use rowlock::report::{Columns, json};
 
 use crate::args::Format;
 use crate::command::replay::{no_schedule_error, report_replay_error};

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use rowlock::internals::model::Dialect;
+use rowlock::Dialect;
 use rowlock::internals::real::server::MySqlServer;
-use rowlock::internals::real::{LiveHarness, Target as Live};
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::mysqltest::{self, TestError};
+use rowlock::live::{LiveHarness, Target as Live};
 
 use crate::config::Target;
 use crate::exit::{Exit, Failure};

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use rowlock::internals::reports::replay::{self as report, ReplayReport, Summary};
-use rowlock::internals::reports::{Columns, json};
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::replay::{
     Conclusion, ReplayError, ReplaySource, find_matching_branch, replay,
 };
+use rowlock::report::{Columns, json};
 
 use crate::args::Format;
 use crate::config::{self, CaseFilter, Target};

@@ -1,9 +1,9 @@
 //! `rowlock servers`: lists the database servers available for replay on this machine.
 
-use rowlock::internals::model::Dialect;
+use rowlock::Dialect;
 use rowlock::internals::real::server::{self, Installed};
-use rowlock::internals::real::{LiveHarness, Target};
 use rowlock::internals::scenarios::harness::Harness;
+use rowlock::live::{LiveHarness, Target};
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;

@@ -1,12 +1,12 @@
 //! `rowlock show`: prints scenarios and their schedules in human-readable form.
 
-use rowlock::internals::model::verdict::Violation;
+use rowlock::Violation;
+use rowlock::internals::reports::pinned;
 use rowlock::internals::reports::style::paint;
-use rowlock::internals::reports::{Timeline, pinned, terminal};
 use rowlock::internals::scenarios::pinned::Pinned;
 use rowlock::internals::scenarios::scenario::{Body, Process, StepAction, Test, When};
-use rowlock::internals::scenarios::schedule::ScheduleFile;
-use rowlock::internals::scenarios::{Case, Scenario};
+use rowlock::report::{Timeline, terminal};
+use rowlock::run::{Case, Scenario, ScheduleFile};
 
 use crate::args;
 use crate::config::CaseFilter;

@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use rowlock::internals::reports::json;
-use rowlock::internals::scenarios::Source;
 use rowlock::internals::scenarios::spec::{
     Difference, Expected, PermutationResult, PermutationStatus, Spec, SpecError, SpecHarness,
     run as run_spec,
 };
 use rowlock::internals::sim::spec_harness::SimSpecHarness;
+use rowlock::report::json;
+use rowlock::run::Source;
 
 use crate::args::Format;
 use crate::config::{self, Target};

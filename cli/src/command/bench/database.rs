@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rowlock::internals::model::{Dialect, Host, QueryResult, Session, Value};
 use rowlock::internals::real::server::{Flavor, MySqlServer, PostgresServer};
-use rowlock::internals::real::{LiveHost, LiveSession, SqliteTarget};
+use rowlock::live::{LiveHost, LiveSession, SqliteTarget};
+use rowlock::{Dialect, Host, QueryResult, Session, Value};
 
 /// The number of rows inserted per `INSERT` statement.
 const ROWS_PER_INSERT: u32 = 500;

@@ -8,7 +8,7 @@ mod work;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use rowlock::internals::model::Dialect;
+use rowlock::Dialect;
 
 use crate::args::{BenchClaims, BenchFormat};
 use crate::exit::{Exit, Failure};

@@ -3,12 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use rowlock::internals::claims::claim::{
+use rowlock::claims::{
     Advisory, AdvisoryOptions, ClaimError, KeyTable, Lease, LeaseOptions, Pool, Recovery, RowLock,
     RowLockOptions, Settlement, Table,
 };
-use rowlock::internals::model::{Dialect, Session, Value};
-use rowlock::internals::real::{LiveHost, LiveSession};
+use rowlock::live::{LiveHost, LiveSession};
+use rowlock::{Dialect, Session, Value};
 
 use super::database::{BenchDatabase, connect, run};
 

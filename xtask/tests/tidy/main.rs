@@ -1,5 +1,8 @@
 //! Checks the conventions of this repository. Each failure names the file to fix.
 
+mod public_api;
+mod structure;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +25,8 @@ fn files() -> Vec<PathBuf> {
         entries.sort();
         for path in entries {
             let name = path.file_name().unwrap().to_string_lossy().into_owned();
-            let skipped = name == "target" || (name.starts_with('.') && name != ".ci");
+            let skipped = name == "target"
+                || (name.starts_with('.') && ![".ci", ".github"].contains(&&*name));
             if skipped {
                 continue;
             }
@@ -81,17 +85,21 @@ fn links(markdown: &str) -> Vec<String> {
 
 #[test]
 fn paths_in_documents_exist() {
-    const FOLDERS: [&str; 9] = [
+    const FOLDERS: [&str; 12] = [
         "model",
         "scenarios",
         "sim",
         "real",
         "reports",
         "benches",
+        "rowlock",
         "cli",
+        "examples",
+        "xtask",
         "docs",
         ".ci",
     ];
+    let sources = with_extension("rs");
     let mut problems = Vec::new();
     for file in with_extension("md") {
         let text = read(&file);
@@ -101,7 +109,13 @@ fn paths_in_documents_exist() {
             let is_path = span.contains('/')
                 && FOLDERS.contains(&first)
                 && !span.contains(|c: char| c.is_whitespace() || "*<>{}$:".contains(c));
-            if is_path && !root().join(&span).exists() {
+            // The README of a crate names its source files without the leading directories.
+            let is_source = span.ends_with(".rs") && !span.contains([' ', '*']);
+            let is_missing = match is_source {
+                true => !sources.iter().any(|source| source.ends_with(&span)),
+                false => is_path && !root().join(&span).exists(),
+            };
+            if is_missing {
                 problems.push(format!("{}: `{span}` does not exist", file.display()));
             }
         }

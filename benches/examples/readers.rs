@@ -4,7 +4,7 @@
 //! interleavings in which a writer or the reader is aborted.
 //!
 //! ```text
-//! cargo run -p rowlock --example readers
+//! cargo run -p rowlock-benches --example readers
 //! ```
 
 use std::error::Error;

@@ -1,0 +1,130 @@
+//! Checks the crate graph, the size of source files, and the vocabulary.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use crate::{files, read, report, with_extension};
+
+/// The workspace crates that each crate may depend on outside its tests, without the `rowlock-`
+/// prefix. ARCHITECTURE.md describes the layers.
+const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
+    ("model", ""),
+    ("claims", "model"),
+    ("lnd", "model claims"),
+    ("scenarios", "model"),
+    ("engine", "model"),
+    ("sql-postgres", "model engine"),
+    ("sql-mysql-sqlite", "model engine"),
+    ("postgres", "model engine sql-postgres"),
+    ("mysql", "model engine sql-mysql-sqlite"),
+    ("sqlite", "model engine sql-mysql-sqlite"),
+    ("explorer", "model engine"),
+    (
+        "sim",
+        "model claims lnd scenarios engine explorer postgres mysql sqlite",
+    ),
+    ("real", "model scenarios"),
+    ("reports", "model scenarios"),
+    (
+        "rowlock",
+        "model claims scenarios engine explorer postgres mysql sqlite sim real reports",
+    ),
+    ("cli", "rowlock"),
+    ("examples", "rowlock"),
+    ("benches", "rowlock"),
+    ("xtask", ""),
+];
+
+const MAX_LINES_PER_FILE: usize = 1_000;
+
+/// Names and phrases that the project no longer uses, each with its replacement.
+const RETIRED: &[(&str, &str)] = &[
+    ("--anytime", "--iterative"),
+    ("--run-by-run", "--dpor"),
+    ("run by run", "stateless DPOR"),
+    ("the seam", "the `Session` and `Host` traits"),
+    ("claim form", "claim strategy"),
+    ("fenced token", "fencing token"),
+    ("sub-select", "subquery"),
+    ("for ever", "forever"),
+    ("modelled", "modeled"),
+    ("Chance", "Selectivity or VolatileInputs"),
+    ("Flavour", "Flavor"),
+    ("InnoDb", "MySql"),
+    ("Lowering", "Binder"),
+    ("Matters", "Abstraction"),
+    ("RealHost", "LiveHost"),
+    ("RealSession", "LiveSession"),
+    ("RealStage", "LiveHarness"),
+    ("SimStage", "SimHarness"),
+    ("SimBench", "SimSpecHarness"),
+    ("rowlock-innodb", "rowlock-mysql"),
+    ("rowlock-loose", "rowlock-sql-mysql-sqlite"),
+];
+
+#[test]
+fn crates_depend_only_on_lower_layers() {
+    let short = |name: &str| name.strip_prefix("rowlock-").unwrap_or(name).to_owned();
+    let mut problems = Vec::new();
+    for file in files().iter().filter(|f| f.ends_with("Cargo.toml")) {
+        let manifest: toml::Table = read(file).parse().unwrap();
+        let Some(package) = manifest.get("package") else {
+            continue;
+        };
+        let name = short(package["name"].as_str().unwrap());
+        let Some((_, allowed)) = ALLOWED_DEPENDENCIES.iter().find(|(n, _)| *n == name) else {
+            problems.push(format!("{}: not in the crate graph", file.display()));
+            continue;
+        };
+        let allowed: BTreeSet<&str> = allowed.split(' ').collect();
+        let dependencies = manifest.get("dependencies").and_then(toml::Value::as_table);
+        for dependency in dependencies.into_iter().flat_map(toml::Table::keys) {
+            if dependency.starts_with("rowlock") && !allowed.contains(&*short(dependency)) {
+                problems.push(format!(
+                    "{}: may not depend on {dependency}",
+                    file.display()
+                ));
+            }
+        }
+    }
+    report(&problems);
+}
+
+#[test]
+fn source_files_are_short() {
+    let mut problems = Vec::new();
+    for file in with_extension("rs") {
+        let lines = read(&file).lines().count();
+        if lines > MAX_LINES_PER_FILE {
+            problems.push(format!("{}: {lines} lines", file.display()));
+        }
+    }
+    report(&problems);
+}
+
+#[test]
+fn retired_terms_are_not_used() {
+    // These two files have to name the old terms.
+    let exempt = [Path::new(file!()), Path::new("CHANGELOG.md")];
+    let mut problems = Vec::new();
+    for file in with_extension("rs").into_iter().chain(with_extension("md")) {
+        if exempt.contains(&file.as_path()) {
+            continue;
+        }
+        for (number, line) in (1..).zip(read(&file).lines()) {
+            for (old, new) in RETIRED.iter().filter(|(old, _)| contains_word(line, old)) {
+                problems.push(format!(
+                    "{}:{number}: for {old}, write {new}",
+                    file.display()
+                ));
+            }
+        }
+    }
+    report(&problems);
+}
+
+/// Returns whether `line` contains `word` other than as the start of a longer word.
+fn contains_word(line: &str, word: &str) -> bool {
+    line.match_indices(word)
+        .any(|(start, _)| !line[start + word.len()..].starts_with(char::is_alphanumeric))
+}
