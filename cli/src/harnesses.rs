@@ -1,20 +1,13 @@
 //! Creates the harnesses that run schedules, on the simulator or on a live server.
 
-use rowlock::internals::engine::pooler::Pooler;
 use rowlock::internals::mysql::MySql;
-use rowlock::internals::postgres::Postgres;
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::sim::harness::SimHarness;
-use rowlock::internals::sqlite::Sqlite;
 use rowlock::live::LiveHarness;
 use rowlock::{DbError, Dialect};
 
-use crate::config::{CaseFilter, Target};
+use crate::config::Target;
 use crate::exit::Failure;
-use crate::output::Output;
-
-/// The databases that have a simulator.
-const SIMULATED: &[Dialect] = &Dialect::ALL;
 
 /// Returns an empty simulated MySQL 9.7 or MariaDB 10.11 database with default settings.
 pub(crate) fn simulated_mysql(dialect: Dialect) -> MySql {
@@ -24,48 +17,17 @@ pub(crate) fn simulated_mysql(dialect: Dialect) -> MySql {
     }
 }
 
-/// Restricts the filter to simulated databases and reports those skipped. Does nothing if the user
-/// selected databases explicitly.
-pub(crate) fn restrict_to_simulated(
-    filter: &mut CaseFilter,
-    databases: impl Iterator<Item = Dialect>,
-    output: &Output,
-) {
-    if !filter.databases.is_empty() {
-        return;
-    }
-    filter.databases = SIMULATED.to_vec();
-    let mut skipped: Vec<&str> = databases
-        .filter(|database| !SIMULATED.contains(database))
-        .map(Dialect::name)
-        .collect();
-    skipped.sort_unstable();
-    skipped.dedup();
-    if !skipped.is_empty() {
-        output.error_line(&format!(
-            "skipped because there is no simulator: {}",
-            skipped.join(", ")
-        ));
-    }
-}
-
-/// Returns a simulator harness, or `None` if the database has no simulator.
-pub(crate) fn simulated(dialect: Dialect) -> Option<Box<dyn Harness>> {
-    match dialect {
-        Dialect::Postgres => Some(Box::new(SimHarness::new("simulated PostgreSQL 15", || {
-            Pooler::new(Postgres::default(), 0)
-        }))),
-        Dialect::Sqlite => Some(Box::new(SimHarness::new(
-            "simulated SQLite 3.51",
-            Sqlite::default,
-        ))),
-        Dialect::MySql => Some(Box::new(SimHarness::new("simulated MySQL 9.7", || {
-            simulated_mysql(Dialect::MySql)
-        }))),
-        Dialect::MariaDb => Some(Box::new(SimHarness::new("simulated MariaDB 10.11", || {
-            simulated_mysql(Dialect::MariaDb)
-        }))),
-    }
+/// Returns a harness for the simulator of `dialect`.
+pub(crate) fn simulated(dialect: Dialect) -> Box<dyn Harness> {
+    Box::new(match dialect {
+        // The pool size is set later, by a schedule that uses a pooler.
+        Dialect::Postgres => {
+            SimHarness::new("simulated PostgreSQL 15", || rowlock::pooled_postgres(0))
+        }
+        Dialect::MySql => SimHarness::new("simulated MySQL 9.7", rowlock::mysql),
+        Dialect::MariaDb => SimHarness::new("simulated MariaDB 10.11", rowlock::mariadb),
+        Dialect::Sqlite => SimHarness::new("simulated SQLite 3.51", rowlock::sqlite),
+    })
 }
 
 /// Returns a harness for a simulated MySQL or MariaDB server started with `options`.
@@ -121,9 +83,7 @@ impl HarnessCache<'_> {
 
     fn start(&self, dialect: Dialect) -> Result<Box<dyn Harness>, Failure> {
         match self.target {
-            Target::Simulator => simulated(dialect).ok_or_else(|| {
-                Failure::Environment(format!("there is no simulator for {dialect}"))
-            }),
+            Target::Simulator => Ok(simulated(dialect)),
             Target::Live(target) => match LiveHarness::open(target) {
                 Ok(harness) => Ok(Box::new(harness)),
                 Err(error) => Err(Failure::Environment(error.message)),

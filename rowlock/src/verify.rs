@@ -154,9 +154,10 @@ impl ScheduleMetadata {
         let replay = match write(&path, &self.file.to_string()) {
             Ok(()) => format!(
                 "{REPLAY_VARIABLE}={path} cargo test {test}\non a server: rowlock replay \
-                 {path} --on postgres",
+                 {path} --on {database}",
                 path = path.display(),
                 test = test.0,
+                database = self.file.database,
             ),
             Err(error) => format!("could not save the schedule to {}: {error}", path.display()),
         };

@@ -26,10 +26,8 @@ use crate::scripts::{ReplayItem, pinned_items, report_case};
 use crate::{config, harnesses, input, interrupt};
 
 /// Checks every selected case.
-pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Failure> {
+pub(crate) fn run(config: config::Check, output: &Output) -> Result<Exit, Failure> {
     let scenarios = input::load_scenarios(&config.paths, &config.filter.isolations)?;
-    let databases = scenarios.iter().flat_map(|s| &s.cases).map(|c| c.database);
-    harnesses::restrict_to_simulated(&mut config.filter, databases, output);
     let cases = with_seeds(select_cases(&scenarios, &config.filter), &config);
     if cases.is_empty() {
         return Err(Failure::Usage(
@@ -204,9 +202,7 @@ impl Check<'_> {
     /// Replays a pinned schedule on the simulator. The simulator is deterministic, so there are no
     /// retries.
     fn replay_pinned(&mut self, item: &ReplayItem<'_>) -> Result<(), Failure> {
-        let Some(mut harness) = harnesses::simulated(item.case.database) else {
-            return Ok(());
-        };
+        let mut harness = harnesses::simulated(item.case.database);
         self.tally.pinned += 1;
         let run = match replay(&mut *harness, item.script) {
             Ok(run) => run,

@@ -34,11 +34,7 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     let mut same: u64 = 0;
     for item in &items {
         let dialect = item.case.database;
-        let Some(mut simulated) = harnesses::simulated(dialect) else {
-            return Err(Failure::Usage(format!(
-                "there is no simulator for {dialect}"
-            )));
-        };
+        let mut simulated = harnesses::simulated(dialect);
         let live = live.get_or_open(dialect)?;
         let mirror = match mirror(&mut *simulated, live, item.script) {
             Ok(mirror) => mirror,

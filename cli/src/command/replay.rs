@@ -18,13 +18,8 @@ use crate::output::Output;
 use crate::scripts::{ReplayFailure, ReplayItem, select_items};
 
 /// Runs every selected schedule.
-pub(crate) fn run(mut config: config::Replay, output: &Output) -> Result<Exit, Failure> {
+pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
     let loaded = input::load_schedules(&config.paths)?;
-    if matches!(config.target, Target::Simulator) {
-        let databases = select_items(&loaded, &config.filter, &config.pinned);
-        let databases = databases.iter().map(|item| item.case.database);
-        harnesses::restrict_to_simulated(&mut config.filter, databases, output);
-    }
     let items = select_items(&loaded, &config.filter, &config.pinned);
     if items.is_empty() {
         return Err(no_schedule_error(&loaded));
@@ -37,7 +32,7 @@ pub(crate) fn run(mut config: config::Replay, output: &Output) -> Result<Exit, F
         let harness = harnesses.get_or_open(item.case.database)?;
         let simulated = match config.target {
             Target::Simulator => None,
-            _ => harnesses::simulated(item.case.database),
+            _ => Some(harnesses::simulated(item.case.database)),
         };
         let (run, tries) = match replay_with_retries(harness, simulated, item.script, config.tries)
         {

@@ -21,9 +21,9 @@ fn loom_a_published_height_is_not_lost_to_a_reader() {
         let reader = {
             let (cache, stored) = (Arc::clone(&cache), Arc::clone(&stored));
             thread::spawn(move || {
-                let loading = cache.load();
+                let loading = cache.begin_load();
                 let read = stored.lock().unwrap().clone();
-                cache.loaded(loading, KEY, read);
+                cache.finish_load(loading, KEY, read);
             })
         };
         stored.lock().unwrap().insert(7);
@@ -40,7 +40,7 @@ fn loom_a_published_height_is_not_lost_to_a_reader() {
 fn loom_an_evicted_height_does_not_come_back() {
     loom::model(|| {
         let cache = Arc::new(RangeCache::new());
-        cache.loaded(cache.load(), KEY, BTreeSet::new());
+        cache.finish_load(cache.begin_load(), KEY, BTreeSet::new());
         let acker = {
             let cache = Arc::clone(&cache);
             thread::spawn(move || {
@@ -49,8 +49,8 @@ fn loom_an_evicted_height_does_not_come_back() {
                 cache.evict(KEY);
             })
         };
-        let loading = cache.load();
-        cache.loaded(loading, KEY, BTreeSet::new());
+        let loading = cache.begin_load();
+        cache.finish_load(loading, KEY, BTreeSet::new());
         acker.join().unwrap();
         assert!(cache.get(KEY).unwrap_or_default().is_empty());
     });

@@ -36,7 +36,7 @@ fn extension_against_settlement(reply_lost: bool) {
             settled: 0,
         }));
         let key = slots.insert(Value::Int(1), token(10));
-        let keeper = {
+        let heartbeat = {
             let (slots, row) = (Arc::clone(&slots), Arc::clone(&row));
             thread::spawn(move || {
                 let Some(extension) = slots.begin_extend(key, 20) else {
@@ -71,10 +71,10 @@ fn extension_against_settlement(reply_lost: bool) {
             row.settled += 1;
         }
         settling.done();
-        keeper.join().unwrap();
+        heartbeat.join().unwrap();
         assert_eq!(row.lock().unwrap().settled, 1);
         // The heartbeat must not have revived the slot.
-        assert!(slots.held().is_empty());
+        assert!(slots.held_keys().is_empty());
     });
 }
 
@@ -105,11 +105,11 @@ fn loom_lost_lease_is_seen_by_the_settlement_that_waits() {
 }
 
 #[test]
-fn loom_a_settlement_ahead_is_not_undone_by_the_extension() {
+fn loom_nonblocking_settlement_is_not_undone_by_renewal() {
     loom::model(|| {
         let slots = Arc::new(Slots::default());
         let key = slots.insert(Value::Int(1), token(10));
-        let keeper = {
+        let heartbeat = {
             let slots = Arc::clone(&slots);
             thread::spawn(move || {
                 if let Some(extension) = slots.begin_extend(key, 20) {
@@ -117,24 +117,24 @@ fn loom_a_settlement_ahead_is_not_undone_by_the_extension() {
                 }
             })
         };
-        let settling = slots.settle_ahead(key).unwrap();
+        let settling = slots.begin_settle_nowait(key).unwrap();
         let used = settling.token;
         settling.done();
-        keeper.join().unwrap();
+        heartbeat.join().unwrap();
         assert!(used == token(10) || used == token(20));
-        assert!(slots.held().is_empty());
+        assert!(slots.held_keys().is_empty());
     });
 }
 
 #[test]
-fn loom_a_slot_used_again_is_not_touched_by_the_round_before() {
+fn loom_reused_slot_is_not_affected_by_earlier_round() {
     loom::model(|| {
         let slots = Arc::new(Slots::default());
         let key = slots.insert(Value::Int(1), token(10));
-        let keeper = {
+        let heartbeat = {
             let slots = Arc::clone(&slots);
             thread::spawn(move || {
-                for key in slots.held() {
+                for key in slots.held_keys() {
                     if let Some(extension) = slots.begin_extend(key, 20) {
                         // A renewal uses the token of the row that currently occupies the slot, or
                         // does not run.
@@ -145,17 +145,17 @@ fn loom_a_slot_used_again_is_not_touched_by_the_round_before() {
                 }
             })
         };
-        if let Ok(settling) = slots.settle_ahead(key) {
+        if let Ok(settling) = slots.begin_settle_nowait(key) {
             settling.done();
             let again = slots.insert(Value::Int(2), token(15));
             assert_eq!(again, key);
         }
-        keeper.join().unwrap();
+        heartbeat.join().unwrap();
     });
 }
 
 #[test]
-fn loom_semaphore_serves_everybody() {
+fn loom_semaphore_serves_every_waiter() {
     loom::model(|| {
         let semaphore = Arc::new(Semaphore::new(1));
         let inside = Arc::new(Mutex::new(0));
@@ -190,7 +190,7 @@ fn loom_mutex_loses_no_update() {
 }
 
 #[test]
-fn loom_keys_exclude_and_come_free() {
+fn loom_keys_are_exclusive_and_released() {
     loom::model(|| {
         let table = KeyTable::new();
         let inside = Arc::new(Mutex::new(0));
@@ -216,12 +216,12 @@ fn loom_keys_exclude_and_come_free() {
         let mine = work(table.clone(), key, inside);
         let others = other.join().unwrap();
         assert!(mine || others, "one of the threads must acquire a free key");
-        assert_eq!(table.held(), 0);
+        assert_eq!(table.held_count(), 0);
     });
 }
 
 #[test]
-fn loom_a_permit_that_is_tried_for_is_given_back() {
+fn loom_try_acquire_releases_its_permit() {
     loom::model(|| {
         let semaphore = Arc::new(Semaphore::new(1));
         let other = {
@@ -238,7 +238,7 @@ fn loom_a_permit_that_is_tried_for_is_given_back() {
 /// Models a cached index that is updated by attempts that may roll back. Readers only see committed
 /// values, because the cache is updated under its mutex after the commit.
 #[test]
-fn loom_a_cache_behind_its_mutex_never_runs_ahead_of_the_store() {
+fn loom_locked_cache_is_never_ahead_of_the_store() {
     loom::model(|| {
         let stored = Arc::new(Mutex::new(0));
         let cache = Arc::new(AsyncMutex::new(0));
