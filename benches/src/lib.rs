@@ -8,17 +8,21 @@ const CLAIM: &str = "UPDATE job SET state = 'running' WHERE id = (SELECT id FROM
 /// Marks a job as done.
 const FINISH: &str = "UPDATE job SET state = 'done' WHERE id = $1";
 
-/// Builds a workload in which `workers` identical workers drain a table of `rows` jobs. Each worker
-/// claims a job, finishes it and commits, until none is left.
-pub fn queue(workers: usize, rows: usize) -> Explorer {
+/// Returns the script that creates a table of `rows` ready jobs.
+fn job_table(rows: usize) -> String {
     let jobs: Vec<String> = (1..=rows).map(|id| format!("({id}, 'ready')")).collect();
-    let setup = format!(
+    format!(
         "CREATE TABLE job (id int PRIMARY KEY, state text NOT NULL);
          INSERT INTO job VALUES {}",
         jobs.join(", ")
-    );
+    )
+}
+
+/// Builds a workload in which `workers` identical workers drain a table of `rows` jobs. Each worker
+/// claims a job, finishes it and commits, until none is left.
+pub fn queue(workers: usize, rows: usize) -> Explorer {
     Explorer::new(rowlock::postgres())
-        .setup(setup)
+        .setup(job_table(rows))
         .steps("worker", (), work_once)
         .count(workers)
         .at_end(
@@ -43,14 +47,8 @@ async fn work_once(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
 /// Builds the workload of [`rowlock::sim::toy`] with real SQL: lock a job, mark it as running,
 /// commit, and finish it in a separate transaction.
 pub fn queue_sql(workers: usize, rows: usize) -> Explorer {
-    let jobs: Vec<String> = (1..=rows).map(|id| format!("({id}, 'ready')")).collect();
-    let setup = format!(
-        "CREATE TABLE job (id int PRIMARY KEY, state text NOT NULL);
-         INSERT INTO job VALUES {}",
-        jobs.join(", ")
-    );
     Explorer::new(rowlock::postgres())
-        .setup(setup)
+        .setup(job_table(rows))
         .steps("worker", (), four_statements)
         .count(workers)
 }

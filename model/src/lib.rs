@@ -9,6 +9,7 @@
 //!   statements.
 //! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
 //!   check.
+//! * [`sql_text`] splits a script into statements without parsing it.
 //!
 //! The job queue, advisory-lock guard and retry code built on these traits is in `rowlock_claims`.
 
@@ -20,6 +21,7 @@ pub mod outcome;
 pub mod schedule;
 pub mod server_id;
 pub mod session;
+pub mod sql_text;
 pub mod value;
 pub mod verdict;
 

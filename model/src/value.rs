@@ -174,10 +174,7 @@ impl fmt::Display for Value {
             Value::Float(x) => write!(f, "{x}"),
             Value::Decimal(d) => write!(f, "{d}"),
             Value::Text(s) => f.write_str(s),
-            Value::Bytes(b) => {
-                f.write_str("\\x")?;
-                b.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-            }
+            Value::Bytes(b) => write!(f, "\\x{}", hex::encode(b)),
             Value::Date(d) => f.write_str(&civil::date(i64::from(*d))),
             Value::Time(t) => f.write_str(&civil::time(*t)),
             Value::Timestamp(t) => f.write_str(&civil::timestamp(*t)),

@@ -1,49 +1,26 @@
 //! Private temporary directories, and cleanup of directories that are left incomplete.
 
+use std::fs::Permissions;
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A temporary directory that only the current user can access. It is removed on drop.
-#[derive(Debug)]
-pub(crate) struct PrivateDirectory(PathBuf);
+use tempfile::TempDir;
 
-impl PrivateDirectory {
-    /// Creates a directory whose path is short enough to hold a Unix socket.
-    pub(crate) fn create(kind: &str) -> io::Result<PrivateDirectory> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let mut parent = std::env::temp_dir();
-        // Unix socket paths are limited to about 100 bytes.
-        if parent.as_os_str().len() > 50 {
-            parent = PathBuf::from("/tmp");
-        }
-        loop {
-            let number = NEXT.fetch_add(1, Ordering::Relaxed);
-            let path = parent.join(format!("rowlock-{kind}-{}-{number}", std::process::id()));
-            let mut builder = std::fs::DirBuilder::new();
-            std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-            match builder.create(&path) {
-                Ok(()) => return Ok(PrivateDirectory(path)),
-                // Never reuse a directory: it is left over from an earlier process with this PID,
-                // or belongs to another user.
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error),
-            }
-        }
+/// Creates a temporary directory that only the current user can access and whose path is short
+/// enough to hold a Unix socket. It is removed on drop.
+pub(crate) fn private_directory(kind: &str) -> io::Result<TempDir> {
+    let mut parent = std::env::temp_dir();
+    // Unix socket paths are limited to about 100 bytes.
+    if parent.as_os_str().len() > 50 {
+        parent = PathBuf::from("/tmp");
     }
-
-    /// Returns the path of the directory.
-    pub(crate) fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for PrivateDirectory {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
+    tempfile::Builder::new()
+        .prefix(&format!("rowlock-{kind}-"))
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(parent)
 }
 
 /// Guards a directory while it is being populated. The directory is removed unless
@@ -93,8 +70,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn private_directory_is_private_and_temporary() -> io::Result<()> {
+        let directory = private_directory("mode")?;
+        let path = directory.path().to_owned();
+        assert_eq!(path.metadata()?.permissions().mode() & 0o777, 0o700);
+        drop(directory);
+        assert!(!path.exists());
+        Ok(())
+    }
+
+    #[test]
     fn incomplete_directory_is_removed() -> io::Result<()> {
-        let private = PrivateDirectory::create("watched")?;
+        let private = private_directory("watched")?;
         let (left, kept) = (private.path().join("left"), private.path().join("kept"));
         for directory in [&left, &kept] {
             std::fs::create_dir(directory)?;

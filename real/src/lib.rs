@@ -10,6 +10,7 @@
 //! The harnesses only use databases that this crate created or that are marked as disposable (see
 //! [`Target`]). No error message contains a password.
 
+mod arguments;
 mod directory;
 mod error;
 mod harness;

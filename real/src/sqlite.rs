@@ -6,19 +6,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use rowlock_model::sql_text;
 use rowlock_model::{BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, Value};
 use sqlx::sqlite::{
     SqliteArguments, SqliteConnectOptions, SqliteConnection, SqliteError, SqliteJournalMode,
     SqliteRow, SqliteSynchronous,
 };
 use sqlx::{
-    Arguments, AssertSqlSafe, Column as _, ConnectOptions, Connection, Either, Executor, Row as _,
-    SqlSafeStr, Statement, TypeInfo, ValueRef,
+    AssertSqlSafe, Column as _, ConnectOptions, Connection, Either, Executor, Row as _, SqlSafeStr,
+    Statement, TypeInfo, ValueRef,
 };
 
 use crate::error;
 use crate::session::DriverConnection;
-use crate::statement::{self, TransactionTracker, command_tag};
+use crate::statement::{TransactionTracker, command_tag, has_command};
 
 /// SQLite's journal mode, which is a property of the database file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -198,28 +199,8 @@ impl SqliteConn {
 }
 
 fn bind(arguments: &mut SqliteArguments, value: &Value) -> Result<(), DbError> {
-    let added = match value {
-        Value::Null => arguments.add(None::<i64>),
-        Value::Bool(b) => arguments.add(i64::from(*b)),
-        Value::Int(i) => arguments.add(*i),
-        Value::Float(x) => arguments.add(*x),
-        Value::Bytes(bytes) => arguments.add(bytes.to_vec()),
-        // SQLite lacks these types. Its own functions expect ISO 8601 text.
-        Value::Text(_)
-        | Value::Decimal(_)
-        | Value::Date(_)
-        | Value::Time(_)
-        | Value::Timestamp(_) => arguments.add(value.to_string()),
-        Value::TimestampTz(micros) => arguments.add(Value::Timestamp(*micros).to_string()),
-        Value::Interval { .. } | Value::Array(_) => {
-            return Err(DbError::new(
-                ErrorClass::Invalid,
-                "20",
-                "SQLite has neither intervals nor arrays",
-            ));
-        }
-    };
-    added.map_err(|cause| DbError::new(ErrorClass::Invalid, "20", cause.to_string()))
+    let unsupported = "SQLite has neither intervals nor arrays";
+    crate::arguments::add(arguments, value, "20", unsupported)
 }
 
 /// Decodes a row according to the storage class of each value.
@@ -265,7 +246,10 @@ impl DriverConnection for SqliteConn {
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         let mut batch = BatchResult::default();
-        for statement in statement::split(sql) {
+        for statement in sql_text::statements_verbatim(sql, Dialect::Sqlite) {
+            if !has_command(statement, Dialect::Sqlite) {
+                continue;
+            }
             match self.run(statement, &[]).await {
                 Ok(reply) => batch.replies.push(reply),
                 Err(error) => {

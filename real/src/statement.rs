@@ -1,15 +1,13 @@
 //! Derives from SQL text the information that SQLite and MySQL do not report: the command tag and,
-//! for SQLite, statement boundaries and transaction status. Only words outside quotes and comments
-//! are considered.
+//! for SQLite, the transaction status. Only words outside quotes and comments are considered.
 
-use std::ops::Range;
 use std::sync::Arc;
 
+use rowlock_model::sql_text;
 use rowlock_model::{Dialect, TransactionStatus};
-use rowlock_scenarios::sql_text;
 
 /// Iterates over the words, semicolons and parentheses in `sql`.
-fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = (Range<usize>, &str)> {
+fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = &str> {
     let mut at = 0;
     std::iter::from_fn(move || {
         while at < sql.len() {
@@ -23,55 +21,26 @@ fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = (Range<usize>, &s
             } else {
                 first.len_utf8()
             };
-            let range = at..at + length;
             at += length;
             let is_word = first.is_alphanumeric() || first == '_';
             if is_word || matches!(first, ';' | '(' | ')') {
-                return Some((range.clone(), &sql[range]));
+                return Some(&rest[..length]);
             }
         }
         None
     })
 }
 
-/// Splits an SQLite script into non-empty statements. A trigger body extends to its `END`.
-pub(crate) fn split(sql: &str) -> Vec<&str> {
-    let mut statements = Vec::new();
-    let mut start = 0;
-    let mut words: Vec<String> = Vec::new();
-    let mut depth = 0usize;
-    for (range, token) in tokens(sql, Dialect::Sqlite) {
-        if token != ";" {
-            let word = token.to_ascii_uppercase();
-            let is_trigger = words.first().is_some_and(|w| w == "CREATE")
-                && words.iter().take(4).any(|w| w == "TRIGGER");
-            match word.as_str() {
-                "BEGIN" | "CASE" if is_trigger => depth += 1,
-                "END" if is_trigger => depth = depth.saturating_sub(1),
-                _ => {}
-            }
-            words.push(word);
-            continue;
-        }
-        if depth == 0 {
-            if !words.is_empty() {
-                statements.push(sql[start..range.end].trim());
-            }
-            start = range.end;
-            words.clear();
-        }
-    }
-    if !words.is_empty() {
-        statements.push(sql[start..].trim());
-    }
-    statements
+/// Returns whether `sql` contains a word or parenthesis outside quotes and comments.
+pub(crate) fn has_command(sql: &str, dialect: Dialect) -> bool {
+    tokens(sql, dialect).any(|token| token != ";")
 }
 
 /// Returns the first `n` tokens of a statement in uppercase.
 fn leading_words(sql: &str, dialect: Dialect, n: usize) -> Vec<String> {
     tokens(sql, dialect)
         .take(n)
-        .map(|(_, token)| token.to_ascii_uppercase())
+        .map(|token| token.to_ascii_uppercase())
         .collect()
 }
 
@@ -107,7 +76,7 @@ pub(crate) fn command_tag(sql: &str, dialect: Dialect) -> Arc<str> {
 /// Returns the main command of a `WITH` statement: the first command keyword outside parentheses.
 fn verb_after_with(sql: &str, dialect: Dialect) -> &'static str {
     let mut depth = 0i32;
-    for (_, token) in tokens(sql, dialect) {
+    for token in tokens(sql, dialect) {
         match token {
             "(" => depth += 1,
             ")" => depth -= 1,
@@ -180,20 +149,6 @@ impl TransactionTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn scripts_split_outside_quotes_and_triggers() {
-        let script = "INSERT INTO t VALUES ('a;b'); -- c;\n\
-            CREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET x = 1; END; ;SELECT 1";
-        assert_eq!(
-            split(script),
-            [
-                "INSERT INTO t VALUES ('a;b');",
-                "-- c;\nCREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET x = 1; END;",
-                "SELECT 1",
-            ]
-        );
-    }
 
     #[test]
     fn tags_name_the_verb() {

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use rowlock_model::Dialect;
+use rowlock_model::sql_text::{follows_word, skip_quoted_or_comment};
 
 use crate::expr::Name;
 use crate::source::{Problem, Text};
-use crate::sql_text::{follows_word, skip_quoted_or_comment};
 
 /// A statement with placeholders, whose argument values are looked up at run time.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,7 +17,6 @@ pub mod schedule;
 pub mod script;
 pub mod source;
 pub mod spec;
-pub mod sql_text;
 
 pub use scenario::{Case, Scenario};
 pub use source::{FileError, Source};

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Dialect, ErrorClass, Row, Value};
+use rowlock_model::{DbError, ErrorClass, Row, Value};
 use rowlock_sql_postgres::parse::{self, StatementKind};
 use rowlock_sql_postgres::plan::catalog::{
     Catalog, EnumType, ForeignKey, Relation, RelationId, Sequence, Table, VirtualTable,
@@ -144,7 +144,7 @@ impl Host for Schema {
 /// Parses and binds `text`. Returns the plan of the last statement that is not a control statement.
 fn plan(text: &str, schema: &Schema) -> Result<Option<Plan>, DbError> {
     let mut last = None;
-    for statement in parse::parse(text, Dialect::Postgres)? {
+    for statement in parse::parse(text)? {
         if let StatementKind::Data(_) = statement.kind {
             last = Some(bind(&statement, schema, &[])?);
         }

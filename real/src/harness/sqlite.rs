@@ -5,15 +5,16 @@ use std::time::Duration;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, Isolation, QueryResult};
 use rowlock_scenarios::harness::{Blocked, HarnessError};
+use tempfile::TempDir;
 
 use super::{harness_error, with_context};
-use crate::directory::PrivateDirectory;
+use crate::directory::private_directory;
 use crate::session::{DriverConnection, LiveSession};
 use crate::sqlite::{Journal, SqliteTarget};
 
 #[derive(Debug)]
 pub(super) struct SqliteHarness {
-    directory: PrivateDirectory,
+    directory: TempDir,
     journal: Journal,
     /// The number of the current run. Each run uses its own file.
     run: u64,
@@ -22,7 +23,7 @@ pub(super) struct SqliteHarness {
 
 impl SqliteHarness {
     pub(super) async fn open(journal: Journal) -> Result<SqliteHarness, HarnessError> {
-        let directory = PrivateDirectory::create("sqlite").map_err(|cause| {
+        let directory = private_directory("sqlite").map_err(|cause| {
             harness_error(format!("cannot create a temporary directory: {cause}"))
         })?;
         let mut harness = SqliteHarness {

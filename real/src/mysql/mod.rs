@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use rowlock_model::sql_text;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, TransactionStatus, Value,
 };
-use rowlock_scenarios::sql_text;
 use sqlx::mysql::{MySqlArguments, MySqlConnectOptions, MySqlConnection, MySqlSslMode};
-use sqlx::{Arguments, AssertSqlSafe, ConnectOptions, Connection, Executor};
+use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Executor};
 
-use crate::directory::PrivateDirectory;
+use crate::directory::private_directory;
 use crate::error::{self, UrlError};
 use crate::session::{DriverConnection, debug_target, with_connect_timeout};
 use crate::statement::command_tag;
@@ -136,7 +136,7 @@ pub(crate) struct MySqlConn {
 
 impl MySqlConn {
     async fn open(target: &MySqlTarget) -> Result<MySqlConn, DbError> {
-        let directory = PrivateDirectory::create("tap").map_err(error::from_io)?;
+        let directory = private_directory("tap").map_err(error::from_io)?;
         let socket = directory.path().join("s");
         let patch_handshake = match target.found_rows {
             true => |_: &mut [u8]| {},
@@ -267,30 +267,9 @@ fn last_error(packets: &[Packet]) -> Option<DbError> {
         .map(|p| packet::error(&p.body))
 }
 
-/// Adds an argument, typed according to its variant. Decimals and temporal values are sent as text,
-/// which the server converts.
 fn bind(arguments: &mut MySqlArguments, value: &Value) -> Result<(), DbError> {
-    let added = match value {
-        Value::Null => arguments.add(None::<i64>),
-        Value::Bool(b) => arguments.add(i64::from(*b)),
-        Value::Int(i) => arguments.add(*i),
-        Value::Float(x) => arguments.add(*x),
-        Value::Bytes(bytes) => arguments.add(bytes.to_vec()),
-        Value::Text(_)
-        | Value::Decimal(_)
-        | Value::Date(_)
-        | Value::Time(_)
-        | Value::Timestamp(_) => arguments.add(value.to_string()),
-        Value::TimestampTz(micros) => arguments.add(Value::Timestamp(*micros).to_string()),
-        Value::Interval { .. } | Value::Array(_) => {
-            return Err(DbError::new(
-                ErrorClass::Invalid,
-                "1210",
-                "MySQL does not support interval or array arguments",
-            ));
-        }
-    };
-    added.map_err(|cause| DbError::new(ErrorClass::Invalid, "1210", cause.to_string()))
+    let unsupported = "MySQL does not support interval or array arguments";
+    crate::arguments::add(arguments, value, "1210", unsupported)
 }
 
 impl DriverConnection for MySqlConn {

@@ -134,7 +134,7 @@ fn read_i32(bytes: &[u8]) -> Option<i32> {
 }
 
 fn uuid(bytes: &[u8]) -> Option<String> {
-    let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
+    let hex = hex::encode(bytes);
     (hex.len() == 32).then(|| {
         [
             &hex[..8],
@@ -148,11 +148,7 @@ fn uuid(bytes: &[u8]) -> Option<String> {
 }
 
 fn bytes_from_hex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.strip_prefix("\\x")?;
-    (0..digits.len())
-        .step_by(2)
-        .map(|i| u8::from_str_radix(digits.get(i..i + 2)?, 16).ok())
-        .collect()
+    hex::decode(text.strip_prefix("\\x")?).ok()
 }
 
 /// Parses a `numeric`. Values that do not fit a `Decimal` (`NaN`, or more than 28 digits) are

@@ -11,12 +11,12 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::sql_text;
 use rowlock_model::{BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Value};
-use rowlock_scenarios::sql_text;
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{Arguments, AssertSqlSafe, ConnectOptions, Connection, Executor, Row};
 
-use crate::directory::PrivateDirectory;
+use crate::directory::private_directory;
 use crate::error::{self, UrlError};
 use crate::session::{DriverConnection, debug_target, with_connect_timeout};
 use crate::tap::{Endpoint, Tap};
@@ -157,7 +157,7 @@ pub(crate) struct PostgresConn {
 
 impl PostgresConn {
     async fn open(target: &PostgresTarget) -> Result<PostgresConn, DbError> {
-        let directory = PrivateDirectory::create("tap").map_err(error::from_io)?;
+        let directory = private_directory("tap").map_err(error::from_io)?;
         let socket = directory.path().join(SOCKET_NAME);
         let tap = Tap::open::<Splitter>(&target.endpoint, &socket, |_| {})
             .await

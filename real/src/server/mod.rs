@@ -20,8 +20,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use rowlock_model::Dialect;
+use tempfile::TempDir;
 
-use crate::directory::{CleanupGuard, PrivateDirectory};
+use crate::directory::CleanupGuard;
 use user::User;
 
 pub use mysql::{Flavor, MySqlServer};
@@ -122,7 +123,7 @@ struct SupervisedProcess {
     /// The supervisor shell. Closing its standard input makes it stop the server.
     shell: Child,
     log: PathBuf,
-    directory: PrivateDirectory,
+    directory: TempDir,
 }
 
 /// A shell script that starts `$@`, waits for standard input to close, stops the server with
@@ -145,7 +146,7 @@ impl SupervisedProcess {
         arguments: &[&OsStr],
         signal: &str,
         user: &User,
-        directory: PrivateDirectory,
+        directory: TempDir,
     ) -> Result<SupervisedProcess, ServerError> {
         let log = directory.path().join("log");
         let mut command = Command::new("/bin/sh");

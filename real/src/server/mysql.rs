@@ -8,10 +8,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rowlock_model::Dialect;
+use tempfile::TempDir;
 
 use super::user::User;
 use super::{Installed, ServerError, SupervisedProcess, from_template, run_tool, template_name};
-use crate::directory::PrivateDirectory;
+use crate::directory::private_directory;
 use crate::mysql::MySqlTarget;
 
 /// The maximum time to wait for the server to start.
@@ -126,8 +127,8 @@ impl MySqlServer {
             .into_iter()
             .find(|(_, found)| version.is_none_or(|requested| version_matches(found, requested)));
         let (program, version) = found.ok_or_else(|| flavor.not_installed(version))?;
-        let directory = PrivateDirectory::create("my")
-            .map_err(ServerError::system("create a temporary directory"))?;
+        let directory =
+            private_directory("my").map_err(ServerError::system("create a temporary directory"))?;
         let user = User::for_server(directory.path(), &["mysql"])
             .map_err(ServerError::system("find an unprivileged user"))?;
         user.chown(directory.path())
@@ -213,7 +214,7 @@ fn initialize(
     flavor: Flavor,
     program: &Path,
     data: &Path,
-    directory: &PrivateDirectory,
+    directory: &TempDir,
     user: &User,
 ) -> Result<(), ServerError> {
     let mut command = match flavor {

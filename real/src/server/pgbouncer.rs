@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::user::User;
 use super::{PostgresServer, ServerError, SupervisedProcess, provisioned};
-use crate::directory::PrivateDirectory;
+use crate::directory::private_directory;
 use crate::postgres::PostgresTarget;
 
 /// The environment variable that names the binary to try first.
@@ -38,7 +38,7 @@ impl PgBouncer {
         prepare: &str,
     ) -> Result<PgBouncer, ServerError> {
         let program = program().ok_or_else(not_installed)?;
-        let directory = PrivateDirectory::create("pgb")
+        let directory = private_directory("pgb")
             .map_err(ServerError::system("create a temporary directory"))?;
         // Run as PostgreSQL's user, the only one that can access the server's socket directory.
         let user = User::for_server(directory.path(), &["postgres"])

@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rowlock_model::Dialect;
+use tempfile::TempDir;
 
 use super::user::User;
 use super::{Installed, ServerError, SupervisedProcess, from_template, run_tool, template_name};
-use crate::directory::PrivateDirectory;
+use crate::directory::private_directory;
 use crate::postgres::PostgresTarget;
 
 /// The environment variable that names the first directory to search for `postgres` and `initdb`.
@@ -85,8 +86,8 @@ impl PostgresServer {
     }
 
     fn start_with(binaries: &Path, settings: &[&str]) -> Result<PostgresServer, ServerError> {
-        let directory = PrivateDirectory::create("pg")
-            .map_err(ServerError::system("create a temporary directory"))?;
+        let directory =
+            private_directory("pg").map_err(ServerError::system("create a temporary directory"))?;
         let user = User::for_server(directory.path(), &["postgres"])
             .map_err(ServerError::system("find an unprivileged user"))?;
         user.chown(directory.path())
@@ -166,7 +167,7 @@ fn not_installed() -> ServerError {
 fn initdb(
     binaries: &Path,
     data: &Path,
-    directory: &PrivateDirectory,
+    directory: &TempDir,
     user: &User,
 ) -> Result<(), ServerError> {
     let mut initdb = Command::new(binaries.join("initdb"));

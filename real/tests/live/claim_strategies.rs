@@ -1,7 +1,6 @@
 //! Runs the same workloads with every claim strategy on every database, and checks the same
 //! invariants.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use rowlock_claims::claim::{
@@ -12,6 +11,7 @@ use rowlock_claims::claim::{
 use rowlock_model::{Dialect, Host, Value};
 use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHost, LiveSession, SqliteTarget};
+use tempfile::TempDir;
 
 use crate::{TestResult, block_on, mariadb, run, shared_server};
 
@@ -37,21 +37,13 @@ pub(crate) struct TestDatabase {
     host: Box<dyn Fn(&str) -> LiveHost + Send + Sync>,
     /// For SQLite, the advisory keys that this process holds.
     keys: KeyTable,
-    /// The database file, which is removed on drop.
-    file: Option<PathBuf>,
-}
-
-impl Drop for TestDatabase {
-    fn drop(&mut self) {
-        if let Some(file) = &self.file {
-            let _ = std::fs::remove_file(file);
-        }
-    }
+    /// For SQLite, the directory of the database file, which is removed on drop.
+    _directory: Option<TempDir>,
 }
 
 /// Creates the database for a test on a server of this dialect.
 pub(crate) fn test_database(dialect: Dialect, test: &str) -> TestDatabase {
-    let mut file = None;
+    let mut directory = None;
     let host: Box<dyn Fn(&str) -> LiveHost + Send + Sync> = match dialect {
         Dialect::Postgres => {
             let target = shared_server().target("postgres");
@@ -67,13 +59,12 @@ pub(crate) fn test_database(dialect: Dialect, test: &str) -> TestDatabase {
             Box::new(move |name| LiveHost::new(name, target.clone()))
         }
         Dialect::Sqlite => {
-            let name = format!("rowlock-{test}-{}.db", std::process::id());
-            let path = std::env::temp_dir().join(name);
-            let _ = std::fs::remove_file(&path);
+            let scratch = tempfile::tempdir().expect("a temporary directory");
+            let path = scratch.path().join("test.db");
             let target = SqliteTarget::file(&path)
                 .throwaway()
                 .with_busy_timeout(Duration::from_secs(5));
-            file = Some(path);
+            directory = Some(scratch);
             Box::new(move |name| LiveHost::new(name, target.clone()))
         }
     };
@@ -81,7 +72,7 @@ pub(crate) fn test_database(dialect: Dialect, test: &str) -> TestDatabase {
         dialect,
         host,
         keys: KeyTable::new(),
-        file,
+        _directory: directory,
     }
 }
 

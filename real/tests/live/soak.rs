@@ -10,9 +10,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -21,6 +20,7 @@ use rowlock_claims::claim::{ClaimStrategy, Mutation};
 use rowlock_model::{Dialect, Host, Value};
 use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHost, LiveSession};
+use tempfile::TempDir;
 
 use crate::worker::{WORKER, WorkerConfig};
 use crate::{TestResult, block_on, mariadb, run, shared_server};
@@ -237,16 +237,8 @@ struct Fixture {
     config: WorkerConfig,
     workers: usize,
     wal: bool,
-}
-
-impl Drop for Fixture {
-    fn drop(&mut self) {
-        if self.config.dialect == Dialect::Sqlite {
-            for suffix in ["", "-journal", "-wal", "-shm"] {
-                let _ = std::fs::remove_file(format!("{}{suffix}", self.config.path));
-            }
-        }
-    }
+    /// For SQLite, the directory of the database file, which is removed on drop.
+    _directory: Option<TempDir>,
 }
 
 impl Fixture {
@@ -255,6 +247,7 @@ impl Fixture {
             Dialect::Postgres => "postgres",
             _ => name,
         };
+        let mut directory = None;
         let place = match dialect {
             Dialect::Postgres => shared_server().directory().to_owned(),
             Dialect::MySql | Dialect::MariaDb => {
@@ -266,8 +259,8 @@ impl Fixture {
                 mariadb::socket(flavor)
             }
             Dialect::Sqlite => {
-                let file = format!("rowlock-{name}-{form:?}-{}.db", std::process::id());
-                std::env::temp_dir().join(file)
+                let scratch = tempfile::tempdir().expect("a temporary directory");
+                directory.insert(scratch).path().join("soak.db")
             }
         };
         // Advisory locks on SQLite are local to a process, so use one worker with several tasks.
@@ -286,6 +279,7 @@ impl Fixture {
             },
             workers: if alone { 1 } else { 3 },
             wal,
+            _directory: directory,
         }
     }
 
@@ -583,30 +577,11 @@ async fn query_int(admin: &mut LiveSession, sql: &str) -> i64 {
     text.parse().expect("a number")
 }
 
-/// A temporary directory for the files that a killed worker leaves behind.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new() -> Scratch {
-        static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("rowlock-worker-{}-{number}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&path).expect("the worker's directory can be created");
-        Scratch(path)
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 /// A worker process and the state that it has reported.
 struct Worker {
     process: Child,
-    _scratch: Scratch,
+    /// Holds the temporary files that a killed worker leaves behind.
+    _scratch: TempDir,
     /// Closing this asks the worker to exit.
     stdin: Option<ChildStdin>,
     lines: Receiver<String>,
@@ -619,10 +594,10 @@ struct Worker {
 impl Worker {
     fn start(order: &WorkerConfig) -> Worker {
         let program = std::env::current_exe().expect("the test executable has a path");
-        let scratch = Scratch::new();
+        let scratch = tempfile::tempdir().expect("a temporary directory");
         let mut process = Command::new(program)
             .env(WORKER, order.serialize())
-            .env("TMPDIR", &scratch.0)
+            .env("TMPDIR", scratch.path())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()

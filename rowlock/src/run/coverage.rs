@@ -9,12 +9,12 @@ use rowlock_engine::database::Response;
 use rowlock_explorer::{
     CommittedState, Monitor, MonitorResult, NO_CONTENTION, NO_END, Observation, ObservationKind,
 };
+use rowlock_model::sql_text::statements;
 use rowlock_model::{DbError, ErrorClass, Guarantee};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::actor::EVENT_NOTE;
 use rowlock_scenarios::scenario::{Body, Process, Property, Step, StepAction, Test, When};
 use rowlock_scenarios::script::PropertyEvent;
-use rowlock_scenarios::sql_text::statements;
 
 /// The coverage of steps and events, accumulated over all interleavings.
 #[derive(Debug, Default)]

@@ -2,10 +2,10 @@
 //! that always returns a row or a transaction that is never ended.
 
 use rowlock_model::Dialect;
+use rowlock_model::sql_text::skip_quoted_or_comment;
 use rowlock_model::verdict::Violation;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
-use rowlock_scenarios::sql_text::skip_quoted_or_comment;
 
 use crate::run::coverage;
 

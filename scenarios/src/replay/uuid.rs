@@ -82,7 +82,7 @@ impl UuidMap {
         if expected == actual {
             return true;
         }
-        let (e, g) = (hex(expected), hex(actual));
+        let (e, g) = (hex::encode(expected), hex::encode(actual));
         if expected.len() == 16 && actual.len() == 16 && e.ends_with(UUID_NODE) {
             return self.pair(&e, &g);
         }
@@ -143,19 +143,14 @@ impl UuidMap {
                 out.push_str(&text[from..]);
                 Ok(Some(Value::text(out)))
             }
-            Value::Bytes(bytes) if bytes.len() == 16 && hex(bytes).ends_with(UUID_NODE) => {
-                let other = known(&hex(bytes))?;
-                let byte = |at: usize| u8::from_str_radix(&other[at..at + 2], 16).unwrap_or(0);
-                let bytes: Vec<u8> = (0..32).step_by(2).map(byte).collect();
+            Value::Bytes(bytes) if bytes.len() == 16 && hex::encode(bytes).ends_with(UUID_NODE) => {
+                let other = known(&hex::encode(bytes))?;
+                let bytes = hex::decode(&other).map_err(|_| other)?;
                 Ok(Some(Value::Bytes(bytes.into())))
             }
             _ => Ok(None),
         }
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -191,11 +186,7 @@ mod tests {
         assert!(!uuids.unify(&format!("{OWN}x"), LIVE));
         let bare = |text: &str| text.replace('-', "").to_uppercase();
         assert!(uuids.unify(&bare(OWN), &bare(LIVE)));
-        let binary = |text: &str| {
-            let text = bare(text);
-            let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
-            (0..32).step_by(2).map(byte).collect::<Vec<u8>>()
-        };
+        let binary = |text: &str| hex::decode(bare(text)).unwrap();
         assert!(uuids.unify_bytes(&binary(OWN), &binary(LIVE)));
         assert!(!uuids.unify_bytes(&binary(SECOND), &binary(LIVE)));
         let translated = uuids.translate(&Value::Bytes(binary(SECOND).into()));

@@ -516,7 +516,7 @@ pub(super) fn check_name(name: &str, span: &Range<usize>, what: &str, reader: &m
 
 /// Checks that `sql` contains exactly one statement.
 pub(super) fn check_statement(sql: &Text, database: Dialect, reader: &mut Reader) {
-    let statements = crate::sql_text::statements(&sql.text, database);
+    let statements = rowlock_model::sql_text::statements(&sql.text, database);
     match &statements[..] {
         [] => reader.problem(sql.span.clone(), "expected an SQL statement"),
         [_] => {}

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rowlock_model::schedule::Granularity;
+use rowlock_model::sql_text::statements;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{Dialect, Isolation};
 
@@ -19,7 +20,6 @@ use crate::binding::BoundStatement;
 use crate::expr::{self, Attribute, Expr, Kind, Layout, Name};
 use crate::source::{FileError, Problem, Source, Text};
 use crate::spec::{Spec, SpecSession, StepId};
-use crate::sql_text::statements;
 
 /// The properties checked for a spec, each a name and a forbidden event. Together they cover every
 /// error except those of statements in an already aborted transaction.

@@ -65,13 +65,7 @@ pub(super) fn write(value: &Value) -> String {
         Value::Float(x) => format!("float bits {}", x.to_bits()),
         Value::Decimal(d) => format!("decimal {d}"),
         Value::Text(text) => quote(text),
-        Value::Bytes(bytes) => {
-            let mut hex = String::from("bytes x");
-            for byte in bytes.iter() {
-                let _ = write!(hex, "{byte:02x}");
-            }
-            hex
-        }
+        Value::Bytes(bytes) => format!("bytes x{}", hex::encode(bytes)),
         Value::Date(days) if has_four_digit_year(i64::from(*days)) => {
             format!("date {}", civil::date(i64::from(*days)))
         }

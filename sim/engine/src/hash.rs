@@ -1,6 +1,9 @@
 //! The hash functions from which programs derive advisory lock keys. The exact values matter,
 //! because separate programs must compute the same key.
 
+use crc::{CRC_32_ISO_HDLC, Crc};
+use md5::Md5;
+use sha1::Sha1;
 use sha2::{Digest as _, Sha224, Sha256, Sha384, Sha512};
 
 const INIT: u32 = 0x9e37_79b9 + 3_923_095;
@@ -100,98 +103,33 @@ pub fn sha(bits: u16, bytes: &[u8]) -> Vec<u8> {
 
 /// Returns the MD5 digest as 32 hexadecimal digits (RFC 1321).
 pub fn md5(bytes: &[u8]) -> String {
-    const SHIFTS: [[u32; 4]; 4] = [
-        [7, 12, 17, 22],
-        [5, 9, 14, 20],
-        [4, 11, 16, 23],
-        [6, 10, 15, 21],
-    ];
-    let mut message = bytes.to_vec();
-    message.push(0x80);
-    while message.len() % 64 != 56 {
-        message.push(0);
-    }
-    message.extend_from_slice(&((bytes.len() as u64) * 8).to_le_bytes());
-    let mut digest = [0x6745_2301u32, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476];
-    for block in message.chunks_exact(64) {
-        let word = |i: usize| {
-            u32::from_le_bytes([
-                block[4 * i],
-                block[4 * i + 1],
-                block[4 * i + 2],
-                block[4 * i + 3],
-            ])
-        };
-        let [mut a, mut b, mut c, mut d] = digest;
-        for i in 0..64usize {
-            let (mixed, index) = match i / 16 {
-                0 => ((b & c) | (!b & d), i),
-                1 => ((d & b) | (!d & c), (5 * i + 1) % 16),
-                2 => (b ^ c ^ d, (3 * i + 5) % 16),
-                _ => (c ^ (b | !d), (7 * i) % 16),
-            };
-            let constant = (((i + 1) as f64).sin().abs() * 4_294_967_296.0) as u32;
-            let sum = a
-                .wrapping_add(mixed)
-                .wrapping_add(constant)
-                .wrapping_add(word(index));
-            (a, d, c) = (d, c, b);
-            b = b.wrapping_add(sum.rotate_left(SHIFTS[i / 16][i % 4]));
-        }
-        for (total, part) in digest.iter_mut().zip([a, b, c, d]) {
-            *total = total.wrapping_add(part);
-        }
-    }
-    digest
-        .iter()
-        .flat_map(|word| word.to_le_bytes())
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(Md5::digest(bytes))
 }
 
 /// Returns the SHA-1 digest as 40 hexadecimal digits (RFC 3174).
 pub fn sha1(bytes: &[u8]) -> String {
-    let mut message = bytes.to_vec();
-    message.push(0x80);
-    while message.len() % 64 != 56 {
-        message.push(0);
+    hex::encode(Sha1::digest(bytes))
+}
+
+/// Returns the CRC-32 checksum of IEEE 802.3, which MySQL's `CRC32` computes.
+pub fn crc32(bytes: &[u8]) -> u32 {
+    static CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
+    CRC.checksum(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digests_match_the_published_test_vectors() {
+        // RFC 1321, RFC 3174, FIPS 180-2 and the MySQL manual's example for `CRC32`.
+        assert_eq!(md5(b"abc"), "900150983cd24fb0d6963f7d28e17f72");
+        assert_eq!(sha1(b"abc"), "a9993e364706816aba3e25717850c26c9cd0d89d");
+        assert_eq!(
+            hex::encode(sha(256, b"abc")),
+            "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"
+        );
+        assert_eq!(crc32(b"MySQL"), 3_259_397_556);
     }
-    message.extend_from_slice(&((bytes.len() as u64) * 8).to_be_bytes());
-    let mut digest = [
-        0x6745_2301u32,
-        0xefcd_ab89,
-        0x98ba_dcfe,
-        0x1032_5476,
-        0xc3d2_e1f0,
-    ];
-    for block in message.chunks_exact(64) {
-        let mut words: Vec<u32> = block
-            .chunks_exact(4)
-            .map(|word| u32::from_be_bytes([word[0], word[1], word[2], word[3]]))
-            .collect();
-        for i in 16..80 {
-            let mixed = words[i - 3] ^ words[i - 8] ^ words[i - 14] ^ words[i - 16];
-            words.push(mixed.rotate_left(1));
-        }
-        let [mut a, mut b, mut c, mut d, mut e] = digest;
-        for (i, word) in words.iter().enumerate() {
-            let (mixed, constant) = match i / 20 {
-                0 => ((b & c) | (!b & d), 0x5a82_7999),
-                1 => (b ^ c ^ d, 0x6ed9_eba1),
-                2 => ((b & c) | (b & d) | (c & d), 0x8f1b_bcdc),
-                _ => (b ^ c ^ d, 0xca62_c1d6u32),
-            };
-            let sum = a
-                .rotate_left(5)
-                .wrapping_add(mixed)
-                .wrapping_add(e)
-                .wrapping_add(constant)
-                .wrapping_add(*word);
-            (e, d, c, b, a) = (d, c, b.rotate_left(30), a, sum);
-        }
-        for (total, part) in digest.iter_mut().zip([a, b, c, d, e]) {
-            *total = total.wrapping_add(part);
-        }
-    }
-    digest.iter().map(|word| format!("{word:08x}")).collect()
 }

@@ -6,16 +6,22 @@
 //! * [`clock`] tracks whether a statement depends on absolute time.
 //! * [`uncommitted`] tracks whether a statement observes uncommitted state.
 //! * [`trace`] records the rows that statements read and write.
-//! * [`numbers`] defines the ranges of server-assigned identifiers.
+//! * [`server_ids`] defines the ranges of server-assigned identifiers.
 //! * [`hash`] implements the SQL hash functions whose exact values programs rely on.
+//! * [`json`], [`like`] and [`calendar`] hold the parts of SQL functions that all dialects share.
+//! * [`splitmix`] generates reproducible pseudorandom values.
 //! * [`stamp`] provides version stamps for data derived from a state.
 //! * [`pooler`] multiplexes client transactions onto server sessions.
 
+pub mod calendar;
 pub mod clock;
 pub mod database;
 pub mod hash;
+pub mod json;
+pub mod like;
 pub mod pooler;
 pub mod server_ids;
+pub mod splitmix;
 pub mod stamp;
 pub mod trace;
 pub mod uncommitted;

@@ -8,6 +8,8 @@ use rowlock_model::Dialect;
 use rowlock_model::schedule::{Schedule, SessionId};
 use rowlock_model::server_id::{ServerIdKind, UUID_NODE, collect_server_ids};
 
+use crate::splitmix;
+
 /// PostgreSQL process IDs: the highest ones that Linux assigns (`pid_max` is 4,194,304).
 pub const POSTGRES_PROCESS: Range<i64> = 4_190_001..4_190_257;
 
@@ -27,11 +29,7 @@ pub const INNODB_TRANSACTION: Range<i64> = 4_193_001..4_193_257;
 /// run. It is distinct from all others, which is the property that programs rely on.
 pub fn random(session: SessionId, n: u64) -> u64 {
     // One SplitMix64 step, so that the values are not ordered.
-    let seed = ((u64::from(session.0) + 1) << 40) | n;
-    let mut z = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    splitmix::nth(((u64::from(session.0) + 1) << 40) | n)
 }
 
 /// Returns the `n`th version 4 (random) UUID of a session. It ends with [`UUID_NODE`], so that a

@@ -588,7 +588,7 @@ impl Postgres {
 }
 
 fn parse(text: &str) -> Script {
-    let statements = parse::parse(text, Dialect::Postgres)?;
+    let statements = parse::parse(text)?;
     Ok(statements
         .into_iter()
         .map(|s| Rc::new(Parsed::new(s)))

@@ -54,10 +54,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
         limit: params.number("limit", 1)?,
         settlement: params.settlement()?,
     };
-    let rounds = match params.number("rounds", 1)? {
-        0 => None,
-        rounds => Some(rounds),
-    };
+    let rounds = params.rounds()?;
     Ok(ProcessSpec::steps(label, rounds, move |worker, left| {
         step(worker, left, config.clone())
     }))

@@ -58,6 +58,11 @@ impl<'a> Params<'a> {
         }
     }
 
+    /// Returns the `rounds` parameter, or `None` if it is 0, which means no limit.
+    pub(super) fn rounds(&mut self) -> Result<Option<u32>, ActorError> {
+        Ok(Some(self.number("rounds", 1)?).filter(|rounds| *rounds != 0))
+    }
+
     /// Returns a duration parameter, such as `"30s"`.
     pub(super) fn duration(&mut self, name: &'static str) -> Result<Option<Duration>, ActorError> {
         let Some(text) = self.text(name)? else {

@@ -19,8 +19,8 @@ use rowlock_claims::retry::{
     BodyError, Mutation, RetryPolicy, TrackedSession, TransactionBody, transaction,
 };
 use rowlock_explorer::{ProcessSpec, Worker};
+use rowlock_model::sql_text;
 use rowlock_model::{DbError, Host, Session, Value};
-use rowlock_scenarios::sql_text;
 
 use super::ActorError;
 use super::params::{Params, invalid_param};

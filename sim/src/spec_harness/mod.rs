@@ -8,6 +8,7 @@ mod prefix_cache;
 
 use std::collections::BTreeSet;
 
+use rowlock_engine::calendar;
 use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::value::civil;
@@ -330,17 +331,12 @@ fn format_date(days: i64) -> String {
 
 /// Formats a timestamp like `Fri May 15 12:30:00.25 2009`.
 fn format_timestamp(micros: i64) -> String {
-    const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [&str; 12] = [
-        "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
-    ];
     let days = micros.div_euclid(civil::DAY_MICROS);
     let (year, month, day) = civil::from_days(days);
     format!(
         "{} {} {day:02} {} {year:04}",
-        // 1970-01-01 was a Thursday.
-        WEEKDAYS[days.rem_euclid(7) as usize],
-        MONTHS[month as usize - 1],
+        &calendar::weekday_name(days)[..3],
+        &calendar::month_name(month)[..3],
         civil::time(micros.rem_euclid(civil::DAY_MICROS)),
     )
 }

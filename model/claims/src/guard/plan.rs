@@ -63,7 +63,6 @@ impl Plan {
             add(operation.kind.name());
             add(&operation.content);
         }
-        let digest: [u8; 32] = hash.finalize().into();
-        digest.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(hash.finalize())
     }
 }

@@ -289,6 +289,14 @@ mod tests {
     fn digest_is_stable() {
         // Fingerprints are compared only within a run and never determine hash table order, but
         // they must be equal in debug and release builds.
-        assert_eq!(of((1u8, -1i64, "row")), of((1u8, -1i64, "row")));
+        let mut digest = Digest::new(1);
+        digest.write_u8(1);
+        digest.write_i64(-1);
+        // `Hash for str` is avoided, because its output may change between Rust versions.
+        digest.write(b"row");
+        assert_eq!(
+            digest.finish128(),
+            0xe738_1e80_f100_6ef9_1fa2_62e0_85f9_ffd8
+        );
     }
 }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use rowlock_engine::splitmix;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, Session, Task, Value,
 };
@@ -211,7 +212,7 @@ impl Host for SimHost {
         mailbox::with_current(|mailbox| {
             mailbox.observed.identity = true;
             mailbox.draws += 1;
-            splitmix(((mailbox.process as u64 + 1) << 32).wrapping_add(mailbox.draws))
+            splitmix::nth(((mailbox.process as u64 + 1) << 32).wrapping_add(mailbox.draws))
         })
     }
 
@@ -235,14 +236,6 @@ impl Host for SimHost {
             });
         });
     }
-}
-
-/// Computes one output of the SplitMix64 generator.
-fn splitmix(seed: u64) -> u64 {
-    let mut x = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
 }
 
 /// The completion state of a task, shared with its handle.

@@ -2,31 +2,26 @@
 
 use std::hash::{BuildHasherDefault, Hasher};
 
+use rowlock_engine::splitmix::finalize;
+
 /// Hashes three words. Only sums of these hashes are compared, so both halves go through a full
 /// finalizer (that of SplitMix64, with two sets of constants).
 #[inline(always)]
 pub(crate) fn mix(tag: u64, a: u64, b: u64) -> u128 {
-    let low = finish(
+    let low = finalize(
         a.wrapping_mul(0x9e37_79b9_7f4a_7c15)
             ^ b.wrapping_add(0xd1b5_4a32_d192_ed03)
                 .wrapping_mul(0xaef1_7502_108e_f2d9)
                 .rotate_left(29)
             ^ tag.wrapping_mul(0x8cb9_2ba7_2f3d_8dd7).rotate_left(47),
     );
-    let high = finish(
+    let high = finalize(
         a.wrapping_mul(0xd6e8_feb8_6659_fd93).rotate_left(17)
             ^ b.wrapping_add(0x2545_f491_4f6c_dd1d)
                 .wrapping_mul(0xe703_7ed1_a0b4_28db)
             ^ tag.wrapping_mul(0xa076_1d64_78bd_642f).rotate_left(31),
     );
     u128::from(high) << 64 | u128::from(low)
-}
-
-#[inline(always)]
-fn finish(mut x: u64) -> u64 {
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
 }
 
 /// A fingerprint used as a table key. It is stored as two words so that entries of the visited

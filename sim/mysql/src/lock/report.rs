@@ -156,13 +156,7 @@ impl Store {
             Value::Int(i) => i.to_string(),
             Value::Text(s) => format!("'{s}'"),
             Value::Decimal(d) => d.to_string(),
-            Value::Bytes(b) => {
-                let mut hex = "0x".to_owned();
-                for byte in b.iter() {
-                    let _ = write!(hex, "{byte:02X}");
-                }
-                hex
-            }
+            Value::Bytes(b) => format!("0x{}", hex::encode_upper(b)),
             Value::Timestamp(_) | Value::TimestampTz(_) | Value::Date(_) | Value::Time(_) => {
                 // The server prints the stored bytes of a temporal value.
                 crate::storage::time::stored_time(value)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Column, DbError, Dialect, Isolation, QueryResult, Value};
+use rowlock_model::{Column, DbError, Isolation, QueryResult, Value};
 use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::types::Type;
@@ -164,7 +164,7 @@ pub(crate) fn plan_function_statement(
     types: &[Type],
     variables: &Variables,
 ) -> Result<Planned, PlanError> {
-    let statements = parse::parse(text, Dialect::Postgres)?;
+    let statements = parse::parse(text)?;
     let [statement] = &statements[..] else {
         return Err(DbError::unsupported("a multi-statement command in a function", None).into());
     };

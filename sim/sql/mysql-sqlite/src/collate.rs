@@ -133,30 +133,8 @@ fn chars_equal(collation: Collation, a: char, b: char) -> bool {
 
 /// Returns whether `text` matches a `LIKE` pattern.
 pub fn like(collation: Collation, text: &str, pattern: &str, escape: Option<char>) -> bool {
-    let text: Vec<char> = text.chars().collect();
-    let pattern: Vec<char> = pattern.chars().collect();
-    like_from(collation, &text, &pattern, escape)
-}
-
-fn like_from(collation: Collation, text: &[char], pattern: &[char], escape: Option<char>) -> bool {
-    let Some((&first, rest)) = pattern.split_first() else {
-        return text.is_empty();
-    };
-    if Some(first) == escape {
-        return match (rest.split_first(), text.split_first()) {
-            (Some((&expected, rest)), Some((&c, text))) => {
-                chars_equal(collation, expected, c) && like_from(collation, text, rest, escape)
-            }
-            _ => false,
-        };
-    }
-    match first {
-        '%' => (0..=text.len()).any(|i| like_from(collation, &text[i..], rest, escape)),
-        '_' => !text.is_empty() && like_from(collation, &text[1..], rest, escape),
-        expected => text.split_first().is_some_and(|(&c, text)| {
-            chars_equal(collation, expected, c) && like_from(collation, text, rest, escape)
-        }),
-    }
+    let equal = |expected, c| chars_equal(collation, expected, c);
+    rowlock_engine::like::matches(text, pattern, escape, equal).unwrap_or(false)
 }
 
 /// Returns whether `text` matches a SQLite `GLOB` pattern: `*`, `?`, `[a-z]`, `[^a-z]`.

@@ -42,7 +42,7 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
                 true => [&value[4..8], &value[2..4], &value[..2], &value[8..]].concat(),
                 false => value,
             };
-            let digits: String = uuid.iter().map(|byte| format!("{byte:02x}")).collect();
+            let digits = hex::encode(uuid);
             let part = |range: std::ops::Range<usize>| &digits[range];
             let parts = [
                 part(0..8),
@@ -67,18 +67,8 @@ fn bytes(bytes: Vec<u8>) -> Value {
 
 /// Decodes hexadecimal digits. An odd number of digits is padded with a leading zero.
 pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digit = |c: char| c.to_digit(16).and_then(|d| u8::try_from(d).ok());
-    let digits: Option<Vec<u8>> = text.chars().map(digit).collect();
-    let mut digits = digits?;
-    if digits.len() % 2 == 1 {
-        digits.insert(0, 0);
-    }
-    Some(
-        digits
-            .chunks(2)
-            .map(|pair| pair[0] << 4 | pair[1])
-            .collect(),
-    )
+    let padding = "0".repeat(text.len() % 2);
+    hex::decode(padding + text).ok()
 }
 
 /// Parses a UUID in a format that MySQL accepts: with dashes, without dashes, or with dashes inside

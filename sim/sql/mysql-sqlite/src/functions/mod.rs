@@ -15,7 +15,6 @@ use rowlock_engine::hash;
 use rowlock_model::{Dialect, Value};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
-use sha2::{Digest, Sha256};
 
 use crate::errors;
 use crate::exec::storage::Stop;
@@ -402,7 +401,7 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         Function::Sha256 => sha256(&as_bytes(&args[0], dialect)),
         Function::Md5 => Value::text(hash::md5(&as_bytes(&args[0], dialect))),
         Function::Sha1 => Value::text(hash::sha1(&as_bytes(&args[0], dialect))),
-        Function::Crc32 => Value::Int(crc32(&as_bytes(&args[0], dialect)).into()),
+        Function::Crc32 => Value::Int(hash::crc32(&as_bytes(&args[0], dialect)).into()),
         Function::Lower => match dialect {
             Dialect::Sqlite => Value::text(text(0).to_ascii_lowercase()),
             _ => Value::text(text(0).to_lowercase()),
@@ -570,10 +569,7 @@ fn quote(value: &Value, dialect: Dialect) -> Value {
         return Value::text(match value {
             Value::Null => "NULL".to_owned(),
             Value::Text(text) => format!("'{}'", text.replace('\'', "''")),
-            Value::Bytes(bytes) => {
-                let digits: String = bytes.iter().map(|byte| format!("{byte:02X}")).collect();
-                format!("X'{digits}'")
-            }
+            Value::Bytes(bytes) => format!("X'{}'", hex::encode_upper(bytes)),
             other => sqlite_text(other).to_string(),
         });
     }
@@ -752,9 +748,7 @@ fn hex(value: &Value, dialect: Dialect) -> Value {
     if let (Value::Int(i), true) = (value, dialect != Dialect::Sqlite) {
         return Value::text(format!("{i:X}"));
     }
-    let bytes = as_bytes(value, dialect);
-    let text: String = bytes.iter().map(|byte| format!("{byte:02X}")).collect();
-    Value::text(text)
+    Value::text(hex::encode_upper(as_bytes(value, dialect)))
 }
 
 /// Returns a binary value's bytes, or the bytes of any other value's text form.
@@ -765,15 +759,6 @@ pub(super) fn as_bytes(value: &Value, dialect: Dialect) -> Vec<u8> {
     }
 }
 
-fn crc32(bytes: &[u8]) -> u32 {
-    let step = |crc: u32, _| (crc >> 1) ^ (0xedb8_8320 & (crc & 1).wrapping_neg());
-    !bytes
-        .iter()
-        .fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), step))
-}
-
 fn sha256(bytes: &[u8]) -> Value {
-    let digest: [u8; 32] = Sha256::digest(bytes).into();
-    let text: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    Value::text(text)
+    Value::text(hex::encode(hash::sha(256, bytes)))
 }

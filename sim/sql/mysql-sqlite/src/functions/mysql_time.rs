@@ -1,5 +1,6 @@
 //! The date and time functions of MySQL and MariaDB.
 
+use rowlock_engine::calendar;
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
@@ -50,31 +51,6 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
     })
 }
 
-const MONTHS: [&str; 12] = [
-    "January",
-    "February",
-    "March",
-    "April",
-    "May",
-    "June",
-    "July",
-    "August",
-    "September",
-    "October",
-    "November",
-    "December",
-];
-
-const DAYS: [&str; 7] = [
-    "Monday",
-    "Tuesday",
-    "Wednesday",
-    "Thursday",
-    "Friday",
-    "Saturday",
-    "Sunday",
-];
-
 /// Implements `DATE_FORMAT`.
 fn format(micros: i64, format: &str) -> Result<Value, Stop> {
     use std::fmt::Write as _;
@@ -86,8 +62,8 @@ fn format(micros: i64, format: &str) -> Result<Value, Stop> {
     let twelve = (hour + 11) % 12 + 1;
     let half = if hour < 12 { "AM" } else { "PM" };
     let weekday = (days + 3).rem_euclid(7);
-    let day_name = DAYS[weekday as usize];
-    let month_name = MONTHS[month as usize - 1];
+    let day_name = calendar::weekday_name(days);
+    let month_name = calendar::month_name(month);
     let mut out = String::new();
     let mut chars = format.chars();
     while let Some(c) = chars.next() {

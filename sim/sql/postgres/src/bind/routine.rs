@@ -289,8 +289,7 @@ impl Binder<'_> {
                 return error("42P13", "SQL functions cannot return type trigger", at);
             }
             "sql" => {
-                let statements =
-                    parse::parse(text, rowlock_model::Dialect::Postgres).map_err(relocate)?;
+                let statements = parse::parse(text).map_err(relocate)?;
                 self.check_sql_body(routine, &statements)
                     .map_err(relocate)?;
                 Body::Sql(statements.into())

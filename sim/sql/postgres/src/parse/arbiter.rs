@@ -4,7 +4,6 @@
 //! parenthesized expressions (manual, `INSERT`). Each such expression is replaced by a placeholder
 //! name that encodes its source range, and [`decode`] parses it from there.
 
-use rowlock_model::Dialect;
 use sqlparser::ast::{Expr, Ident};
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::parser::Parser;
@@ -76,7 +75,7 @@ fn matching_paren(part: &[TokenWithSpan], opening: usize) -> Option<usize> {
 pub fn decode(name: &Ident, text: &str) -> Option<Expr> {
     let (start, end) = name.value.strip_prefix(MARK)?.split_once(':')?;
     let (start, end): (usize, usize) = (start.parse().ok()?, end.parse().ok()?);
-    let mut tokens = tokens::tokenize(text, Dialect::Postgres).ok()?;
+    let mut tokens = tokens::tokenize(text).ok()?;
     tokens.retain(|t| start <= start_of(t.span) && end_of(t.span) <= end);
     let dialect = PostgreSqlDialect {};
     let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);

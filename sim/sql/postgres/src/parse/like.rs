@@ -1,7 +1,6 @@
 //! Support for the `INCLUDING ..` and `EXCLUDING ..` options of `CREATE TABLE .. (LIKE ..)`, which
 //! `sqlparser` only partly supports.
 
-use rowlock_model::Dialect;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::tokens::{self, is_keyword};
@@ -40,7 +39,7 @@ pub(super) fn drop_options(tokens: &mut Vec<TokenWithSpan>) {
 /// Returns the properties that the new table copies besides column names, types and `NOT NULL`,
 /// such as `DEFAULTS`, `INDEXES` or `ALL`.
 pub fn included(text: &str) -> Vec<String> {
-    let Ok(mut tokens) = tokens::tokenize(text, Dialect::Postgres) else {
+    let Ok(mut tokens) = tokens::tokenize(text) else {
         return Vec::new();
     };
     tokens.retain(|t| !matches!(t.token, Token::Whitespace(_)));

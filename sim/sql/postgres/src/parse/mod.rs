@@ -11,8 +11,8 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Dialect};
-use sqlparser::dialect::{MySqlDialect, PostgreSqlDialect, SQLiteDialect};
+use rowlock_model::DbError;
+use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::parser::{Parser, ParserError, ParserOptions};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -37,8 +37,6 @@ pub struct Statement {
     pub offset: usize,
     /// The byte offset after the end of the statement, excluding the semicolon.
     pub end: usize,
-    /// The SQL dialect.
-    pub dialect: Dialect,
     /// The parsed statement.
     pub kind: StatementKind,
 }
@@ -72,9 +70,9 @@ pub struct DoBlock {
 /// # Errors
 /// Returns the first syntax error or `unsupported` error. As on the server, no statement of the
 /// string may run after a syntax error.
-pub fn parse(text: &str, dialect: Dialect) -> Result<Vec<Statement>, DbError> {
+pub fn parse(text: &str) -> Result<Vec<Statement>, DbError> {
     let text: Arc<str> = text.into();
-    let all = tokens::tokenize(&text, dialect)?;
+    let all = tokens::tokenize(&text)?;
     let mut statements = Vec::new();
     for part in all.split(|t| t.token == Token::SemiColon) {
         let significant = part
@@ -92,12 +90,11 @@ pub fn parse(text: &str, dialect: Dialect) -> Result<Vec<Statement>, DbError> {
         let next = all
             .iter()
             .find(|t| start_of(t.span) >= last && t.token == Token::SemiColon);
-        let kind = parse_one(&text, part, next, dialect)?;
+        let kind = parse_one(&text, part, next)?;
         statements.push(Statement {
             text: text.clone(),
             offset,
             end: last,
-            dialect,
             kind,
         });
     }
@@ -134,7 +131,6 @@ fn parse_one(
     text: &Arc<str>,
     part: &[TokenWithSpan],
     next: Option<&TokenWithSpan>,
-    dialect: Dialect,
 ) -> Result<StatementKind, DbError> {
     let mut tokens = Tokens::new(text, part, next);
     let word = tokens.peek_word().unwrap_or_default();
@@ -152,13 +148,12 @@ fn parse_one(
     }
     match word.as_str() {
         "SELECT" | "WITH" | "INSERT" | "UPDATE" | "DELETE" | "VALUES" | "TABLE" | "CREATE"
-        | "ALTER" | "DROP" | "TRUNCATE" => {}
-        "MERGE" | "COMMENT" if dialect == Dialect::Postgres => {}
+        | "ALTER" | "DROP" | "TRUNCATE" | "MERGE" | "COMMENT" => {}
         "" if tokens.peek() == Some(&Token::LParen) => {}
-        "DO" if dialect == Dialect::Postgres => return do_block(&mut tokens),
-        "CALL" if dialect == Dialect::Postgres => return procedure::call(&mut tokens),
-        "COPY" | "COMMENT" | "DO" | "CALL" | "EXPLAIN" | "REINDEX" | "CLUSTER" | "REFRESH"
-        | "CHECKPOINT" | "LOAD" | "SECURITY" | "REASSIGN" | "IMPORT" => {
+        "DO" => return do_block(&mut tokens),
+        "CALL" => return procedure::call(&mut tokens),
+        "COPY" | "EXPLAIN" | "REINDEX" | "CLUSTER" | "REFRESH" | "CHECKPOINT" | "LOAD"
+        | "SECURITY" | "REASSIGN" | "IMPORT" => {
             return Err(DbError::unsupported(
                 format!("the statement {word}"),
                 Some(tokens.position()),
@@ -167,19 +162,16 @@ fn parse_one(
         _ => return Err(tokens.syntax_error()),
     }
     let mut folded = locks::encode(text, part)?;
-    if dialect == Dialect::Postgres {
-        arbiter::encode(&mut folded);
-        compat::reject_foreign_syntax(text, &mut folded, next)?;
-        let gap = compat::unsupported_syntax_error(&folded);
-        procedure::rewrite_as_function(&mut folded);
-        trigger::drop_arguments(&mut folded);
-        like::drop_options(&mut folded);
-        compat::drop_planner_hints(&mut folded);
-        compat::quote_row_stars(&mut folded);
-        let folded = compat::end_select_lists(folded);
-        return parse_data(text, folded, next, dialect).map_err(|e| gap.unwrap_or(e));
-    }
-    parse_data(text, folded, next, dialect)
+    arbiter::encode(&mut folded);
+    compat::reject_foreign_syntax(text, &mut folded, next)?;
+    let gap = compat::unsupported_syntax_error(&folded);
+    procedure::rewrite_as_function(&mut folded);
+    trigger::drop_arguments(&mut folded);
+    like::drop_options(&mut folded);
+    compat::drop_planner_hints(&mut folded);
+    compat::quote_row_stars(&mut folded);
+    let folded = compat::end_select_lists(folded);
+    parse_data(text, folded, next).map_err(|e| gap.unwrap_or(e))
 }
 
 /// Parses `DO [LANGUAGE plpgsql] 'body'`, with the clauses in either order.
@@ -226,16 +218,10 @@ fn parse_data(
     text: &str,
     mut tokens: Vec<TokenWithSpan>,
     next: Option<&TokenWithSpan>,
-    dialect: Dialect,
 ) -> Result<StatementKind, DbError> {
     tokens::rewrite_table_command(&mut tokens);
-    let dialect: Box<dyn sqlparser::dialect::Dialect> = match dialect {
-        Dialect::Postgres => Box::new(PostgreSqlDialect {}),
-        Dialect::MySql | Dialect::MariaDb => Box::new(MySqlDialect {}),
-        Dialect::Sqlite => Box::new(SQLiteDialect {}),
-    };
     let options = ParserOptions::new().with_trailing_commas(false);
-    let mut parser = Parser::new(&*dialect)
+    let mut parser = Parser::new(&PostgreSqlDialect {})
         .with_options(options)
         .with_tokens_with_locations(tokens);
     let error_at = |token: Option<&TokenWithSpan>| match token {

@@ -4,8 +4,8 @@
 //! line 1, with the byte offset plus one as the column. Every span in a parsed tree is therefore a
 //! byte offset.
 
-use rowlock_model::{DbError, Dialect};
-use sqlparser::dialect::{MySqlDialect, PostgreSqlDialect, SQLiteDialect};
+use rowlock_model::DbError;
+use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, Word};
 
@@ -46,15 +46,10 @@ pub fn syntax_error_at_end(text: &str) -> DbError {
 ///
 /// # Errors
 /// Returns a syntax error (42601) for an unterminated string, identifier or comment.
-pub fn tokenize(text: &str, dialect: Dialect) -> Result<Vec<TokenWithSpan>, DbError> {
-    let dialect: Box<dyn sqlparser::dialect::Dialect> = match dialect {
-        Dialect::Postgres => Box::new(PostgreSqlDialect {}),
-        Dialect::MySql | Dialect::MariaDb => Box::new(MySqlDialect {}),
-        Dialect::Sqlite => Box::new(SQLiteDialect {}),
-    };
+pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, DbError> {
     let lines = Lines::new(text);
     let mut tokens = Vec::new();
-    Tokenizer::new(&*dialect, text)
+    Tokenizer::new(&PostgreSqlDialect {}, text)
         .tokenize_with_location_into_buf(&mut tokens)
         .map_err(|error| lexical_error(text, lines.byte_offset(error.location), &error.message))?;
     for token in &mut tokens {

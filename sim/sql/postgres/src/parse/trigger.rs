@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use rowlock_model::Dialect;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::tokens::{self, is_keyword};
@@ -30,7 +29,7 @@ pub(super) fn drop_arguments(tokens: &mut Vec<TokenWithSpan>) {
 
 /// Returns the arguments that `CREATE TRIGGER` passes to the function, all as strings.
 pub fn arguments(text: &str) -> Vec<Arc<str>> {
-    let Ok(mut tokens) = tokens::tokenize(text, Dialect::Postgres) else {
+    let Ok(mut tokens) = tokens::tokenize(text) else {
         return Vec::new();
     };
     tokens.retain(|t| !matches!(t.token, Token::Whitespace(_)));

@@ -96,12 +96,8 @@ fn hash(value: &Value, ty: Type) -> u64 {
             hash_text_extended(&folded.to_le_bytes(), SEED)
         }
         Value::Text(text) if ty == Type::Uuid => {
-            let digits: Vec<u8> = text.bytes().filter(|b| *b != b'-').collect();
-            let digit = |b: u8| char::from(b).to_digit(16).unwrap_or(0) as u8;
-            let bytes = digits
-                .chunks_exact(2)
-                .map(|d| digit(d[0]) << 4 | digit(d[1]));
-            hash_text_extended(&bytes.collect::<Vec<u8>>(), SEED)
+            let bytes = hex::decode(text.replace('-', "")).unwrap_or_default();
+            hash_text_extended(&bytes, SEED)
         }
         other => hash_text_extended(other.as_str().unwrap_or_default().as_bytes(), SEED),
     };

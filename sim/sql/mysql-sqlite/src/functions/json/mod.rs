@@ -8,23 +8,13 @@ pub(crate) mod each;
 
 use std::fmt::Write as _;
 
+use rowlock_engine::json::{self, Json, Surrogates};
 use rowlock_model::{DbError, Dialect, Value};
 
 use super::{Function, temporal};
 use crate::errors;
 use crate::exec::storage::Stop;
 use crate::value::{mysql_float_text, mysql_text, sqlite_text};
-
-/// A JSON value. Numbers are kept as text.
-#[derive(Clone, Debug, PartialEq)]
-enum Json {
-    Null,
-    Bool(bool),
-    Number(String),
-    String(String),
-    Array(Vec<Json>),
-    Object(Vec<(String, Json)>),
-}
 
 /// One leg of a JSON path.
 #[derive(Clone, Debug, PartialEq)]
@@ -679,13 +669,7 @@ pub(crate) fn is_valid(text: &str) -> bool {
 }
 
 fn parse(text: &str) -> Option<Json> {
-    let mut reader = JsonParser {
-        bytes: text.as_bytes(),
-        at: 0,
-    };
-    let value = reader.value()?;
-    reader.skip_whitespace();
-    (reader.at == reader.bytes.len()).then_some(value)
+    json::parse(text, Surrogates::Reject)
 }
 
 /// Returns the document in MySQL's normalized form, or `None` if it is invalid.
@@ -722,154 +706,6 @@ pub(crate) fn takes_type_mask(function: Function) -> bool {
             | Function::JsonInsert
             | Function::JsonReplace
     )
-}
-
-struct JsonParser<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
-
-impl JsonParser<'_> {
-    fn peek(&self) -> Option<u8> {
-        self.bytes.get(self.at).copied()
-    }
-
-    fn skip_whitespace(&mut self) {
-        while matches!(self.peek(), Some(b' ' | b'\t' | b'\n' | b'\r')) {
-            self.at += 1;
-        }
-    }
-
-    fn eat(&mut self, byte: u8) -> Option<()> {
-        self.skip_whitespace();
-        (self.peek() == Some(byte)).then(|| self.at += 1)
-    }
-
-    fn word(&mut self, word: &str, value: Json) -> Option<Json> {
-        let found = self.bytes[self.at..].starts_with(word.as_bytes());
-        found.then(|| {
-            self.at += word.len();
-            value
-        })
-    }
-
-    fn value(&mut self) -> Option<Json> {
-        self.skip_whitespace();
-        match self.peek()? {
-            b'n' => self.word("null", Json::Null),
-            b't' => self.word("true", Json::Bool(true)),
-            b'f' => self.word("false", Json::Bool(false)),
-            b'"' => self.string().map(Json::String),
-            b'[' => {
-                let mut items = Vec::new();
-                self.items(b'[', b']', |reader| {
-                    items.push(reader.value()?);
-                    Some(())
-                })?;
-                Some(Json::Array(items))
-            }
-            b'{' => {
-                let mut members = Vec::new();
-                self.items(b'{', b'}', |reader| {
-                    reader.skip_whitespace();
-                    let key = reader.string()?;
-                    reader.eat(b':')?;
-                    members.push((key, reader.value()?));
-                    Some(())
-                })?;
-                Some(Json::Object(members))
-            }
-            _ => self.number(),
-        }
-    }
-
-    fn items(
-        &mut self,
-        open: u8,
-        close: u8,
-        mut item: impl FnMut(&mut Self) -> Option<()>,
-    ) -> Option<()> {
-        self.eat(open)?;
-        if self.eat(close).is_some() {
-            return Some(());
-        }
-        loop {
-            item(self)?;
-            if self.eat(b',').is_none() {
-                return self.eat(close);
-            }
-        }
-    }
-
-    fn string(&mut self) -> Option<String> {
-        self.eat(b'"')?;
-        let mut out = Vec::new();
-        loop {
-            let byte = self.peek()?;
-            self.at += 1;
-            match byte {
-                b'"' => return String::from_utf8(out).ok(),
-                b'\\' => {
-                    let mut buffer = [0; 4];
-                    let c = self.escape()?;
-                    out.extend_from_slice(c.encode_utf8(&mut buffer).as_bytes());
-                }
-                0..=0x1f => return None,
-                _ => out.push(byte),
-            }
-        }
-    }
-
-    fn escape(&mut self) -> Option<char> {
-        let byte = self.peek()?;
-        self.at += 1;
-        Some(match byte {
-            b'"' | b'\\' | b'/' => char::from(byte),
-            b'b' => '\u{8}',
-            b'f' => '\u{c}',
-            b'n' => '\n',
-            b'r' => '\r',
-            b't' => '\t',
-            b'u' => {
-                let digits = self.bytes.get(self.at..self.at + 4)?;
-                self.at += 4;
-                let code = u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-                return char::from_u32(code);
-            }
-            _ => return None,
-        })
-    }
-
-    fn number(&mut self) -> Option<Json> {
-        let start = self.at;
-        let digits = |reader: &mut Self| {
-            let from = reader.at;
-            while reader.peek().is_some_and(|b| b.is_ascii_digit()) {
-                reader.at += 1;
-            }
-            (reader.at > from).then_some(reader.at - from)
-        };
-        if self.peek() == Some(b'-') {
-            self.at += 1;
-        }
-        let leading_zero = self.peek() == Some(b'0');
-        if digits(self)? > 1 && leading_zero {
-            return None;
-        }
-        if self.peek() == Some(b'.') {
-            self.at += 1;
-            digits(self)?;
-        }
-        if matches!(self.peek(), Some(b'e' | b'E')) {
-            self.at += 1;
-            if matches!(self.peek(), Some(b'+' | b'-')) {
-                self.at += 1;
-            }
-            digits(self)?;
-        }
-        let text = std::str::from_utf8(&self.bytes[start..self.at]).ok()?;
-        Some(Json::Number(text.to_owned()))
-    }
 }
 
 #[cfg(test)]

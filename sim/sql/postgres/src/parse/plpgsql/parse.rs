@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Dialect};
+use rowlock_model::DbError;
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
@@ -19,7 +19,7 @@ use crate::plan::qualified;
 /// # Errors
 /// Returns a syntax error (42601) with its position in `text`, or an `unsupported` error.
 pub fn parse(text: &str) -> Result<Block, DbError> {
-    let all = tokens::tokenize(text, Dialect::Postgres)?;
+    let all = tokens::tokenize(text)?;
     let mut reader = BodyParser {
         tokens: Tokens::new(text, &all, None),
         cursors: Vec::new(),

@@ -1,35 +1,10 @@
 //! `to_char` for timestamps (manual, 9.8), with the numeric and name template patterns.
 
-use rowlock_engine::clock;
+use rowlock_engine::{calendar, clock};
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
 
 use crate::plan::types::datetime::{DAY, INFINITY};
-
-const MONTHS: [&str; 12] = [
-    "January",
-    "February",
-    "March",
-    "April",
-    "May",
-    "June",
-    "July",
-    "August",
-    "September",
-    "October",
-    "November",
-    "December",
-];
-
-const DAYS: [&str; 7] = [
-    "Sunday",
-    "Monday",
-    "Tuesday",
-    "Wednesday",
-    "Thursday",
-    "Friday",
-    "Saturday",
-];
 
 /// The modeled patterns. A pattern appears before any pattern that is a prefix of it.
 const PATTERNS: [&str; 22] = [
@@ -109,8 +84,8 @@ fn format_field(pattern: &str, timestamp: i64) -> String {
     let seconds = micros / 1_000_000;
     let hour = seconds / 3600;
     let fraction = micros % 1_000_000;
-    let month_name = MONTHS[month as usize - 1];
-    let day_name = DAYS[(epoch_day(timestamp) + 4).rem_euclid(7) as usize];
+    let month_name = calendar::month_name(month);
+    let day_name = calendar::weekday_name(epoch_day(timestamp));
     match pattern {
         "YYYY" => format!("{year:04}"),
         "MM" => format!("{month:02}"),

@@ -2,6 +2,7 @@
 
 use base64::engine::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rowlock_engine::like::{self, TrailingEscape};
 use rowlock_model::{DbError, Value};
 
 use super::function::Side;
@@ -217,45 +218,14 @@ pub(super) fn like(
         return Err(DbError::postgres("22025", "invalid escape string")
             .with_detail("Escape string must be empty or one character."));
     }
-    let lower = |s: &str| {
-        if ignore_case {
-            s.to_lowercase().chars().collect()
-        } else {
-            s.chars().collect::<Vec<char>>()
-        }
+    let matches = |s: &str, pattern: &str| like::matches(s, pattern, escape, |a, b| a == b);
+    let result = match ignore_case {
+        true => matches(&s.to_lowercase(), &pattern.to_lowercase()),
+        false => matches(s, pattern),
     };
-    matches(&lower(s), &lower(pattern), escape)
-}
-
-fn matches(s: &[char], pattern: &[char], escape: Option<char>) -> Result<bool, DbError> {
-    let Some((&first, rest)) = pattern.split_first() else {
-        return Ok(s.is_empty());
-    };
-    if Some(first) == escape {
-        let Some((&literal, rest)) = rest.split_first() else {
-            return Err(DbError::postgres(
-                "22025",
-                "LIKE pattern must not end with escape character",
-            ));
-        };
-        return match s.split_first() {
-            Some((&c, after)) if c == literal => matches(after, rest, escape),
-            _ => Ok(false),
-        };
-    }
-    match (first, s.split_first()) {
-        ('%', _) => {
-            for i in 0..=s.len() {
-                if matches(&s[i..], rest, escape)? {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        }
-        ('_', Some((_, after))) => matches(after, rest, escape),
-        (c, Some((&d, after))) if c == d => matches(after, rest, escape),
-        _ => Ok(false),
-    }
+    result.map_err(|TrailingEscape| {
+        DbError::postgres("22025", "LIKE pattern must not end with escape character")
+    })
 }
 
 fn unknown_encoding(name: &str) -> DbError {
@@ -265,7 +235,7 @@ fn unknown_encoding(name: &str) -> DbError {
 /// `encode` to `hex`, `base64` or `escape`.
 pub(super) fn encode(bytes: &[u8], encoding: &str) -> Result<String, DbError> {
     match encoding.to_ascii_lowercase().as_str() {
-        "hex" => Ok(bytes.iter().map(|b| format!("{b:02x}")).collect()),
+        "hex" => Ok(hex::encode(bytes)),
         "base64" => {
             // A newline follows every line of 76 characters, including the last.
             let lines = bytes.chunks(57).map(|line| match line.len() {

@@ -1,7 +1,9 @@
-//! A JSON parser and printer that match the validation and output of `json` and `jsonb`.
+//! The validation, normalization, ordering and output of `json` and `jsonb` values.
 
 use std::cmp::Ordering;
 use std::fmt;
+
+use rowlock_engine::json::{self, Surrogates};
 
 /// A JSON value. Numbers keep their text.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,226 +25,34 @@ pub enum Json {
 
 /// Parses JSON text. Returns `None` if it is invalid.
 pub fn parse(text: &str) -> Option<Json> {
-    let mut reader = Reader {
-        bytes: text.as_bytes(),
-        at: 0,
-    };
-    let value = reader.value()?;
-    reader.skip_whitespace();
-    (reader.at == reader.bytes.len()).then_some(value)
+    normalize(json::parse(text, Surrogates::Combine)?)
 }
 
 /// Returns the members of a JSON array or object as slices of its text, with their keys for an
 /// object. Returns `None` for a scalar or invalid JSON.
 pub fn members(text: &str) -> Option<Vec<(Option<String>, &str)>> {
-    let mut reader = Reader {
-        bytes: text.as_bytes(),
-        at: 0,
-    };
-    reader.skip_whitespace();
-    let (open, close) = match reader.bytes.get(reader.at)? {
-        b'{' => (b'{', b'}'),
-        b'[' => (b'[', b']'),
-        _ => return None,
-    };
-    reader.eat(open)?;
-    let mut members = Vec::new();
-    if reader.eat(close).is_some() {
-        return Some(members);
-    }
-    loop {
-        reader.skip_whitespace();
-        let key = if open == b'{' {
-            let key = reader.string()?;
-            reader.eat(b':')?;
-            reader.skip_whitespace();
-            Some(key)
-        } else {
-            None
-        };
-        let start = reader.at;
-        reader.value()?;
-        members.push((key, &text[start..reader.at]));
-        if reader.eat(b',').is_none() {
-            reader.eat(close)?;
-            return Some(members);
-        }
-    }
+    json::members(text, Surrogates::Combine)?
+        .into_iter()
+        .map(|member| normalize(member.value).map(|_| (member.key, member.text)))
+        .collect()
 }
 
-struct Reader<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
-
-impl Reader<'_> {
-    fn skip_whitespace(&mut self) {
-        while self
-            .bytes
-            .get(self.at)
-            .is_some_and(|b| matches!(b, b' ' | b'\t' | b'\n' | b'\r'))
-        {
-            self.at += 1;
+/// Converts a value to its `jsonb` form. Returns `None` if it contains a number that is out of
+/// range.
+fn normalize(value: json::Json) -> Option<Json> {
+    Some(match value {
+        json::Json::Null => Json::Null,
+        json::Json::Bool(b) => Json::Bool(b),
+        json::Json::Number(text) => Json::Number(normalize_number(&text)?),
+        json::Json::String(s) => Json::String(s),
+        json::Json::Array(items) => {
+            Json::Array(items.into_iter().map(normalize).collect::<Option<_>>()?)
         }
-    }
-
-    fn eat(&mut self, byte: u8) -> Option<()> {
-        self.skip_whitespace();
-        (self.bytes.get(self.at) == Some(&byte)).then(|| self.at += 1)
-    }
-
-    fn word(&mut self, word: &str, value: Json) -> Option<Json> {
-        let found = self.bytes[self.at..].starts_with(word.as_bytes());
-        found.then(|| {
-            self.at += word.len();
-            value
-        })
-    }
-
-    fn value(&mut self) -> Option<Json> {
-        self.skip_whitespace();
-        match self.bytes.get(self.at)? {
-            b'n' => self.word("null", Json::Null),
-            b't' => self.word("true", Json::Bool(true)),
-            b'f' => self.word("false", Json::Bool(false)),
-            b'"' => Some(Json::String(self.string()?)),
-            b'[' => self.array(),
-            b'{' => self.object(),
-            _ => self.number(),
+        json::Json::Object(fields) => {
+            let field = |(key, value)| Some((key, normalize(value)?));
+            Json::object(fields.into_iter().map(field).collect::<Option<_>>()?)
         }
-    }
-
-    fn array(&mut self) -> Option<Json> {
-        self.eat(b'[')?;
-        let mut items = Vec::new();
-        if self.eat(b']').is_some() {
-            return Some(Json::Array(items));
-        }
-        loop {
-            items.push(self.value()?);
-            if self.eat(b',').is_none() {
-                self.eat(b']')?;
-                return Some(Json::Array(items));
-            }
-        }
-    }
-
-    fn object(&mut self) -> Option<Json> {
-        self.eat(b'{')?;
-        let mut fields: Vec<(String, Json)> = Vec::new();
-        if self.eat(b'}').is_none() {
-            loop {
-                self.skip_whitespace();
-                let key = self.string()?;
-                self.eat(b':')?;
-                let value = self.value()?;
-                fields.push((key, value));
-                if self.eat(b',').is_none() {
-                    self.eat(b'}')?;
-                    break;
-                }
-            }
-        }
-        Some(Json::object(fields))
-    }
-
-    fn string(&mut self) -> Option<String> {
-        self.eat(b'"')?;
-        let mut out = Vec::new();
-        loop {
-            let byte = *self.bytes.get(self.at)?;
-            self.at += 1;
-            match byte {
-                b'"' => return String::from_utf8(out).ok(),
-                b'\\' => {
-                    let mut buffer = [0; 4];
-                    let c = self.escape()?;
-                    out.extend_from_slice(c.encode_utf8(&mut buffer).as_bytes());
-                }
-                0..=0x1f => return None,
-                _ => out.push(byte),
-            }
-        }
-    }
-
-    fn escape(&mut self) -> Option<char> {
-        let byte = *self.bytes.get(self.at)?;
-        self.at += 1;
-        Some(match byte {
-            b'"' => '"',
-            b'\\' => '\\',
-            b'/' => '/',
-            b'b' => '\u{8}',
-            b'f' => '\u{c}',
-            b'n' => '\n',
-            b'r' => '\r',
-            b't' => '\t',
-            b'u' => {
-                let first = self.hex()?;
-                if (0xd800..0xdc00).contains(&first) {
-                    let rest = self.bytes.get(self.at..self.at + 2)?;
-                    if rest != b"\\u" {
-                        return None;
-                    }
-                    self.at += 2;
-                    let second = self.hex()?.checked_sub(0xdc00)?;
-                    return char::from_u32(0x10000 + ((first - 0xd800) << 10) + second);
-                }
-                return char::from_u32(first);
-            }
-            _ => return None,
-        })
-    }
-
-    fn hex(&mut self) -> Option<u32> {
-        let digits = self.bytes.get(self.at..self.at + 4)?;
-        self.at += 4;
-        u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
-    }
-
-    fn number(&mut self) -> Option<Json> {
-        let start = self.at;
-        let digits = |r: &mut Self| {
-            let from = r.at;
-            while r.bytes.get(r.at).is_some_and(u8::is_ascii_digit) {
-                r.at += 1;
-            }
-            r.at > from
-        };
-        if self.bytes.get(self.at) == Some(&b'-') {
-            self.at += 1;
-        }
-        let leading_zero = self.bytes.get(self.at) == Some(&b'0');
-        let whole_start = self.at;
-        if !digits(self) || (leading_zero && self.at - whole_start > 1) {
-            return None;
-        }
-        if self.bytes.get(self.at) == Some(&b'.') {
-            self.at += 1;
-            if !digits(self) {
-                return None;
-            }
-        }
-        if self
-            .bytes
-            .get(self.at)
-            .is_some_and(|b| matches!(b, b'e' | b'E'))
-        {
-            self.at += 1;
-            if self
-                .bytes
-                .get(self.at)
-                .is_some_and(|b| matches!(b, b'+' | b'-'))
-            {
-                self.at += 1;
-            }
-            if !digits(self) {
-                return None;
-            }
-        }
-        let text = std::str::from_utf8(&self.bytes[start..self.at]).ok()?;
-        Some(Json::Number(normalize_number(text)?))
-    }
+    })
 }
 
 /// Formats a number as `numeric` prints it: no exponent, and no sign on zero. Returns `None` if the

@@ -22,13 +22,7 @@ pub fn text(value: &Value, ty: Type) -> String {
             days,
             micros,
         } => interval(*months, *days, *micros),
-        Value::Bytes(bytes) => {
-            let mut out = String::from("\\x");
-            for b in bytes.iter() {
-                out.push_str(&format!("{b:02x}"));
-            }
-            out
-        }
+        Value::Bytes(bytes) => format!("\\x{}", hex::encode(bytes)),
         Value::Array(items) => array(items, ty),
         Value::Decimal(d) => d.to_string(),
         other => other.to_string(),

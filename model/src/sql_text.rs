@@ -1,7 +1,9 @@
 //! Lexical analysis of SQL text: finds quoted tokens, comments and statement boundaries without
 //! parsing.
 
-use rowlock_model::Dialect;
+use std::ops::Range;
+
+use crate::Dialect;
 
 /// If a string literal, quoted identifier, dollar quote or comment starts at byte `at`, returns the
 /// offset just past its end. An unterminated token extends to the end of the text.
@@ -38,8 +40,29 @@ pub fn skip_quoted_or_comment(sql: &str, at: usize, dialect: Dialect) -> Option<
 /// A semicolon inside quotes, dollar quotes, comments or parentheses does not end a statement (as
 /// in PostgreSQL's `psqlscan.l`). In the other dialects, neither does one between the `BEGIN` and
 /// `END` of a stored program.
-pub fn statements(sql: &str, dialect: Dialect) -> Vec<std::ops::Range<usize>> {
+pub fn statements(sql: &str, dialect: Dialect) -> Vec<Range<usize>> {
+    let found = scan(sql, dialect).into_iter();
+    found.map(|statement| statement.tokens).collect()
+}
+
+/// Splits a script like [`statements`], but keeps the comments around each statement and its
+/// semicolon. A server's syntax error can depend on the semicolon.
+pub fn statements_verbatim(sql: &str, dialect: Dialect) -> Vec<&str> {
+    let found = scan(sql, dialect).into_iter();
+    found.map(|statement| sql[statement.whole].trim()).collect()
+}
+
+/// The position of a statement in a script.
+struct Extent {
+    /// From the first token to the last one before the semicolon.
+    tokens: Range<usize>,
+    /// From the end of the previous statement through the semicolon.
+    whole: Range<usize>,
+}
+
+fn scan(sql: &str, dialect: Dialect) -> Vec<Extent> {
     let mut found = Vec::new();
+    let mut boundary = 0;
     let mut start = None;
     let mut end = 0;
     let mut parentheses = 0usize;
@@ -64,7 +87,11 @@ pub fn statements(sql: &str, dialect: Dialect) -> Vec<std::ops::Range<usize>> {
             _ => {}
         }
         if c == ';' && parentheses == 0 && !body.is_open() {
-            found.extend(start.take().map(|start| start..end));
+            found.extend(start.take().map(|start| Extent {
+                tokens: start..end,
+                whole: boundary..at + 1,
+            }));
+            boundary = at + 1;
             body = ProgramTracker::default();
         } else if !c.is_whitespace() {
             start.get_or_insert(at);
@@ -72,7 +99,10 @@ pub fn statements(sql: &str, dialect: Dialect) -> Vec<std::ops::Range<usize>> {
         }
         at += c.len_utf8();
     }
-    found.extend(start.map(|start| start..end));
+    found.extend(start.map(|start| Extent {
+        tokens: start..end,
+        whole: boundary..sql.len(),
+    }));
     found
 }
 
@@ -120,7 +150,8 @@ impl ProgramTracker {
                     next if is(next, &["IF", "LOOP", "WHILE", "REPEAT"]) => {}
                     // Subtract two, because the following `CASE` increments the depth again.
                     next if is(next, &["CASE"]) => *depth -= 2,
-                    _ => *depth -= 1,
+                    // Outside a block, `end` is a column name.
+                    _ => *depth = (*depth - 1).max(0),
                 }
             }
             ProgramTracker::Create | ProgramTracker::Program(_) | ProgramTracker::Other => {}
@@ -194,7 +225,7 @@ fn is_escape_string(sql: &str, at: usize) -> bool {
 }
 
 /// Returns whether the byte at `at` directly follows a word.
-pub(crate) fn follows_word(sql: &str, at: usize) -> bool {
+pub fn follows_word(sql: &str, at: usize) -> bool {
     sql[..at]
         .chars()
         .next_back()
@@ -242,6 +273,35 @@ mod tests {
         assert_eq!(split("1--;1", Dialect::MySql), ["1--", "1"]);
         assert_eq!(split("[;] ; b", Dialect::Sqlite), ["[;]", "b"]);
         assert_eq!(split("/* /* ; */ a; */", Dialect::Sqlite), ["a", "*/"]);
+    }
+
+    #[test]
+    fn scripts_split_outside_quotes_and_triggers() {
+        let script = "INSERT INTO t VALUES ('a;b'); -- c;\n\
+            CREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET x = 1; END; ;SELECT 1";
+        assert_eq!(
+            statements_verbatim(script, Dialect::Sqlite),
+            [
+                "INSERT INTO t VALUES ('a;b');",
+                "-- c;\nCREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET x = 1; END;",
+                "SELECT 1",
+            ]
+        );
+    }
+
+    #[test]
+    fn verbatim_statements_keep_comments_and_semicolons() {
+        let sql = " a /* b */ ; -- c;\n d; /* e */ ; f -- g";
+        let expected = ["a /* b */ ;", "-- c;\n d;", "f -- g"];
+        assert_eq!(statements_verbatim(sql, Dialect::Sqlite), expected);
+        assert_eq!(split(sql, Dialect::Sqlite), ["a", "d", "f"]);
+    }
+
+    #[test]
+    fn a_column_named_end_before_the_body_closes_no_block() {
+        let trigger = "CREATE TRIGGER a AFTER UPDATE OF end ON t BEGIN SELECT 1; END";
+        let sql = format!("{trigger}; SELECT 2");
+        assert_eq!(split(&sql, Dialect::Sqlite), [trigger, "SELECT 2"]);
     }
 
     #[test]
