@@ -70,6 +70,11 @@ fn parse_boolean(text: &str) -> bool {
     }
 }
 
+/// Returns the error for an unsupported feature of the pragma `name`.
+fn unsupported(feature: String, name: &Ident) -> Interrupt {
+    Interrupt::error(DbError::unsupported(feature, Some(name.at)))
+}
+
 impl Sqlite {
     pub(super) fn pragma(
         &mut self,
@@ -78,35 +83,19 @@ impl Sqlite {
         name: &Ident,
         value: Option<&str>,
     ) -> Result<QueryResult, Interrupt> {
-        let unsupported =
-            |what: String| Interrupt::error(DbError::unsupported(what, Some(name.at)));
         if schema.is_some_and(|schema| !schema.name.eq_ignore_ascii_case("main")) {
-            return Err(unsupported("attached databases".to_owned()));
+            return Err(unsupported("attached databases".to_owned(), name));
         }
         let word = name.name.to_ascii_lowercase();
         let settings = self.session(session).settings;
         let int = |i: i64| Some(Value::Int(i));
         match (word.as_str(), value) {
-            ("journal_mode", None) => {
-                // The connection reports its cached mode. It checks the file only if it has not
-                // read it yet.
-                let seen = match self.session(session).seen_wal {
-                    Some(seen) => seen,
-                    None => {
-                        self.check_readable(session)?;
-                        let wal = self.file().wal;
-                        self.session_mut(session).seen_wal = Some(wal);
-                        wal
-                    }
-                };
-                let mode = if seen { "wal" } else { "delete" };
-                Ok(reply("journal_mode", Some(Value::text(mode))))
-            }
+            ("journal_mode", None) => self.journal_mode_pragma(session),
             ("journal_mode", Some(mode)) => {
                 let wal = match mode.to_ascii_lowercase().as_str() {
                     "wal" => true,
                     "delete" => false,
-                    other => return Err(unsupported(format!("journal_mode = {other}"))),
+                    other => return Err(unsupported(format!("journal_mode = {other}"), name)),
                 };
                 self.set_journal_mode(session, wal)?;
                 let mode = if wal { "wal" } else { "delete" };
@@ -153,7 +142,7 @@ impl Sqlite {
                     "normal" | "1" => 1,
                     "full" | "2" => 2,
                     "extra" | "3" => 3,
-                    other => return Err(unsupported(format!("synchronous = {other}"))),
+                    other => return Err(unsupported(format!("synchronous = {other}"), name)),
                 };
                 self.session_mut(session).settings.synchronous = Synchronous(level);
                 Ok(reply("", None))
@@ -196,47 +185,88 @@ impl Sqlite {
             }
             ("encoding", None) => Ok(reply("encoding", Some(Value::text("UTF-8")))),
             ("locking_mode", mode) => {
-                let keeps_locks = match mode.map(str::to_ascii_lowercase).as_deref() {
-                    Some("exclusive") => true,
-                    Some("normal") => false,
-                    _ => settings.exclusive_mode,
-                };
-                if keeps_locks && self.file().wal {
-                    return Err(unsupported(
-                        "locking_mode = exclusive in WAL mode".to_owned(),
-                    ));
-                }
-                // A retained lock is released by the next transaction.
-                self.session_mut(session).settings.exclusive_mode = keeps_locks;
-                let shown = if keeps_locks { "exclusive" } else { "normal" };
-                Ok(reply("locking_mode", Some(Value::text(shown))))
+                self.locking_mode_pragma(session, name, mode, settings.exclusive_mode)
             }
             ("page_size", None) => Ok(reply("page_size", int(4_096))),
             ("page_size", Some("4096")) => Ok(reply("", None)),
             ("auto_vacuum", None) => Ok(reply("auto_vacuum", int(0))),
             ("auto_vacuum", Some("0" | "none" | "NONE")) => Ok(reply("", None)),
-            (other, value) => {
-                let Some(place) = INERT_PRAGMAS
-                    .iter()
-                    .position(|setting| setting.name == other)
-                else {
-                    return Err(unsupported(format!("PRAGMA {other}")));
-                };
-                let setting = &INERT_PRAGMAS[place];
-                let set = value.map(|value| match value.parse() {
-                    Ok(number) => number,
-                    Err(_) => i64::from(parse_boolean(value)),
-                });
-                if set.is_some() {
-                    self.session_mut(session).settings.inert[place] = set;
-                    if !setting.returns_value {
-                        return Ok(reply("", None));
-                    }
-                }
-                let number = self.session(session).settings.inert[place];
-                Ok(reply(setting.name, int(number.unwrap_or(setting.default))))
+            (other, value) => self.inert_pragma(session, name, other, value),
+        }
+    }
+
+    /// Executes `PRAGMA journal_mode` without a value.
+    fn journal_mode_pragma(&mut self, session: SessionId) -> Result<QueryResult, Interrupt> {
+        // The connection reports its cached mode. It checks the file only if it has not
+        // read it yet.
+        let seen = match self.session(session).seen_wal {
+            Some(seen) => seen,
+            None => {
+                self.check_readable(session)?;
+                let wal = self.file().wal;
+                self.session_mut(session).seen_wal = Some(wal);
+                wal
+            }
+        };
+        let mode = if seen { "wal" } else { "delete" };
+        Ok(reply("journal_mode", Some(Value::text(mode))))
+    }
+
+    /// Executes `PRAGMA locking_mode`. A missing or unknown mode keeps the current one.
+    fn locking_mode_pragma(
+        &mut self,
+        session: SessionId,
+        name: &Ident,
+        mode: Option<&str>,
+        is_exclusive: bool,
+    ) -> Result<QueryResult, Interrupt> {
+        let keeps_locks = match mode.map(str::to_ascii_lowercase).as_deref() {
+            Some("exclusive") => true,
+            Some("normal") => false,
+            _ => is_exclusive,
+        };
+        if keeps_locks && self.file().wal {
+            return Err(unsupported(
+                "locking_mode = exclusive in WAL mode".to_owned(),
+                name,
+            ));
+        }
+        // A retained lock is released by the next transaction.
+        self.session_mut(session).settings.exclusive_mode = keeps_locks;
+        let shown = if keeps_locks { "exclusive" } else { "normal" };
+        Ok(reply("locking_mode", Some(Value::text(shown))))
+    }
+
+    /// Reads or sets one of the [`INERT_PRAGMAS`]. `word` is `name` in lowercase.
+    fn inert_pragma(
+        &mut self,
+        session: SessionId,
+        name: &Ident,
+        word: &str,
+        value: Option<&str>,
+    ) -> Result<QueryResult, Interrupt> {
+        let Some(place) = INERT_PRAGMAS
+            .iter()
+            .position(|setting| setting.name == word)
+        else {
+            return Err(unsupported(format!("PRAGMA {word}"), name));
+        };
+        let setting = &INERT_PRAGMAS[place];
+        let set = value.map(|value| match value.parse() {
+            Ok(number) => number,
+            Err(_) => i64::from(parse_boolean(value)),
+        });
+        if set.is_some() {
+            self.session_mut(session).settings.inert[place] = set;
+            if !setting.returns_value {
+                return Ok(reply("", None));
             }
         }
+        let number = self.session(session).settings.inert[place];
+        Ok(reply(
+            setting.name,
+            Some(Value::Int(number.unwrap_or(setting.default))),
+        ))
     }
 
     /// Rewrites a schema introspection `PRAGMA` as the equivalent query. Returns `None` for other

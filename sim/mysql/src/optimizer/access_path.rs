@@ -407,113 +407,190 @@ fn table_access(
         counted.push(table.id);
     }
     let (allowed, forced) = allowed_indexes(layout, range);
-    let all = live_record_count(store, layout.clustered().id);
-    let server = store.flavor.server;
-    let whole = cost::table_scan_cost(server, all as u64, plan.limit);
-    let is_worthwhile =
-        |c: &&Candidate| forced || (reads && c.unique) || c.cost.is_none_or(|c| c < whole);
-    // Among indexes that match equally many rows, the shorter one is cheaper on servers that take
-    // index width into account.
-    let width = |c: &Candidate| {
-        let index = &layout.indexes[c.index];
-        let counts = match server {
-            Server::MariaDb1011 => true,
-            Server::MySql97 => reads && is_covered(layout, index, range),
-            _ => false,
-        };
-        if counts { index.columns.len() } else { 0 }
+    let chooser = PathChooser {
+        store,
+        plan,
+        entry,
+        range,
+        layout,
+        bounds: &bounds,
+        allowed: &allowed,
+        forced,
+        reads,
+        wants_order,
+        row_count: live_record_count(store, layout.clustered().id),
+        server: store.flavor.server,
     };
-    let best = paths.iter().filter(is_worthwhile).min_by_key(|c| {
-        let tie_breaker = (width(c), c.index);
-        let order = (c.rows, c.index != 0, c.equalities == 0, tie_breaker);
-        // If several unique keys are fixed, a query uses the first one.
-        match c.unique && (reads || c.cost.is_none()) {
-            true if c.cost.is_some() => (false, None, (0, false, false, (0, c.index))),
-            unique => (!unique, c.cost, order),
-        }
-    });
-    let covers = |index: usize| is_covered(layout, &layout.indexes[index], range);
-    let in_order = |index: usize, equalities: usize| {
-        let fixed = |column: usize| {
-            bounds.iter().any(|b| {
-                b.column == column && matches!(b.op, KeyOp::Eq | KeyOp::Is | KeyOp::IsNull)
-            })
-        };
-        scan_direction(entry, &layout.indexes[index], equalities, fixed, plan.order)
-    };
-    let ordered_scan = |index: &&usize| wants_order && in_order(**index, 0).is_some();
-    // MySQL: whether to scan an index in order until enough rows are found.
-    let mysql_orders = |index: usize, path: Option<&Candidate>| {
-        let of = &layout.indexes[index];
-        let repeated = 1_000 * all / distinct_key_count(store, of).max(1);
-        let (read, matching) = match path {
-            None if index == 0 || covers(index) => return true,
-            None => (250, all),
-            // Slightly more than the cost of one page.
-            Some(path) if path.by_equality && covers(path.index) => (251, path.rows),
-            Some(path) if path.by_equality => (250 * path.rows as u64, path.rows),
-            Some(path) => (path.cost.unwrap_or(u64::MAX), path.rows),
-        };
-        plan.limit.is_some_and(|limit| {
-            let (matching, all) = (matching as u64, all as u64);
-            cost::mysql_reads_in_order(read, limit, matching, all, repeated.max(1_000) as u64)
-        })
-    };
-    let sorts_for_limit = |path: &&Candidate| {
-        let fixed_columns = if path.by_equality { path.equalities } else { 0 };
-        if !wants_order
-            || forced
-            || path.unique
-            || (path.equalities > 0 && !path.by_equality)
-            || in_order(path.index, fixed_columns).is_some()
-        {
-            return false;
-        }
-        let Some(limit) = plan.limit else {
-            return false;
-        };
-        if server == Server::MySql97 {
-            let mut ordered = allowed.iter().filter(ordered_scan);
-            return reads && ordered.any(|i| mysql_orders(*i, Some(path)));
-        }
-        if server == Server::MariaDb1011 && path.by_equality && covers(path.index) {
-            return false;
-        }
-        let ordered = cost::ordered_scan_cost(server, limit, path.rows as u64, all as u64);
-        path.cost.is_none_or(|cost| ordered < cost) && allowed.iter().any(|i| ordered_scan(&i))
-    };
+    let best = chooser.cheapest(&paths);
     if best.is_none()
         && !forced
         && !wants_order
-        && let Some(access) = index_merge::index_merge_access(store, plan, entry, layout, all)
+        && let Some(access) =
+            index_merge::index_merge_access(store, plan, entry, layout, chooser.row_count)
     {
         return (access, false);
     }
-    if let Some(path) = best.filter(|path| !sorts_for_limit(path)) {
-        let order = wants_order
-            .then(|| in_order(path.index, path.equalities))
+    if let Some(path) = best.filter(|path| !chooser.prefers_ordered_scan(path)) {
+        return chooser.index_access(path);
+    }
+    if wants_order && let Some(access) = chooser.ordered_scan(best) {
+        return (access, true);
+    }
+    (chooser.unordered_scan(), false)
+}
+
+/// The inputs to the choice of one table's access path.
+struct PathChooser<'a> {
+    store: &'a Store,
+    plan: &'a SourcePlan<'a>,
+    /// The position of `range` in the plan's range table.
+    entry: usize,
+    range: &'a RangeEntry,
+    layout: &'a TableLayout,
+    /// The predicates that an index can evaluate.
+    bounds: &'a [ColumnPredicate],
+    /// The indexes that the index hints allow.
+    allowed: &'a [usize],
+    /// Whether the table has a `FORCE INDEX` hint.
+    forced: bool,
+    /// Whether the statement only reads the table.
+    reads: bool,
+    /// Whether the rows should be returned in the plan's order.
+    wants_order: bool,
+    /// The number of records in the table that are not delete-marked.
+    row_count: usize,
+    server: Server,
+}
+
+impl PathChooser<'_> {
+    /// Returns the best of the candidates that are preferable to a full scan.
+    fn cheapest<'c>(&self, paths: &'c [Candidate]) -> Option<&'c Candidate> {
+        let whole = cost::table_scan_cost(self.server, self.row_count as u64, self.plan.limit);
+        let is_worthwhile = |c: &&Candidate| {
+            self.forced || (self.reads && c.unique) || c.cost.is_none_or(|c| c < whole)
+        };
+        // Among indexes that match equally many rows, the shorter one is cheaper on servers that
+        // take index width into account.
+        let width = |c: &Candidate| {
+            let index = &self.layout.indexes[c.index];
+            let counts = match self.server {
+                Server::MariaDb1011 => true,
+                Server::MySql97 => self.reads && is_covered(self.layout, index, self.range),
+                _ => false,
+            };
+            if counts { index.columns.len() } else { 0 }
+        };
+        paths.iter().filter(is_worthwhile).min_by_key(|c| {
+            let tie_breaker = (width(c), c.index);
+            let order = (c.rows, c.index != 0, c.equalities == 0, tie_breaker);
+            // If several unique keys are fixed, a query uses the first one.
+            match c.unique && (self.reads || c.cost.is_none()) {
+                true if c.cost.is_some() => (false, None, (0, false, false, (0, c.index))),
+                unique => (!unique, c.cost, order),
+            }
+        })
+    }
+
+    /// Returns whether an index contains all columns that the statement uses.
+    fn covers(&self, index: usize) -> bool {
+        is_covered(self.layout, &self.layout.indexes[index], self.range)
+    }
+
+    /// Returns whether an index must be scanned in reverse to provide the requested order, or
+    /// `None` if it cannot provide that order.
+    fn in_order(&self, index: usize, equalities: usize) -> Option<bool> {
+        let fixed = |column: usize| {
+            self.bounds.iter().any(|b| {
+                b.column == column && matches!(b.op, KeyOp::Eq | KeyOp::Is | KeyOp::IsNull)
+            })
+        };
+        scan_direction(
+            self.entry,
+            &self.layout.indexes[index],
+            equalities,
+            fixed,
+            self.plan.order,
+        )
+    }
+
+    /// Returns whether MySQL scans an index in order until it has found enough rows, instead of
+    /// reading through `path` and sorting.
+    fn mysql_reads_in_order(&self, index: usize, path: Option<&Candidate>) -> bool {
+        let of = &self.layout.indexes[index];
+        let repeated = 1_000 * self.row_count / distinct_key_count(self.store, of).max(1);
+        let (read, matching) = match path {
+            None if index == 0 || self.covers(index) => return true,
+            None => (250, self.row_count),
+            // Slightly more than the cost of one page.
+            Some(path) if path.by_equality && self.covers(path.index) => (251, path.rows),
+            Some(path) if path.by_equality => (250 * path.rows as u64, path.rows),
+            Some(path) => (path.cost.unwrap_or(u64::MAX), path.rows),
+        };
+        self.plan.limit.is_some_and(|limit| {
+            let (matching, total) = (matching as u64, self.row_count as u64);
+            cost::mysql_reads_in_order(read, limit, matching, total, repeated.max(1_000) as u64)
+        })
+    }
+
+    /// Returns whether a `LIMIT` makes scanning an index in order preferable to reading through
+    /// `path` and sorting.
+    fn prefers_ordered_scan(&self, path: &Candidate) -> bool {
+        let provides_order =
+            |index: &&usize| self.wants_order && self.in_order(**index, 0).is_some();
+        let fixed_columns = if path.by_equality { path.equalities } else { 0 };
+        if !self.wants_order
+            || self.forced
+            || path.unique
+            || (path.equalities > 0 && !path.by_equality)
+            || self.in_order(path.index, fixed_columns).is_some()
+        {
+            return false;
+        }
+        let Some(limit) = self.plan.limit else {
+            return false;
+        };
+        if self.server == Server::MySql97 {
+            let mut ordered = self.allowed.iter().filter(provides_order);
+            return self.reads && ordered.any(|i| self.mysql_reads_in_order(*i, Some(path)));
+        }
+        if self.server == Server::MariaDb1011 && path.by_equality && self.covers(path.index) {
+            return false;
+        }
+        let ordered =
+            cost::ordered_scan_cost(self.server, limit, path.rows as u64, self.row_count as u64);
+        path.cost.is_none_or(|cost| ordered < cost)
+            && self.allowed.iter().any(|i| provides_order(&i))
+    }
+
+    /// Builds the access path for the chosen candidate, and returns whether it yields rows in the
+    /// requested order.
+    fn index_access(&self, path: &Candidate) -> (AccessPath, bool) {
+        let order = self
+            .wants_order
+            .then(|| self.in_order(path.index, path.equalities))
             .flatten();
-        let single = is_single_range(layout, path, &bounds);
+        let single = is_single_range(self.layout, path, self.bounds);
         let order = order.filter(|_| single || path.unique);
-        let pushed = bounds.iter().filter(|b| {
-            layout.indexes[path.index].columns.contains(&b.column) && b.values.is_some()
+        let pushed = self.bounds.iter().filter(|b| {
+            self.layout.indexes[path.index].columns.contains(&b.column) && b.values.is_some()
         });
         // Consider a full scan of a covering index instead.
-        if let Some(index) = shortest_covering(layout, range, &allowed)
-            && reads
+        if let Some(index) = shortest_covering(self.layout, self.range, self.allowed)
+            && self.reads
             && !path.unique
         {
-            let scan = cost::covering_scan_cost(server, index == 0, all as u64);
-            let whole = wants_order.then(|| in_order(index, 0)).flatten();
+            let scan = cost::covering_scan_cost(self.server, index == 0, self.row_count as u64);
+            let whole = self.wants_order.then(|| self.in_order(index, 0)).flatten();
             // With `FORCE INDEX`, MySQL does not count the rows in a range other than an equality.
-            let guesses = forced && server == Server::MySql97 && plan.order.is_empty();
-            let cost = match guesses && is_range(&bounds, &path.conditions) {
+            let guesses =
+                self.forced && self.server == Server::MySql97 && self.plan.order.is_empty();
+            let cost = match guesses && is_range(self.bounds, &path.conditions) {
                 true => path.cost.map(|cost| cost.min(360)),
                 false => path.cost,
             };
             if cost.is_some_and(|cost| scan < cost) && whole.is_some() == order.is_some() {
                 let access = AccessPath {
-                    index: layout.indexes[index].declared,
+                    index: self.layout.indexes[index].declared,
                     conditions: Vec::new(),
                     reverse: whole == Some(true),
                     lookup: index == 0,
@@ -530,55 +607,60 @@ fn table_access(
                 .filter(|c| !path.conditions.contains(c)),
         );
         let access = AccessPath {
-            index: layout.indexes[path.index].declared,
+            index: self.layout.indexes[path.index].declared,
             conditions,
             reverse: order == Some(true) && !path.unique,
-            lookup: path.index == 0 || !covers(path.index),
+            lookup: path.index == 0 || !self.covers(path.index),
             uses_index_extension: order.is_some()
-                && sorts_by_clustered_key(&layout.indexes[path.index], plan.order),
+                && sorts_by_clustered_key(&self.layout.indexes[path.index], self.plan.order),
             merge_indexes: Vec::new(),
         };
-        return (access, order.is_some() || path.unique);
+        (access, order.is_some() || path.unique)
     }
-    // Full scan: use the index that provides the order if few rows are requested or it is the
-    // clustered index. Otherwise use a covering index.
-    if wants_order {
-        for index in &allowed {
-            let order = in_order(*index, 0);
-            let few = plan.limit.is_some_and(|limit| limit <= 1)
-                || (plan.limit.is_some() && store.flavor.sorts_by_index_for_any_limit());
-            let is_worthwhile = match server {
+
+    /// Returns a full scan of an index that provides the requested order, if one is worthwhile.
+    /// That is typically the case if few rows are requested or the index is clustered or covering.
+    fn ordered_scan(&self, best: Option<&Candidate>) -> Option<AccessPath> {
+        for index in self.allowed {
+            let order = self.in_order(*index, 0);
+            let few = self.plan.limit.is_some_and(|limit| limit <= 1)
+                || (self.plan.limit.is_some() && self.store.flavor.sorts_by_index_for_any_limit());
+            let is_worthwhile = match self.server {
                 // `UPDATE` and `DELETE` use an index for ordering only if they have a `LIMIT`.
-                _ if forced => reads || plan.limit.is_some(),
-                Server::MySql97 => mysql_orders(*index, best),
-                _ => *index == 0 || covers(*index) || few,
+                _ if self.forced => self.reads || self.plan.limit.is_some(),
+                Server::MySql97 => self.mysql_reads_in_order(*index, best),
+                _ => *index == 0 || self.covers(*index) || few,
             };
             if let Some(reverse) = order.filter(|_| is_worthwhile) {
                 let access = AccessPath {
-                    index: layout.indexes[*index].declared,
+                    index: self.layout.indexes[*index].declared,
                     conditions: Vec::new(),
                     reverse,
-                    lookup: *index == 0 || !covers(*index),
+                    lookup: *index == 0 || !self.covers(*index),
                     uses_index_extension: false,
                     merge_indexes: Vec::new(),
                 };
-                return (access, true);
+                return Some(access);
             }
         }
+        None
     }
-    // MariaDB reads from the table itself when it will sort the rows.
-    let sorts = wants_order && store.flavor.is_mariadb();
-    let covering = shortest_covering(layout, range, &allowed);
-    let index = covering.filter(|_| reads && !sorts).unwrap_or(0);
-    let access = AccessPath {
-        index: layout.indexes[index].declared,
-        conditions: Vec::new(),
-        reverse: false,
-        lookup: index == 0 || !covers(index),
-        uses_index_extension: false,
-        merge_indexes: Vec::new(),
-    };
-    (access, false)
+
+    /// Returns a full scan of a covering index, or else of the clustered index.
+    fn unordered_scan(&self) -> AccessPath {
+        // MariaDB reads from the table itself when it will sort the rows.
+        let sorts = self.wants_order && self.store.flavor.is_mariadb();
+        let covering = shortest_covering(self.layout, self.range, self.allowed);
+        let index = covering.filter(|_| self.reads && !sorts).unwrap_or(0);
+        AccessPath {
+            index: self.layout.indexes[index].declared,
+            conditions: Vec::new(),
+            reverse: false,
+            lookup: index == 0 || !self.covers(index),
+            uses_index_extension: false,
+            merge_indexes: Vec::new(),
+        }
+    }
 }
 
 /// Returns whether the sort order uses columns that the index inherits from the clustered key.

@@ -472,30 +472,14 @@ impl Store {
             && !(plan.is_reverse(range) && plan.is_range_access)
         {
             if gaps {
-                self.lock_record(
-                    session,
-                    layout,
-                    index,
-                    pos,
-                    mode,
-                    LockKind::Gap,
-                    LockWaitPolicy::Wait,
-                )?;
+                self.lock_gap_before(session, plan, pos, mode)?;
             }
             return Ok(VisitOutcome::RangeEnds);
         }
         let past = range.is_past(key, plan.is_reverse(range));
         if past && !plan.is_reverse(range) && self.range_end_is_gap(session, plan) {
             if !cursor.found_end_key {
-                self.lock_record(
-                    session,
-                    layout,
-                    index,
-                    pos,
-                    mode,
-                    LockKind::Gap,
-                    LockWaitPolicy::Wait,
-                )?;
+                self.lock_gap_before(session, plan, pos, mode)?;
             }
             return Ok(VisitOutcome::RangeEnds);
         }
@@ -567,6 +551,26 @@ impl Store {
             return Ok(VisitOutcome::RangeEnds);
         }
         Ok(VisitOutcome::Row(found))
+    }
+
+    /// Locks the gap before a position of the scanned index, but not the record itself.
+    fn lock_gap_before(
+        &mut self,
+        session: SessionId,
+        plan: &ScanPlan,
+        pos: &Pos,
+        mode: Mode,
+    ) -> Result<LockGrant, LockError> {
+        let (layout, index) = (&plan.layout, plan.index_layout());
+        self.lock_record(
+            session,
+            layout,
+            index,
+            pos,
+            mode,
+            LockKind::Gap,
+            LockWaitPolicy::Wait,
+        )
     }
 
     /// Returns the kind of lock to take on a record.

@@ -42,6 +42,32 @@ fn remap_index_columns(old: &TableLayout, sources: &[ColumnSource]) -> TableLayo
     layout
 }
 
+/// Returns whether an `ALTER TABLE` option leaves the table definition unchanged.
+fn is_inert_option(name: &str) -> bool {
+    [
+        "force",
+        "optimize",
+        "engine",
+        "algorithm",
+        "lock",
+        "comment",
+    ]
+    .iter()
+    .any(|known| name.eq_ignore_ascii_case(known))
+}
+
+/// Removes the old row IDs from the rows of a rebuilt table, and numbers the rows from 1 if the
+/// table has a hidden clustered index.
+fn assign_row_ids(rows: &mut [(Row, u64)], new: &Table) {
+    let hidden = clustered_index_position(new).is_none();
+    let width = new.columns.len();
+    for (at, (row, _)) in rows.iter_mut().enumerate() {
+        let own = row.iter().take(width).cloned();
+        let number = hidden.then_some(Value::Int(at as i64 + 1));
+        *row = own.chain(number).collect();
+    }
+}
+
 impl MySql {
     pub(crate) fn alter(
         &mut self,
@@ -103,16 +129,7 @@ impl MySql {
                     }
                     old = Rc::new(renamed);
                 }
-                Alter::Rename(name) => {
-                    let schema = self.store.schema();
-                    let is_taken = match table.temporary {
-                        true => schema.temporary(session, name).is_some(),
-                        false => schema.relation_names().contains(name),
-                    };
-                    if is_taken {
-                        return Err(table_exists_error(name));
-                    }
-                }
+                Alter::Rename(name) => self.check_new_name(session, table, name)?,
                 Alter::AddForeignKey(key)
                     if self.store.session(session).settings.foreign_key_checks
                         && !rows.iter().all(|(row, _)| self.store.has_parent(key, row)) =>
@@ -129,17 +146,7 @@ impl MySql {
                 Alter::Option(name, value) if name.eq_ignore_ascii_case("auto_increment") => {
                     next_auto_increment = value.parse().ok();
                 }
-                Alter::Option(name, _)
-                    if [
-                        "force",
-                        "optimize",
-                        "engine",
-                        "algorithm",
-                        "lock",
-                        "comment",
-                    ]
-                    .iter()
-                    .any(|known| name.eq_ignore_ascii_case(known)) => {}
+                Alter::Option(name, _) if is_inert_option(name) => {}
                 Alter::Option(name, _) => {
                     return Err(DbError::unsupported(format!("ALTER TABLE .. {name}"), None));
                 }
@@ -156,44 +163,14 @@ impl MySql {
         };
         rebuilt |= key(table) != key(&new);
         if rebuilt || table.temporary {
-            let hidden = clustered_index_position(&new).is_none();
-            let width = new.columns.len();
-            for (at, (row, _)) in rows.iter_mut().enumerate() {
-                let own = row.iter().take(width).cloned();
-                let number = hidden.then_some(Value::Int(at as i64 + 1));
-                *row = own.chain(number).collect();
-            }
+            assign_row_ids(&mut rows, &new);
         }
+        let auto_increment = next_auto_increment.unwrap_or(current_auto_increment);
         if table.temporary {
-            self.remove_table(&old);
-            new.id = self.next_table_id();
-            let new = Arc::new(new);
-            self.put_temporary(session, &new)?;
-            let layout = self.store.layout(new.id);
-            for (row, number) in &rows {
-                for index in &layout.indexes {
-                    self.insert_index_record(&layout, index, row, *number)?;
-                }
-            }
-            self.store.set_next_auto_increment(
-                new.id,
-                next_auto_increment.unwrap_or(current_auto_increment),
-            );
-            self.skip_row_ids(&layout, rows.len());
-            return Ok(());
+            return self.replace_temporary(session, &old, new, &rows, auto_increment);
         }
         if rebuilt {
-            // The table is replaced by a copy, which older snapshots cannot read.
-            self.remove_table(&old);
-            new.id = self.next_table_id();
-            let id = new.id;
-            let count = rows.len();
-            self.put_table(&Arc::new(new), None, rows)?;
-            self.store
-                .set_next_auto_increment(id, next_auto_increment.unwrap_or(current_auto_increment));
-            let layout = self.store.layout(id);
-            self.skip_row_ids(&layout, count);
-            return Ok(());
+            return self.replace_with_copy(&old, new, rows, auto_increment);
         }
         let new = Arc::new(new);
         self.put_table(&new, Some(&remap_index_columns(&old, &sources)), rows)?;
@@ -207,6 +184,67 @@ impl MySql {
         if let Some(next) = next_auto_increment {
             self.store.set_next_auto_increment(id, next);
         }
+        Ok(())
+    }
+
+    /// Returns an error if `table` cannot be renamed to `name` because the name is in use.
+    fn check_new_name(
+        &self,
+        session: SessionId,
+        table: &Table,
+        name: &Arc<str>,
+    ) -> Result<(), DbError> {
+        let schema = self.store.schema();
+        let is_taken = match table.temporary {
+            true => schema.temporary(session, name).is_some(),
+            false => schema.relation_names().contains(name),
+        };
+        if is_taken {
+            return Err(table_exists_error(name));
+        }
+        Ok(())
+    }
+
+    /// Replaces a temporary table with its altered definition and rows.
+    fn replace_temporary(
+        &mut self,
+        session: SessionId,
+        old: &Rc<TableLayout>,
+        mut new: Table,
+        rows: &[(Row, u64)],
+        auto_increment: i64,
+    ) -> Result<(), DbError> {
+        self.remove_table(old);
+        new.id = self.next_table_id();
+        let new = Arc::new(new);
+        self.put_temporary(session, &new)?;
+        let layout = self.store.layout(new.id);
+        for (row, number) in rows {
+            for index in &layout.indexes {
+                self.insert_index_record(&layout, index, row, *number)?;
+            }
+        }
+        self.store.set_next_auto_increment(new.id, auto_increment);
+        self.skip_row_ids(&layout, rows.len());
+        Ok(())
+    }
+
+    /// Replaces a table with a rebuilt copy, which older snapshots cannot read.
+    fn replace_with_copy(
+        &mut self,
+        old: &Rc<TableLayout>,
+        mut new: Table,
+        rows: Vec<(Row, u64)>,
+        auto_increment: i64,
+    ) -> Result<(), DbError> {
+        self.remove_table(old);
+        new.id = self.next_table_id();
+        let id = new.id;
+        let count = rows.len();
+        self.put_table(&Arc::new(new), None, rows)?;
+        self.store.set_next_auto_increment(id, auto_increment);
+        let layout = self.store.layout(id);
+        self.skip_row_ids(&layout, count);
         Ok(())
     }
 

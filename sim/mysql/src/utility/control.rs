@@ -118,23 +118,7 @@ impl MySql {
                     .map(|()| self.analyze(names));
                 self.finish_statement(session, journal, result)
             }
-            Control::Flush(words, _)
-                if matches!(&words[..], [tables, with, read, lock]
-                    if matches!(&**tables, "TABLES" | "TABLE")
-                        && with == "WITH" && read == "READ" && lock == "LOCK") =>
-            {
-                self.acquire_global_read_lock(session, journal)
-            }
-            Control::Flush(words, _)
-                if words.len() == 1
-                    && matches!(
-                        &*words[0],
-                        "TABLES" | "TABLE" | "STATUS" | "LOGS" | "PRIVILEGES"
-                    ) =>
-            {
-                self.commit_before_statement(session)?;
-                Ok(QueryResult::tag("FLUSH"))
-            }
+            Control::Flush(words, _) => self.flush(session, words, parsed, journal),
             Control::Show(show) => {
                 journal.uses_tables = !matches!(show, Show::Warnings { .. });
                 self.show(session, show, parsed)
@@ -157,8 +141,28 @@ impl MySql {
             }
             Control::Deallocate(name) => Ok(self.deallocate(session, name)?),
             Control::Explain(_) => Err(unsupported("EXPLAIN")),
-            Control::Flush(..) => Err(unsupported("this form of FLUSH")),
             Control::Pragma { .. } | Control::Vacuum => Err(unsupported("a SQLite-only statement")),
+        }
+    }
+
+    /// Executes `FLUSH`. `words` are the keywords that follow it.
+    fn flush(
+        &mut self,
+        session: SessionId,
+        words: &[String],
+        parsed: &ParsedStatement,
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        match words[..] {
+            ["TABLES" | "TABLE", "WITH", "READ", "LOCK"] => {
+                self.acquire_global_read_lock(session, journal)
+            }
+            ["TABLES" | "TABLE" | "STATUS" | "LOGS" | "PRIVILEGES"] => {
+                self.commit_before_statement(session)?;
+                Ok(QueryResult::tag("FLUSH"))
+            }
+            _ => Err(DbError::unsupported("this form of FLUSH", Some(parsed.tree.offset)).into()),
         }
     }
 

@@ -8,7 +8,7 @@ use rowlock_engine::stamp;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
+use rowlock_sql_mysql_sqlite::catalog::{Table, TableId, View};
 use rowlock_sql_mysql_sqlite::errors::cannot_drop;
 use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
 
@@ -239,74 +239,14 @@ impl MySql {
             },
             Ddl::DropIndex { .. } => Err(DbError::unsupported("DROP INDEX without a table", None)),
             Ddl::AlterTable { table, actions } => self.alter(session, table, actions),
-            Ddl::Truncate(table) => {
-                let checks =
-                    self.store.session(session).settings.foreign_key_checks && !table.temporary;
-                let children = self.store.schema().child_tables(&table.name);
-                if let Some((child, at)) = children
-                    .iter()
-                    .find(|(child, _)| checks && child.table.id != table.id)
-                {
-                    let (database, key) =
-                        (&self.store.database, &child.table.foreign_keys[*at].name);
-                    let constraint =
-                        format!("`{database}`.`{}`, CONSTRAINT `{key}`", child.table.name);
-                    let message = format!(
-                        "Cannot truncate a table referenced in a foreign key constraint ({constraint})"
-                    );
-                    return Err(errors::mysql(1701, "42000", message));
-                }
-                let layout = self.store.layout(table.id);
-                self.remove_table(&layout);
-                let mut table = Table::clone(table);
-                table.id = self.next_table_id();
-                match table.temporary {
-                    true => self.put_temporary(session, &Arc::new(table)),
-                    false => self.put_table(&Arc::new(table), None, Vec::new()),
-                }
-            }
-            Ddl::Rename(pairs) => {
-                for (table, name) in pairs {
-                    // MySQL's `RENAME TABLE` ignores temporary tables.
-                    if table.temporary && !self.store.flavor.is_mariadb() {
-                        return match self.store.schema().table(&table.name) {
-                            None => Err(self.no_such_table(&table.name)),
-                            Some(_) => Err(DbError::unsupported(
-                                "RENAME TABLE of a table shadowed by a temporary table",
-                                None,
-                            )),
-                        };
-                    }
-                    self.alter(session, table, &[Alter::Rename(Arc::clone(name))])?;
-                }
-                Ok(())
-            }
+            Ddl::Truncate(table) => self.truncate_table(session, table),
+            Ddl::Rename(pairs) => self.rename_tables(session, pairs),
             Ddl::CreateView {
                 view,
                 if_not_exists,
                 replaces,
                 ..
-            } => {
-                let name = &view.name;
-                if *replaces {
-                    if self.store.schema().view(name).is_none() {
-                        return Err(self.no_such_table(name));
-                    }
-                } else if self.store.schema().view(name).is_some()
-                    || self.store.schema().table(name).is_some()
-                {
-                    if *if_not_exists {
-                        return Ok(());
-                    }
-                    return Err(table_exists_error(name));
-                }
-                let stamp = stamp::fresh();
-                let view = Arc::new(rowlock_sql_mysql_sqlite::catalog::View::clone(view));
-                self.store
-                    .schema_mut()
-                    .put_view(&Arc::clone(&view.name), Some(view), stamp);
-                Ok(())
-            }
+            } => self.create_view(view, *if_not_exists, *replaces),
             Ddl::CreateProgram {
                 program,
                 if_not_exists,
@@ -319,21 +259,103 @@ impl MySql {
             Ddl::CreateTrigger { .. } | Ddl::DropTrigger { .. } | Ddl::Redefine { .. } => {
                 Err(DbError::unsupported("a SQLite-only DDL statement", None))
             }
-            Ddl::DropView { name, if_exists } => {
-                if self.store.schema().view(name).is_none() {
-                    let (code, message) =
-                        self.store.flavor.unknown_view(&self.store.database, name);
-                    if !if_exists {
-                        return Err(errors::mysql(code, "42S02", message));
-                    }
-                    warnings.push((code, message));
-                    return Ok(());
-                }
-                let stamp = stamp::fresh();
-                self.store.schema_mut().put_view(name, None, stamp);
-                Ok(())
-            }
+            Ddl::DropView { name, if_exists } => self.drop_view(name, *if_exists, warnings),
         }
+    }
+
+    /// Executes `TRUNCATE TABLE`, which replaces the table with an empty one.
+    fn truncate_table(&mut self, session: SessionId, table: &Table) -> Result<(), DbError> {
+        let checks = self.store.session(session).settings.foreign_key_checks && !table.temporary;
+        let children = self.store.schema().child_tables(&table.name);
+        if let Some((child, at)) = children
+            .iter()
+            .find(|(child, _)| checks && child.table.id != table.id)
+        {
+            let (database, key) = (&self.store.database, &child.table.foreign_keys[*at].name);
+            let constraint = format!("`{database}`.`{}`, CONSTRAINT `{key}`", child.table.name);
+            let message = format!(
+                "Cannot truncate a table referenced in a foreign key constraint ({constraint})"
+            );
+            return Err(errors::mysql(1701, "42000", message));
+        }
+        let layout = self.store.layout(table.id);
+        self.remove_table(&layout);
+        let mut table = Table::clone(table);
+        table.id = self.next_table_id();
+        match table.temporary {
+            true => self.put_temporary(session, &Arc::new(table)),
+            false => self.put_table(&Arc::new(table), None, Vec::new()),
+        }
+    }
+
+    /// Executes `RENAME TABLE`.
+    fn rename_tables(
+        &mut self,
+        session: SessionId,
+        pairs: &[(Arc<Table>, Arc<str>)],
+    ) -> Result<(), DbError> {
+        for (table, name) in pairs {
+            // MySQL's `RENAME TABLE` ignores temporary tables.
+            if table.temporary && !self.store.flavor.is_mariadb() {
+                return match self.store.schema().table(&table.name) {
+                    None => Err(self.no_such_table(&table.name)),
+                    Some(_) => Err(DbError::unsupported(
+                        "RENAME TABLE of a table shadowed by a temporary table",
+                        None,
+                    )),
+                };
+            }
+            self.alter(session, table, &[Alter::Rename(Arc::clone(name))])?;
+        }
+        Ok(())
+    }
+
+    /// Creates a view, or replaces an existing one if `replaces` is set.
+    fn create_view(
+        &mut self,
+        view: &View,
+        if_not_exists: bool,
+        replaces: bool,
+    ) -> Result<(), DbError> {
+        let name = &view.name;
+        if replaces {
+            if self.store.schema().view(name).is_none() {
+                return Err(self.no_such_table(name));
+            }
+        } else if self.store.schema().view(name).is_some()
+            || self.store.schema().table(name).is_some()
+        {
+            if if_not_exists {
+                return Ok(());
+            }
+            return Err(table_exists_error(name));
+        }
+        let stamp = stamp::fresh();
+        let view = Arc::new(View::clone(view));
+        self.store
+            .schema_mut()
+            .put_view(&Arc::clone(&view.name), Some(view), stamp);
+        Ok(())
+    }
+
+    /// Executes `DROP VIEW`.
+    fn drop_view(
+        &mut self,
+        name: &Arc<str>,
+        if_exists: bool,
+        warnings: &mut Vec<(u16, String)>,
+    ) -> Result<(), DbError> {
+        if self.store.schema().view(name).is_none() {
+            let (code, message) = self.store.flavor.unknown_view(&self.store.database, name);
+            if !if_exists {
+                return Err(errors::mysql(code, "42S02", message));
+            }
+            warnings.push((code, message));
+            return Ok(());
+        }
+        let stamp = stamp::fresh();
+        self.store.schema_mut().put_view(name, None, stamp);
+        Ok(())
     }
 
     pub(crate) fn next_table_id(&mut self) -> TableId {

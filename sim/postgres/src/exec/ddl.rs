@@ -78,73 +78,8 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
                 LockMode::Share
             },
         )],
-        Ddl::AlterTable { table, actions } => {
-            // Take the strongest mode that any of the actions needs (manual, `ALTER TABLE`).
-            let needs = |action: &AlterTable| match action {
-                AlterTable::Validate { .. }
-                | AlterTable::Attach { .. }
-                | AlterTable::SetFillFactor(_) => LockMode::ShareUpdateExclusive,
-                AlterTable::AddForeignKey(_)
-                | AlterTable::AddTrigger(_)
-                | AlterTable::SetTrigger { .. } => LockMode::ShareRowExclusive,
-                _ => LockMode::AccessExclusive,
-            };
-            let own = actions.iter().map(needs).max();
-            let others = actions.iter().flat_map(|action| match action {
-                AlterTable::AddForeignKey(key) => match &key.parent {
-                    Some(parent) => referenced_table_locks(schema, parent),
-                    None => Vec::new(),
-                },
-                AlterTable::Validate { parent, .. } => parent
-                    .iter()
-                    .map(|parent| (*parent, LockMode::RowShare))
-                    .collect(),
-                AlterTable::Attach {
-                    partition,
-                    foreign_keys,
-                    ..
-                } => {
-                    let mut locks = vec![(partition.id, LockMode::AccessExclusive)];
-                    locks.extend(default_partition(schema, table.id));
-                    let keys = foreign_keys.iter().filter_map(|key| key.parent.as_ref());
-                    locks.extend(keys.flat_map(|parent| referenced_table_locks(schema, parent)));
-                    locks
-                }
-                AlterTable::Detach { partition } => {
-                    let mut locks = vec![(partition.id, LockMode::AccessExclusive)];
-                    locks.extend(default_partition(schema, table.id));
-                    locks
-                }
-                _ => Vec::new(),
-            });
-            std::iter::once((table.id, own.unwrap_or(LockMode::AccessExclusive)))
-                .chain(others)
-                .collect()
-        }
-        Ddl::DropTables { tables, .. } => {
-            let mut locks = Vec::new();
-            for table in tables {
-                if table.partition.is_some() {
-                    for parent in &table.parents {
-                        locks.push((*parent, LockMode::AccessExclusive));
-                        locks.extend(default_partition(schema, *parent));
-                    }
-                }
-                let all = descendants(schema, table);
-                locks.extend(all.iter().map(|t| (t.id, LockMode::AccessExclusive)));
-            }
-            for table in tables {
-                // Dropping a foreign key locks both of its tables.
-                let parents = table.foreign_keys.iter().map(|key| key.parent);
-                let children = schema.references(table.id).map(|(child, _)| child.id);
-                locks.extend(
-                    parents
-                        .chain(children)
-                        .map(|id| (id, LockMode::AccessExclusive)),
-                );
-            }
-            locks
-        }
+        Ddl::AlterTable { table, actions } => alter_table_locks(table, actions, schema),
+        Ddl::DropTables { tables, .. } => drop_table_locks(tables, schema),
         Ddl::DropIndexes { indexes, .. } => indexes
             .iter()
             .map(|(table, _)| (table.id, LockMode::AccessExclusive))
@@ -177,6 +112,82 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
             .map(|sequence| (sequence.id, LockMode::AccessExclusive))
             .collect(),
     }
+}
+
+/// Returns the locks of `ALTER TABLE`: the table itself, then the other tables that its actions
+/// involve.
+fn alter_table_locks(
+    table: &Table,
+    actions: &[AlterTable],
+    schema: &Schema,
+) -> Vec<(RelId, LockMode)> {
+    // Take the strongest mode that any of the actions needs (manual, `ALTER TABLE`).
+    let needs = |action: &AlterTable| match action {
+        AlterTable::Validate { .. } | AlterTable::Attach { .. } | AlterTable::SetFillFactor(_) => {
+            LockMode::ShareUpdateExclusive
+        }
+        AlterTable::AddForeignKey(_)
+        | AlterTable::AddTrigger(_)
+        | AlterTable::SetTrigger { .. } => LockMode::ShareRowExclusive,
+        _ => LockMode::AccessExclusive,
+    };
+    let own = actions.iter().map(needs).max();
+    let others = actions.iter().flat_map(|action| match action {
+        AlterTable::AddForeignKey(key) => match &key.parent {
+            Some(parent) => referenced_table_locks(schema, parent),
+            None => Vec::new(),
+        },
+        AlterTable::Validate { parent, .. } => parent
+            .iter()
+            .map(|parent| (*parent, LockMode::RowShare))
+            .collect(),
+        AlterTable::Attach {
+            partition,
+            foreign_keys,
+            ..
+        } => {
+            let mut locks = vec![(partition.id, LockMode::AccessExclusive)];
+            locks.extend(default_partition(schema, table.id));
+            let keys = foreign_keys.iter().filter_map(|key| key.parent.as_ref());
+            locks.extend(keys.flat_map(|parent| referenced_table_locks(schema, parent)));
+            locks
+        }
+        AlterTable::Detach { partition } => {
+            let mut locks = vec![(partition.id, LockMode::AccessExclusive)];
+            locks.extend(default_partition(schema, table.id));
+            locks
+        }
+        _ => Vec::new(),
+    });
+    std::iter::once((table.id, own.unwrap_or(LockMode::AccessExclusive)))
+        .chain(others)
+        .collect()
+}
+
+/// Returns the locks of `DROP TABLE`.
+fn drop_table_locks(tables: &[Arc<Table>], schema: &Schema) -> Vec<(RelId, LockMode)> {
+    let mut locks = Vec::new();
+    for table in tables {
+        if table.partition.is_some() {
+            for parent in &table.parents {
+                locks.push((*parent, LockMode::AccessExclusive));
+                locks.extend(default_partition(schema, *parent));
+            }
+        }
+        let all = descendants(schema, table);
+        locks.extend(all.iter().map(|t| (t.id, LockMode::AccessExclusive)));
+    }
+    for table in tables {
+        // Dropping a foreign key locks both of its tables.
+        let parents = table.foreign_keys.iter().map(|key| key.parent);
+        let children = schema.references(table.id).map(|(child, _)| child.id);
+        locks.extend(
+            parents
+                .chain(children)
+                .map(|id| (id, LockMode::AccessExclusive)),
+        );
+    }
+    locks
 }
 
 /// Returns whether an action makes the server rewrite the whole table (manual, `ALTER TABLE`,
@@ -265,22 +276,7 @@ impl Exec<'_> {
                 index,
                 if_not_exists,
                 concurrently,
-            } => {
-                if *concurrently && self.store.session(self.session).block != BlockState::Idle {
-                    let description = "CREATE INDEX CONCURRENTLY";
-                    return Err(errors::not_in_transaction_block(description).into());
-                }
-                if !self.check_relation_exists(&table.schema, &index.name, *if_not_exists)? {
-                    self.reserve_name(NewName::Relation(&table.schema, &index.name))?;
-                    if *concurrently {
-                        self.begin_concurrent_index(table.id, index)?;
-                    }
-                    let mut table = Table::clone(&self.table(table.id));
-                    table.remove_unfinished_index(&index.name);
-                    self.add_index(&mut table, index)?;
-                    self.edit(Edit::Table(Arc::new(table)));
-                }
-            }
+            } => self.create_index(table, index, *if_not_exists, *concurrently)?,
             Ddl::CreateSequence {
                 sequence,
                 if_not_exists,
@@ -305,41 +301,13 @@ impl Exec<'_> {
                 self.check_type_name_free(&table.schema, &table.name)?;
                 return self.create_table(table, &[], &[], None);
             }
-            Ddl::CreateEnum(labels) => {
-                self.check_type_name_free(&labels.schema, &labels.name)?;
-                self.reserve_name(NewName::Type(&labels.schema, &labels.name))?;
-                let id = self.new_id();
-                self.edit(Edit::Enum(Arc::new(EnumType {
-                    id: EnumId(id.0),
-                    ..EnumType::clone(labels)
-                })));
-            }
+            Ddl::CreateEnum(labels) => self.create_enum(labels)?,
             Ddl::AddLabel {
-                enum_type: of,
+                enum_type,
                 label,
-                before: at,
+                before,
                 if_not_exists,
-            } => {
-                if self.store.session(self.session).block != BlockState::Idle {
-                    return Err(DbError::unsupported(
-                        "adding an enum label in a transaction block",
-                        None,
-                    )
-                    .into());
-                }
-                if of.labels.contains(label) {
-                    let message = format!("enum label \"{label}\" already exists");
-                    if !if_not_exists {
-                        return Err(DbError::postgres("42710", message).into());
-                    }
-                    self.notice("NOTICE", message + ", skipping");
-                    return Ok(ExecResult::default());
-                }
-                let mut of = EnumType::clone(of);
-                of.labels
-                    .insert(at.unwrap_or(of.labels.len()), Arc::clone(label));
-                self.edit(Edit::Enum(Arc::new(of)));
-            }
+            } => self.add_enum_label(enum_type, label, *before, *if_not_exists)?,
             Ddl::CreateRoutine { routine, replace } => self.create_routine(routine, *replace)?,
             Ddl::DropRoutines {
                 routines,
@@ -357,17 +325,7 @@ impl Exec<'_> {
             Ddl::CreateExtension {
                 name,
                 if_not_exists,
-            } => match (self.schema.extensions.contains(name), if_not_exists) {
-                (false, _) => self.edit(Edit::Extension(Arc::clone(name))),
-                (true, true) => self.notice(
-                    "NOTICE",
-                    format!("extension \"{name}\" already exists, skipping"),
-                ),
-                (true, false) => {
-                    let message = format!("extension \"{name}\" already exists");
-                    return Err(DbError::postgres("42710", message).into());
-                }
-            },
+            } => self.create_extension(name, *if_not_exists)?,
             Ddl::AlterTable { table, actions } => {
                 for action in actions {
                     let table = Table::clone(&self.table(table.id));
@@ -389,13 +347,7 @@ impl Exec<'_> {
                 indexes, missing, ..
             } => {
                 self.report_missing(missing);
-                for (table, name) in indexes {
-                    let mut table = Table::clone(&self.table(table.id));
-                    if !table.remove_unfinished_index(name) {
-                        self.drop_index(&mut table, name)?;
-                    }
-                    self.edit(Edit::Table(Arc::new(table)));
-                }
+                self.drop_indexes(indexes)?;
             }
             Ddl::DropSequences { sequences, missing } => {
                 self.report_missing(missing);
@@ -416,6 +368,99 @@ impl Exec<'_> {
             } => self.truncate(tables, *restart_identity, *cascade)?,
         }
         Ok(ExecResult::default())
+    }
+
+    /// Executes `CREATE INDEX`.
+    fn create_index(
+        &mut self,
+        table: &Table,
+        index: &Index,
+        if_not_exists: bool,
+        concurrently: bool,
+    ) -> Result<(), Stop> {
+        if concurrently && self.store.session(self.session).block != BlockState::Idle {
+            let description = "CREATE INDEX CONCURRENTLY";
+            return Err(errors::not_in_transaction_block(description).into());
+        }
+        if !self.check_relation_exists(&table.schema, &index.name, if_not_exists)? {
+            self.reserve_name(NewName::Relation(&table.schema, &index.name))?;
+            if concurrently {
+                self.begin_concurrent_index(table.id, index)?;
+            }
+            let mut table = Table::clone(&self.table(table.id));
+            table.remove_unfinished_index(&index.name);
+            self.add_index(&mut table, index)?;
+            self.edit(Edit::Table(Arc::new(table)));
+        }
+        Ok(())
+    }
+
+    /// Executes `CREATE TYPE .. AS ENUM`.
+    fn create_enum(&mut self, labels: &EnumType) -> Result<(), Stop> {
+        self.check_type_name_free(&labels.schema, &labels.name)?;
+        self.reserve_name(NewName::Type(&labels.schema, &labels.name))?;
+        let id = self.new_id();
+        self.edit(Edit::Enum(Arc::new(EnumType {
+            id: EnumId(id.0),
+            ..EnumType::clone(labels)
+        })));
+        Ok(())
+    }
+
+    /// Executes `ALTER TYPE .. ADD VALUE`. The label is inserted at position `at`, or else last.
+    fn add_enum_label(
+        &mut self,
+        of: &EnumType,
+        label: &Arc<str>,
+        at: Option<usize>,
+        if_not_exists: bool,
+    ) -> Result<(), Stop> {
+        if self.store.session(self.session).block != BlockState::Idle {
+            return Err(
+                DbError::unsupported("adding an enum label in a transaction block", None).into(),
+            );
+        }
+        if of.labels.contains(label) {
+            let message = format!("enum label \"{label}\" already exists");
+            if !if_not_exists {
+                return Err(DbError::postgres("42710", message).into());
+            }
+            self.notice("NOTICE", message + ", skipping");
+            return Ok(());
+        }
+        let mut of = EnumType::clone(of);
+        of.labels
+            .insert(at.unwrap_or(of.labels.len()), Arc::clone(label));
+        self.edit(Edit::Enum(Arc::new(of)));
+        Ok(())
+    }
+
+    /// Executes `CREATE EXTENSION`.
+    fn create_extension(&mut self, name: &Arc<str>, if_not_exists: bool) -> Result<(), Stop> {
+        match (self.schema.extensions.contains(name), if_not_exists) {
+            (false, _) => self.edit(Edit::Extension(Arc::clone(name))),
+            (true, true) => self.notice(
+                "NOTICE",
+                format!("extension \"{name}\" already exists, skipping"),
+            ),
+            (true, false) => {
+                let message = format!("extension \"{name}\" already exists");
+                return Err(DbError::postgres("42710", message).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes `DROP INDEX`.
+    fn drop_indexes(&mut self, indexes: &[(Arc<Table>, Arc<str>)]) -> Result<(), Stop> {
+        for (table, name) in indexes {
+            let mut table = Table::clone(&self.table(table.id));
+            if !table.remove_unfinished_index(name) {
+                self.drop_index(&mut table, name)?;
+            }
+            self.edit(Edit::Table(Arc::new(table)));
+        }
+        Ok(())
     }
 
     /// Returns 55006 if a cursor of the session is reading the table or a check of its rows is

@@ -127,64 +127,62 @@ impl Exec<'_> {
                 None => Value::Null,
             }),
             F::IsInRecovery => Ok(Value::Bool(false)),
-            F::Notify => {
-                let part = |at: usize| {
-                    if args[at].is_null() {
-                        ""
-                    } else {
-                        text(args, at)
-                    }
-                };
-                errors::check_notification(part(0), part(1))?;
-                self.run.once_value(|| {
-                    self.store.notify(self.session, part(0), part(1));
-                    Ok(void())
-                })
-            }
+            F::Notify => self.pg_notify(args),
             F::NotificationQueueUsage => self
                 .run
                 .once_value(|| Ok(Value::Float(self.store.notification_queue_usage()))),
-            F::RelationByName => {
-                let (schema, name) = qualified::split(text(args, 0));
-                match self.schema.relation(schema.as_deref(), &name) {
-                    Some(_) => {
-                        let shown =
-                            qualified::regclass_name(&*self.schema, schema.as_deref(), &name);
-                        Ok(Value::text(shown))
-                    }
-                    None => Err(errors::undefined_table(text(args, 0)).into()),
-                }
+            F::RelationByName => self
+                .regclass(text(args, 0))
+                .ok_or_else(|| errors::undefined_table(text(args, 0)).into()),
+            F::ToRegclass => Ok(self.regclass(text(args, 0)).unwrap_or(Value::Null)),
+            F::RelationName => Ok(self.regclass_of_oid(int(args, 0))),
+            F::RelationOid => self.relation_oid(text(args, 0)),
+        }
+    }
+
+    /// Implements `pg_notify`, which treats NULL as an empty string.
+    fn pg_notify(&mut self, args: &[Value]) -> Result<Value, Stop> {
+        let part = |at: usize| {
+            if args[at].is_null() {
+                ""
+            } else {
+                text(args, at)
             }
-            F::ToRegclass => {
-                let (schema, name) = qualified::split(text(args, 0));
-                Ok(match self.schema.relation(schema.as_deref(), &name) {
-                    Some(_) => {
-                        let shown =
-                            qualified::regclass_name(&*self.schema, schema.as_deref(), &name);
-                        Value::text(shown)
-                    }
-                    None => Value::Null,
-                })
-            }
-            F::RelationName => {
-                let id = int(args, 0);
-                let name = u32::try_from(id).ok().and_then(|id| {
-                    self.schema
-                        .regclass_name(rowlock_sql_postgres::plan::catalog::RelationId(id))
-                });
-                Ok(match name {
-                    Some(name) => Value::Text(name),
-                    None => Value::text(id.to_string()),
-                })
-            }
-            F::RelationOid => {
-                let (schema, name) = qualified::split(text(args, 0));
-                let found = self.schema.id(schema.as_deref(), &name);
-                match found.or_else(|| super::view::view_id(&name)) {
-                    Some(id) => Ok(Value::Int(i64::from(id.0))),
-                    None => Err(errors::undefined_table(text(args, 0)).into()),
-                }
-            }
+        };
+        errors::check_notification(part(0), part(1))?;
+        self.run.once_value(|| {
+            self.store.notify(self.session, part(0), part(1));
+            Ok(void())
+        })
+    }
+
+    /// Looks up a relation by its possibly qualified name, and returns its `regclass` value.
+    fn regclass(&self, written: &str) -> Option<Value> {
+        let (schema, name) = qualified::split(written);
+        self.schema.relation(schema.as_deref(), &name)?;
+        let shown = qualified::regclass_name(&*self.schema, schema.as_deref(), &name);
+        Some(Value::text(shown))
+    }
+
+    /// Returns the name of the relation with the given OID, or the OID as text if there is none.
+    fn regclass_of_oid(&self, id: i64) -> Value {
+        let name = u32::try_from(id).ok().and_then(|id| {
+            self.schema
+                .regclass_name(rowlock_sql_postgres::plan::catalog::RelationId(id))
+        });
+        match name {
+            Some(name) => Value::Text(name),
+            None => Value::text(id.to_string()),
+        }
+    }
+
+    /// Returns the OID of a relation or system view.
+    fn relation_oid(&self, written: &str) -> Result<Value, Stop> {
+        let (schema, name) = qualified::split(written);
+        let found = self.schema.id(schema.as_deref(), &name);
+        match found.or_else(|| super::view::view_id(&name)) {
+            Some(id) => Ok(Value::Int(i64::from(id.0))),
+            None => Err(errors::undefined_table(written).into()),
         }
     }
 

@@ -125,23 +125,7 @@ impl Postgres {
         let block = self.store.session(session).block;
         match control {
             Control::Begin { modes, start } => {
-                let reply = match start {
-                    true => QueryResult::tag("START TRANSACTION"),
-                    false => tagged(&BEGIN),
-                };
-                let running = block == BlockState::Open;
-                self.open_transaction(session, attempt);
-                if !running {
-                    // This timestamp is the value of `now()` for the whole transaction.
-                    self.store.now_micros();
-                    self.store.session_mut(session).block = BlockState::Open;
-                }
-                self.set_modes(session, *modes)?;
-                Ok(if running {
-                    warn(reply, "there is already a transaction in progress")
-                } else {
-                    reply
-                })
+                self.begin_block(session, block, *modes, *start, attempt)
             }
             Control::Commit { chain } => self.commit_block(session, *chain, attempt),
             Control::Rollback { chain } => self.rollback_block(session, *chain, attempt),
@@ -154,32 +138,9 @@ impl Postgres {
             }
             Control::Release(name) => self.release(session, name),
             Control::RollbackTo(name) => self.rollback_to(session, name),
-            Control::SetTransaction(modes) => {
-                let reply = QueryResult::tag("SET");
-                if block == BlockState::Idle {
-                    return Ok(warn(
-                        reply,
-                        "SET TRANSACTION can only be used in transaction blocks",
-                    ));
-                }
-                self.open_transaction(session, attempt);
-                self.set_modes(session, *modes)?;
-                Ok(reply)
-            }
+            Control::SetTransaction(modes) => self.set_transaction(session, block, *modes, attempt),
             Control::SetCharacteristics(modes) => {
-                self.open_transaction(session, attempt);
-                let settings = &mut self.store.session_mut(session).settings;
-                let on_off = |b: bool| if b { "on" } else { "off" };
-                if let Some(isolation) = modes.isolation {
-                    settings.set("default_transaction_isolation", isolation.name(), false)?;
-                }
-                if let Some(read_only) = modes.read_only {
-                    settings.set("default_transaction_read_only", on_off(read_only), false)?;
-                }
-                if let Some(deferrable) = modes.deferrable {
-                    settings.set("default_transaction_deferrable", on_off(deferrable), false)?;
-                }
-                Ok(QueryResult::tag("SET"))
+                self.set_characteristics(session, *modes, attempt)
             }
             Control::Set { local, name, value } => self.set(session, *local, name, value, attempt),
             Control::Reset(name) => {
@@ -218,33 +179,7 @@ impl Postgres {
                 vacuum,
                 full,
                 tables,
-            } => {
-                let tag = if *vacuum { "VACUUM" } else { "ANALYZE" };
-                if *vacuum && block != BlockState::Idle {
-                    return Err(errors::not_in_transaction_block("VACUUM").into());
-                }
-                self.reject_if_not_superuser(session, tag)?;
-                let schema = self.schema(session);
-                for name in tables {
-                    let id = self.resolve_table(session, name)?;
-                    let has_inheritance = schema.tables.get(&id).is_some_and(|t| {
-                        !t.parents.is_empty() || !schema.children(t.id).is_empty()
-                    });
-                    if has_inheritance {
-                        return Err(unsupported_statement(
-                            &format!("{tag} of tables with inheritance"),
-                            parsed,
-                        ));
-                    }
-                }
-                let mode = match full {
-                    true => TableLockMode::AccessExclusive,
-                    false => TableLockMode::ShareUpdateExclusive,
-                };
-                self.open_transaction(session, attempt);
-                self.lock_tables(session, tables, mode, WaitPolicy::Block, attempt)?;
-                Ok(QueryResult::tag(tag))
-            }
+            } => self.maintain(session, *vacuum, *full, tables, parsed, attempt),
             Control::Prepare {
                 name,
                 types,
@@ -304,6 +239,114 @@ impl Postgres {
                 Ok(QueryResult::tag("NOTIFY"))
             }
         }
+    }
+
+    /// Executes `BEGIN`, or `START TRANSACTION` if `start` is set.
+    fn begin_block(
+        &mut self,
+        session: SessionId,
+        block: BlockState,
+        modes: Asked,
+        start: bool,
+        attempt: &mut Attempt,
+    ) -> Result<QueryResult, Interrupt> {
+        let reply = match start {
+            true => QueryResult::tag("START TRANSACTION"),
+            false => tagged(&BEGIN),
+        };
+        let running = block == BlockState::Open;
+        self.open_transaction(session, attempt);
+        if !running {
+            // This timestamp is the value of `now()` for the whole transaction.
+            self.store.now_micros();
+            self.store.session_mut(session).block = BlockState::Open;
+        }
+        self.set_modes(session, modes)?;
+        Ok(if running {
+            warn(reply, "there is already a transaction in progress")
+        } else {
+            reply
+        })
+    }
+
+    /// Executes `SET TRANSACTION`.
+    fn set_transaction(
+        &mut self,
+        session: SessionId,
+        block: BlockState,
+        modes: Asked,
+        attempt: &mut Attempt,
+    ) -> Result<QueryResult, Interrupt> {
+        let reply = QueryResult::tag("SET");
+        if block == BlockState::Idle {
+            return Ok(warn(
+                reply,
+                "SET TRANSACTION can only be used in transaction blocks",
+            ));
+        }
+        self.open_transaction(session, attempt);
+        self.set_modes(session, modes)?;
+        Ok(reply)
+    }
+
+    /// Executes `SET SESSION CHARACTERISTICS AS TRANSACTION`.
+    fn set_characteristics(
+        &mut self,
+        session: SessionId,
+        modes: Asked,
+        attempt: &mut Attempt,
+    ) -> Result<QueryResult, Interrupt> {
+        self.open_transaction(session, attempt);
+        let settings = &mut self.store.session_mut(session).settings;
+        let on_off = |b: bool| if b { "on" } else { "off" };
+        if let Some(isolation) = modes.isolation {
+            settings.set("default_transaction_isolation", isolation.name(), false)?;
+        }
+        if let Some(read_only) = modes.read_only {
+            settings.set("default_transaction_read_only", on_off(read_only), false)?;
+        }
+        if let Some(deferrable) = modes.deferrable {
+            settings.set("default_transaction_deferrable", on_off(deferrable), false)?;
+        }
+        Ok(QueryResult::tag("SET"))
+    }
+
+    /// Executes `VACUUM` or `ANALYZE`, which only take their table locks.
+    fn maintain(
+        &mut self,
+        session: SessionId,
+        vacuum: bool,
+        full: bool,
+        tables: &[RelationName],
+        parsed: &Parsed,
+        attempt: &mut Attempt,
+    ) -> Result<QueryResult, Interrupt> {
+        let tag = if vacuum { "VACUUM" } else { "ANALYZE" };
+        if vacuum && self.store.session(session).block != BlockState::Idle {
+            return Err(errors::not_in_transaction_block("VACUUM").into());
+        }
+        self.reject_if_not_superuser(session, tag)?;
+        let schema = self.schema(session);
+        for name in tables {
+            let id = self.resolve_table(session, name)?;
+            let has_inheritance = schema
+                .tables
+                .get(&id)
+                .is_some_and(|t| !t.parents.is_empty() || !schema.children(t.id).is_empty());
+            if has_inheritance {
+                return Err(unsupported_statement(
+                    &format!("{tag} of tables with inheritance"),
+                    parsed,
+                ));
+            }
+        }
+        let mode = match full {
+            true => TableLockMode::AccessExclusive,
+            false => TableLockMode::ShareUpdateExclusive,
+        };
+        self.open_transaction(session, attempt);
+        self.lock_tables(session, tables, mode, WaitPolicy::Block, attempt)?;
+        Ok(QueryResult::tag(tag))
     }
 
     fn commit_block(

@@ -245,26 +245,7 @@ impl Exec<'_> {
                 target,
                 array,
                 body,
-            } => {
-                let TypedValue { value, ty } = self.eval_fragment(frame, array)?;
-                let (Value::Array(items), Type::Array(element)) = (&value, ty) else {
-                    return Err(
-                        DbError::postgres("22004", "FOREACH expression must not be null").into(),
-                    );
-                };
-                let mut any = false;
-                for item in items.iter() {
-                    any = true;
-                    self.assign(frame, target, item.clone(), *element)?;
-                    if let Some(control) =
-                        loop_outcome(self.exec_stmts(frame, body)?, label.as_ref())
-                    {
-                        frame.set_found(true);
-                        return Ok(control);
-                    }
-                }
-                frame.set_found(any);
-            }
+            } => return self.exec_foreach(frame, label.as_ref(), target, array, body),
             Stmt::ForRows {
                 label,
                 targets,
@@ -303,35 +284,65 @@ impl Exec<'_> {
                     return Err(DbError::postgres("P0004", message).into());
                 }
             }
-            Stmt::GetDiagnostics(items) => {
-                for (target, item) in items {
-                    let text = |text: &str| (Value::text(text), Type::Text);
-                    let caught = frame.caught.last();
-                    let (value, ty) = match (item, caught) {
-                        (Diagnostic::RowCount, _) => {
-                            (Value::Int(frame.state.row_count as i64), Type::Int8)
-                        }
-                        (Diagnostic::State, Some(error)) => text(&error.code),
-                        (Diagnostic::Message, Some(error)) => text(&error.message),
-                        (Diagnostic::Detail, Some(error)) => {
-                            text(error.detail.as_deref().unwrap_or(""))
-                        }
-                        (Diagnostic::Constraint, Some(error)) => {
-                            text(error.constraint.as_deref().unwrap_or(""))
-                        }
-                        (_, None) => {
-                            return Err(DbError::postgres(
-                                "0Z002",
-                                "GET STACKED DIAGNOSTICS cannot be used outside an exception handler",
-                            )
-                            .into());
-                        }
-                    };
-                    self.assign(frame, target, value, ty)?;
-                }
-            }
+            Stmt::GetDiagnostics(items) => self.exec_get_diagnostics(frame, items)?,
         }
         Ok(Control::Next)
+    }
+
+    /// Executes `FOREACH` over the elements of an array.
+    fn exec_foreach(
+        &mut self,
+        frame: &mut Frame<'_>,
+        label: Option<&Arc<str>>,
+        target: &Target,
+        array: &Fragment,
+        body: &[Stmt],
+    ) -> Result<Control, Stop> {
+        let TypedValue { value, ty } = self.eval_fragment(frame, array)?;
+        let (Value::Array(items), Type::Array(element)) = (&value, ty) else {
+            return Err(DbError::postgres("22004", "FOREACH expression must not be null").into());
+        };
+        let mut any = false;
+        for item in items.iter() {
+            any = true;
+            self.assign(frame, target, item.clone(), *element)?;
+            if let Some(control) = loop_outcome(self.exec_stmts(frame, body)?, label) {
+                frame.set_found(true);
+                return Ok(control);
+            }
+        }
+        frame.set_found(any);
+        Ok(Control::Next)
+    }
+
+    /// Executes `GET DIAGNOSTICS` and `GET STACKED DIAGNOSTICS`.
+    fn exec_get_diagnostics(
+        &mut self,
+        frame: &mut Frame<'_>,
+        items: &[(Target, Diagnostic)],
+    ) -> Result<(), Stop> {
+        for (target, item) in items {
+            let text = |text: &str| (Value::text(text), Type::Text);
+            let caught = frame.caught.last();
+            let (value, ty) = match (item, caught) {
+                (Diagnostic::RowCount, _) => (Value::Int(frame.state.row_count as i64), Type::Int8),
+                (Diagnostic::State, Some(error)) => text(&error.code),
+                (Diagnostic::Message, Some(error)) => text(&error.message),
+                (Diagnostic::Detail, Some(error)) => text(error.detail.as_deref().unwrap_or("")),
+                (Diagnostic::Constraint, Some(error)) => {
+                    text(error.constraint.as_deref().unwrap_or(""))
+                }
+                (_, None) => {
+                    return Err(DbError::postgres(
+                        "0Z002",
+                        "GET STACKED DIAGNOSTICS cannot be used outside an exception handler",
+                    )
+                    .into());
+                }
+            };
+            self.assign(frame, target, value, ty)?;
+        }
+        Ok(())
     }
 
     fn exec_assign(

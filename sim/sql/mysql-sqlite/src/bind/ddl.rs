@@ -19,31 +19,7 @@ impl Binder<'_> {
                 (self.create_table(create, own_text)?, "CREATE TABLE")
             }
             Statement::CreateIndex(create) => {
-                let known = self.catalog.relation(None, &create.table.name.name);
-                if self.is_sqlite() && known.is_none() {
-                    return Err(self.no_such_main_table(&create.table.name));
-                }
-                let table = self.table(&create.table)?;
-                self.record_table_use(&table, TableUse::Write);
-                let def = IndexDef {
-                    name: Some(create.name.clone()),
-                    keys: create.keys.clone(),
-                    on_conflict: ConflictAction::Abort,
-                    at: create.name.at,
-                };
-                let mut index = self.index(&table, &def, create.unique)?;
-                if let Some(filter) = &create.filter {
-                    let place = "partial index WHERE clauses";
-                    index.filter = Some(self.deterministic_expr(&table, filter, place)?);
-                }
-                index.from_constraint = false;
-                let ddl = Ddl::CreateIndex {
-                    table,
-                    index: Box::new(index),
-                    if_not_exists: create.if_not_exists,
-                    text: own_text,
-                };
-                (ddl, "CREATE INDEX")
+                (self.create_index(create, own_text)?, "CREATE INDEX")
             }
             Statement::CreateView {
                 name,
@@ -52,16 +28,7 @@ impl Binder<'_> {
                 if_not_exists,
                 replaces,
             } => {
-                // SQLite validates a view's query only when the view is used.
-                if !self.is_sqlite() {
-                    let bound = self.query(query)?;
-                    self.rename_columns(bound.columns, columns, name.name.at)?;
-                }
-                let view = View {
-                    name: name.name.name.clone(),
-                    columns: columns.iter().map(|c| c.name.clone()).collect(),
-                    query: self.text[query.at..query.end].into(),
-                };
+                let view = self.view_definition(name, columns, query)?;
                 let ddl = Ddl::CreateView {
                     view: Arc::new(view),
                     replaces: *replaces,
@@ -131,30 +98,7 @@ impl Binder<'_> {
                 (ddl, "DROP VIEW")
             }
             Statement::AlterTable { name, actions } => {
-                let table = self.table(name)?;
-                self.record_table_use(&table, TableUse::Write);
-                if self.is_sqlite() {
-                    let change = self.redefinition(&table, actions)?;
-                    let ddl = Ddl::Redefine { table, change };
-                    return Ok((PlanKind::Ddl(Box::new(ddl)), Vec::new(), "ALTER TABLE"));
-                }
-                // Drop indexes before their columns, and add indexes after their columns.
-                let mut in_order: Vec<&AlterAction> = actions.iter().collect();
-                in_order.sort_by_key(|action| action_rank(action));
-                let mut bound = Vec::new();
-                let mut changed = Arc::clone(&table);
-                for action in in_order {
-                    let these = self.alter(&changed, action)?;
-                    for action in &these {
-                        Arc::make_mut(&mut changed).apply(action);
-                    }
-                    bound.extend(these);
-                }
-                let ddl = Ddl::AlterTable {
-                    table,
-                    actions: bound,
-                };
-                (ddl, "ALTER TABLE")
+                (self.alter_table(name, actions)?, "ALTER TABLE")
             }
             Statement::Truncate(name) => {
                 let table = self.table(name)?;
@@ -195,6 +139,87 @@ impl Binder<'_> {
         Ok((PlanKind::Ddl(Box::new(ddl)), Vec::new(), tag))
     }
 
+    /// Binds `CREATE INDEX`. `own_text` is the text of the statement.
+    fn create_index(
+        &mut self,
+        create: &ast::CreateIndex,
+        own_text: Arc<str>,
+    ) -> Result<Ddl, DbError> {
+        let known = self.catalog.relation(None, &create.table.name.name);
+        if self.is_sqlite() && known.is_none() {
+            return Err(self.no_such_main_table(&create.table.name));
+        }
+        let table = self.table(&create.table)?;
+        self.record_table_use(&table, TableUse::Write);
+        let def = IndexDef {
+            name: Some(create.name.clone()),
+            keys: create.keys.clone(),
+            on_conflict: ConflictAction::Abort,
+            at: create.name.at,
+        };
+        let mut index = self.index(&table, &def, create.unique)?;
+        if let Some(filter) = &create.filter {
+            let place = "partial index WHERE clauses";
+            index.filter = Some(self.deterministic_expr(&table, filter, place)?);
+        }
+        index.from_constraint = false;
+        Ok(Ddl::CreateIndex {
+            table,
+            index: Box::new(index),
+            if_not_exists: create.if_not_exists,
+            text: own_text,
+        })
+    }
+
+    /// Binds the definition in `CREATE VIEW`.
+    fn view_definition(
+        &mut self,
+        name: &ast::TableName,
+        columns: &[ast::Ident],
+        query: &ast::Query,
+    ) -> Result<View, DbError> {
+        // SQLite validates a view's query only when the view is used.
+        if !self.is_sqlite() {
+            let bound = self.query(query)?;
+            self.rename_columns(bound.columns, columns, name.name.at)?;
+        }
+        Ok(View {
+            name: name.name.name.clone(),
+            columns: columns.iter().map(|c| c.name.clone()).collect(),
+            query: self.text[query.at..query.end].into(),
+        })
+    }
+
+    /// Binds `ALTER TABLE`.
+    fn alter_table(
+        &mut self,
+        name: &ast::TableName,
+        actions: &[AlterAction],
+    ) -> Result<Ddl, DbError> {
+        let table = self.table(name)?;
+        self.record_table_use(&table, TableUse::Write);
+        if self.is_sqlite() {
+            let change = self.redefinition(&table, actions)?;
+            return Ok(Ddl::Redefine { table, change });
+        }
+        // Drop indexes before their columns, and add indexes after their columns.
+        let mut in_order: Vec<&AlterAction> = actions.iter().collect();
+        in_order.sort_by_key(|action| action_rank(action));
+        let mut bound = Vec::new();
+        let mut changed = Arc::clone(&table);
+        for action in in_order {
+            let these = self.alter(&changed, action)?;
+            for action in &these {
+                Arc::make_mut(&mut changed).apply(action);
+            }
+            bound.extend(these);
+        }
+        Ok(Ddl::AlterTable {
+            table,
+            actions: bound,
+        })
+    }
+
     /// Binds SQLite's `ALTER TABLE`, which takes a single action.
     fn redefinition(
         &self,
@@ -229,110 +254,18 @@ impl Binder<'_> {
     }
 
     fn alter(&mut self, table: &Arc<Table>, action: &AlterAction) -> Result<Vec<Alter>, DbError> {
-        let position = |l: &Self, name: &ast::Ident| match table.column(&name.name) {
-            Some(position) => Ok(position),
-            None => {
-                let shown = &name.name;
-                Err(errors::for_dialect(
-                    l.dialect,
-                    1054,
-                    "42S22",
-                    format!("Unknown column '{shown}' in '{}'", table.name),
-                    format!("no such column: \"{shown}\""),
-                )
-                .at(name.at))
-            }
-        };
-        let collation = table.collation;
         Ok(match action {
             AlterAction::AddColumn { column: def, after } => {
-                let generated = |option: &ast::ColumnOption| {
-                    matches!(option, ast::ColumnOption::Generated { .. })
-                };
-                if def.options.iter().any(generated) {
-                    return errors::unsupported("adding a generated column", def.name.at);
-                }
-                let column = self.column(def, collation)?;
-                if table.column(&column.name).is_some() {
-                    let shown = &column.name;
-                    return Err(errors::for_dialect(
-                        self.dialect,
-                        1060,
-                        "42S21",
-                        format!("Duplicate column name '{shown}'"),
-                        format!("duplicate column name: {shown}"),
-                    )
-                    .at(def.name.at));
-                }
-                let at = match after {
-                    None => None,
-                    Some(None) => Some(0),
-                    Some(Some(name)) => Some(position(self, name)? + 1),
-                };
-                let mut extended = (**table).clone();
-                let place = extended.columns.len();
-                extended.columns.push(column.clone());
-                let before = extended.indexes.len();
-                self.column_constraints(&mut extended, place, def)?;
-                if !self.is_sqlite() {
-                    name_indexes(&mut extended);
-                }
-                if extended.checks.len() > table.checks.len()
-                    || extended.foreign_keys.len() > table.foreign_keys.len()
-                {
-                    return errors::unsupported("a constraint on an added column", def.name.at);
-                }
-                let indexes = extended
-                    .indexes
-                    .split_off(before.min(extended.indexes.len()));
-                vec![Alter::AddColumn {
-                    column: Box::new(column),
-                    at,
-                    indexes,
-                }]
+                vec![self.add_column(table, def, after.as_ref())?]
             }
             AlterAction::DropColumn(name) if !self.is_sqlite() => {
-                let Some(at) = table.column(&name.name) else {
-                    return Err(self.cannot_drop("COLUMN", &name.name, name.at));
-                };
-                if table.columns.len() == 1 {
-                    let message =
-                        "You can't delete all columns with ALTER TABLE; use DROP TABLE instead";
-                    return Err(errors::mysql(1090, "42000", message).at(name.at));
-                }
-                if table
-                    .foreign_keys
-                    .iter()
-                    .any(|key| key.columns.contains(&at))
-                {
-                    return errors::unsupported("dropping a column of a foreign key", name.at);
-                }
-                vec![Alter::DropColumn(at)]
+                vec![self.drop_mysql_column(table, name)?]
             }
-            AlterAction::DropColumn(name) => vec![Alter::DropColumn(position(self, name)?)],
+            AlterAction::DropColumn(name) => {
+                vec![Alter::DropColumn(self.altered_column(table, name)?)]
+            }
             AlterAction::ModifyColumn(name, def, after) => {
-                let at = position(self, name)?;
-                let mut column = self.column(def, collation)?;
-                let mut primary = table
-                    .indexes
-                    .iter()
-                    .filter(|index| index.primary)
-                    .flat_map(|index| &index.keys);
-                if primary.any(|key| key.column() == Some(at)) {
-                    column.not_null = table.columns[at].not_null;
-                }
-                let mut actions = vec![Alter::ChangeColumn(at, Box::new(column))];
-                if let Some(after) = after {
-                    let to = match after {
-                        None => 0,
-                        Some(name) => {
-                            let before = position(self, name)?;
-                            before + usize::from(before < at)
-                        }
-                    };
-                    actions.push(Alter::MoveColumn { from: at, to });
-                }
-                actions
+                self.modify_column(table, name, def, after.as_ref())?
             }
             AlterAction::RenameIndex(name, to) => match table.index(&name.name) {
                 Some(at) if table.index(&to.name).is_none() => {
@@ -359,14 +292,17 @@ impl Binder<'_> {
                 );
             }
             AlterAction::RenameColumn(name, to) => {
-                vec![Alter::RenameColumn(position(self, name)?, to.name.clone())]
+                vec![Alter::RenameColumn(
+                    self.altered_column(table, name)?,
+                    to.name.clone(),
+                )]
             }
             AlterAction::SetDefault(name, value) => {
                 let value = match value {
                     Some(node) => Some(self.constant(node)?),
                     None => None,
                 };
-                vec![Alter::SetDefault(position(self, name)?, value)]
+                vec![Alter::SetDefault(self.altered_column(table, name)?, value)]
             }
             AlterAction::AddConstraint(constraint) => {
                 let mut extended = (**table).clone();
@@ -420,6 +356,127 @@ impl Binder<'_> {
                 vec![Alter::Option(name.as_str().into(), value.as_str().into())]
             }
         })
+    }
+
+    /// Returns the position of a column that an `ALTER TABLE` action names.
+    fn altered_column(&self, table: &Table, name: &ast::Ident) -> Result<usize, DbError> {
+        match table.column(&name.name) {
+            Some(position) => Ok(position),
+            None => {
+                let shown = &name.name;
+                Err(errors::for_dialect(
+                    self.dialect,
+                    1054,
+                    "42S22",
+                    format!("Unknown column '{shown}' in '{}'", table.name),
+                    format!("no such column: \"{shown}\""),
+                )
+                .at(name.at))
+            }
+        }
+    }
+
+    /// Binds `ADD COLUMN`. `after` is `Some(None)` for `FIRST`.
+    fn add_column(
+        &mut self,
+        table: &Table,
+        def: &ast::ColumnDef,
+        after: Option<&Option<ast::Ident>>,
+    ) -> Result<Alter, DbError> {
+        let generated =
+            |option: &ast::ColumnOption| matches!(option, ast::ColumnOption::Generated { .. });
+        if def.options.iter().any(generated) {
+            return errors::unsupported("adding a generated column", def.name.at);
+        }
+        let column = self.column(def, table.collation)?;
+        if table.column(&column.name).is_some() {
+            let shown = &column.name;
+            return Err(errors::for_dialect(
+                self.dialect,
+                1060,
+                "42S21",
+                format!("Duplicate column name '{shown}'"),
+                format!("duplicate column name: {shown}"),
+            )
+            .at(def.name.at));
+        }
+        let at = match after {
+            None => None,
+            Some(None) => Some(0),
+            Some(Some(name)) => Some(self.altered_column(table, name)? + 1),
+        };
+        let mut extended = table.clone();
+        let place = extended.columns.len();
+        extended.columns.push(column.clone());
+        let before = extended.indexes.len();
+        self.column_constraints(&mut extended, place, def)?;
+        if !self.is_sqlite() {
+            name_indexes(&mut extended);
+        }
+        if extended.checks.len() > table.checks.len()
+            || extended.foreign_keys.len() > table.foreign_keys.len()
+        {
+            return errors::unsupported("a constraint on an added column", def.name.at);
+        }
+        let indexes = extended
+            .indexes
+            .split_off(before.min(extended.indexes.len()));
+        Ok(Alter::AddColumn {
+            column: Box::new(column),
+            at,
+            indexes,
+        })
+    }
+
+    /// Binds `DROP COLUMN` for MySQL and MariaDB.
+    fn drop_mysql_column(&self, table: &Table, name: &ast::Ident) -> Result<Alter, DbError> {
+        let Some(at) = table.column(&name.name) else {
+            return Err(self.cannot_drop("COLUMN", &name.name, name.at));
+        };
+        if table.columns.len() == 1 {
+            let message = "You can't delete all columns with ALTER TABLE; use DROP TABLE instead";
+            return Err(errors::mysql(1090, "42000", message).at(name.at));
+        }
+        if table
+            .foreign_keys
+            .iter()
+            .any(|key| key.columns.contains(&at))
+        {
+            return errors::unsupported("dropping a column of a foreign key", name.at);
+        }
+        Ok(Alter::DropColumn(at))
+    }
+
+    /// Binds `MODIFY COLUMN` and `CHANGE COLUMN`. `after` is `Some(None)` for `FIRST`.
+    fn modify_column(
+        &mut self,
+        table: &Table,
+        name: &ast::Ident,
+        def: &ast::ColumnDef,
+        after: Option<&Option<ast::Ident>>,
+    ) -> Result<Vec<Alter>, DbError> {
+        let at = self.altered_column(table, name)?;
+        let mut column = self.column(def, table.collation)?;
+        let mut primary = table
+            .indexes
+            .iter()
+            .filter(|index| index.primary)
+            .flat_map(|index| &index.keys);
+        if primary.any(|key| key.column() == Some(at)) {
+            column.not_null = table.columns[at].not_null;
+        }
+        let mut actions = vec![Alter::ChangeColumn(at, Box::new(column))];
+        if let Some(after) = after {
+            let to = match after {
+                None => 0,
+                Some(name) => {
+                    let before = self.altered_column(table, name)?;
+                    before + usize::from(before < at)
+                }
+            };
+            actions.push(Alter::MoveColumn { from: at, to });
+        }
+        Ok(actions)
     }
 
     /// Returns SQLite's error for creating an object on a table that does not exist.

@@ -4,10 +4,13 @@ use rowlock_model::{DbError, Dialect, Value};
 
 use super::Binder;
 use super::rules::{self, TypedExpr};
+use crate::catalog::ConflictAction;
 use crate::errors;
 use crate::functions::Function;
-use crate::parse::ast::{Node, NodeKind};
-use crate::plan::expr::{Arithmetic, Binary, Compare, Expr, HostFunction, Match, Unary};
+use crate::parse::ast::{Ident, Node, NodeKind, Query};
+use crate::plan::expr::{
+    Arithmetic, Binary, Compare, Expr, HostFunction, IntervalUnit, Match, Unary,
+};
 use crate::plan::query::{Kind, SubqueryKind, Ty};
 use crate::types::{Collation, DeclaredType};
 use crate::value::as_decimal;
@@ -25,45 +28,17 @@ impl Binder<'_> {
             NodeKind::Integer(text) => self.integer(text, at),
             NodeKind::Decimal(text) => self.decimal(text, at),
             NodeKind::Float(text) => self.float(text, at),
-            NodeKind::Text(text) => {
-                let value = Value::text(text.as_str());
-                let ty = rules::text(text.chars().count() as u32, self.dialect);
-                Ok(self.typed(Expr::Const(value), ty, at))
-            }
-            NodeKind::Blob(bytes) => {
-                let value = Value::Bytes(bytes.as_slice().into());
-                let mut ty = rules::default_type(Kind::Bytes, self.dialect);
-                ty.width.chars = bytes.len() as u32;
-                Ok(self.typed(Expr::Const(value), ty, at))
-            }
+            NodeKind::Text(text) => Ok(self.text_literal(text, at)),
+            NodeKind::Blob(bytes) => Ok(self.blob_literal(bytes, at)),
             NodeKind::Temporal(word, text) => self.temporal(word, text, at),
-            NodeKind::Param(i) => {
-                let kind = match self.is_sqlite() {
-                    true => Kind::Any,
-                    false => self.params.get(*i).copied().unwrap_or(Kind::Any),
-                };
-                Ok(self.with_kind(Expr::Param(*i), kind, at))
-            }
+            NodeKind::Param(i) => Ok(self.parameter(*i, at)),
             NodeKind::Name(parts) => self.column_ref(parts, at),
             NodeKind::UserVariable(name) => Ok(self.user_variable(name, None, at)),
             NodeKind::Assign(name, value) => {
                 let value = self.expr(value)?;
                 Ok(self.user_variable(name, Some(value), at))
             }
-            NodeKind::SystemVariable(name) => {
-                let (global, name) = match name.split_once('.') {
-                    Some(("global", rest)) => (true, rest),
-                    Some(("session" | "local", rest)) => (false, rest),
-                    Some(_) => return errors::unsupported("this variable", at),
-                    None => (false, name.as_str()),
-                };
-                let expr = Expr::SystemVariable {
-                    name: name.into(),
-                    global,
-                };
-                let kind = self.catalog.variable_kind(name);
-                Ok(self.with_kind(expr, kind, at))
-            }
+            NodeKind::SystemVariable(name) => self.system_variable(name, at),
             NodeKind::Default(None) => Ok(self.with_kind(Expr::Default, Kind::Any, at)),
             NodeKind::Default(Some(_)) => errors::unsupported("DEFAULT(column)", at),
             NodeKind::ValuesOf(column) => self.values_of(column, at),
@@ -73,18 +48,8 @@ impl Binder<'_> {
                 let inner = self.expr(inner)?;
                 Ok(self.predicate(Expr::Not(Box::new(inner.expr)), at))
             }
-            NodeKind::And(left, right) => {
-                let mut items = Vec::new();
-                self.flatten(left, true, &mut items)?;
-                self.flatten(right, true, &mut items)?;
-                Ok(self.predicate(Expr::And(items), at))
-            }
-            NodeKind::Or(left, right) => {
-                let mut items = Vec::new();
-                self.flatten(left, false, &mut items)?;
-                self.flatten(right, false, &mut items)?;
-                Ok(self.predicate(Expr::Or(items), at))
-            }
+            NodeKind::And(left, right) => self.connective(left, right, true, at),
+            NodeKind::Or(left, right) => self.connective(left, right, false, at),
             NodeKind::Xor(left, right) => {
                 let sides = Box::new((self.expr(left)?.expr, self.expr(right)?.expr));
                 Ok(self.predicate(Expr::Xor(sides), at))
@@ -101,16 +66,7 @@ impl Binder<'_> {
                 low,
                 high,
                 negated,
-            } => {
-                let (expr, low, high) = (self.expr(expr)?, self.expr(low)?, self.expr(high)?);
-                let by = (self.comparison(&expr, &low), self.comparison(&expr, &high));
-                let between = Expr::Between {
-                    parts: Box::new((expr.expr, low.expr, high.expr)),
-                    by,
-                    negated: *negated,
-                };
-                Ok(self.predicate(between, at))
-            }
+            } => self.between(expr, low, high, *negated, at),
             NodeKind::InList {
                 expr,
                 items,
@@ -120,21 +76,8 @@ impl Binder<'_> {
                 expr,
                 query,
                 negated,
-            } => {
-                let found = self.quantified(Compare::Eq, false, expr, query, at)?;
-                Ok(match negated {
-                    true => self.predicate(Expr::Not(Box::new(found.expr)), at),
-                    false => found,
-                })
-            }
-            NodeKind::IsNull { expr, negated } => {
-                let expr = Box::new(self.expr(expr)?.expr);
-                let is_null = Expr::IsNull {
-                    expr,
-                    negated: *negated,
-                };
-                Ok(self.predicate(is_null, at))
-            }
+            } => self.in_subquery(expr, query, *negated, at),
+            NodeKind::IsNull { expr, negated } => self.is_null(expr, *negated, at),
             NodeKind::IsTruth {
                 expr,
                 value,
@@ -154,38 +97,13 @@ impl Binder<'_> {
                 pattern,
                 escape,
                 negated,
-            } => {
-                let (expr, pattern) = (self.expr(expr)?, self.expr(pattern)?);
-                if *kind == Match::Regexp && self.is_sqlite() {
-                    return Err(errors::sqlite(1, "no such function: REGEXP").at(at));
-                }
-                let escape = match escape {
-                    Some(escape) => Some(self.expr(escape)?.expr),
-                    None => None,
-                };
-                let collation = rules::collation(&expr.ty, &pattern.ty);
-                let matches = Expr::Match {
-                    kind: *kind,
-                    parts: Box::new((expr.expr, pattern.expr, escape)),
-                    collation,
-                    negated: *negated,
-                };
-                Ok(self.predicate(matches, at))
-            }
+            } => self.pattern_match(*kind, expr, pattern, escape.as_deref(), *negated, at),
             NodeKind::Case {
                 operand,
                 branches,
                 otherwise,
             } => self.case(operand.as_deref(), branches, otherwise.as_deref(), at),
-            NodeKind::Raise(action, message) => {
-                let args = match message {
-                    Some(message) => vec![self.expr(message)?.expr],
-                    None => Vec::new(),
-                };
-                let function = HostFunction::Raise(*action);
-                let ty = rules::default_type(Kind::Null, self.dialect);
-                Ok(self.typed(Expr::Host { function, args }, ty, at))
-            }
+            NodeKind::Raise(action, message) => self.raise(*action, message.as_deref(), at),
             NodeKind::Cast(inner, ty) => self.cast(inner, ty, at),
             NodeKind::BinaryCast(inner) => {
                 let mut inner = self.expr(inner)?;
@@ -193,52 +111,14 @@ impl Binder<'_> {
                 inner.ty.coercibility = 0;
                 Ok(inner)
             }
-            NodeKind::Collate(inner, name) => {
-                let mut inner = self.expr(inner)?;
-                inner.ty.collation = self.resolve_collation(name)?;
-                if self.is_sqlite() {
-                    inner.ty.declared = None;
-                }
-                inner.ty.coercibility = 0;
-                Ok(inner)
-            }
+            NodeKind::Collate(inner, name) => self.collate(inner, name),
             NodeKind::DateAdd {
                 expr,
                 amount,
                 unit,
                 subtract,
-            } => {
-                let (expr, amount) = (self.expr(expr)?, self.expr(amount)?);
-                let ty = rules::date_add(&expr.ty, &amount.ty, *unit, self.dialect);
-                if matches!((expr.ty.kind, ty.kind), (Kind::Time(_), Kind::DateTime(_))) {
-                    return errors::unsupported(
-                        "converting a TIME value to a date or datetime",
-                        at,
-                    );
-                }
-                let add = Expr::DateAdd {
-                    sides: Box::new((expr.expr, amount.expr)),
-                    unit: *unit,
-                    subtract: *subtract,
-                };
-                Ok(self.typed(add, ty, at))
-            }
-            NodeKind::TimestampDiff(unit, from, to) => {
-                let unit = Expr::Const(Value::Int(*unit as i64));
-                let (from, to) = (self.expr(from)?, self.expr(to)?);
-                if matches!(from.ty.kind, Kind::Time(_)) || matches!(to.ty.kind, Kind::Time(_)) {
-                    return errors::unsupported(
-                        "converting a TIME value to a date or datetime",
-                        at,
-                    );
-                }
-                let args = vec![unit, from.expr, to.expr];
-                let call = Expr::Call {
-                    function: crate::functions::Function::TimestampDiff,
-                    args,
-                };
-                Ok(self.with_kind(call, Kind::Int, at))
-            }
+            } => self.date_add(expr, amount, *unit, *subtract, at),
+            NodeKind::TimestampDiff(unit, from, to) => self.timestamp_diff(*unit, from, to, at),
             NodeKind::Call(call) => self.call(call, node),
             NodeKind::Row(_) => Err(errors::for_dialect(
                 self.dialect,
@@ -248,27 +128,231 @@ impl Binder<'_> {
                 "row value misused",
             )
             .at(at)),
-            NodeKind::Subquery(query) => {
-                let plan = self.subplan(query, SubqueryKind::Scalar, 1)?;
-                let column = &plan.query.columns[0];
-                let mut ty = column.ty.clone();
-                if !self.is_sqlite() {
-                    ty.declared = None;
-                }
-                Ok(TypedExpr {
-                    expr: Expr::Subquery(Box::new(plan)),
-                    ty,
-                    at,
-                })
-            }
-            NodeKind::Exists(query) => {
-                let before = std::mem::replace(&mut self.in_exists, true);
-                let plan = self.subplan(query, SubqueryKind::Exists, 0);
-                self.in_exists = before;
-                let plan = plan?;
-                Ok(self.predicate(Expr::Exists(Box::new(plan)), at))
-            }
+            NodeKind::Subquery(query) => self.scalar_subquery(query, at),
+            NodeKind::Exists(query) => self.exists(query, at),
         }
+    }
+
+    /// Binds a string literal.
+    fn text_literal(&self, text: &str, at: usize) -> TypedExpr {
+        let value = Value::text(text);
+        let ty = rules::text(text.chars().count() as u32, self.dialect);
+        self.typed(Expr::Const(value), ty, at)
+    }
+
+    /// Binds a binary string literal.
+    fn blob_literal(&self, bytes: &[u8], at: usize) -> TypedExpr {
+        let value = Value::Bytes(bytes.into());
+        let mut ty = rules::default_type(Kind::Bytes, self.dialect);
+        ty.width.chars = bytes.len() as u32;
+        self.typed(Expr::Const(value), ty, at)
+    }
+
+    /// Binds the parameter at position `i`.
+    fn parameter(&self, i: usize, at: usize) -> TypedExpr {
+        let kind = match self.is_sqlite() {
+            true => Kind::Any,
+            false => self.params.get(i).copied().unwrap_or(Kind::Any),
+        };
+        self.with_kind(Expr::Param(i), kind, at)
+    }
+
+    /// Binds `@@name`, with an optional scope prefix.
+    fn system_variable(&self, name: &str, at: usize) -> Result<TypedExpr, DbError> {
+        let (global, name) = match name.split_once('.') {
+            Some(("global", rest)) => (true, rest),
+            Some(("session" | "local", rest)) => (false, rest),
+            Some(_) => return errors::unsupported("this variable", at),
+            None => (false, name),
+        };
+        let expr = Expr::SystemVariable {
+            name: name.into(),
+            global,
+        };
+        let kind = self.catalog.variable_kind(name);
+        Ok(self.with_kind(expr, kind, at))
+    }
+
+    /// Binds `AND`, or `OR` if `and` is false, and flattens nested uses of the same operator.
+    fn connective(
+        &mut self,
+        left: &Node,
+        right: &Node,
+        and: bool,
+        at: usize,
+    ) -> Result<TypedExpr, DbError> {
+        let mut items = Vec::new();
+        self.flatten(left, and, &mut items)?;
+        self.flatten(right, and, &mut items)?;
+        let expr = if and {
+            Expr::And(items)
+        } else {
+            Expr::Or(items)
+        };
+        Ok(self.predicate(expr, at))
+    }
+
+    /// Binds `BETWEEN`.
+    fn between(
+        &mut self,
+        expr: &Node,
+        low: &Node,
+        high: &Node,
+        negated: bool,
+        at: usize,
+    ) -> Result<TypedExpr, DbError> {
+        let (expr, low, high) = (self.expr(expr)?, self.expr(low)?, self.expr(high)?);
+        let by = (self.comparison(&expr, &low), self.comparison(&expr, &high));
+        let between = Expr::Between {
+            parts: Box::new((expr.expr, low.expr, high.expr)),
+            by,
+            negated,
+        };
+        Ok(self.predicate(between, at))
+    }
+
+    /// Binds `IN` with a subquery, as `= ANY`.
+    fn in_subquery(
+        &mut self,
+        expr: &Node,
+        query: &Query,
+        negated: bool,
+        at: usize,
+    ) -> Result<TypedExpr, DbError> {
+        let found = self.quantified(Compare::Eq, false, expr, query, at)?;
+        Ok(match negated {
+            true => self.predicate(Expr::Not(Box::new(found.expr)), at),
+            false => found,
+        })
+    }
+
+    /// Binds `IS NULL` and `IS NOT NULL`.
+    fn is_null(&mut self, expr: &Node, negated: bool, at: usize) -> Result<TypedExpr, DbError> {
+        let expr = Box::new(self.expr(expr)?.expr);
+        let is_null = Expr::IsNull { expr, negated };
+        Ok(self.predicate(is_null, at))
+    }
+
+    /// Binds a pattern match such as `LIKE` or `REGEXP`.
+    fn pattern_match(
+        &mut self,
+        kind: Match,
+        expr: &Node,
+        pattern: &Node,
+        escape: Option<&Node>,
+        negated: bool,
+        at: usize,
+    ) -> Result<TypedExpr, DbError> {
+        let (expr, pattern) = (self.expr(expr)?, self.expr(pattern)?);
+        if kind == Match::Regexp && self.is_sqlite() {
+            return Err(errors::sqlite(1, "no such function: REGEXP").at(at));
+        }
+        let escape = match escape {
+            Some(escape) => Some(self.expr(escape)?.expr),
+            None => None,
+        };
+        let collation = rules::collation(&expr.ty, &pattern.ty);
+        let matches = Expr::Match {
+            kind,
+            parts: Box::new((expr.expr, pattern.expr, escape)),
+            collation,
+            negated,
+        };
+        Ok(self.predicate(matches, at))
+    }
+
+    /// Binds SQLite's `RAISE` function.
+    fn raise(
+        &mut self,
+        action: ConflictAction,
+        message: Option<&Node>,
+        at: usize,
+    ) -> Result<TypedExpr, DbError> {
+        let args = match message {
+            Some(message) => vec![self.expr(message)?.expr],
+            None => Vec::new(),
+        };
+        let function = HostFunction::Raise(action);
+        let ty = rules::default_type(Kind::Null, self.dialect);
+        Ok(self.typed(Expr::Host { function, args }, ty, at))
+    }
+
+    /// Binds `COLLATE`.
+    fn collate(&mut self, inner: &Node, name: &Ident) -> Result<TypedExpr, DbError> {
+        let mut inner = self.expr(inner)?;
+        inner.ty.collation = self.resolve_collation(name)?;
+        if self.is_sqlite() {
+            inner.ty.declared = None;
+        }
+        inner.ty.coercibility = 0;
+        Ok(inner)
+    }
+
+    /// Binds the addition or subtraction of an interval.
+    fn date_add(
+        &mut self,
+        expr: &Node,
+        amount: &Node,
+        unit: IntervalUnit,
+        subtract: bool,
+        at: usize,
+    ) -> Result<TypedExpr, DbError> {
+        let (expr, amount) = (self.expr(expr)?, self.expr(amount)?);
+        let ty = rules::date_add(&expr.ty, &amount.ty, unit, self.dialect);
+        if matches!((expr.ty.kind, ty.kind), (Kind::Time(_), Kind::DateTime(_))) {
+            return errors::unsupported("converting a TIME value to a date or datetime", at);
+        }
+        let add = Expr::DateAdd {
+            sides: Box::new((expr.expr, amount.expr)),
+            unit,
+            subtract,
+        };
+        Ok(self.typed(add, ty, at))
+    }
+
+    /// Binds `TIMESTAMPDIFF`.
+    fn timestamp_diff(
+        &mut self,
+        unit: IntervalUnit,
+        from: &Node,
+        to: &Node,
+        at: usize,
+    ) -> Result<TypedExpr, DbError> {
+        let unit = Expr::Const(Value::Int(unit as i64));
+        let (from, to) = (self.expr(from)?, self.expr(to)?);
+        if matches!(from.ty.kind, Kind::Time(_)) || matches!(to.ty.kind, Kind::Time(_)) {
+            return errors::unsupported("converting a TIME value to a date or datetime", at);
+        }
+        let args = vec![unit, from.expr, to.expr];
+        let call = Expr::Call {
+            function: crate::functions::Function::TimestampDiff,
+            args,
+        };
+        Ok(self.with_kind(call, Kind::Int, at))
+    }
+
+    /// Binds a subquery that is used as a single value.
+    fn scalar_subquery(&mut self, query: &Query, at: usize) -> Result<TypedExpr, DbError> {
+        let plan = self.subplan(query, SubqueryKind::Scalar, 1)?;
+        let column = &plan.query.columns[0];
+        let mut ty = column.ty.clone();
+        if !self.is_sqlite() {
+            ty.declared = None;
+        }
+        Ok(TypedExpr {
+            expr: Expr::Subquery(Box::new(plan)),
+            ty,
+            at,
+        })
+    }
+
+    /// Binds `EXISTS`.
+    fn exists(&mut self, query: &Query, at: usize) -> Result<TypedExpr, DbError> {
+        let before = std::mem::replace(&mut self.in_exists, true);
+        let plan = self.subplan(query, SubqueryKind::Exists, 0);
+        self.in_exists = before;
+        let plan = plan?;
+        Ok(self.predicate(Expr::Exists(Box::new(plan)), at))
     }
 
     pub(super) fn with_kind(&self, expr: Expr, kind: Kind, at: usize) -> TypedExpr {

@@ -7,7 +7,7 @@ use rowlock_model::{DbError, Dialect, Row, Value};
 
 use super::storage::{Host, Stop};
 use crate::functions::arithmetic::{binary, cast, date_add, unary};
-use crate::plan::expr::{Compare, Comparison, Expr, Match};
+use crate::plan::expr::{Arithmetic, Compare, Comparison, Expr, IntervalUnit, Match, Unary};
 use crate::plan::query::{Cte, SubPlan};
 use crate::types::{Affinity, Collation};
 use crate::value::{apply_affinity, compare, mysql_text, sqlite_text, truth};
@@ -156,11 +156,6 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
             }
             Ok(bool_value(result))
         }
-        Expr::Xor(sides) => {
-            let left = truth(&eval(&sides.0, frame, env)?);
-            let right = truth(&eval(&sides.1, frame, env)?);
-            Ok(bool_value(left.zip(right).map(|(l, r)| l != r)))
-        }
         Expr::Not(inner) => {
             let inner = truth(&eval(inner, frame, env)?);
             Ok(bool_value(inner.map(|b| !b)))
@@ -169,6 +164,93 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
             let left = eval(&sides.0, frame, env)?;
             let right = eval(&sides.1, frame, env)?;
             Ok(bool_value(eval_comparison(*op, *by, &left, &right)))
+        }
+        Expr::IsNull { expr, negated } => {
+            let is_null = eval(expr, frame, env)?.is_null();
+            Ok(bool_value(Some(is_null != *negated)))
+        }
+        Expr::Xor(_)
+        | Expr::CompareRows { .. }
+        | Expr::Between { .. }
+        | Expr::InList { .. }
+        | Expr::InRowList { .. }
+        | Expr::Quantified { .. }
+        | Expr::IsTruth { .. }
+        | Expr::Match { .. }
+        | Expr::Exists(_) => eval_compound_predicate(expr, frame, env),
+        Expr::Case {
+            branches,
+            otherwise,
+        } => eval_case(branches, otherwise, frame, env),
+        Expr::Unary {
+            op,
+            arithmetic,
+            expr,
+        } => eval_unary(*op, *arithmetic, expr, frame, env),
+        Expr::Binary {
+            op,
+            arithmetic: numbers,
+            sides,
+        } => {
+            let left = eval(&sides.0, frame, env)?;
+            let right = eval(&sides.1, frame, env)?;
+            if left.is_null() || right.is_null() {
+                return Ok(Value::Null);
+            }
+            let value = binary(*op, *numbers, &left, &right)?;
+            Ok(match value {
+                // MariaDB has no negative zero.
+                Value::Float(0.0) if env.dialect() == Dialect::MariaDb => Value::Float(0.0),
+                value => value,
+            })
+        }
+        Expr::DateAdd {
+            sides,
+            unit,
+            subtract,
+        } => eval_date_add(sides, *unit, *subtract, frame, env),
+        Expr::Cast { expr, to } => {
+            let value = eval(expr, frame, env)?;
+            cast(value, to, env.dialect())
+        }
+        Expr::Call { function, args } => {
+            let values = eval_args(args, frame, env)?;
+            functions::call(*function, &values, env.dialect())
+        }
+        Expr::Host { function, args } => {
+            let values = eval_args(args, frame, env)?;
+            env.call(*function, &values)
+        }
+        Expr::Routine { name, args, .. } => {
+            let values = eval_args(args, frame, env)?;
+            env.call_user_function(name, &values)
+        }
+        Expr::UserVariable { name, assign: None } => Ok(env.user_variable(name)),
+        Expr::UserVariable {
+            name,
+            assign: Some(value),
+        } => {
+            let value = eval(value, frame, env)?;
+            env.set_user_variable(name, value.clone());
+            Ok(value)
+        }
+        Expr::SystemVariable { name, global } => env.system_variable(name, *global),
+        Expr::Subquery(plan) => eval_scalar_subquery(plan, frame, env),
+        Expr::Default => Err(DbError::unsupported("DEFAULT in an expression", None).into()),
+    }
+}
+
+/// Evaluates the less common predicates, which are kept out of [`eval`] so that it stays small.
+fn eval_compound_predicate<E: Env>(
+    expr: &Expr,
+    frame: &Frame<'_>,
+    env: &mut E,
+) -> Result<Value, Stop> {
+    match expr {
+        Expr::Xor(sides) => {
+            let left = truth(&eval(&sides.0, frame, env)?);
+            let right = truth(&eval(&sides.1, frame, env)?);
+            Ok(bool_value(left.zip(right).map(|(l, r)| l != r)))
         }
         Expr::CompareRows { op, fields } => compare_rows(*op, fields, frame, env),
         Expr::Between { parts, by, negated } => {
@@ -206,10 +288,6 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
             left,
             plan,
         } => eval_quantified(*op, *all, left, plan, frame, env),
-        Expr::IsNull { expr, negated } => {
-            let is_null = eval(expr, frame, env)?.is_null();
-            Ok(bool_value(Some(is_null != *negated)))
-        }
         Expr::IsTruth {
             expr,
             value,
@@ -224,104 +302,72 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
             collation,
             negated,
         } => matches(*kind, parts, *collation, *negated, frame, env),
-        Expr::Case {
-            branches,
-            otherwise,
-        } => {
-            for (when, then) in branches {
-                if eval_predicate(when, frame, env)? {
-                    return eval(then, frame, env);
-                }
-            }
-            eval(otherwise, frame, env)
-        }
-        Expr::Unary {
-            op,
-            arithmetic: numbers,
-            expr,
-        } => {
-            let value = eval(expr, frame, env)?;
-            Ok(match unary(*op, *numbers, &value)? {
-                Value::Float(0.0) if env.dialect() == Dialect::MariaDb => Value::Float(0.0),
-                value => value,
-            })
-        }
-        Expr::Binary {
-            op,
-            arithmetic: numbers,
-            sides,
-        } => {
-            let left = eval(&sides.0, frame, env)?;
-            let right = eval(&sides.1, frame, env)?;
-            if left.is_null() || right.is_null() {
-                return Ok(Value::Null);
-            }
-            let value = binary(*op, *numbers, &left, &right)?;
-            Ok(match value {
-                // MariaDB has no negative zero.
-                Value::Float(0.0) if env.dialect() == Dialect::MariaDb => Value::Float(0.0),
-                value => value,
-            })
-        }
-        Expr::DateAdd {
-            sides,
-            unit,
-            subtract,
-        } => {
-            let date = eval(&sides.0, frame, env)?;
-            let amount = eval(&sides.1, frame, env)?;
-            Ok(date_add(&date, &amount, *unit, *subtract, env.dialect()))
-        }
-        Expr::Cast { expr, to } => {
-            let value = eval(expr, frame, env)?;
-            cast(value, to, env.dialect())
-        }
-        Expr::Call { function, args } => {
-            let mut values = Vec::with_capacity(args.len());
-            for arg in args {
-                values.push(eval(arg, frame, env)?);
-            }
-            functions::call(*function, &values, env.dialect())
-        }
-        Expr::Host { function, args } => {
-            let mut values = Vec::with_capacity(args.len());
-            for arg in args {
-                values.push(eval(arg, frame, env)?);
-            }
-            env.call(*function, &values)
-        }
-        Expr::Routine { name, args, .. } => {
-            let mut values = Vec::with_capacity(args.len());
-            for arg in args {
-                values.push(eval(arg, frame, env)?);
-            }
-            env.call_user_function(name, &values)
-        }
-        Expr::UserVariable { name, assign: None } => Ok(env.user_variable(name)),
-        Expr::UserVariable {
-            name,
-            assign: Some(value),
-        } => {
-            let value = eval(value, frame, env)?;
-            env.set_user_variable(name, value.clone());
-            Ok(value)
-        }
-        Expr::SystemVariable { name, global } => env.system_variable(name, *global),
-        Expr::Subquery(plan) => {
-            let rows = env.subquery(plan, frame)?;
-            if rows.len() > 1 && env.dialect() != Dialect::Sqlite {
-                return Err(
-                    errors::mysql(1242, "21000", "Subquery returns more than 1 row").into(),
-                );
-            }
-            Ok(rows.first().map_or(Value::Null, |row| row[0].clone()))
-        }
         Expr::Exists(plan) => {
             let rows = env.subquery(plan, frame)?;
             Ok(bool_value(Some(!rows.is_empty())))
         }
-        Expr::Default => Err(DbError::unsupported("DEFAULT in an expression", None).into()),
+        _ => unreachable!("`eval` handles all other expressions"),
     }
+}
+
+/// Evaluates the first branch of a `CASE` whose condition is true.
+fn eval_case<E: Env>(
+    branches: &[(Expr, Expr)],
+    otherwise: &Expr,
+    frame: &Frame<'_>,
+    env: &mut E,
+) -> Result<Value, Stop> {
+    for (when, then) in branches {
+        if eval_predicate(when, frame, env)? {
+            return eval(then, frame, env);
+        }
+    }
+    eval(otherwise, frame, env)
+}
+
+/// Evaluates a unary operator. MariaDB has no negative zero.
+fn eval_unary<E: Env>(
+    op: Unary,
+    numbers: Arithmetic,
+    expr: &Expr,
+    frame: &Frame<'_>,
+    env: &mut E,
+) -> Result<Value, Stop> {
+    let value = eval(expr, frame, env)?;
+    Ok(match unary(op, numbers, &value)? {
+        Value::Float(0.0) if env.dialect() == Dialect::MariaDb => Value::Float(0.0),
+        value => value,
+    })
+}
+
+/// Adds an interval to a date, or subtracts it.
+fn eval_date_add<E: Env>(sides: &(Expr, Expr), unit: IntervalUnit, subtract: bool, frame: &Frame<'_>, env: &mut E) -> Result<Value, Stop> {
+    let date = eval(&sides.0, frame, env)?;
+    let amount = eval(&sides.1, frame, env)?;
+    Ok(date_add(&date, &amount, unit, subtract, env.dialect()))
+}
+
+/// Evaluates the arguments of a call from left to right.
+#[inline]
+fn eval_args<E: Env>(args: &[Expr], frame: &Frame<'_>, env: &mut E) -> Result<Vec<Value>, Stop> {
+    let mut values = Vec::with_capacity(args.len());
+    for arg in args {
+        values.push(eval(arg, frame, env)?);
+    }
+    Ok(values)
+}
+
+/// Evaluates a subquery that is used as a single value. SQLite ignores all rows but the first.
+fn eval_scalar_subquery<E: Env>(
+    plan: &SubPlan,
+    frame: &Frame<'_>,
+    env: &mut E,
+) -> Result<Value, Stop> {
+    let rows = env.subquery(plan, frame)?;
+    if rows.len() > 1 && env.dialect() != Dialect::Sqlite {
+        return Err(errors::mysql(1242, "21000", "Subquery returns more than 1 row").into());
+    }
+    Ok(rows.first().map_or(Value::Null, |row| row[0].clone()))
 }
 
 fn negate(value: Option<bool>, negated: bool) -> Value {

@@ -366,7 +366,11 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
             args.get(2).map(as_int_truncated),
         ));
     }
-    let text = |i: usize| as_text(&args[i], dialect);
+    call_strict(function, args, dialect)
+}
+
+/// Calls a function whose arguments are all known not to be NULL.
+fn call_strict(function: Function, args: &[Value], dialect: Dialect) -> Result<Value, Stop> {
     let int = |i: usize| as_int_rounded(&args[i]).unwrap_or(0);
     Ok(match function {
         Function::Abs
@@ -387,6 +391,88 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
             };
             found.cloned().unwrap_or(Value::Null)
         }
+        Function::Sha256 => sha256(&as_bytes(&args[0], dialect)),
+        Function::Md5 => Value::text(hash::md5(&as_bytes(&args[0], dialect))),
+        Function::Sha1 => Value::text(hash::sha1(&as_bytes(&args[0], dialect))),
+        Function::Crc32 => Value::Int(crc32(&as_bytes(&args[0], dialect)).into()),
+        Function::TimestampDiff => mysql_time::timestamp_diff(args),
+        Function::UnixTimestamp
+            if as_datetime(&args[0]).is_none_or(|micros| micros < 0)
+                && !matches!(args[0], Value::Time(_)) =>
+        {
+            // The argument is not a valid datetime, or is before 1970.
+            match dialect {
+                Dialect::MariaDb => Value::Null,
+                _ => Value::Int(0),
+            }
+        }
+        Function::UnixTimestamp
+        | Function::Date
+        | Function::Year
+        | Function::Month
+        | Function::Day
+        | Function::Hour
+        | Function::Minute
+        | Function::Second
+        | Function::DateDiff => mysql_time::extract_part(function, args),
+        Function::FromUnixtime => {
+            let seconds = as_decimal(&args[0]);
+            // The result is NULL before 1970 and after the maximum `TIMESTAMP`. A second argument
+            // means that second 0 is out of range too.
+            let last = match dialect {
+                Dialect::MySql => 32_536_771_199_i64,
+                _ if args.len() > 1 => 4_294_967_295,
+                _ => 2_147_483_647,
+            };
+            let none = seconds.is_sign_negative() && !seconds.is_zero()
+                || seconds.trunc() > Decimal::from(last)
+                || (args.len() > 1 && seconds.is_zero());
+            if none {
+                return Ok(Value::Null);
+            }
+            let micros = as_decimal(&args[0]) * Decimal::from(1_000_000);
+            micros
+                .round()
+                .to_i64()
+                .map_or(Value::Null, Value::Timestamp)
+        }
+        Function::Power | Function::SquareRoot | Function::Exponential | Function::Logarithm => {
+            return float_function(function, args);
+        }
+        Function::TimeText => {
+            let fsp = u8::try_from(int(1)).unwrap_or(6);
+            match &args[0] {
+                Value::Timestamp(micros) => Value::text(temporal::datetime_text(*micros, fsp)),
+                Value::Time(micros) => Value::text(temporal::time_text(*micros, fsp)),
+                other => other.clone(),
+            }
+        }
+        Function::BitCount => Value::Int(i64::from(int(0).count_ones())),
+        Function::Unhex
+        | Function::ToBase64
+        | Function::FromBase64
+        | Function::UuidToBin
+        | Function::BinToUuid
+        | Function::IsUuid => return encode::call(function, args),
+        Function::Time
+        | Function::Timestamp
+        | Function::LastDay
+        | Function::Quarter
+        | Function::DayOfYear
+        | Function::DayOfWeek
+        | Function::Weekday
+        | Function::ToDays
+        | Function::Microsecond
+        | Function::DateFormat => return mysql_time::call(function, args),
+        _ => call_string(function, args, dialect),
+    })
+}
+
+/// Calls a string function whose arguments are all known not to be NULL.
+fn call_string(function: Function, args: &[Value], dialect: Dialect) -> Value {
+    let text = |i: usize| as_text(&args[i], dialect);
+    let int = |i: usize| as_int_rounded(&args[i]).unwrap_or(0);
+    match function {
         Function::Concat => {
             let parts: Vec<_> = (0..args.len()).map(text).collect();
             Value::text(parts.concat())
@@ -399,10 +485,6 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
             Value::Bytes(bytes) => Value::Int(bytes.len() as i64),
             _ => Value::Int(text(0).chars().count() as i64),
         },
-        Function::Sha256 => sha256(&as_bytes(&args[0], dialect)),
-        Function::Md5 => Value::text(hash::md5(&as_bytes(&args[0], dialect))),
-        Function::Sha1 => Value::text(hash::sha1(&as_bytes(&args[0], dialect))),
-        Function::Crc32 => Value::Int(crc32(&as_bytes(&args[0], dialect)).into()),
         Function::Lower => match dialect {
             Dialect::Sqlite => Value::text(text(0).to_ascii_lowercase()),
             _ => Value::text(text(0).to_lowercase()),
@@ -471,59 +553,6 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
                 .position(|item| item.eq_ignore_ascii_case(&wanted));
             Value::Int(found.map_or(0, |i| i as i64 + 1))
         }
-        Function::TimestampDiff => mysql_time::timestamp_diff(args),
-        Function::UnixTimestamp
-            if as_datetime(&args[0]).is_none_or(|micros| micros < 0)
-                && !matches!(args[0], Value::Time(_)) =>
-        {
-            // The argument is not a valid datetime, or is before 1970.
-            match dialect {
-                Dialect::MariaDb => Value::Null,
-                _ => Value::Int(0),
-            }
-        }
-        Function::UnixTimestamp
-        | Function::Date
-        | Function::Year
-        | Function::Month
-        | Function::Day
-        | Function::Hour
-        | Function::Minute
-        | Function::Second
-        | Function::DateDiff => mysql_time::extract_part(function, args),
-        Function::FromUnixtime => {
-            let seconds = as_decimal(&args[0]);
-            // The result is NULL before 1970 and after the maximum `TIMESTAMP`. A second argument
-            // means that second 0 is out of range too.
-            let last = match dialect {
-                Dialect::MySql => 32_536_771_199_i64,
-                _ if args.len() > 1 => 4_294_967_295,
-                _ => 2_147_483_647,
-            };
-            let none = seconds.is_sign_negative() && !seconds.is_zero()
-                || seconds.trunc() > Decimal::from(last)
-                || (args.len() > 1 && seconds.is_zero());
-            if none {
-                return Ok(Value::Null);
-            }
-            let micros = as_decimal(&args[0]) * Decimal::from(1_000_000);
-            micros
-                .round()
-                .to_i64()
-                .map_or(Value::Null, Value::Timestamp)
-        }
-        Function::Power | Function::SquareRoot | Function::Exponential | Function::Logarithm => {
-            return float_function(function, args);
-        }
-        Function::TimeText => {
-            let fsp = u8::try_from(int(1)).unwrap_or(6);
-            match &args[0] {
-                Value::Timestamp(micros) => Value::text(temporal::datetime_text(*micros, fsp)),
-                Value::Time(micros) => Value::text(temporal::time_text(*micros, fsp)),
-                other => other.clone(),
-            }
-        }
-        Function::BitCount => Value::Int(i64::from(int(0).count_ones())),
         Function::Locate => {
             let from = args.get(2).map_or(1, |_| int(2));
             locate(&text(0), &text(1), from)
@@ -543,25 +572,9 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         Function::SubstringIndex => {
             Value::text(encode::substring_index(&text(0), &text(1), int(2)))
         }
-        Function::Unhex
-        | Function::ToBase64
-        | Function::FromBase64
-        | Function::UuidToBin
-        | Function::BinToUuid
-        | Function::IsUuid => return encode::call(function, args),
-        Function::Time
-        | Function::Timestamp
-        | Function::LastDay
-        | Function::Quarter
-        | Function::DayOfYear
-        | Function::DayOfWeek
-        | Function::Weekday
-        | Function::ToDays
-        | Function::Microsecond
-        | Function::DateFormat => return mysql_time::call(function, args),
-        // Handled above.
+        // Handled by the callers.
         _ => Value::Null,
-    })
+    }
 }
 
 /// Implements `QUOTE(x)`.

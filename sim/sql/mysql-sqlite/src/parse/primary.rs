@@ -203,20 +203,7 @@ impl Parser<'_> {
                 self.expect(")")?;
                 NodeKind::Cast(expr, ty)
             }
-            "CONVERT" if call && !self.is_sqlite() => {
-                self.advance();
-                self.expect("(")?;
-                let expr = Box::new(self.expr()?);
-                if self.eat_word("USING") {
-                    let ty = self.charset_type(at)?;
-                    self.expect(")")?;
-                    return Ok(self.node(NodeKind::Cast(expr, ty), at));
-                }
-                self.expect(",")?;
-                let ty = self.type_name()?;
-                self.expect(")")?;
-                NodeKind::Cast(expr, ty)
-            }
+            "CONVERT" if call && !self.is_sqlite() => self.convert_call(at)?,
             "EXISTS" if call => {
                 self.advance();
                 self.expect("(")?;
@@ -268,44 +255,10 @@ impl Parser<'_> {
             "MATCH" if call && !self.is_sqlite() => return self.unsupported("full-text search"),
             "RAISE" if call && self.is_sqlite() => return self.raise(),
             "TIMESTAMPDIFF" | "TIMESTAMPADD" if call && !self.is_sqlite() => {
-                self.advance();
-                self.expect("(")?;
-                let unit = self.interval_unit()?;
-                self.expect(",")?;
-                let first = Box::new(self.expr()?);
-                self.expect(",")?;
-                let second = Box::new(self.expr()?);
-                self.expect(")")?;
-                match word {
-                    "TIMESTAMPDIFF" => NodeKind::TimestampDiff(unit, first, second),
-                    _ => NodeKind::DateAdd {
-                        expr: second,
-                        amount: first,
-                        unit,
-                        subtract: false,
-                    },
-                }
+                self.timestamp_arithmetic(word)?
             }
             "DATE_ADD" | "DATE_SUB" | "ADDDATE" | "SUBDATE" if call && !self.is_sqlite() => {
-                self.advance();
-                self.expect("(")?;
-                let expr = Box::new(self.expr()?);
-                self.expect(",")?;
-                let subtract = matches!(word, "DATE_SUB" | "SUBDATE");
-                let (amount, unit) = match self.eat_word("INTERVAL") {
-                    true => (Box::new(self.expr()?), self.interval_unit()?),
-                    false if matches!(word, "ADDDATE" | "SUBDATE") => {
-                        (Box::new(self.expr()?), IntervalUnit::Day)
-                    }
-                    false => return Err(self.error()),
-                };
-                self.expect(")")?;
-                NodeKind::DateAdd {
-                    expr,
-                    amount,
-                    unit,
-                    subtract,
-                }
+                self.date_arithmetic(word)?
             }
             // Functions whose names are reserved words.
             "IF" | "LEFT" | "RIGHT" | "REPLACE" | "MOD" | "INSERT" | "REPEAT" | "DATABASE"
@@ -340,6 +293,66 @@ impl Parser<'_> {
             _ => return self.name(),
         };
         Ok(self.node(kind, at))
+    }
+
+    /// Parses `CONVERT(expr, type)` and `CONVERT(expr USING charset)`.
+    fn convert_call(&mut self, at: usize) -> Result<NodeKind, DbError> {
+        self.advance();
+        self.expect("(")?;
+        let expr = Box::new(self.expr()?);
+        if self.eat_word("USING") {
+            let ty = self.charset_type(at)?;
+            self.expect(")")?;
+            return Ok(NodeKind::Cast(expr, ty));
+        }
+        self.expect(",")?;
+        let ty = self.type_name()?;
+        self.expect(")")?;
+        Ok(NodeKind::Cast(expr, ty))
+    }
+
+    /// Parses a call to `TIMESTAMPDIFF` or `TIMESTAMPADD`.
+    fn timestamp_arithmetic(&mut self, word: &str) -> Result<NodeKind, DbError> {
+        self.advance();
+        self.expect("(")?;
+        let unit = self.interval_unit()?;
+        self.expect(",")?;
+        let first = Box::new(self.expr()?);
+        self.expect(",")?;
+        let second = Box::new(self.expr()?);
+        self.expect(")")?;
+        Ok(match word {
+            "TIMESTAMPDIFF" => NodeKind::TimestampDiff(unit, first, second),
+            _ => NodeKind::DateAdd {
+                expr: second,
+                amount: first,
+                unit,
+                subtract: false,
+            },
+        })
+    }
+
+    /// Parses a call to `DATE_ADD`, `DATE_SUB`, `ADDDATE` or `SUBDATE`.
+    fn date_arithmetic(&mut self, word: &str) -> Result<NodeKind, DbError> {
+        self.advance();
+        self.expect("(")?;
+        let expr = Box::new(self.expr()?);
+        self.expect(",")?;
+        let subtract = matches!(word, "DATE_SUB" | "SUBDATE");
+        let (amount, unit) = match self.eat_word("INTERVAL") {
+            true => (Box::new(self.expr()?), self.interval_unit()?),
+            false if matches!(word, "ADDDATE" | "SUBDATE") => {
+                (Box::new(self.expr()?), IntervalUnit::Day)
+            }
+            false => return Err(self.error()),
+        };
+        self.expect(")")?;
+        Ok(NodeKind::DateAdd {
+            expr,
+            amount,
+            unit,
+            subtract,
+        })
     }
 
     /// `_charset 'text'`, `_charset 0x..`.

@@ -29,6 +29,123 @@ fn required_lock(operation: &AlterTableOperation) -> TableLockMode {
     }
 }
 
+/// Binds `VALIDATE CONSTRAINT`.
+fn validate_constraint(table: &Table, name: &ast::Ident) -> Result<AlterTable, DbError> {
+    let name = ident(name);
+    let mut keys = table.foreign_keys.iter();
+    if let Some(key) = keys.find(|key| *key.name == *name) {
+        Ok(AlterTable::Validate {
+            name: name.into(),
+            parent: Some(key.parent),
+        })
+    } else if table
+        .indexes
+        .iter()
+        .any(|i| i.constraint && *i.name == *name)
+    {
+        Err(DbError::postgres(
+            "42809",
+            format!(
+                "constraint \"{name}\" of relation \"{}\" is not a foreign key or \
+                 check constraint",
+                table.name
+            ),
+        ))
+    } else if table.checks.iter().any(|c| *c.name == *name) {
+        let (name, parent) = (name.into(), None);
+        Ok(AlterTable::Validate { name, parent })
+    } else {
+        Err(DbError::postgres(
+            "42704",
+            format!(
+                "constraint \"{name}\" of relation \"{}\" does not exist",
+                table.name
+            ),
+        ))
+    }
+}
+
+/// Binds `DROP CONSTRAINT`. Returns `None` if `IF EXISTS` skips the action.
+fn drop_constraint(
+    table: &Table,
+    name: &ast::Ident,
+    if_exists: bool,
+    cascade: bool,
+) -> Result<Option<AlterTable>, DbError> {
+    let name = ident(name);
+    let exists = table
+        .indexes
+        .iter()
+        .any(|i| i.constraint && *i.name == *name)
+        || table.checks.iter().any(|c| *c.name == *name)
+        || table.foreign_keys.iter().any(|f| *f.name == *name);
+    if exists {
+        return Ok(Some(AlterTable::DropConstraint {
+            name: name.into(),
+            cascade,
+        }));
+    }
+    if !if_exists {
+        return Err(DbError::postgres(
+            "42704",
+            format!(
+                "constraint \"{name}\" of relation \"{}\" does not exist",
+                table.name
+            ),
+        ));
+    }
+    Ok(None)
+}
+
+/// Binds `RENAME COLUMN`.
+fn rename_column(
+    table: &Table,
+    old_name: &ast::Ident,
+    new_name: &ast::Ident,
+) -> Result<AlterTable, DbError> {
+    let name = ident(old_name);
+    let Some(column) = table.column(&name) else {
+        return Err(DbError::postgres(
+            "42703",
+            format!("column \"{name}\" does not exist"),
+        ));
+    };
+    Ok(AlterTable::RenameColumn {
+        column,
+        name: ident(new_name).into(),
+    })
+}
+
+/// Binds `RENAME CONSTRAINT`.
+fn rename_constraint(
+    table: &Table,
+    old_name: &ast::Ident,
+    new_name: &ast::Ident,
+) -> Result<AlterTable, DbError> {
+    let (from, to) = (ident(old_name), ident(new_name));
+    let has_constraint = |name: &str| {
+        let mut indexes = table.indexes.iter().filter(|i| i.constraint);
+        indexes.any(|i| *i.name == *name)
+            || table.checks.iter().any(|c| *c.name == *name)
+            || table.foreign_keys.iter().any(|f| *f.name == *name)
+    };
+    let message = |name: &str, problem: &str| {
+        format!(
+            "constraint \"{name}\" for table \"{}\" {problem}",
+            table.name
+        )
+    };
+    if !has_constraint(&from) {
+        return Err(DbError::postgres("42704", message(&from, "does not exist")));
+    }
+    if has_constraint(&to) {
+        let message = message(&to, "already exists").replace(" table ", " relation ");
+        return Err(DbError::postgres("42710", message));
+    }
+    let (from, to) = (from.into(), to.into());
+    Ok(AlterTable::RenameConstraint { from, to })
+}
+
 impl Binder<'_> {
     pub(super) fn alter_table(
         &mut self,
@@ -104,52 +221,12 @@ impl Binder<'_> {
                     "specifying a column position",
                     at,
                 )?;
-                let name = ident(&column_def.name);
-                if new.table.column(&name).is_some() {
-                    if *if_not_exists {
-                        return Ok(());
-                    }
-                    return Err(DbError::postgres(
-                        "42701",
-                        format!(
-                            "column \"{name}\" of relation \"{}\" already exists",
-                            new.table.name
-                        ),
-                    ));
-                }
-                let before = ConstraintSnapshot::new(new);
-                self.added_column(new, column_def)?;
-                let column = new.table.columns.last().cloned();
-                actions.extend(column.map(|column| AlterTable::AddColumn {
-                    column: Box::new(column),
-                    sequence: new.sequences.pop(),
-                    if_not_exists: *if_not_exists,
-                }));
-                before.push_added(new, actions);
+                self.alter_add_column(new, column_def, *if_not_exists, actions)?;
             }
             AlterTableOperation::AddConstraint {
                 constraint,
                 not_valid,
-            } => {
-                let allows_not_valid = matches!(
-                    constraint,
-                    ast::TableConstraint::ForeignKey(_) | ast::TableConstraint::Check(_)
-                );
-                reject_if(
-                    *not_valid && !allows_not_valid,
-                    "NOT VALID on this constraint",
-                    at,
-                )?;
-                let before = ConstraintSnapshot::new(new);
-                self.table_constraint(new, constraint)?;
-                for key in &mut new.foreign_keys[before.foreign_keys..] {
-                    key.validated = !not_valid;
-                }
-                for check in &mut new.table.checks {
-                    check.validated &= !not_valid || before.checks.contains(&check.name);
-                }
-                before.push_added(new, actions);
-            }
+            } => self.alter_add_constraint(new, constraint, *not_valid, at, actions)?,
             AlterTableOperation::DropColumn {
                 has_column_keyword: _,
                 column_names,
@@ -174,33 +251,7 @@ impl Binder<'_> {
             AlterTableOperation::EnableTrigger { name }
             | AlterTableOperation::DisableTrigger { name } => {
                 let enabled = matches!(operation, AlterTableOperation::EnableTrigger { .. });
-                let all = name.quote_style.is_none();
-                let name = ident(name);
-                if all && matches!(name.as_str(), "all" | "user") {
-                    let keys = !new.table.foreign_keys.is_empty()
-                        || self.catalog.is_referenced(new.table.id);
-                    reject_if(
-                        name == "all" && keys,
-                        "enabling or disabling foreign key triggers",
-                        at,
-                    )?;
-                    let name = None;
-                    actions.push(AlterTable::SetTrigger { name, enabled });
-                    return Ok(());
-                }
-                if !new.table.triggers.iter().any(|t| *t.name == *name) {
-                    return Err(DbError::postgres(
-                        "42704",
-                        format!(
-                            "trigger \"{name}\" for table \"{}\" does not exist",
-                            new.table.name
-                        ),
-                    ));
-                }
-                actions.push(AlterTable::SetTrigger {
-                    name: Some(name.into()),
-                    enabled,
-                });
+                actions.push(self.alter_trigger(new, name, enabled, at)?);
             }
             AlterTableOperation::AttachPartitionOf {
                 partition,
@@ -214,127 +265,27 @@ impl Binder<'_> {
                 actions.push(self.detach(&parent, partition, mode.as_ref())?);
             }
             AlterTableOperation::ValidateConstraint { name } => {
-                let name = ident(name);
-                let table = &new.table;
-                let mut keys = table.foreign_keys.iter();
-                if let Some(key) = keys.find(|key| *key.name == *name) {
-                    actions.push(AlterTable::Validate {
-                        name: name.into(),
-                        parent: Some(key.parent),
-                    });
-                } else if table
-                    .indexes
-                    .iter()
-                    .any(|i| i.constraint && *i.name == *name)
-                {
-                    return Err(DbError::postgres(
-                        "42809",
-                        format!(
-                            "constraint \"{name}\" of relation \"{}\" is not a foreign key or \
-                             check constraint",
-                            table.name
-                        ),
-                    ));
-                } else if table.checks.iter().any(|c| *c.name == *name) {
-                    let (name, parent) = (name.into(), None);
-                    actions.push(AlterTable::Validate { name, parent });
-                } else {
-                    return Err(DbError::postgres(
-                        "42704",
-                        format!(
-                            "constraint \"{name}\" of relation \"{}\" does not exist",
-                            table.name
-                        ),
-                    ));
-                }
+                actions.push(validate_constraint(&new.table, name)?);
             }
             AlterTableOperation::DropConstraint {
                 if_exists,
                 name,
                 drop_behavior,
             } => {
-                let name = ident(name);
-                let table = &new.table;
-                let exists = table
-                    .indexes
-                    .iter()
-                    .any(|i| i.constraint && *i.name == *name)
-                    || table.checks.iter().any(|c| *c.name == *name)
-                    || table.foreign_keys.iter().any(|f| *f.name == *name);
-                if exists {
-                    actions.push(AlterTable::DropConstraint {
-                        name: name.into(),
-                        cascade: cascades(*drop_behavior),
-                    });
-                } else if !if_exists {
-                    return Err(DbError::postgres(
-                        "42704",
-                        format!(
-                            "constraint \"{name}\" of relation \"{}\" does not exist",
-                            table.name
-                        ),
-                    ));
-                }
+                let cascade = cascades(*drop_behavior);
+                actions.extend(drop_constraint(&new.table, name, *if_exists, cascade)?);
             }
             AlterTableOperation::AlterColumn { column_name, op } => {
-                let name = ident(column_name);
-                let Some(column) = new.table.column(&name) else {
-                    return Err(undefined_column(&name, &new.table));
-                };
-                let action = self.alter_column(&new.table, column, op, at)?;
-                let known = &mut new.table.columns[column];
-                match &action {
-                    AlterTable::SetDefault { default, .. } => known.default = default.clone(),
-                    AlterTable::SetType {
-                        declared, default, ..
-                    } => {
-                        known.declared = *declared;
-                        known.default = default.clone();
-                    }
-                    _ => {}
-                }
-                actions.push(action);
+                actions.push(self.alter_named_column(new, column_name, op, at)?);
             }
             AlterTableOperation::RenameColumn {
                 old_column_name,
                 new_column_name,
             } => {
-                let name = ident(old_column_name);
-                let Some(column) = new.table.column(&name) else {
-                    return Err(DbError::postgres(
-                        "42703",
-                        format!("column \"{name}\" does not exist"),
-                    ));
-                };
-                actions.push(AlterTable::RenameColumn {
-                    column,
-                    name: ident(new_column_name).into(),
-                });
+                actions.push(rename_column(&new.table, old_column_name, new_column_name)?);
             }
             AlterTableOperation::RenameConstraint { old_name, new_name } => {
-                let (from, to) = (ident(old_name), ident(new_name));
-                let table = &new.table;
-                let has_constraint = |name: &str| {
-                    let mut indexes = table.indexes.iter().filter(|i| i.constraint);
-                    indexes.any(|i| *i.name == *name)
-                        || table.checks.iter().any(|c| *c.name == *name)
-                        || table.foreign_keys.iter().any(|f| *f.name == *name)
-                };
-                let message = |name: &str, problem: &str| {
-                    format!(
-                        "constraint \"{name}\" for table \"{}\" {problem}",
-                        table.name
-                    )
-                };
-                if !has_constraint(&from) {
-                    return Err(DbError::postgres("42704", message(&from, "does not exist")));
-                }
-                if has_constraint(&to) {
-                    let message = message(&to, "already exists").replace(" table ", " relation ");
-                    return Err(DbError::postgres("42710", message));
-                }
-                let (from, to) = (from.into(), to.into());
-                actions.push(AlterTable::RenameConstraint { from, to });
+                actions.push(rename_constraint(&new.table, old_name, new_name)?);
             }
             AlterTableOperation::SetOptionsParens { options } => {
                 let options = ast::CreateTableOptions::With(options.clone());
@@ -355,6 +306,132 @@ impl Binder<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Binds `ADD COLUMN`, including the constraints of the column.
+    fn alter_add_column(
+        &mut self,
+        new: &mut NewTable,
+        column_def: &ast::ColumnDef,
+        if_not_exists: bool,
+        actions: &mut Vec<AlterTable>,
+    ) -> Result<(), DbError> {
+        let name = ident(&column_def.name);
+        if new.table.column(&name).is_some() {
+            if if_not_exists {
+                return Ok(());
+            }
+            return Err(DbError::postgres(
+                "42701",
+                format!(
+                    "column \"{name}\" of relation \"{}\" already exists",
+                    new.table.name
+                ),
+            ));
+        }
+        let before = ConstraintSnapshot::new(new);
+        self.added_column(new, column_def)?;
+        let column = new.table.columns.last().cloned();
+        actions.extend(column.map(|column| AlterTable::AddColumn {
+            column: Box::new(column),
+            sequence: new.sequences.pop(),
+            if_not_exists,
+        }));
+        before.push_added(new, actions);
+        Ok(())
+    }
+
+    /// Binds `ADD CONSTRAINT`.
+    fn alter_add_constraint(
+        &mut self,
+        new: &mut NewTable,
+        constraint: &ast::TableConstraint,
+        not_valid: bool,
+        at: usize,
+        actions: &mut Vec<AlterTable>,
+    ) -> Result<(), DbError> {
+        let allows_not_valid = matches!(
+            constraint,
+            ast::TableConstraint::ForeignKey(_) | ast::TableConstraint::Check(_)
+        );
+        reject_if(
+            not_valid && !allows_not_valid,
+            "NOT VALID on this constraint",
+            at,
+        )?;
+        let before = ConstraintSnapshot::new(new);
+        self.table_constraint(new, constraint)?;
+        for key in &mut new.foreign_keys[before.foreign_keys..] {
+            key.validated = !not_valid;
+        }
+        for check in &mut new.table.checks {
+            check.validated &= !not_valid || before.checks.contains(&check.name);
+        }
+        before.push_added(new, actions);
+        Ok(())
+    }
+
+    /// Binds `ENABLE TRIGGER` and `DISABLE TRIGGER`.
+    fn alter_trigger(
+        &self,
+        new: &NewTable,
+        name: &ast::Ident,
+        enabled: bool,
+        at: usize,
+    ) -> Result<AlterTable, DbError> {
+        let all = name.quote_style.is_none();
+        let name = ident(name);
+        if all && matches!(name.as_str(), "all" | "user") {
+            let keys =
+                !new.table.foreign_keys.is_empty() || self.catalog.is_referenced(new.table.id);
+            reject_if(
+                name == "all" && keys,
+                "enabling or disabling foreign key triggers",
+                at,
+            )?;
+            let name = None;
+            return Ok(AlterTable::SetTrigger { name, enabled });
+        }
+        if !new.table.triggers.iter().any(|t| *t.name == *name) {
+            return Err(DbError::postgres(
+                "42704",
+                format!(
+                    "trigger \"{name}\" for table \"{}\" does not exist",
+                    new.table.name
+                ),
+            ));
+        }
+        Ok(AlterTable::SetTrigger {
+            name: Some(name.into()),
+            enabled,
+        })
+    }
+
+    /// Binds `ALTER COLUMN`, and records the new type or default in `new` for later actions.
+    fn alter_named_column(
+        &mut self,
+        new: &mut NewTable,
+        column_name: &ast::Ident,
+        op: &AlterColumnOperation,
+        at: usize,
+    ) -> Result<AlterTable, DbError> {
+        let name = ident(column_name);
+        let Some(column) = new.table.column(&name) else {
+            return Err(undefined_column(&name, &new.table));
+        };
+        let action = self.alter_column(&new.table, column, op, at)?;
+        let known = &mut new.table.columns[column];
+        match &action {
+            AlterTable::SetDefault { default, .. } => known.default = default.clone(),
+            AlterTable::SetType {
+                declared, default, ..
+            } => {
+                known.declared = *declared;
+                known.default = default.clone();
+            }
+            _ => {}
+        }
+        Ok(action)
     }
 
     fn alter_column(

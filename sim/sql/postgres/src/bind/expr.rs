@@ -106,6 +106,39 @@ impl Binder<'_> {
                 };
                 self.cast(expr, data_type, at, operator)
             }
+            Tree::AtTimeZone { .. }
+            | Tree::Extract { .. }
+            | Tree::Ceil { .. }
+            | Tree::Floor { .. }
+            | Tree::Position { .. }
+            | Tree::Substring { .. }
+            | Tree::Trim { .. } => self.keyword_call(tree, at),
+            Tree::Case {
+                case_token: _,
+                end_token: _,
+                operand,
+                conditions,
+                else_result,
+            } => self.case(operand.as_deref(), conditions, else_result.as_deref(), at),
+            Tree::Exists { subquery, negated } => self.exists(subquery, *negated, at),
+            Tree::Subquery(query) => self.scalar_subquery(query, self.parenthesis_before(at)),
+            Tree::Tuple(items) => {
+                let items: Vec<&Tree> = items.iter().collect();
+                let fields = self.fields(&items)?;
+                Ok(Typed::new(Expr::Record(fields), Type::Record, at))
+            }
+            Tree::Array(array) => self.array(array, at),
+            Tree::CompoundFieldAccess { root, access_chain } => {
+                self.indirection(root, access_chain, at)
+            }
+            Tree::Collate { expr, collation } => self.collate(expr, collation, at),
+            other => unsupported(describe_node(other), at),
+        }
+    }
+
+    /// Binds a function call that has its own syntax, such as `EXTRACT(field FROM value)`.
+    fn keyword_call(&mut self, tree: &Tree, at: usize) -> Result<Typed, DbError> {
+        match tree {
             Tree::AtTimeZone {
                 timestamp,
                 time_zone,
@@ -162,44 +195,41 @@ impl Binder<'_> {
                 reject_if(trim_characters.is_some(), "TRIM with a list", at)?;
                 self.trim(*trim_where, trim_what.as_deref(), expr, at)
             }
-            Tree::Case {
-                case_token: _,
-                end_token: _,
-                operand,
-                conditions,
-                else_result,
-            } => self.case(operand.as_deref(), conditions, else_result.as_deref(), at),
-            Tree::Exists { subquery, negated } => {
-                let plan = self.subplan(subquery, SubqueryKind::Exists)?;
-                let exists = Expr::Exists(Box::new(plan));
-                let expr = if *negated {
-                    Expr::Not(Box::new(exists))
-                } else {
-                    exists
-                };
-                Ok(Typed::new(expr, Type::Bool, at))
-            }
-            Tree::Subquery(query) => self.scalar_subquery(query, self.parenthesis_before(at)),
-            Tree::Tuple(items) => {
-                let items: Vec<&Tree> = items.iter().collect();
-                let fields = self.fields(&items)?;
-                Ok(Typed::new(Expr::Record(fields), Type::Record, at))
-            }
-            Tree::Array(array) => self.array(array, at),
-            Tree::CompoundFieldAccess { root, access_chain } => {
-                self.indirection(root, access_chain, at)
-            }
-            Tree::Collate { expr, collation } => {
-                let name = collation.to_string();
-                let plain = matches!(
-                    name.trim_matches('"'),
-                    "C" | "POSIX" | "default" | "pg_catalog.\"C\""
-                );
-                reject_if(!plain, "collations other than C", at)?;
-                self.expr(expr)
-            }
             other => unsupported(describe_node(other), at),
         }
+    }
+
+    /// Binds `EXISTS` and `NOT EXISTS`.
+    fn exists(
+        &mut self,
+        subquery: &ast::Query,
+        negated: bool,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let plan = self.subplan(subquery, SubqueryKind::Exists)?;
+        let exists = Expr::Exists(Box::new(plan));
+        let expr = if negated {
+            Expr::Not(Box::new(exists))
+        } else {
+            exists
+        };
+        Ok(Typed::new(expr, Type::Bool, at))
+    }
+
+    /// Binds `COLLATE`. Only collations that sort like `C` are supported.
+    fn collate(
+        &mut self,
+        expr: &Tree,
+        collation: &ast::ObjectName,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let name = collation.to_string();
+        let plain = matches!(
+            name.trim_matches('"'),
+            "C" | "POSIX" | "default" | "pg_catalog.\"C\""
+        );
+        reject_if(!plain, "collations other than C", at)?;
+        self.expr(expr)
     }
 
     fn literal(&mut self, value: &ast::ValueWithSpan) -> Result<Typed, DbError> {

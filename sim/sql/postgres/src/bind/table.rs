@@ -1193,9 +1193,27 @@ fn last_ident(name: &ast::ObjectName) -> String {
 /// Rejects `CREATE TABLE` options of other SQL dialects, and PostgreSQL options that are not
 /// modeled.
 fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<(), DbError> {
+    if create.on_commit.is_some() && !create.temporary {
+        let message = "ON COMMIT can only be used on temporary tables";
+        return Err(DbError::postgres("42P16", message));
+    }
+    reject_if(
+        matches!(create.with_data, Some(ast::WithData { data: false, .. })),
+        "WITH NO DATA",
+        at,
+    )?;
+    reject_if(
+        has_foreign_options(create),
+        "options of other SQL dialects",
+        at,
+    )
+}
+
+/// Returns whether `CREATE TABLE` has an option of another SQL dialect.
+fn has_foreign_options(create: &ast::CreateTable) -> bool {
     let ast::CreateTable {
         or_replace,
-        temporary,
+        temporary: _,
         unlogged: _,
         external,
         dynamic,
@@ -1219,7 +1237,7 @@ fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<()
         clone,
         version,
         comment,
-        on_commit,
+        on_commit: _,
         on_cluster,
         primary_key,
         order_by,
@@ -1256,17 +1274,8 @@ fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<()
         backup,
         multiset,
         fallback,
-        with_data,
+        with_data: _,
     } = create;
-    if on_commit.is_some() && !temporary {
-        let message = "ON COMMIT can only be used on temporary tables";
-        return Err(DbError::postgres("42P16", message));
-    }
-    reject_if(
-        matches!(with_data, Some(ast::WithData { data: false, .. })),
-        "WITH NO DATA",
-        at,
-    )?;
     let hive = !matches!(hive_distribution, ast::HiveDistributionStyle::NONE)
         || hive_formats.as_ref().is_some_and(|f| {
             f.row_format.is_some()
@@ -1322,11 +1331,7 @@ fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<()
         || backup.is_some()
         || multiset.is_some()
         || fallback.is_some();
-    reject_if(
-        flags || options || more,
-        "options of other SQL dialects",
-        at,
-    )
+    flags || options || more
 }
 
 /// Returns whether a user-defined function is called with only constant arguments. The server

@@ -9,8 +9,9 @@ use rowlock_model::{DbError, Row, Value};
 use super::compare::{compare, compare_fields, is_not_distinct, order};
 use super::{Compare, Comparison, Expr, Host, HostFunction, Scope};
 use crate::plan::query::SubPlan;
+use crate::plan::routine::Routine;
 use crate::plan::types::convert::{Conversion, convert};
-use crate::plan::types::output;
+use crate::plan::types::{Type, output};
 
 static NULL: Value = Value::Null;
 
@@ -134,16 +135,7 @@ pub fn eval<'a, H: Host + ?Sized>(
             routine,
             types,
             args,
-        } => {
-            let mut values = Vec::with_capacity(args.len());
-            for arg in args {
-                values.push(eval(arg, scope, host)?.into_owned());
-            }
-            if routine.strict && values.iter().any(Value::is_null) {
-                return Ok(Cow::Borrowed(&NULL));
-            }
-            Cow::Owned(host.call_user_function(routine, types, &values)?)
-        }
+        } => eval_routine(routine, types, args, scope, host)?,
         Expr::Host { function, args } => {
             let mut values = Vec::with_capacity(args.len());
             for arg in args {
@@ -161,27 +153,61 @@ pub fn eval<'a, H: Host + ?Sized>(
                 values.into_iter().map(Cow::into_owned).collect(),
             ))
         }
-        Expr::Record(fields) => {
-            let mut values = Vec::with_capacity(fields.len());
-            for (field, ty) in fields {
-                values.push((eval(field, scope, host)?.into_owned(), *ty));
-            }
-            Cow::Owned(Value::text(output::record(&values)))
-        }
-        Expr::Subquery(plan) => {
-            let rows = rows(plan, scope, host)?;
-            if rows.len() > 1 {
-                return Err(too_many_rows().into());
-            }
-            let value = rows.first().and_then(|row| row.first()).cloned();
-            Cow::Owned(value.unwrap_or(Value::Null))
-        }
+        Expr::Record(fields) => Cow::Owned(eval_record(fields, scope, host)?),
+        Expr::Subquery(plan) => Cow::Owned(eval_scalar_subquery(plan, scope, host)?),
         Expr::ArraySubquery(plan) => {
             let rows = rows(plan, scope, host)?;
             let items = rows.iter().filter_map(|row| row.first()).cloned();
             Cow::Owned(Value::Array(items.collect()))
         }
     })
+}
+
+/// Calls a user-defined function.
+fn eval_routine<'a, H: Host + ?Sized>(
+    routine: &Arc<Routine>,
+    types: &Arc<[Type]>,
+    args: &'a [Expr],
+    scope: &'a Scope<'a>,
+    host: &mut H,
+) -> Result<Cow<'a, Value>, H::Error> {
+    let mut values = Vec::with_capacity(args.len());
+    for arg in args {
+        values.push(eval(arg, scope, host)?.into_owned());
+    }
+    if routine.strict && values.iter().any(Value::is_null) {
+        return Ok(Cow::Borrowed(&NULL));
+    }
+    Ok(Cow::Owned(
+        host.call_user_function(routine, types, &values)?,
+    ))
+}
+
+/// Evaluates a row constructor to its text form.
+fn eval_record<'a, H: Host + ?Sized>(
+    fields: &'a [(Expr, Type)],
+    scope: &'a Scope<'a>,
+    host: &mut H,
+) -> Result<Value, H::Error> {
+    let mut values = Vec::with_capacity(fields.len());
+    for (field, ty) in fields {
+        values.push((eval(field, scope, host)?.into_owned(), *ty));
+    }
+    Ok(Value::text(output::record(&values)))
+}
+
+/// Evaluates a subquery that may return at most one row.
+fn eval_scalar_subquery<'a, H: Host + ?Sized>(
+    plan: &'a SubPlan,
+    scope: &'a Scope<'a>,
+    host: &mut H,
+) -> Result<Value, H::Error> {
+    let rows = rows(plan, scope, host)?;
+    if rows.len() > 1 {
+        return Err(too_many_rows().into());
+    }
+    let value = rows.first().and_then(|row| row.first()).cloned();
+    Ok(value.unwrap_or(Value::Null))
 }
 
 /// Returns error 21000, for a scalar subquery that yields more than one row.
