@@ -7,8 +7,13 @@
 //!   `Host` is the runtime of the process that opens it.
 //! * [`Value`], [`QueryResult`] and [`DbError`] are the arguments, results and errors of
 //!   statements.
+//! * [`dialect`] names the database products and isolation levels.
 //! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
 //!   check.
+//! * [`outcome`] is the one-line result of a step, as written in scenario and schedule files.
+//! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
+//!   claim library maintains.
+//! * [`server_id`] describes the identifiers that a server assigns, such as process IDs.
 //!
 //! The job queue, advisory-lock guard and retry code built on these traits is in `rowlock_claims`.
 

@@ -6,7 +6,7 @@
 //! * [`clock`] tracks whether a statement depends on absolute time.
 //! * [`uncommitted`] tracks whether a statement observes uncommitted state.
 //! * [`trace`] records the rows that statements read and write.
-//! * [`numbers`] defines the ranges of server-assigned identifiers.
+//! * [`server_ids`] defines the ranges of server-assigned identifiers and random values.
 //! * [`hash`] implements the SQL hash functions whose exact values programs rely on.
 //! * [`stamp`] provides version stamps for data derived from a state.
 //! * [`pooler`] multiplexes client transactions onto server sessions.

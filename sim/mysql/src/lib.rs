@@ -1,19 +1,21 @@
 //! A simulated MySQL or MariaDB server with the InnoDB storage engine.
 //!
-//! The `README.md` of this crate describes locking, lock waits and visibility. The main modules
-//! are:
+//! [`MySql`] is the server. It executes the plans of `rowlock-sql-mysql-sqlite`. This crate's
+//! `README.md` describes locking, lock waits and visibility.
 //!
-//! | Topic | Module |
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | Differences between MySQL 9.7, MariaDB 10.11 and 11.8 | [`flavour`] |
-//! | Table storage and row version visibility | [`shape`], [`records`], [`key`] |
-//! | Lock modes, conflicts, grant order and deadlock victims | [`lock`] |
-//! | Locks taken by scans | [`scan`] |
-//! | Locks taken by writes, and duplicate key checks | [`write`](mod@write), [`foreign_key`] |
-//! | Commit and rollback of transactions and statements | [`end`] |
-//! | Access path selection | [`access`] |
-//! | Resuming a statement after a lock wait | [`run`], [`handler`] |
-//! | Stored procedures, functions and triggers | [`program`] |
+//! | `database` | The interface to the explorer |
+//! | [`flavor`] | Differences between MySQL 9.7, MariaDB 10.11 and MariaDB 11.8 |
+//! | [`session`] | Session state, variables and the life cycle of a statement |
+//! | [`optimizer`] | Access path selection, which determines the records and gaps that are locked |
+//! | [`exec`] | The handler interface, row changes, server functions and stored programs |
+//! | [`utility`] | Transaction control statements, DDL, `SHOW` and the system views |
+//! | [`txn`] | Undo logs, savepoints, commit, rollback and purge |
+//! | [`lock`] | Record and table locks: modes, kinds and conflict rules |
+//! | [`storage`] | Table layouts, index records and their versions, scans and writes |
+//! | `audit` | Introspection of open transactions, held resources and tables |
+//! | [`errors`] | Errors with the servers' codes and messages |
 
 mod audit;
 mod database;

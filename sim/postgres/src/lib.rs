@@ -1,7 +1,19 @@
 //! A deterministic simulator of PostgreSQL 15.
 //!
-//! The lower layer, [`Store`], manages rows, transactions and locks. Its rules are described in
-//! this crate's `README.md`. The upper layer executes SQL statements on the store.
+//! [`Postgres`] is the server. It executes the plans of `rowlock-sql-postgres` on a [`Store`],
+//! which manages rows, transactions and locks by the rules in this crate's `README.md`.
+//!
+//! | Module | Responsibility |
+//! | --- | --- |
+//! | `database` | The interface to the explorer: requests, server events, undo and fingerprints |
+//! | `session` | Session state, settings, notifications and the life cycle of a statement |
+//! | `exec` | The executor: queries, data modification, DDL, triggers and routines |
+//! | `utility` | Statements without a query plan, such as transaction control and cursors |
+//! | `txn` | Snapshots, savepoints, commit, rollback and serializable snapshot isolation |
+//! | `lock` | Heavyweight locks: tags, modes, holders and wait queues |
+//! | `storage` | Heap tables, indexes, tuple versions and the catalog |
+//! | `audit` | Introspection of open transactions, held resources and tables |
+//! | `errors` | Errors with the server's codes and messages |
 
 mod audit;
 mod database;

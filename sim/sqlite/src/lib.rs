@@ -1,4 +1,18 @@
 #![doc = include_str!("../README.md")]
+//!
+//! # Modules
+//!
+//! | Modules | Responsibility |
+//! | --- | --- |
+//! | `database`, `audit` | The interface to the explorer |
+//! | `object`, `image`, `session` | The state: the file, its contents and the connections |
+//! | `lock`, `wal`, `transaction` | File locks, the write-ahead log, transactions and savepoints |
+//! | `statement`, `optimizer`, `exec` | Running a statement and choosing its access paths |
+//! | `foreign_key`, `referential` | Foreign key checks and actions |
+//! | `trigger`, `sequence` | Triggers and `AUTOINCREMENT` |
+//! | `ddl`, `alter` | DDL statements |
+//! | `pragma`, `table_info` | `PRAGMA` statements |
+//! | `footprint`, `tracing` | Recording the objects and rows that a statement accesses |
 
 mod alter;
 mod audit;

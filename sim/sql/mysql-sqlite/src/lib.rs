@@ -7,11 +7,14 @@
 //! evaluation is independent of the dialect.
 //!
 //! * [`mod@parse`] parses SQL text, accepting the same syntax as the real database.
+//! * [`mod@bind`] turns syntax trees into plans by resolving names and types.
+//! * [`plan`] represents statements after name resolution.
+//! * [`exec`] evaluates expressions and executes plans. [`exec::storage`] defines the interface
+//!   that an engine provides to the executor.
+//! * [`functions`] implements the built-in functions that depend only on their arguments.
 //! * [`types`] and [`catalog`] represent declared types and the schema as plain data.
-//! * [`expr`], [`query`] and [`plan`] represent statements after name resolution.
-//! * [`eval`] evaluates expressions, and [`run`] executes statements on an engine's rows.
-//! * [`program`] covers stored procedures, functions and triggers.
-//! * [`storage`] defines the interface that an engine provides to the executor.
+//! * [`value`] converts and compares values, and [`collate`] compares strings under a collation.
+//! * [`errors`] builds errors with the codes and messages of the real servers.
 
 pub mod bind;
 pub mod catalog;
