@@ -13,7 +13,6 @@ use rowlock_engine::trace::TraceLevel;
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Limits, Verdict, Violation};
 use rowlock_model::{DbError, Dialect, Guarantee, Isolation};
-use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::error::ExploreError;
 use crate::memo::Memoized;
@@ -28,9 +27,6 @@ use crate::reduction::symmetry::Symmetry;
 use crate::search::dfs::{OnProgress, Search, SearchResult, StopCondition};
 use crate::search::random::{FOUND_NOTHING, Random, Sampler};
 use crate::search::replay::ReplayResult;
-use crate::selfcheck::fingerprint::{FalseMerge, FingerprintChecker};
-use crate::selfcheck::independence::{Dependence, IndependenceChecker};
-use crate::selfcheck::outcomes::{Enumeration, OutcomeHasher, OutcomeSet};
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::trie::Trie;
 
@@ -60,7 +56,7 @@ pub struct Explorer {
     granularity: Granularity,
     pub(crate) reductions: Reductions,
     pub(crate) injected_bug: InjectedBug,
-    /// See [`shuffled`](Explorer::shuffled).
+    /// The salt from which tests derive the order of the choices in each state.
     pub(crate) shuffled: Option<u64>,
     guarantees: Vec<Guarantee>,
 }
@@ -308,163 +304,10 @@ impl Explorer {
         self
     }
 
-    /// Injects a bug into the reductions, for tests that must then fail.
-    #[must_use]
-    pub fn injected_bug(mut self, injected_bug: InjectedBug) -> Explorer {
-        self.injected_bug = injected_bug;
-        self
-    }
-
-    /// Tries the choices of each state in an order derived from the state and `salt`, to test the
-    /// reductions. Without reductions, the result does not depend on the order.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn shuffled(mut self, salt: u64) -> Explorer {
-        self.shuffled = Some(salt);
-        self
-    }
-
-    /// Collects all outcomes of the interleavings, including violations. Used to compare
-    /// reductions.
-    ///
-    /// # Errors
-    /// See [`run`](Self::run).
-    pub fn outcomes(self) -> Result<OutcomeSet, ExploreError> {
-        match self.db.is_memoizable() && self.reductions.repeated_statements {
-            true => self.memoized().collect_outcomes(),
-            false => self.collect_outcomes(),
-        }
-    }
-
     /// Wraps the database in a layer that memoizes its steps.
-    fn memoized(mut self) -> Explorer {
+    pub(crate) fn memoized(mut self) -> Explorer {
         self.db = Box::new(Memoized::new(self.db));
         self
-    }
-
-    /// Like [`start`](Self::start), for callers that cannot return a verdict. An early verdict
-    /// becomes an error, so that exploring nothing cannot be mistaken for finding nothing.
-    pub(crate) fn start_without_verdict(self) -> Result<ActiveExploration, ExploreError> {
-        self.start()?.map_err(|over| match over.verdict {
-            Verdict::Unsupported(what) => ExploreError::Unsupported(*what),
-            other => ExploreError::Start(other.to_string()),
-        })
-    }
-
-    fn collect_outcomes(self) -> Result<OutcomeSet, ExploreError> {
-        let (limits, reductions, injected_bug) =
-            (self.limits.clone(), self.reductions, self.injected_bug);
-        let shuffled = self.shuffled;
-        let mut run = self.start_without_verdict()?;
-        // Compare terminal states without row order and absolute time, unless a program observes
-        // them.
-        run.global.db.set_row_order(Abstraction::ExactTracked);
-        run.global
-            .db
-            .set_clock_abstraction(Abstraction::ExactTracked);
-        let mut reducer = run.reducer(reductions, injected_bug);
-        if let Some(reducer) = &mut reducer {
-            reducer.shuffle_seed = shuffled;
-        }
-        let until = StopCondition::Exhausted;
-        let search = Search::new(&mut run.global, &mut run.checks, &limits, until, reducer);
-        let found = search.run(&mut |_| ControlFlow::Continue(()))?;
-        if let Some(what) = found.unsupported {
-            return Err(ExploreError::Unsupported(what));
-        }
-        let mut outcomes = found.outcomes.unwrap_or_default();
-        outcomes.states = found.states;
-        outcomes.transitions = found.transitions;
-        outcomes.violated.extend(
-            found
-                .stopped
-                .map(|limit| (format!("limit: {limit}"), Vec::new())),
-        );
-        Ok(outcomes)
-    }
-
-    /// Collects all outcomes by running every interleaving from start to finish. Returns `None` if
-    /// that takes more than `transitions_max` steps, which happens for all but tiny programs.
-    ///
-    /// # Errors
-    /// See [`run`](Self::run).
-    pub fn enumerate(self, transitions_max: u64) -> Result<Option<OutcomeSet>, ExploreError> {
-        let mut run = self.start_without_verdict()?;
-        run.global.db.set_row_order(Abstraction::ExactTracked);
-        run.global
-            .db
-            .set_clock_abstraction(Abstraction::ExactTracked);
-        let enumeration = Enumeration {
-            global: &mut run.global,
-            checks: &mut run.checks,
-            transitions_max,
-            outcomes: OutcomeSet::default(),
-            hasher: OutcomeHasher::default(),
-            path: Vec::new(),
-        };
-        enumeration.run()
-    }
-
-    /// Searches the first `states_max` states for two steps that are dependent although their
-    /// footprints do not conflict. Every reduction assumes that there are none.
-    ///
-    /// # Errors
-    /// See [`run`](Self::run).
-    pub fn undeclared_dependence(
-        self,
-        states_max: usize,
-    ) -> Result<Option<Dependence>, ExploreError> {
-        self.dependence(states_max, true)
-    }
-
-    /// A weaker independence check for engines whose states hold more information than affects
-    /// future behavior. Searches only for a step that disables something another step enables,
-    /// although their footprints do not conflict.
-    ///
-    /// # Errors
-    /// See [`run`](Self::run).
-    pub fn undeclared_exclusion(
-        self,
-        states_max: usize,
-    ) -> Result<Option<Dependence>, ExploreError> {
-        self.dependence(states_max, false)
-    }
-
-    fn dependence(
-        self,
-        states_max: usize,
-        compares_states: bool,
-    ) -> Result<Option<Dependence>, ExploreError> {
-        let mut run = self.start_without_verdict()?;
-        run.global.db.set_row_order(Abstraction::ExactTracked);
-        let checker = IndependenceChecker {
-            global: &mut run.global,
-            states_max,
-            compares_states,
-            visited: FxHashSet::default(),
-        };
-        checker.run().or_else(ignore_unsupported)
-    }
-
-    /// Searches the first `states_max` states for two that have the same fingerprint but different
-    /// successors, which would make a search miss behavior. Intended for engine tests.
-    ///
-    /// # Errors
-    /// Fails if the exploration cannot run. See [`ExploreError`].
-    pub fn find_false_merge(self, states_max: usize) -> Result<Option<FalseMerge>, ExploreError> {
-        let injected_bug = self.injected_bug;
-        let mut run = self.start_without_verdict()?;
-        run.global.db.set_row_order(Abstraction::ExactTracked);
-        run.global
-            .db
-            .set_clock_abstraction(injected_bug.clock_abstraction());
-        let checker = FingerprintChecker {
-            global: &mut run.global,
-            states_max,
-            visited: FxHashMap::default(),
-            path: Vec::new(),
-        };
-        checker.run().or_else(ignore_unsupported)
     }
 
     /// Explores every interleaving within the bounds.
@@ -781,7 +624,7 @@ impl ActiveExploration {
     }
 
     /// Builds the reducer for a search, or returns `None` if no reduction applies.
-    fn reducer(
+    pub(crate) fn reducer(
         &mut self,
         mut reductions: Reductions,
         injected_bug: InjectedBug,
@@ -929,12 +772,3 @@ pub const NO_CONTENTION: &str = "no two processes conflicted";
 
 /// The reason of a `vacuous` verdict when every execution was cut off by a bound.
 pub const NO_END: &str = "no execution finished within the bounds";
-
-/// Treats an unsupported feature as no finding, since no search continues past one.
-fn ignore_unsupported<T>(abort: PathAbort) -> Result<Option<T>, ExploreError> {
-    match abort {
-        PathAbort::Error(error) => Err(error),
-        PathAbort::Unsupported(_) => Ok(None),
-        PathAbort::Violation { .. } => unreachable!("a violating step ends its path"),
-    }
-}

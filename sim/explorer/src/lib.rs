@@ -1,18 +1,21 @@
 //! The explorer, a model checker. It explores every interleaving of processes that share one
 //! simulated database, including crashes, lost connections, clock advances and cancellation.
 //!
-//! Layers, bottom up:
+//! [`Explorer`] is the entry point, and [`ProcessSpec`] describes the code under test. The modules,
+//! from the bottom up, are:
 //!
-//! 1. [`crate::host`] runs the code under test, one process at a time, until it makes a request.
-//! 2. A *trie* caches a program's behavior after each history, so the code is polled once per
-//!    history.
-//! 3. The *global state* is one server and its client processes. It provides choices, undo and a
-//!    fingerprint.
-//! 4. The *search* visits every state once, the *random* mode runs seeded executions, and *replay*
-//!    runs one schedule.
-//! 5. The state *graph* is analyzed after the search to find the smallest counterexample and to
-//!    count the interleavings covered.
-//! 6. [`Explorer`] is the public entry point.
+//! * [`runtime`] runs the code under test, one process at a time, until it makes a request.
+//! * `state` holds the *global state*, which is one server and its client processes, and provides
+//!   choices, undo and a fingerprint. A *trie* caches a program's behavior after each history, so
+//!   the code is polled once per history. The state *graph* is analyzed after the search to find
+//!   the smallest counterexample and to count the interleavings covered.
+//! * `property` checks invariants, monitors, serializability and liveness.
+//! * `reduction` prunes the state space with sleep sets and symmetry.
+//! * [`memo`] memoizes the steps of a simulated server.
+//! * `search` contains the exhaustive, delay-bounded, checkpointed, DPOR and random searches, and
+//!   replays and shrinks counterexamples.
+//! * `selfcheck` tests the assumptions behind the reductions. It requires the `selfcheck` feature.
+//! * [`toy`] is a minimal database for testing and benchmarking the explorer without an SQL engine.
 //!
 //! # Choices
 //!
@@ -35,6 +38,7 @@ mod property;
 mod reduction;
 pub mod runtime;
 mod search;
+#[cfg(feature = "selfcheck")]
 mod selfcheck;
 mod state;
 pub mod toy;
@@ -45,12 +49,14 @@ pub use program::{Control, Failure, ProcessResult, ProcessSpec, StepResult, Work
 pub use property::monitor::{
     CommittedState, FnMonitor, Monitor, MonitorResult, NoDeadlock, Observation, ObservationKind,
 };
-pub use reduction::reduce::{InjectedBug, Reductions};
+pub use reduction::reduce::Reductions;
 pub use search::checkpointed::Checkpoints;
 pub use search::dfs::{OnProgress, Progress};
 pub use search::random::Random;
 pub use search::replay::ReplayResult;
 pub use search::strategy::Strategy;
-pub use selfcheck::fingerprint::FalseMerge;
-pub use selfcheck::independence::Dependence;
-pub use selfcheck::outcomes::OutcomeSet;
+#[cfg(feature = "selfcheck")]
+pub use {
+    reduction::reduce::InjectedBug, search::outcomes::OutcomeSet,
+    selfcheck::fingerprint::FalseMerge, selfcheck::independence::Dependence,
+};

@@ -6,12 +6,12 @@ use rowlock_engine::database::MemoMode;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Unsupported};
 
+use super::outcomes::OutcomeSet;
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::reduction::footprints::SleepSetId;
 use crate::reduction::reduce::{Reducer, Restart, SleepEntry};
 use crate::reduction::symmetry::Symmetry;
-use crate::selfcheck::outcomes::OutcomeSet;
 use crate::state::global::{GlobalMark, GlobalState, PathAbort};
 use crate::state::graph::{PackedChoice, StateGraph};
 use crate::state::hash::StateKey;

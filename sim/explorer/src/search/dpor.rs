@@ -17,11 +17,11 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::Unsupported;
 
 use super::dfs::{OnProgress, Progress};
+use super::outcomes::{OutcomeHasher, OutcomeSet};
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::reduction::footprints::{FootprintId, FootprintInterner};
 use crate::reduction::reduce::InjectedBug;
-use crate::selfcheck::outcomes::{OutcomeHasher, OutcomeSet};
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::graph::PackedChoice;

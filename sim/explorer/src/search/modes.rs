@@ -14,7 +14,6 @@ use super::dpor::{self, DporSearch};
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer, NO_END};
 use crate::property::liveness::{LivenessChecker, LivenessResult};
-use crate::selfcheck::outcomes::OutcomeSet;
 use crate::state::choices::is_fault;
 use crate::state::global::{Budget, PathAbort};
 
@@ -103,50 +102,6 @@ impl Explorer {
 }
 
 impl Explorer {
-    /// Collects all outcomes using source-DPOR with sleep sets, which runs one execution per
-    /// ordering of the dependent steps. The state count of the result is the number of executions.
-    /// Returns `None` if the search takes more than `transitions_max` steps.
-    ///
-    /// The search is stateless and so cross-checks the stateful one. It finds terminal states and
-    /// violations of properties of committed states and of whole executions, with a schedule for
-    /// each.
-    ///
-    /// # Errors
-    /// See [`run`](Self::run).
-    pub fn dpor_outcomes(self, transitions_max: u64) -> Result<Option<OutcomeSet>, ExploreError> {
-        let limits = self.limits.clone();
-        let test_options = dpor::TestOptions {
-            injected_bug: self.injected_bug,
-            shuffled: self.shuffled,
-        };
-        let mut run = self.start_without_verdict()?;
-        run.global.db.set_row_order(Abstraction::ExactTracked);
-        run.global
-            .db
-            .set_clock_abstraction(Abstraction::ExactTracked);
-        if test_options.shuffled.is_some() {
-            // Statements are numbered in order of discovery, and a terminal state with a blocked
-            // statement includes that number. Run a stateful search first, so that the numbering
-            // matches other searches.
-            let until = StopCondition::Exhausted;
-            let search = Search::new(&mut run.global, &mut run.checks, &limits, until, None);
-            search.run(&mut |_| ControlFlow::Continue(()))?;
-        }
-        let until = dpor::StopConditions {
-            transitions: transitions_max,
-            runs: u64::MAX,
-            memory_bytes: u64::MAX,
-            depth: u32::MAX,
-            violation: false,
-        };
-        let dpor_search = DporSearch::new(&mut run.global, &mut run.checks, until, test_options);
-        let runs = dpor_search.run(&mut |_| ControlFlow::Continue(()))?;
-        if let Some(what) = runs.unsupported {
-            return Err(ExploreError::Unsupported(what));
-        }
-        Ok(runs.stopped.is_none().then_some(runs.outcomes))
-    }
-
     /// Like [`run_with`](Self::run_with), but uses stateless DPOR: one execution per ordering of
     /// the dependent steps, storing only the current execution. Suitable for small programs and for
     /// cross-checking the stateful search. The state limit applies to the number of executions.

@@ -1,33 +1,12 @@
-//! Collects all outcomes of an exploration. Tests compare these sets to check that a reduction
-//! loses no behavior.
+//! Collects the outcomes of an exploration by brute force, and compares sets of outcomes.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use rowlock_engine::database::{Abstraction, BoxedEngine};
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
-use crate::reduction::symmetry::Symmetry;
+use crate::search::outcomes::{OutcomeHasher, OutcomeSet};
 use crate::state::global::{GlobalState, PathAbort};
-use crate::state::hash::mix;
-
-/// The terminal states and violations of all interleavings.
-#[derive(Clone, Debug, Default)]
-pub struct OutcomeSet {
-    /// The number of distinct states, or of executions for a stateless search.
-    pub states: u64,
-    /// The number of transitions taken.
-    pub transitions: u64,
-    /// The terminal states, each with a readable schedule. The key hashes the server state and
-    /// which processes crashed or are blocked forever, up to a permutation of identical processes.
-    pub terminal: BTreeMap<u128, Vec<String>>,
-    /// The hashes of the terminal states, with identical processes distinguished.
-    pub exact: BTreeSet<u128>,
-    /// The violated properties, each with a readable schedule.
-    pub violated: BTreeMap<String, Vec<String>>,
-}
 
 impl OutcomeSet {
     /// Describes an outcome that is in this set but not in `other`, with a schedule that reaches
@@ -45,61 +24,6 @@ impl OutcomeSet {
             .map(|(hash, path)| (format!("the terminal state {hash:032x}"), path));
         let (what, path) = violation.or(terminal)?;
         Some(format!("{what} is lost:\n  {}", path.join("\n  ")))
-    }
-}
-
-impl GlobalState {
-    /// Hashes a terminal state. Process histories are omitted, because their ids depend on the
-    /// search order.
-    pub(crate) fn outcome_hash(&mut self) -> u128 {
-        let server = self.with_abstraction(|db| db.fingerprint());
-        let mut sum = mix(1, server as u64, (server >> 64) as u64);
-        for (at, process) in self.processes.iter().enumerate() {
-            sum = sum.wrapping_add(mix(2, at as u64, process.phase as u64));
-        }
-        for (at, state) in self.monitor_states.iter().enumerate() {
-            sum = sum.wrapping_add(mix(3, at as u64, u64::from(*state)));
-        }
-        sum
-    }
-
-    /// Calls `inspect` on the server with row order and absolute time abstracted away, unless they
-    /// have been observed.
-    pub(crate) fn with_abstraction<R>(&mut self, inspect: impl FnOnce(&mut BoxedEngine) -> R) -> R {
-        let (order, clock) = (self.db.row_order(), self.db.clock_abstraction());
-        if order == Abstraction::ExactTracked {
-            self.db.set_row_order(Abstraction::UntilObserved);
-        }
-        if clock == Abstraction::ExactTracked {
-            self.db.set_clock_abstraction(Abstraction::UntilObserved);
-        }
-        let result = inspect(&mut self.db);
-        self.db.set_row_order(order);
-        self.db.set_clock_abstraction(clock);
-        result
-    }
-
-    /// Describes each choice of a path in readable form.
-    pub(crate) fn describe_path(&self, path: &[Choice]) -> Vec<String> {
-        path.iter().map(|choice| self.describe(*choice)).collect()
-    }
-}
-
-/// Caches the outcome hashes of terminal states. A stateless search reaches the same few terminal
-/// states repeatedly, and abstracting row order takes a full pass over the database each time.
-#[derive(Debug, Default)]
-pub(crate) struct OutcomeHasher {
-    /// Keyed by fingerprint and rules version.
-    cache: FxHashMap<(u128, u64), (u128, u128)>,
-}
-
-impl OutcomeHasher {
-    /// Returns the hashes of the current terminal state for [`OutcomeSet::terminal`] and
-    /// [`OutcomeSet::exact`].
-    pub(crate) fn hashes(&mut self, global: &mut GlobalState) -> (u128, u128) {
-        let state = (global.fingerprint(), global.db.rules_version());
-        let known = self.cache.entry(state);
-        *known.or_insert_with(|| (Symmetry::canonical_outcome(global), global.outcome_hash()))
     }
 }
 
