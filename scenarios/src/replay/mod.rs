@@ -7,7 +7,9 @@
 mod branch;
 mod compare;
 mod execute;
+mod file_run;
 mod mirror;
+mod pinned_run;
 mod server_ids;
 mod session_table;
 mod uuid;
@@ -174,9 +176,9 @@ fn run(
 ) -> Result<Replay, ReplayError> {
     let mut run = match script {
         ReplaySource::Pinned(case, pinned) => {
-            execute::run_pinned(harness, case, pinned, stop_at_difference)
+            pinned_run::run_pinned(harness, case, pinned, stop_at_difference)
         }
-        ReplaySource::File(file) => execute::run_file(harness, file, stop_at_difference),
+        ReplaySource::File(file) => file_run::run_file(harness, file, stop_at_difference),
     }?;
     let events = run.steps.iter().flat_map(|step| &step.events);
     run.server_ids = collect_server_ids(events, |number| harness.server_id_kind(number));

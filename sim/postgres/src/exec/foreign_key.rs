@@ -1,4 +1,4 @@
-//! Foreign key checks and referential actions, which run at the end of a statement.
+//! Foreign key checks, and the queue of events that are processed at the end of a statement.
 //!
 //! PostgreSQL implements these with triggers. The simulator processes each queued row change in
 //! order. For one change, the actions of the referenced side run before the checks of the
@@ -19,17 +19,12 @@ use std::sync::Arc;
 use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_postgres::plan::catalog::{
-    ForeignKey, Index, ReferentialAction, Table, Timing, Trigger,
-};
-use rowlock_sql_postgres::plan::write::Assignment;
-use rowlock_sql_postgres::plan::{column_map, descendants};
+use rowlock_sql_postgres::plan::catalog::{ForeignKey, Index, Table, Trigger};
+use rowlock_sql_postgres::plan::column_map;
 
-use super::bound::OuterScope;
 use super::constraint::{format_key, output_text};
 use super::partition::{Leaf, to_ancestor_row};
 use super::trigger::{QueuedTrigger, TriggerContext, TriggerOp as Fired};
-use super::write::RowWriteResult;
 use super::{Exec, Stop};
 use crate::session::state::DeferredCheck;
 use crate::{
@@ -76,10 +71,10 @@ impl RowEvent {
 /// A queued event.
 #[derive(Clone, Debug)]
 pub(super) struct QueuedEvent {
-    table: RelId,
-    event: RowEvent,
+    pub(super) table: RelId,
+    pub(super) event: RowEvent,
     /// The new row version, or the old one for a deleted row.
-    version: VersionId,
+    pub(super) version: VersionId,
     /// Whether the same transaction created the old version.
     same_transaction: bool,
     /// For a key event, the name of the unique constraint.
@@ -87,7 +82,7 @@ pub(super) struct QueuedEvent {
     /// Whether the row was deleted because it moved to another partition.
     moved: bool,
     /// A trigger to fire instead of checking foreign keys.
-    trigger: Option<Box<QueuedTrigger>>,
+    pub(super) trigger: Option<Box<QueuedTrigger>>,
 }
 
 impl Exec<'_> {
@@ -316,7 +311,7 @@ impl Exec<'_> {
     }
 
     /// Returns whether the check of a constraint is deferred to the end of the transaction.
-    fn is_deferred(&self, name: &str, deferrable: bool, deferred: bool) -> bool {
+    pub(super) fn is_deferred(&self, name: &str, deferrable: bool, deferred: bool) -> bool {
         if !deferrable {
             return false;
         }
@@ -338,7 +333,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    fn defer(
+    pub(super) fn defer(
         &mut self,
         holder: &Table,
         constraint: &Arc<str>,
@@ -465,7 +460,7 @@ impl Exec<'_> {
     }
 
     /// Locks the parent row with these key values `FOR KEY SHARE`. Returns whether it exists.
-    fn lock_parent(
+    pub(super) fn lock_parent(
         &mut self,
         parent: &Arc<Table>,
         key: &ForeignKey,
@@ -501,7 +496,7 @@ impl Exec<'_> {
 
     /// Returns the stored tables that can hold rows with these values, and the column positions in
     /// each.
-    fn candidate_leaves(
+    pub(super) fn candidate_leaves(
         &mut self,
         table: &Arc<Table>,
         columns: &[usize],
@@ -555,7 +550,7 @@ impl Exec<'_> {
 
     /// Locks a visible row among `candidates` that has the given values. Returns whether there is
     /// one.
-    fn lock_matching(
+    pub(super) fn lock_matching(
         &mut self,
         candidates: &[VersionId],
         columns: &[usize],
@@ -587,7 +582,12 @@ impl Exec<'_> {
         Ok(false)
     }
 
-    fn row_has_values(&self, version: VersionId, columns: &[usize], values: &[Value]) -> bool {
+    pub(super) fn row_has_values(
+        &self,
+        version: VersionId,
+        columns: &[usize],
+        values: &[Value],
+    ) -> bool {
         let row = self.store.row(version);
         columns
             .iter()
@@ -595,337 +595,8 @@ impl Exec<'_> {
             .all(|(c, v)| super::order::equal(&row[*c], v))
     }
 
-    /// Runs the referential action for a parent row that was deleted or whose key may have changed.
-    fn parent_changed(
-        &mut self,
-        queued: &QueuedEvent,
-        child: &Arc<Table>,
-        key: &ForeignKey,
-    ) -> Result<(), Stop> {
-        let (old, new) = match &queued.event {
-            RowEvent::Delete(old) => (old, None),
-            RowEvent::Update(old, new) => (old, Some(new)),
-            RowEvent::Insert(_) | RowEvent::Key(_) => return Ok(()),
-        };
-        let changed = self.store.version(queued.version).table;
-        let old_values: Vec<Value> = key.parent_columns.iter().map(|c| old[*c].clone()).collect();
-        if old_values.iter().any(Value::is_null) {
-            return Ok(());
-        }
-        let action = match new {
-            Some(new) if same_key(&key.parent_columns, old, new) => return Ok(()),
-            Some(_) => key.on_update,
-            None => key.on_delete,
-        };
-        match action {
-            ReferentialAction::NoAction
-                if self.is_deferred(&key.name, key.deferrable, key.deferred) =>
-            {
-                self.defer(child, &key.name, queued)
-            }
-            ReferentialAction::NoAction => self.no_action(child, key, old, changed),
-            ReferentialAction::Restrict => self.restrict(child, key, &old_values, changed),
-            ReferentialAction::Cascade => match new {
-                None => self.cascade_delete(child, key, &old_values),
-                Some(new) => {
-                    let set = key
-                        .columns
-                        .iter()
-                        .zip(&key.parent_columns)
-                        .map(|(c, p)| (*c, new[*p].clone()))
-                        .collect();
-                    self.set_children(child, key, &old_values, set)
-                }
-            },
-            ReferentialAction::SetNull => {
-                let set = key.columns.iter().map(|c| (*c, Value::Null)).collect();
-                self.set_children(child, key, &old_values, set)
-            }
-            ReferentialAction::SetDefault => {
-                let outer = OuterScope {
-                    params: &[],
-                    outer: None,
-                };
-                let mut set = Vec::new();
-                for c in &key.columns {
-                    let value = match &child.columns[*c].default {
-                        Some(default) => self.evaluate(default, &[], outer)?,
-                        None => Value::Null,
-                    };
-                    set.push((*c, value));
-                }
-                self.set_children(child, key, &old_values, set)?;
-                self.no_action(child, key, old, changed)
-            }
-        }
-    }
-
-    /// NO ACTION: fails if children remain, unless another parent row now has the key. `changed` is
-    /// the table that stored the row.
-    fn no_action(
-        &mut self,
-        child: &Arc<Table>,
-        key: &ForeignKey,
-        old: &Row,
-        changed: RelId,
-    ) -> Result<(), Stop> {
-        let values: Vec<Value> = key.parent_columns.iter().map(|c| old[*c].clone()).collect();
-        let parent = self.table(key.parent);
-        if self.lock_parent(&parent, key, &values)? {
-            return Ok(());
-        }
-        self.restrict(child, key, &values, changed)
-    }
-
-    /// Returns 23503 if a child row has these values.
-    fn restrict(
-        &mut self,
-        child: &Arc<Table>,
-        key: &ForeignKey,
-        values: &[Value],
-        changed: RelId,
-    ) -> Result<(), Stop> {
-        let leaves = self.lock_child_leaves(child, key, values, LockMode::RowShare)?;
-        let found = self.nested(true, |exec| {
-            for (leaf, columns) in &leaves {
-                let candidates = exec.candidate_children(&leaf.table, columns, values)?;
-                if exec.lock_matching(&candidates, columns, values)? {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        })?;
-        if !found {
-            return Ok(());
-        }
-        let parent = self.table(key.parent);
-        let columns = format_columns(&parent, &key.parent_columns);
-        let shown = format_values(&parent, &key.parent_columns, values);
-        // A foreign key that references a partitioned table has one constraint per partition.
-        let parts = descendants(&*self.schema, &parent);
-        let (table, name) = match parts.iter().position(|t| t.id == changed) {
-            Some(n) if n > 0 => (
-                Arc::clone(&parts[n].name),
-                format!("{}{n}", key.name).into(),
-            ),
-            _ => (Arc::clone(&parent.name), Arc::clone(&key.name)),
-        };
-        Err(
-            errors::foreign_key_still_referenced(&table, &name, &columns, &shown, &child.name)
-                .into(),
-        )
-    }
-
-    /// Locks and returns the tables that can hold child rows.
-    fn lock_child_leaves(
-        &mut self,
-        child: &Arc<Table>,
-        key: &ForeignKey,
-        values: &[Value],
-        mode: LockMode,
-    ) -> Result<Vec<(Leaf, Vec<usize>)>, Stop> {
-        self.lock_with_indexes(child.id, mode)?;
-        let leaves = self.candidate_leaves(child, &key.columns, values)?;
-        for (leaf, _) in leaves.iter().filter(|(leaf, _)| leaf.table.id != child.id) {
-            self.lock_with_indexes(leaf.table.id, mode)?;
-        }
-        Ok(leaves)
-    }
-
-    /// Returns the row versions that may be children with these values.
-    fn candidate_children(
-        &mut self,
-        child: &Table,
-        columns: &[usize],
-        values: &[Value],
-    ) -> Result<Vec<VersionId>, Stop> {
-        let index = child.indexes.iter().find(|index| {
-            index.predicate.is_none()
-                && index
-                    .keys
-                    .first()
-                    .and_then(|k| k.column)
-                    .is_some_and(|c| columns.contains(&c))
-        });
-        let Some(index) = index else {
-            let was_order_independent = self.store.begin_order_sensitive();
-            let items = self.store.scan(child.id);
-            self.store.is_blind = was_order_independent;
-            self.record_seq_scan(child.id, &items)?;
-            return Ok(items.to_vec());
-        };
-        let prefix: Vec<Value> = index
-            .keys
-            .iter()
-            .map_while(|k| {
-                let at = columns.iter().position(|c| Some(*c) == k.column)?;
-                Some(values[at].clone())
-            })
-            .collect();
-        let was_order_independent = self.store.begin_order_sensitive();
-        let found = self.store.index_lookup(index.id, &prefix, false);
-        self.store.is_blind = was_order_independent;
-        self.record_index_lookup(index.id, &prefix, &found)?;
-        Ok(found)
-    }
-
-    fn cascade_delete(
-        &mut self,
-        child: &Arc<Table>,
-        key: &ForeignKey,
-        values: &[Value],
-    ) -> Result<(), Stop> {
-        reject_transition_tables(child)?;
-        let leaves = self.lock_child_leaves(child, key, values, LockMode::RowExclusive)?;
-        self.nested(true, |exec| {
-            exec.before_statement(child, Fired::Delete, &[])?;
-            for (leaf, columns) in &leaves {
-                for version in exec.candidate_children(&leaf.table, columns, values)? {
-                    exec.delete_child(&leaf.table, columns, values, version)?;
-                }
-            }
-            exec.after_statement(child, Fired::Delete, &[]);
-            Ok(())
-        })
-    }
-
-    fn delete_child(
-        &mut self,
-        child: &Table,
-        columns: &[usize],
-        values: &[Value],
-        mut version: VersionId,
-    ) -> Result<(), Stop> {
-        if !self.is_child(version, columns, values)? {
-            return Ok(());
-        }
-        if child.has_triggers(Timing::Before, true, Fired::Delete) {
-            match self.lock_for_trigger(version, RowLock::Update)? {
-                RowWriteResult::Done(_) => {}
-                RowWriteResult::Newer(newer) if self.row_has_values(newer, columns, values) => {
-                    version = newer
-                }
-                _ => return Ok(()),
-            }
-            let old = Row::clone(self.store.row(version));
-            if !self.before_delete(child, &old)? {
-                return Ok(());
-            }
-        }
-        while let RowWriteResult::Newer(newer) = self.remove(child, version)? {
-            if !self.row_has_values(newer, columns, values) {
-                break;
-            }
-            version = newer;
-        }
-        Ok(())
-    }
-
-    fn set_children(
-        &mut self,
-        child: &Arc<Table>,
-        key: &ForeignKey,
-        values: &[Value],
-        set: Vec<(usize, Value)>,
-    ) -> Result<(), Stop> {
-        let keys = child.partitioned.iter().flat_map(|p| &p.keys);
-        let mut keys = keys.filter_map(|k| k.column);
-        if keys.any(|k| set.iter().any(|(column, _)| *column == k)) {
-            return Err(DbError::unsupported(
-                "a foreign key action that sets a partition key",
-                None,
-            )
-            .into());
-        }
-        let assignments: Vec<Assignment> = set
-            .iter()
-            .map(|(column, value)| Assignment {
-                column: *column,
-                value: rowlock_sql_postgres::plan::expr::Expr::Const(value.clone()),
-            })
-            .collect();
-        let columns_set = super::trigger::assigned_columns(&assignments);
-        reject_transition_tables(child)?;
-        let leaves = self.lock_child_leaves(child, key, values, LockMode::RowExclusive)?;
-        self.nested(true, |exec| {
-            exec.before_statement(child, Fired::Update, &columns_set)?;
-            for (leaf, columns) in &leaves {
-                let set = leaf.to_leaf_assignments(&assignments);
-                for version in exec.candidate_children(&leaf.table, columns, values)? {
-                    exec.set_child(&leaf.table, columns, values, &set, version)?;
-                }
-            }
-            exec.after_statement(child, Fired::Update, &columns_set);
-            Ok(())
-        })
-    }
-
-    fn set_child(
-        &mut self,
-        child: &Table,
-        columns: &[usize],
-        values: &[Value],
-        set: &[Assignment],
-        mut version: VersionId,
-    ) -> Result<(), Stop> {
-        let outer = OuterScope {
-            params: &[],
-            outer: None,
-        };
-        if !self.is_child(version, columns, values)? {
-            return Ok(());
-        }
-        let assigned = super::trigger::assigned_columns(set);
-        if child.has_triggers(Timing::Before, true, Fired::Update) {
-            let strength = super::write::lock_mode_for_assignments(child, set);
-            match self.lock_for_trigger(version, strength)? {
-                RowWriteResult::Done(_) => {}
-                RowWriteResult::Newer(newer) if self.row_has_values(newer, columns, values) => {
-                    version = newer
-                }
-                _ => return Ok(()),
-            }
-        }
-        loop {
-            let old = Row::clone(self.store.row(version));
-            let row = self.apply_assignments(set, old.to_vec(), &[], outer)?;
-            let fired = Fired::Update;
-            let Some(row) = self.before_row(child, fired, &assigned, Some(&old), row)? else {
-                return Ok(());
-            };
-            let row = self.finish_row(child, row, outer)?;
-            match self.replace(child, set, version, row, outer)? {
-                RowWriteResult::Newer(newer) if self.row_has_values(newer, columns, values) => {
-                    version = newer
-                }
-                _ => return Ok(()),
-            }
-        }
-    }
-
-    /// Returns whether a row version is a child that a referential action applies to.
-    fn is_child(
-        &mut self,
-        version: VersionId,
-        columns: &[usize],
-        values: &[Value],
-    ) -> Result<bool, Stop> {
-        if !self.row_has_values(version, columns, values)
-            || !self.store.visible(self.session, &self.snapshot, version)
-        {
-            return Ok(false);
-        }
-        if self.uses_transaction_snapshot()
-            && let Some(snapshot) = self.transaction_snapshot()
-            && !self.store.visible(self.session, &snapshot, version)
-        {
-            return Err(errors::concurrent_update().into());
-        }
-        Ok(true)
-    }
-
     /// Returns the snapshot of a REPEATABLE READ transaction, at the current command ID.
-    fn transaction_snapshot(&mut self) -> Option<Snapshot> {
+    pub(super) fn transaction_snapshot(&mut self) -> Option<Snapshot> {
         let snapshot = self.store.session(self.session).transaction?.snapshot?;
         Some(Snapshot {
             csn: snapshot.csn,
@@ -985,7 +656,7 @@ impl Exec<'_> {
     }
 
     /// Locks a table that a nested statement reads, and its indexes.
-    fn lock_with_indexes(&mut self, table: RelId, mode: LockMode) -> Result<(), Stop> {
+    pub(super) fn lock_with_indexes(&mut self, table: RelId, mode: LockMode) -> Result<(), Stop> {
         self.lock_relation(table, mode)?;
         self.lock_indexes(table, mode);
         Ok(())
@@ -1001,32 +672,22 @@ fn is_created_by(session: SessionId, birth: &Creation) -> bool {
     matches!(birth, Creation::InProgress { owner, .. } if owner.session == session)
 }
 
-fn same_key(columns: &[usize], old: &[Value], new: &[Value]) -> bool {
+pub(super) fn same_key(columns: &[usize], old: &[Value], new: &[Value]) -> bool {
     columns.iter().all(|c| {
         super::order::equal(&old[*c], &new[*c]) || (old[*c].is_null() && new[*c].is_null())
     })
 }
 
-fn format_columns(table: &Table, columns: &[usize]) -> String {
+pub(super) fn format_columns(table: &Table, columns: &[usize]) -> String {
     let names: Vec<&str> = columns.iter().map(|c| &*table.columns[*c].name).collect();
     names.join(", ")
 }
 
-fn format_values(table: &Table, columns: &[usize], values: &[Value]) -> String {
+pub(super) fn format_values(table: &Table, columns: &[usize], values: &[Value]) -> String {
     let texts: Vec<String> = columns
         .iter()
         .zip(values)
         .map(|(c, v)| output_text(v, table.columns[*c].declared.ty))
         .collect();
     texts.join(", ")
-}
-
-/// Rejects cascading into a table with transition tables. Each cascade would be a separate
-/// statement with its own transition tables, which is not modeled.
-fn reject_transition_tables(child: &Table) -> Result<(), Stop> {
-    if !child.has_transition_tables() {
-        return Ok(());
-    }
-    let subject = "transition tables for rows that a foreign key action changes";
-    Err(DbError::unsupported(subject, None).into())
 }

@@ -14,7 +14,8 @@
 //! | `write`, `conflict` | `INSERT`, `UPDATE`, `DELETE` and `ON CONFLICT` |
 //! | `constraint` | `NOT NULL`, `CHECK`, unique keys and generated columns |
 //! | `exclude` | `EXCLUDE` constraints |
-//! | `foreign_key` | foreign key checks and actions at the end of a statement |
+//! | `foreign_key` | foreign key checks at the end of a statement |
+//! | `referential_action` | foreign key actions when a referenced row changes |
 //! | `merge` | `MERGE` |
 //! | `partition` | row routing for tables with descendants |
 //! | `trigger` | trigger firing |
@@ -23,7 +24,7 @@
 //! | `routine` | user-defined functions |
 //! | `access_path` | access path selection and index scans for a single table |
 //! | `traces`, `condition` | recording of the predicates and rows that a statement read |
-//! | `ddl`, `ddl_*` | DDL |
+//! | `ddl` | DDL |
 
 mod access_path;
 mod bound;
@@ -31,8 +32,6 @@ mod conflict;
 mod constraint;
 mod cte;
 mod ddl;
-mod ddl_partition;
-mod ddl_schema;
 mod exclude;
 mod foreign_key;
 mod function;
@@ -41,6 +40,7 @@ mod info;
 mod merge;
 mod order;
 mod partition;
+mod referential_action;
 mod routine;
 mod run;
 mod scan_predicate;

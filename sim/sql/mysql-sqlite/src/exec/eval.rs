@@ -341,7 +341,13 @@ fn eval_unary<E: Env>(
 }
 
 /// Adds an interval to a date, or subtracts it.
-fn eval_date_add<E: Env>(sides: &(Expr, Expr), unit: IntervalUnit, subtract: bool, frame: &Frame<'_>, env: &mut E) -> Result<Value, Stop> {
+fn eval_date_add<E: Env>(
+    sides: &(Expr, Expr),
+    unit: IntervalUnit,
+    subtract: bool,
+    frame: &Frame<'_>,
+    env: &mut E,
+) -> Result<Value, Stop> {
     let date = eval(&sides.0, frame, env)?;
     let amount = eval(&sides.1, frame, env)?;
     Ok(date_add(&date, &amount, unit, subtract, env.dialect()))

@@ -1,17 +1,16 @@
-//! Binds scalar expressions: literals, casts, operators, predicates, arrays and subqueries.
+//! Binds scalar expressions: dispatches on the kind of expression, and binds casts, operators,
+//! `CASE` and subqueries.
 
 use rowlock_model::{DbError, Value};
-use sqlparser::ast::{self, BinaryOperator, Expr as Tree, InTarget, Spanned, UnaryOperator};
+use sqlparser::ast::{self, BinaryOperator, Expr as Tree, Spanned, UnaryOperator};
 
-use super::{
-    Binder, Typed, constant, end_offset, error, ident, reject_if, start_offset, unsupported,
-};
-use crate::parse::tokens::{has_location, start_of};
-use crate::plan::expr::function::{Arithmetic, Side};
-use crate::plan::expr::{Compare, Comparison, Expr, Function};
+use super::literal::number;
+use super::{Binder, Typed, constant, end_offset, error, reject_if, start_offset, unsupported};
+use crate::plan::expr::function::Side;
+use crate::plan::expr::{Expr, Function};
 use crate::plan::query::{SubPlan, SubqueryKind};
 use crate::plan::types::coerce::Context;
-use crate::plan::types::{DeclaredType, Type, bits, input};
+use crate::plan::types::{DeclaredType, Type, input};
 use crate::plan::walk;
 
 impl Binder<'_> {
@@ -232,94 +231,12 @@ impl Binder<'_> {
         self.expr(expr)
     }
 
-    fn literal(&mut self, value: &ast::ValueWithSpan) -> Result<Typed, DbError> {
-        let at = if has_location(value.span) {
-            start_of(value.span)
-        } else {
-            self.begin
-        };
-        let open = |s: &str| Ok(constant(Value::text(s), Type::Unknown, at));
-        match &value.value {
-            ast::Value::Null => Ok(constant(Value::Null, Type::Unknown, at)),
-            ast::Value::Boolean(b) => Ok(constant(Value::Bool(*b), Type::Bool, at)),
-            ast::Value::Number(text, long) => {
-                reject_if(*long, "numbers with a suffix", at)?;
-                number(text, at)
-            }
-            ast::Value::SingleQuotedString(s) | ast::Value::EscapedStringLiteral(s) => open(s),
-            ast::Value::UnicodeStringLiteral(s) => open(s),
-            ast::Value::DollarQuotedString(s) => open(&s.value),
-            ast::Value::Placeholder(name) => self.parameter(name, at),
-            ast::Value::DoubleQuotedString(s) => {
-                error("42703", format!("column \"{s}\" does not exist"), at)
-            }
-            ast::Value::SingleQuotedByteStringLiteral(s) => {
-                let digits = bits::parse(s).map_err(|e| e.at(at))?;
-                Ok(constant(Value::text(digits), Type::Bit, at))
-            }
-            _ => unsupported("this form of literal", at),
-        }
-    }
-
-    fn parameter(&mut self, name: &str, at: usize) -> Result<Typed, DbError> {
-        let number = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok());
-        let Some(index) = number
-            .and_then(|n| n.checked_sub(1))
-            .filter(|n| *n < 65_535)
-        else {
-            return error("42P02", format!("there is no parameter {name}"), at);
-        };
-        if index >= self.variables.numbered {
-            return error("42P02", format!("there is no parameter {name}"), at);
-        }
-        if self.params.len() <= index {
-            self.params.resize(index + 1, Type::Unknown);
-        }
-        Ok(Typed::new(Expr::Param(index), self.params[index], at))
-    }
-
-    fn typed_string(&mut self, typed: &ast::TypedString) -> Result<Typed, DbError> {
-        let ast::TypedString {
-            data_type,
-            value,
-            uses_odbc_syntax,
-        } = typed;
-        let literal = self.literal(value)?;
-        let at = literal.at;
-        reject_if(*uses_odbc_syntax, "ODBC syntax", at)?;
-        let declared = self.data_type(data_type, at)?;
-        self.explicit_cast(literal, declared)
-    }
-
-    fn interval(&mut self, interval: &ast::Interval, at: usize) -> Result<Typed, DbError> {
-        let ast::Interval {
-            value,
-            leading_field,
-            leading_precision,
-            last_field,
-            fractional_seconds_precision,
-        } = interval;
-        let has_range = leading_precision.is_some()
-            || last_field.is_some()
-            || fractional_seconds_precision.is_some();
-        reject_if(has_range, "an interval with a range of fields", at)?;
-        let Tree::Value(literal) = &**value else {
-            return unsupported("INTERVAL followed by an expression", at);
-        };
-        let typed = self.literal(literal)?;
-        let at = typed.at;
-        match (&typed.expr, leading_field) {
-            (Expr::Const(Value::Text(text)), Some(field)) => {
-                let field = field.to_string().to_ascii_lowercase();
-                self.interval_field(&text.clone(), &field, at)
-            }
-            (_, None) => self.explicit_cast(typed, Type::Interval.into()),
-            _ => error("42601", "syntax error", at),
-        }
-    }
-
     /// Applies an explicit cast.
-    fn explicit_cast(&mut self, typed: Typed, target: DeclaredType) -> Result<Typed, DbError> {
+    pub(super) fn explicit_cast(
+        &mut self,
+        typed: Typed,
+        target: DeclaredType,
+    ) -> Result<Typed, DbError> {
         let (ty, at) = (typed.ty, typed.at);
         match self.coerce(typed, target, Context::Explicit)? {
             Some(typed) => Ok(typed),
@@ -501,7 +418,7 @@ impl Binder<'_> {
     /// Returns the byte offset of an operator: the last of its `spellings` before the right
     /// operand. The syntax tree records neither operator positions nor, for some nodes, the end of
     /// the left operand.
-    fn operator_offset(&self, spellings: &[&str], left: &Tree, right: &Tree) -> usize {
+    pub(super) fn operator_offset(&self, spellings: &[&str], left: &Tree, right: &Tree) -> usize {
         let from = start_offset(left, self.begin);
         let to = start_offset(right, self.text.len()).max(from);
         let between = self
@@ -521,366 +438,6 @@ impl Binder<'_> {
         } else {
             at
         }
-    }
-
-    fn is_null(&mut self, inner: &Tree, negated: bool) -> Result<Typed, DbError> {
-        let at = start_offset(inner, self.begin);
-        // A row `IS NULL` if all its fields are null, and `IS NOT NULL` if none is.
-        if let Tree::Tuple(items) = inner {
-            let mut parts = Vec::with_capacity(items.len());
-            for item in items {
-                let typed = self.expr(item)?;
-                parts.push(Expr::IsNull {
-                    expr: Box::new(typed.expr),
-                    negated,
-                });
-            }
-            return Ok(Typed::new(Expr::And(parts), Type::Bool, at));
-        }
-        let typed = self.expr(inner)?;
-        let typed = self.resolve_unknown(typed)?;
-        if matches!(typed.ty, Type::Record | Type::Row(_)) {
-            let expr = Expr::Call {
-                function: Function::RowIsNull(negated),
-                args: vec![typed.expr],
-            };
-            return Ok(Typed::new(expr, Type::Bool, at));
-        }
-        let expr = Expr::IsNull {
-            expr: Box::new(typed.expr),
-            negated,
-        };
-        Ok(Typed::new(expr, Type::Bool, at))
-    }
-
-    fn is_bool(
-        &mut self,
-        inner: &Tree,
-        value: bool,
-        negated: bool,
-        at: usize,
-    ) -> Result<Typed, DbError> {
-        let words = match (value, negated) {
-            (true, false) => "IS TRUE",
-            (true, true) => "IS NOT TRUE",
-            (false, false) => "IS FALSE",
-            (false, true) => "IS NOT FALSE",
-        };
-        let typed = self.expr(inner)?;
-        let expr = Expr::IsBool {
-            expr: Box::new(self.condition(typed, words)?),
-            value,
-            negated,
-        };
-        Ok(Typed::new(expr, Type::Bool, at))
-    }
-
-    fn is_unknown(&mut self, inner: &Tree, negated: bool, at: usize) -> Result<Typed, DbError> {
-        let words = if negated {
-            "IS NOT UNKNOWN"
-        } else {
-            "IS UNKNOWN"
-        };
-        let typed = self.expr(inner)?;
-        let expr = Expr::IsNull {
-            expr: Box::new(self.condition(typed, words)?),
-            negated,
-        };
-        Ok(Typed::new(expr, Type::Bool, at))
-    }
-
-    fn is_distinct(
-        &mut self,
-        left: &Tree,
-        right: &Tree,
-        distinct: bool,
-        at: usize,
-    ) -> Result<Typed, DbError> {
-        if is_row(left) || is_row(right) {
-            return unsupported("IS DISTINCT FROM on rows", at);
-        }
-        let error_at = self.operator_offset(&["is"], left, right);
-        let (left, right) = (self.expr(left)?, self.expr(right)?);
-        let (by, left, right) = self.compare(Compare::Eq, left, right, error_at)?;
-        let expr = Expr::Distinct {
-            distinct,
-            by,
-            sides: Box::new((left, right)),
-        };
-        Ok(Typed::new(expr, Type::Bool, at))
-    }
-
-    fn in_target(
-        &mut self,
-        left: &Tree,
-        target: &InTarget,
-        negated: bool,
-        at: usize,
-    ) -> Result<Typed, DbError> {
-        let typed = match target {
-            InTarget::List(items) => self.in_list(left, items, at)?,
-            InTarget::Subquery(query) => self.any_of_rows(left, Compare::Eq, false, query, at)?,
-            InTarget::Unnest(_) | InTarget::Table { .. } => {
-                return unsupported("this right side of IN", at);
-            }
-        };
-        Ok(if negated {
-            Typed::new(Expr::Not(Box::new(typed.expr)), Type::Bool, at)
-        } else {
-            typed
-        })
-    }
-
-    fn in_list(&mut self, left: &Tree, items: &[Tree], at: usize) -> Result<Typed, DbError> {
-        if is_row(left) {
-            let mut parts = Vec::with_capacity(items.len());
-            for item in items {
-                parts.push(self.compare_rows(left, Compare::Eq, item, at)?.expr);
-            }
-            return Ok(Typed::new(Expr::Or(parts), Type::Bool, at));
-        }
-        let left = self.expr(left)?;
-        let mut list = Vec::with_capacity(items.len());
-        for item in items {
-            list.push(self.expr(item)?);
-        }
-        // Items with a common type become an array. Otherwise each is compared separately.
-        let mut all = vec![left.clone()];
-        all.extend(list.iter().cloned());
-        for typed in &mut all {
-            self.resolve_param_type(typed);
-        }
-        let types: Vec<Type> = all.iter().map(|t| t.ty).collect();
-        if let Ok(common) = crate::plan::types::coerce::common_type(&types) {
-            let mut items = Vec::with_capacity(list.len());
-            for item in list {
-                items.push(self.require_type(item, common, "IN")?);
-            }
-            let array_at = items.first().map_or(at, |t| t.at);
-            let probe = items.first().cloned().unwrap_or(left.clone());
-            let (by, left, _) = self.compare(Compare::Eq, left, probe, array_at)?;
-            let items = items.into_iter().map(|t| t.expr).collect();
-            let expr = Expr::AnyOfArray {
-                op: Compare::Eq,
-                all: false,
-                by,
-                sides: Box::new((left, Expr::Array(items))),
-            };
-            return Ok(Typed::new(expr, Type::Bool, at));
-        }
-        let mut parts = Vec::with_capacity(list.len());
-        for item in list {
-            parts.push(self.operator("=", left.clone(), item, at)?.expr);
-        }
-        Ok(Typed::new(Expr::Or(parts), Type::Bool, at))
-    }
-
-    fn between(
-        &mut self,
-        value: &Tree,
-        negated: bool,
-        low: &Tree,
-        high: &Tree,
-        at: usize,
-    ) -> Result<Typed, DbError> {
-        let (low_op, high_op) = if negated { ("<", ">") } else { (">=", "<=") };
-        let words: &[&str] = if negated { &["not"] } else { &["between"] };
-        let error_at = self.operator_offset(words, value, low);
-        let (value, low, high) = (self.expr(value)?, self.expr(low)?, self.expr(high)?);
-        let first = self.operator(low_op, value.clone(), low, error_at)?.expr;
-        let second = self.operator(high_op, value, high, error_at)?.expr;
-        let expr = if negated {
-            Expr::Or(vec![first, second])
-        } else {
-            Expr::And(vec![first, second])
-        };
-        Ok(Typed::new(expr, Type::Bool, at))
-    }
-
-    fn like(
-        &mut self,
-        value: &Tree,
-        pattern: &Tree,
-        escape: Option<&Tree>,
-        (fold, negated): (bool, bool),
-        at: usize,
-    ) -> Result<Typed, DbError> {
-        let symbol = match (fold, negated) {
-            (false, false) => "~~",
-            (false, true) => "!~~",
-            (true, false) => "~~*",
-            (true, true) => "!~~*",
-        };
-        let words: &[&str] = if negated {
-            &["not"]
-        } else {
-            &["like", "ilike"]
-        };
-        let error_at = self.operator_offset(words, value, pattern);
-        let (value, pattern) = (self.expr(value)?, self.expr(pattern)?);
-        let mut typed = self.operator(symbol, value, pattern, error_at)?;
-        if let Some(escape) = escape {
-            let escape = self.expr(escape)?;
-            let escape = self.require_type(escape, Type::Text, "ESCAPE")?.expr;
-            let like = match &mut typed.expr {
-                Expr::Not(inner) => &mut **inner,
-                other => other,
-            };
-            if let Expr::Call { args, .. } = like {
-                args.push(escape);
-            }
-        }
-        Ok(Typed { at, ..typed })
-    }
-
-    /// Binds `x op ANY (..)` and `x op ALL (..)`.
-    fn quantified(
-        &mut self,
-        left: &Tree,
-        op: &BinaryOperator,
-        right: &Tree,
-        all: bool,
-        at: usize,
-    ) -> Result<Typed, DbError> {
-        let Some(compare) = symbol(op).and_then(super::operator::parse_comparison) else {
-            return unsupported(format!("{op} with ANY or ALL"), at);
-        };
-        if let Tree::Subquery(query) = strip_parens(right) {
-            return self.any_of_rows(left, compare, all, query, at);
-        }
-        let error_at = self.operator_offset(&spellings(compare.symbol()), left, right);
-        let left = self.expr(left)?;
-        let mut right = self.expr(right)?;
-        self.resolve_param_type(&mut right);
-        if right.is_untyped() {
-            // An untyped array becomes an array of the left operand's type.
-            let element = if left.is_untyped() {
-                Type::Text
-            } else {
-                left.ty
-            };
-            let element = if element == Type::Varchar {
-                Type::Text
-            } else {
-                element
-            };
-            let Some(array) = super::datatype::array_of(element) else {
-                return unsupported(format!("arrays of {}", element.name()), right.at);
-            };
-            if let Some(typed) = self.coerce(right.clone(), array, Context::Implicit)? {
-                right = typed;
-            }
-        }
-        let Type::Array(element) = right.ty else {
-            return error(
-                "42809",
-                "op ANY/ALL (array) requires array on right side",
-                error_at,
-            );
-        };
-        let probe = Typed::new(Expr::Const(Value::Null), *element, right.at);
-        let (by, left, probe) = self.compare(compare, left, probe, error_at)?;
-        let mut array = right.expr;
-        // The element type may have been widened to that of the left operand.
-        if let Expr::Cast { to, .. } = probe
-            && to != *element
-        {
-            let Some(target) = super::datatype::array_of(to) else {
-                return unsupported("this array", right.at);
-            };
-            array = Expr::Cast {
-                expr: Box::new(array),
-                from: right.ty,
-                to: target,
-                modifier: None,
-                explicit: false,
-                labels: None,
-            };
-        } else if !matches!(probe, Expr::Const(_)) {
-            return unsupported("this comparison with array elements", error_at);
-        }
-        let expr = Expr::AnyOfArray {
-            op: compare,
-            all,
-            by,
-            sides: Box::new((left, array)),
-        };
-        Ok(Typed::new(expr, Type::Bool, at))
-    }
-
-    /// Binds `(a, b) op ANY (SELECT ..)`.
-    fn any_of_rows(
-        &mut self,
-        left: &Tree,
-        op: Compare,
-        all: bool,
-        query: &ast::Query,
-        at: usize,
-    ) -> Result<Typed, DbError> {
-        let error_at = end_offset(left, at);
-        let keyword = self.text.get(error_at..).unwrap_or_default();
-        let error_at = error_at + keyword.len() - keyword.trim_start().len();
-        let mut plan = self.subplan(query, SubqueryKind::Rows)?;
-        let sides: Vec<&Tree> = match strip_parens(left) {
-            Tree::Tuple(items) => items.iter().collect(),
-            one => vec![one],
-        };
-        let columns = plan.query.columns.len();
-        if columns != sides.len() {
-            let message = if columns > sides.len() {
-                "subquery has too many columns"
-            } else {
-                "subquery has too few columns"
-            };
-            return error("42601", message, error_at);
-        }
-        let mut fields = Vec::with_capacity(sides.len());
-        for (i, side) in sides.into_iter().enumerate() {
-            let typed = self.expr(side)?;
-            let ty = plan.query.columns[i].ty;
-            // Compare against a placeholder to find out which cast the column needs.
-            let marker = Expr::Window(u32::MAX);
-            let probe = Typed::new(marker.clone(), ty, typed.at);
-            let (by, left, probe) = self.compare(op, typed, probe, error_at)?;
-            match probe {
-                e if e == marker => {}
-                Expr::Cast { to, .. } => {
-                    super::query::convert_column(&mut plan.query, i, to.into(), error_at, self)?;
-                }
-                _ => return unsupported("this comparison with a subquery", error_at),
-            }
-            fields.push((left, by));
-        }
-        let expr = Expr::AnyOfRows {
-            op,
-            all,
-            left: fields,
-            plan: Box::new(plan),
-        };
-        Ok(Typed::new(expr, Type::Bool, at))
-    }
-
-    /// Binds `(a, b) op (c, d)`.
-    fn compare_rows(
-        &mut self,
-        left: &Tree,
-        op: Compare,
-        right: &Tree,
-        at: usize,
-    ) -> Result<Typed, DbError> {
-        let (Some(left), Some(right)) = (row_items(left), row_items(right)) else {
-            return unsupported("comparing a row with a non-row value", at);
-        };
-        if left.len() != right.len() {
-            return error("42601", "unequal number of entries in row expressions", at);
-        }
-        let mut fields: Vec<(Expr, Expr, Comparison)> = Vec::with_capacity(left.len());
-        for (a, b) in left.into_iter().zip(right) {
-            let (a, b) = (self.expr(a)?, self.expr(b)?);
-            let (by, a, b) = self.compare(op, a, b, at)?;
-            fields.push((a, b, by));
-        }
-        Ok(Typed::new(Expr::CompareRows { op, fields }, Type::Bool, at))
     }
 
     fn case(
@@ -972,132 +529,6 @@ impl Binder<'_> {
         self.call(name, args, at)
     }
 
-    fn array(&mut self, array: &ast::Array, at: usize) -> Result<Typed, DbError> {
-        let ast::Array { elem, named } = array;
-        reject_if(!named, "an array without ARRAY", at)?;
-        if let [Tree::Subquery(query)] = elem.as_slice() {
-            let plan = self.subplan(query, SubqueryKind::Rows)?;
-            return self.array_subquery(plan, at);
-        }
-        if elem.is_empty() {
-            // The node of an empty array has no span.
-            let lower = self.text.to_ascii_lowercase();
-            let found = lower.get(self.begin..).and_then(|t| t.find("array"));
-            let at = found.map_or(at, |i| self.begin + i);
-            return error("42P18", "cannot determine type of empty array", at);
-        }
-        let mut items = Vec::with_capacity(elem.len());
-        for item in elem {
-            items.push(self.expr(item)?);
-        }
-        let (items, ty) = self.unify(items, "ARRAY")?;
-        let Some(array) = super::datatype::array_of(ty) else {
-            return unsupported(format!("arrays of {}", ty.name()), at);
-        };
-        let items = items.into_iter().map(|t| t.expr).collect();
-        Ok(Typed::new(Expr::Array(items), array, at))
-    }
-
-    pub(super) fn array_subquery(&mut self, plan: SubPlan, at: usize) -> Result<Typed, DbError> {
-        let [column] = plan.query.columns.as_slice() else {
-            return error("42601", "subquery must return only one column", at);
-        };
-        let Some(array) = super::datatype::array_of(column.ty) else {
-            return unsupported(format!("arrays of {}", column.ty.name()), at);
-        };
-        Ok(Typed::new(Expr::ArraySubquery(Box::new(plan)), array, at))
-    }
-
-    /// Binds field selections, array subscripts and array slices.
-    fn indirection(
-        &mut self,
-        root: &Tree,
-        chain: &[ast::AccessExpr],
-        at: usize,
-    ) -> Result<Typed, DbError> {
-        // If `t` is a `FROM` item, `(t).column` means `t.column`.
-        if let (Tree::Identifier(name), [ast::AccessExpr::Dot(Tree::Identifier(field))]) =
-            (strip_parens(root), chain)
-            && self.is_whole_row_ref(&ident(name))
-        {
-            return self.qualified_column(&[name.clone(), field.clone()]);
-        }
-        let mut whole = self.expr(root)?;
-        // `TG_ARGV` is indexed from 0, unlike all other arrays.
-        let from_zero =
-            matches!(strip_parens(root), Tree::Identifier(name) if ident(name) == "tg_argv");
-        for access in chain {
-            whole = match access {
-                ast::AccessExpr::Dot(Tree::Identifier(name)) => {
-                    super::row::field(whole, &ident(name), at)?
-                }
-                ast::AccessExpr::Subscript(subscript) => {
-                    self.subscript(whole, subscript, from_zero, at)?
-                }
-                ast::AccessExpr::Dot(_) => {
-                    return unsupported("this kind of field selection", at);
-                }
-            };
-        }
-        Ok(whole)
-    }
-
-    fn subscript(
-        &mut self,
-        array: Typed,
-        subscript: &ast::Subscript,
-        from_zero: bool,
-        at: usize,
-    ) -> Result<Typed, DbError> {
-        let Type::Array(element) = array.ty else {
-            return error(
-                "42804",
-                format!(
-                    "cannot subscript type {} because it does not support subscripting",
-                    self.type_name(array.ty)
-                ),
-                at,
-            );
-        };
-        let index = match subscript {
-            ast::Subscript::Index { index } => index,
-            ast::Subscript::Slice {
-                lower_bound,
-                upper_bound,
-                stride: None,
-            } => {
-                let mut args = vec![array.expr];
-                for (bound, open) in [(lower_bound, 1), (upper_bound, i32::MAX)] {
-                    args.push(match bound {
-                        None => Expr::Const(Value::Int(open.into())),
-                        Some(bound) => {
-                            let bound = self.expr(bound)?;
-                            self.require_type(bound, Type::Int4, "array subscript")?
-                                .expr
-                        }
-                    });
-                }
-                let function = Function::ArraySlice;
-                return Ok(Typed::new(Expr::Call { function, args }, array.ty, at));
-            }
-            ast::Subscript::Slice { .. } => return unsupported("a stride in a subscript", at),
-        };
-        let index = self.expr(index)?;
-        let index = self.require_type(index, Type::Int4, "array subscript")?;
-        let index = match from_zero {
-            false => index.expr,
-            true => Expr::Call {
-                function: Function::Arithmetic(Arithmetic::Add, Type::Int4),
-                args: vec![index.expr, Expr::Const(Value::Int(1))],
-            },
-        };
-        let expr = Expr::Call {
-            function: Function::ArrayElement,
-            args: vec![array.expr, index],
-        };
-        Ok(Typed::new(expr, *element, at))
-    }
-
     /// Binds a subquery that appears in an expression.
     pub(super) fn subplan(
         &mut self,
@@ -1130,7 +561,7 @@ fn coerces_to_text(ty: Type) -> bool {
 }
 
 /// Removes enclosing parentheses.
-fn strip_parens(tree: &Tree) -> &Tree {
+pub(super) fn strip_parens(tree: &Tree) -> &Tree {
     match tree {
         Tree::Nested(inner) => strip_parens(inner),
         other => other,
@@ -1138,11 +569,11 @@ fn strip_parens(tree: &Tree) -> &Tree {
 }
 
 /// Returns whether the node is a row constructor: `(a, b)` or `ROW(a, b)`.
-fn is_row(tree: &Tree) -> bool {
+pub(super) fn is_row(tree: &Tree) -> bool {
     row_items(tree).is_some()
 }
 
-fn row_items(tree: &Tree) -> Option<Vec<&Tree>> {
+pub(super) fn row_items(tree: &Tree) -> Option<Vec<&Tree>> {
     match tree {
         Tree::Tuple(items) => Some(items.iter().collect()),
         Tree::Function(f) if f.name.to_string().eq_ignore_ascii_case("row") => match &f.args {
@@ -1160,22 +591,8 @@ fn row_items(tree: &Tree) -> Option<Vec<&Tree>> {
     }
 }
 
-/// Binds a numeric literal as the first of `integer`, `bigint` and `numeric` that can represent it.
-fn number(text: &str, at: usize) -> Result<Typed, DbError> {
-    if let Ok(i) = text.parse::<i64>() {
-        let ty = if i32::try_from(i).is_ok() {
-            Type::Int4
-        } else {
-            Type::Int8
-        };
-        return Ok(constant(Value::Int(i), ty, at));
-    }
-    let value = input::decimal(text).map_err(|e| e.at(at))?;
-    Ok(constant(Value::Decimal(value), Type::Numeric, at))
-}
-
 /// Returns the symbol of an operator that is resolved by its operand types.
-fn symbol(op: &BinaryOperator) -> Option<&'static str> {
+pub(super) fn symbol(op: &BinaryOperator) -> Option<&'static str> {
     Some(match op {
         BinaryOperator::Plus => "+",
         BinaryOperator::Minus => "-",
@@ -1220,7 +637,7 @@ fn symbol(op: &BinaryOperator) -> Option<&'static str> {
 }
 
 /// Returns the possible spellings of an operator.
-fn spellings(symbol: &str) -> Vec<&str> {
+pub(super) fn spellings(symbol: &str) -> Vec<&str> {
     match symbol {
         "<>" => vec!["<>", "!="],
         other => vec![other],

@@ -1,32 +1,25 @@
-//! Binds queries: `WITH`, set operations, `VALUES`, `ORDER BY`, `LIMIT` and locking clauses.
+//! Binds queries: set operations, `VALUES`, `ORDER BY` and `LIMIT`.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use rowlock_model::DbError;
-use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier, visit_relations};
+use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier};
 
 use super::names::{ExprContext, Level};
-use super::{
-    Binder, BoundStatement, CteList, CteSource, Typed, VisibleCte, error, ident, reject_if,
-    start_offset, unsupported,
-};
-use crate::parse::control::TableLockMode;
+use super::{Binder, Typed, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::locks::{self, LockingClause};
-use crate::plan::expr::{Expr, Volatility};
-use crate::plan::query::{
-    Body, Cte, CteBody, OutputColumn, Query, RangeKind, RowLock, Select, SetOp, SortKey,
-};
+use crate::plan::expr::Expr;
+use crate::plan::query::{Body, OutputColumn, Query, RangeKind, Select, SetOp, SortKey};
 use crate::plan::types::coerce::{Context, common_type};
 use crate::plan::types::{DeclaredType, Type};
-use crate::plan::{PlanKind, walk};
+use crate::plan::walk;
 
 /// The clauses that follow the body of a query.
 pub(super) struct QueryTail<'a> {
     pub(super) order: &'a [ast::OrderByExpr],
-    limit: Option<&'a ast::Expr>,
+    pub(super) limit: Option<&'a ast::Expr>,
     with_ties: bool,
-    offset: Option<&'a ast::Expr>,
+    pub(super) offset: Option<&'a ast::Expr>,
     pub(super) locks: Vec<LockingClause>,
 }
 
@@ -43,7 +36,7 @@ impl QueryTail<'_> {
 }
 
 /// Extracts the trailing clauses of a query, rejecting syntax that is not modeled.
-fn parse_tail(query: &ast::Query, at: usize) -> Result<QueryTail<'_>, DbError> {
+pub(super) fn parse_tail(query: &ast::Query, at: usize) -> Result<QueryTail<'_>, DbError> {
     let ast::Query {
         with: _,
         body: _,
@@ -133,7 +126,7 @@ impl<'c> Binder<'c> {
     }
 
     /// Binds the body of a query inside its level.
-    fn body(
+    pub(super) fn body(
         &mut self,
         body: &SetExpr,
         tail: &QueryTail<'_>,
@@ -415,7 +408,7 @@ impl<'c> Binder<'c> {
     }
 
     /// Binds an arm of a set operation in its own level. Untyped literals stay untyped.
-    fn arm(&mut self, arm: &SetExpr) -> Result<Query, DbError> {
+    pub(super) fn arm(&mut self, arm: &SetExpr) -> Result<Query, DbError> {
         if let SetExpr::Query(query) = arm {
             let tail = parse_tail(query, start_offset(&**query, self.begin))?;
             if let Some(lock) = tail.locks.first() {
@@ -508,471 +501,6 @@ impl<'c> Binder<'c> {
             ),
         }
     }
-
-    /// Binds the common table expressions of a `WITH` clause and returns those that are
-    /// materialized.
-    pub(super) fn ctes(
-        &mut self,
-        with: Option<&ast::With>,
-        whole: &ast::Query,
-    ) -> Result<CteList, DbError> {
-        let Some(ast::With {
-            with_token: _,
-            recursive,
-            cte_tables,
-        }) = with
-        else {
-            return Ok(Vec::new());
-        };
-        let mut list = Vec::new();
-        for (i, cte) in cte_tables.iter().enumerate() {
-            let name = ident(&cte.alias.name);
-            let at = crate::parse::tokens::start_of(cte.alias.name.span);
-            if cte_tables[..i].iter().any(|c| ident(&c.alias.name) == name) {
-                return error(
-                    "42712",
-                    format!("WITH query name \"{name}\" specified more than once"),
-                    at,
-                );
-            }
-            if let Some(cte) = self.cte(cte, &name, *recursive, whole)? {
-                list.push(cte);
-            }
-        }
-        Ok(list)
-    }
-
-    fn cte(
-        &mut self,
-        cte: &ast::Cte,
-        name: &str,
-        recursive: bool,
-        whole: &ast::Query,
-    ) -> Result<Option<Cte>, DbError> {
-        let ast::Cte {
-            alias,
-            query,
-            from,
-            materialized,
-            closing_paren_token: _,
-        } = cte;
-        let at = crate::parse::tokens::start_of(alias.name.span);
-        reject_if(from.is_some(), "FROM in WITH", at)?;
-        reject_if(alias.at.is_some(), "AT in an alias", at)?;
-        if let SetExpr::Insert(tree) | SetExpr::Update(tree) | SetExpr::Delete(tree) = &*query.body
-        {
-            if self.levels.len() > 1 {
-                return error(
-                    "0A000",
-                    "WITH clause containing a data-modifying statement must be at the top level",
-                    at,
-                );
-            }
-            return self.write_cte(name, tree, query, alias).map(Some);
-        }
-        if recursive && count_references(query, name) > 0 {
-            return self.recursive_cte(name, query, alias).map(Some);
-        }
-        // The server inlines a CTE that is referenced once and has no side effects.
-        let bound = self.query(query, &[])?;
-        if walk::max_outer_level(&bound) > 0 {
-            return unsupported("a common table expression that reads an outer query", at);
-        }
-        let plain = is_inlinable(&bound);
-        let uses = count_references(whole, name);
-        let inline = match materialized {
-            Some(ast::CteAsMaterialized::Materialized) => false,
-            Some(ast::CteAsMaterialized::NotMaterialized) => plain,
-            None => plain && uses <= 1,
-        };
-        let columns = apply_column_aliases(&bound.columns, alias, at)?;
-        if inline {
-            self.ctes.push(VisibleCte {
-                name: name.into(),
-                columns,
-                source: CteSource::Inline {
-                    query: query.clone(),
-                    ctes: self.ctes.len(),
-                    levels: self.levels.len(),
-                },
-            });
-            return Ok(None);
-        }
-        let id = self.next_cte();
-        self.ctes.push(VisibleCte {
-            name: name.into(),
-            columns: columns.clone(),
-            source: CteSource::Materialized(id),
-        });
-        Ok(Some(Cte {
-            id,
-            name: name.into(),
-            body: CteBody::Query(Box::new(bound)),
-            columns,
-        }))
-    }
-
-    fn write_cte(
-        &mut self,
-        name: &str,
-        tree: &ast::Statement,
-        query: &ast::Query,
-        alias: &ast::TableAlias,
-    ) -> Result<Cte, DbError> {
-        let at = crate::parse::tokens::start_of(alias.name.span);
-        let (write, columns) = self.with_ctes(|this| {
-            let inner = this.in_level(Level::new(ExprContext::Targets), |this| {
-                this.ctes(query.with.as_ref(), query)
-            })?;
-            reject_if(!inner.is_empty(), "WITH inside a data-modifying WITH", at)?;
-            let (write, columns, _) = this.write(tree, Vec::new())?;
-            Ok((write, columns))
-        })?;
-        let columns = apply_column_aliases(&columns, alias, at)?;
-        let id = self.next_cte();
-        self.ctes.push(VisibleCte {
-            name: name.into(),
-            columns: columns.clone(),
-            source: CteSource::Materialized(id),
-        });
-        Ok(Cte {
-            id,
-            name: name.into(),
-            body: CteBody::Write(Box::new(write)),
-            columns,
-        })
-    }
-
-    fn recursive_cte(
-        &mut self,
-        name: &str,
-        query: &ast::Query,
-        alias: &ast::TableAlias,
-    ) -> Result<Cte, DbError> {
-        let at = crate::parse::tokens::start_of(alias.name.span);
-        let SetExpr::SetOperation {
-            left,
-            op: SetOperator::Union,
-            set_quantifier,
-            right,
-        } = &*query.body
-        else {
-            return error(
-                "42P19",
-                format!(
-                    "recursive query \"{name}\" does not have the form non-recursive-term UNION [ALL] recursive-term"
-                ),
-                at,
-            );
-        };
-        let tail = parse_tail(query, at)?;
-        let plain = query.with.is_none()
-            && tail.order.is_empty()
-            && tail.limit.is_none()
-            && tail.offset.is_none()
-            && tail.locks.is_empty();
-        reject_if(!plain, "clauses around a recursive query", at)?;
-        let mut first = self.arm(left)?;
-        for i in 0..first.columns.len() {
-            if first.columns[i].ty == Type::Unknown {
-                convert_column(&mut first, i, Type::Text.into(), at, self)?;
-            }
-        }
-        let columns = apply_column_aliases(&first.columns, alias, at)?;
-        let id = self.next_cte();
-        self.ctes.push(VisibleCte {
-            name: name.into(),
-            columns: columns.clone(),
-            source: CteSource::Materialized(id),
-        });
-        let mut next = self.arm(right)?;
-        if next.columns.len() != columns.len() {
-            return error(
-                "42601",
-                "each UNION query must have the same number of columns",
-                at,
-            );
-        }
-        for (i, column) in columns.iter().enumerate() {
-            let ty = next.columns[i].ty;
-            // The common type must be that of the non-recursive term. A `varchar` would lose its
-            // length modifier, which is not tracked here.
-            if ty != column.ty && common_type(&[column.ty, ty]) == Ok(column.ty) {
-                let has_length = column.ty == Type::Varchar && ty != Type::Unknown;
-                reject_if(
-                    has_length,
-                    "a recursive query over varchar and another type",
-                    at,
-                )?;
-                convert_column(&mut next, i, column.ty.into(), at, self)?;
-            } else if ty != column.ty {
-                return error(
-                    "42804",
-                    format!(
-                        "recursive query \"{name}\" column {} has type {} in non-recursive term but type {} overall",
-                        i + 1,
-                        self.type_name(column.ty),
-                        self.type_name(ty)
-                    ),
-                    at,
-                );
-            }
-        }
-        Ok(Cte {
-            id,
-            name: name.into(),
-            body: CteBody::Recursive {
-                first: Box::new(first),
-                next: Box::new(next),
-                all: *set_quantifier == SetQuantifier::All,
-            },
-            columns,
-        })
-    }
-
-    /// Binds a top-level `WITH .. INSERT / UPDATE / DELETE`.
-    pub(super) fn write_with_ctes(
-        &mut self,
-        query: &ast::Query,
-    ) -> Result<Option<BoundStatement>, DbError> {
-        let (SetExpr::Insert(tree)
-        | SetExpr::Update(tree)
-        | SetExpr::Delete(tree)
-        | SetExpr::Merge(tree)) = &*query.body
-        else {
-            return Ok(None);
-        };
-        let tail = parse_tail(query, self.begin)?;
-        let bare = tail.order.is_empty()
-            && tail.limit.is_none()
-            && tail.offset.is_none()
-            && tail.locks.is_empty();
-        reject_if(
-            !bare,
-            "clauses after a data-modifying statement",
-            self.begin,
-        )?;
-        self.with_ctes(|this| {
-            // The WITH clause belongs to the statement's own query level.
-            let with = this.in_level(Level::new(ExprContext::Targets), |this| {
-                this.ctes(query.with.as_ref(), query)
-            })?;
-            let (write, columns, tag) = this.write(tree, with)?;
-            Ok(Some((PlanKind::Write(Box::new(write)), columns, tag)))
-        })
-    }
-
-    /// Resolves the locking clauses of the `SELECT` at the innermost level.
-    pub(super) fn row_locks(
-        &mut self,
-        clauses: &[LockingClause],
-        nullable: &[usize],
-    ) -> Result<Vec<RowLock>, DbError> {
-        let mut found: Vec<RowLock> = Vec::new();
-        for clause in clauses {
-            let clause_name = locks::clause_name(clause.strength);
-            let entries: Vec<usize> = if clause.of.is_empty() {
-                (0..self.level().range.len()).collect()
-            } else {
-                let mut entries = Vec::new();
-                for (name, at) in &clause.of {
-                    let level = self.level();
-                    let entry = level.range.iter().position(|e| *e.alias == **name);
-                    match entry {
-                        Some(entry) => entries.push(entry),
-                        None => {
-                            return error(
-                                "42P01",
-                                format!(
-                                    "relation \"{name}\" in {clause_name} clause not found in FROM clause"
-                                ),
-                                *at,
-                            );
-                        }
-                    }
-                }
-                entries
-            };
-            for entry in entries {
-                self.row_lock(clause, entry, nullable, &mut found)?;
-            }
-        }
-        found.sort_by_key(|l| l.entry);
-        Ok(found)
-    }
-
-    fn row_lock(
-        &mut self,
-        clause: &LockingClause,
-        entry: usize,
-        nullable: &[usize],
-        found: &mut Vec<RowLock>,
-    ) -> Result<(), DbError> {
-        let clause_name = locks::clause_name(clause.strength);
-        let named = clause
-            .of
-            .iter()
-            .find(|(name, _)| **name == *self.level().range[entry].alias);
-        let at = named.map(|(_, at)| *at);
-        let reject = |kind: &str| match at {
-            Some(at) => error(
-                "0A000",
-                format!("{clause_name} cannot be applied to {kind}"),
-                at,
-            ),
-            None => Ok(()),
-        };
-        if self.level().inlined.contains(&entry) {
-            return reject("a WITH query");
-        }
-        match &mut self.level().range[entry].kind {
-            RangeKind::Table(table) => {
-                let table = table.clone();
-                if nullable.contains(&entry) {
-                    return Err(DbError::postgres(
-                        "0A000",
-                        format!(
-                            "{clause_name} cannot be applied to the nullable side of an outer join"
-                        ),
-                    ));
-                }
-                self.lock(&table, TableLockMode::RowShare);
-                match found.iter_mut().find(|l| l.entry == entry) {
-                    Some(lock) => {
-                        lock.strength = lock.strength.max(clause.strength);
-                        lock.wait_policy = lock.wait_policy.max(clause.wait_policy);
-                    }
-                    None => found.push(RowLock {
-                        entry,
-                        strength: clause.strength,
-                        wait_policy: clause.wait_policy,
-                    }),
-                }
-                Ok(())
-            }
-            // The locking clause is pushed down to all tables of the subquery.
-            RangeKind::Subquery(_) => {
-                let pushed = LockingClause {
-                    of: Vec::new(),
-                    ..clause.clone()
-                };
-                self.push_lock(entry, &pushed)
-            }
-            RangeKind::Function { .. } | RangeKind::Routine { .. } => reject("a function"),
-            RangeKind::Cte(_) => reject("a WITH query"),
-            RangeKind::Virtual(_) | RangeKind::Sequence(_) => {
-                unsupported("a row lock on this relation", clause.position)
-            }
-        }
-    }
-
-    /// Applies a locking clause to every table of a subquery in `FROM`.
-    fn push_lock(&mut self, entry: usize, clause: &LockingClause) -> Result<(), DbError> {
-        let clause_name = locks::clause_name(clause.strength);
-        let RangeKind::Subquery(query) = &mut self.level().range[entry].kind else {
-            return Ok(());
-        };
-        let mut query = std::mem::replace(&mut **query, empty_query());
-        let result = self.lock_query(&mut query, clause, clause_name);
-        if let RangeKind::Subquery(slot) = &mut self.level().range[entry].kind {
-            **slot = query;
-        }
-        result
-    }
-
-    fn lock_query(
-        &mut self,
-        query: &mut Query,
-        clause: &LockingClause,
-        clause_name: &str,
-    ) -> Result<(), DbError> {
-        let not_allowed = |with: &str| {
-            Err(DbError::postgres(
-                "0A000",
-                format!("{clause_name} is not allowed with {with}"),
-            ))
-        };
-        let select = match &mut query.body {
-            Body::Select(select) => select,
-            Body::Set { .. } => return not_allowed("UNION/INTERSECT/EXCEPT"),
-            // VALUES has no rows to lock.
-            Body::Values(_) => return Ok(()),
-        };
-        if select.distinct != crate::plan::query::Distinct::No {
-            return not_allowed("DISTINCT clause");
-        }
-        if let Some(grouping) = &select.grouping {
-            return not_allowed(if grouping.explicit {
-                "GROUP BY clause"
-            } else {
-                "aggregate functions"
-            });
-        }
-        for (i, entry) in select.source.range.iter_mut().enumerate() {
-            match &mut entry.kind {
-                RangeKind::Table(table) => {
-                    let table = table.clone();
-                    self.lock(&table, TableLockMode::RowShare);
-                    match query.locks.iter_mut().find(|l| l.entry == i) {
-                        Some(lock) => {
-                            lock.strength = lock.strength.max(clause.strength);
-                            lock.wait_policy = lock.wait_policy.max(clause.wait_policy);
-                        }
-                        None => query.locks.push(RowLock {
-                            entry: i,
-                            strength: clause.strength,
-                            wait_policy: clause.wait_policy,
-                        }),
-                    }
-                }
-                RangeKind::Subquery(inner) => self.lock_query(inner, clause, clause_name)?,
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-}
-
-fn empty_query() -> Query {
-    Query {
-        with: Vec::new(),
-        body: Body::Values(Vec::new()),
-        columns: Vec::new(),
-        sort: Vec::new(),
-        limit: None,
-        with_ties: false,
-        offset: None,
-        locks: Vec::new(),
-    }
-}
-
-/// Returns whether a query may be inlined: it has no locking clauses and no volatile functions.
-fn is_inlinable(query: &Query) -> bool {
-    let mut plain = query.locks.is_empty();
-    walk::query(&mut query.clone(), 0, &mut |e, _| {
-        if let Expr::Routine { routine, .. } = e {
-            plain &= routine.volatility != Volatility::Volatile;
-        }
-        if let Expr::Host { function, .. } = e {
-            plain &= function.volatility() != Volatility::Volatile;
-        }
-        true
-    });
-    plain
-}
-
-/// Counts the references to a relation with the given unqualified name in a query.
-fn count_references(query: &ast::Query, name: &str) -> usize {
-    let mut count = 0;
-    let _ = visit_relations(query, |relation| {
-        if let [part] = relation.0.as_slice()
-            && part.as_ident().is_some_and(|i| ident(i) == name)
-        {
-            count += 1;
-        }
-        ControlFlow::<()>::Continue(())
-    });
-    count
 }
 
 /// Returns the columns, renamed by an alias's column list.

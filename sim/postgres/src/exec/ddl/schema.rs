@@ -7,7 +7,7 @@ use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
 use rowlock_sql_postgres::plan::qualified;
 use rowlock_sql_postgres::plan::routine::Routine;
 
-use super::{Exec, Stop};
+use crate::exec::{Exec, Stop};
 use crate::storage::catalog::{Edit, NewName, Schema};
 use crate::{LockMode, RelId};
 

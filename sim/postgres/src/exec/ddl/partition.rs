@@ -8,10 +8,10 @@ use rowlock_sql_postgres::plan::ddl::NewForeignKey;
 use rowlock_sql_postgres::plan::partition::Bound;
 use rowlock_sql_postgres::plan::{column_map, descendants};
 
-use super::ddl::resolve_foreign_key;
-use super::partition::to_ancestor_row;
-use super::{Exec, Stop};
+use super::resolve_foreign_key;
 use crate::RelId;
+use crate::exec::partition::to_ancestor_row;
+use crate::exec::{Exec, Stop};
 use crate::storage::catalog::Edit;
 
 impl Exec<'_> {

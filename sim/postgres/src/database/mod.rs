@@ -1,20 +1,21 @@
 //! The simulated server and its implementation of the `Database` trait, through which the explorer
 //! submits requests and drives server events.
 
+mod audit;
+mod backtrack;
+mod reduce;
+mod request;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{
-    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Progress,
-    Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
-    query_committed,
+    Audit, Configure, Database, Pause, Progress, Reduce, Request, Response, ServerEvent,
+    StatementId, Wait,
 };
 use rowlock_engine::pooler::Poolable;
-use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{
-    BatchResult, DbError, Dialect, Isolation, Notice, QueryResult, Row, TransactionStatus, Value,
-};
+use rowlock_model::{DbError, Dialect, Isolation, Notice, QueryResult, TransactionStatus, Value};
 use rowlock_sql_postgres::parse;
 use rowlock_sql_postgres::plan::types::Type;
 use rustc_hash::FxHashMap;
@@ -22,9 +23,9 @@ use rustc_hash::FxHashMap;
 use crate::lock::{Deadlock, DeadlockCheck};
 use crate::session::result_interner::ResultInterner;
 use crate::session::settings::{SettingStack, Settings};
-use crate::session::state::{BlockState, PendingRequest, SessionState, WaitReason};
-use crate::session::statement::{Attempt, Interrupt, Parsed};
-use crate::{Message, StatementJournal, Store, errors};
+use crate::session::state::{BlockState, SessionState, WaitReason};
+use crate::session::statement::{Attempt, Parsed};
+use crate::{Message, Store, errors};
 
 /// The result of parsing an SQL text: its statements or a syntax error.
 type Script = Result<Rc<[Rc<Parsed>]>, DbError>;
@@ -32,11 +33,11 @@ type Script = Result<Rc<[Rc<Parsed>]>, DbError>;
 /// A simulated PostgreSQL server with one database.
 #[derive(Clone, Debug)]
 pub struct Postgres {
-    pub(super) store: Store,
+    pub(crate) store: Store,
     /// The parsed prepared statements. Not part of the state.
     prepared: Vec<Script>,
     /// The SQL text of each prepared statement.
-    pub(super) texts: Vec<Arc<str>>,
+    pub(crate) texts: Vec<Arc<str>>,
     ids: FxHashMap<Arc<str>, StatementId>,
     scripts: FxHashMap<Arc<str>, Script>,
     /// Notices in the order sent, for callers that need them before the result. Not part of the
@@ -49,7 +50,7 @@ pub struct Postgres {
     /// See [`Database::exposes_session_ids`].
     exposes_session_ids: bool,
     /// Whether the caller only checks if the statement returns a row.
-    pub(super) existence_only: bool,
+    pub(crate) existence_only: bool,
     replies: ResultInterner,
     /// The `Attempt` of the previous request, kept to reuse its allocations.
     spare_attempt: Option<Box<Attempt>>,
@@ -136,7 +137,7 @@ impl Postgres {
 
     /// Sends notices to a session's client.
     #[inline(always)]
-    pub(super) fn send_notices(&mut self, session: SessionId, notices: &[Notice]) {
+    pub(crate) fn send_notices(&mut self, session: SessionId, notices: &[Notice]) {
         if self.keeps_notices && !notices.is_empty() {
             let outbox = self.outbox.entry(session).or_default();
             outbox.extend_from_slice(notices);
@@ -196,284 +197,13 @@ impl Postgres {
     }
 
     /// Parses an SQL text, caching the result.
-    pub(super) fn script(&mut self, text: &str) -> Script {
+    pub(crate) fn script(&mut self, text: &str) -> Script {
         if let Some(script) = self.scripts.get(text) {
             return script.clone();
         }
         let script = parse(text);
         self.scripts.insert(text.into(), script.clone());
         script
-    }
-
-    #[inline(always)]
-    fn drive_request(&mut self, session: SessionId, work: &mut ActiveRequest<'_>) -> Progress {
-        if !work.attempt.fresh {
-            // Other sessions have observed this transaction, which may end now. See
-            // `Store::record_start_time_dependency`.
-            self.store.now_micros();
-        }
-        match self.run_request(session, work) {
-            Ok(response) => {
-                self.mark_idle(session);
-                Progress::Done(response)
-            }
-            Err(waiting) => self.suspend(session, work, waiting),
-        }
-    }
-
-    /// Suspends a blocked or paused request and saves its progress in the session.
-    #[inline(never)]
-    fn suspend(
-        &mut self,
-        session: SessionId,
-        work: &mut ActiveRequest<'_>,
-        waiting: WaitReason,
-    ) -> Progress {
-        let pauses = matches!(waiting, WaitReason::Pause(_));
-        let since_micros = self.store.now_micros();
-        self.store.record_long_lived_snapshot();
-        let attempt = &mut work.attempt;
-        let pending = PendingRequest {
-            request: work.request.clone(),
-            replies: std::mem::take(&mut work.replies),
-            journal: std::mem::replace(&mut attempt.journal, StatementJournal::new(session)),
-            waiting,
-            since_micros,
-            start_micros: attempt.start_micros,
-            stamp: attempt.stamp,
-            notices_sent: attempt.notices_sent,
-            insert_targets: std::mem::take(&mut attempt.insert_targets),
-        };
-        self.store.set_pending(session, Some(Rc::new(pending)));
-        match pauses {
-            true => Progress::Paused,
-            false => Progress::Blocked,
-        }
-    }
-
-    /// Marks the session idle after a request has completed.
-    #[inline(always)]
-    fn mark_idle(&mut self, session: SessionId) {
-        if self.store.tracks_views() {
-            let now = self.store.now_unrecorded();
-            self.store.session_mut(session).activity.change_micros = now;
-        }
-        self.store.record_listening(session);
-        if self.store.has_listeners() {
-            self.deliver_notifications();
-        }
-        let settings = &self.store.session(session).settings;
-        if settings.is_plain() {
-            return;
-        }
-        let settings = settings.get();
-        let has_timers = settings.has_timeouts();
-        let ends_idle = settings.idle_session_timeout_ms != 0
-            || settings.idle_in_transaction_session_timeout_ms != 0;
-        self.store.has_timers |= has_timers;
-        if ends_idle {
-            let now = self.store.now_micros();
-            self.store.session_mut(session).idle_since_micros = now;
-        }
-    }
-
-    #[inline(always)]
-    fn run_request(
-        &mut self,
-        session: SessionId,
-        work: &mut ActiveRequest<'_>,
-    ) -> Result<Response, WaitReason> {
-        let ActiveRequest {
-            request,
-            replies,
-            attempt,
-        } = work;
-        match request {
-            Request::Exec(id, args) => self.run_exec(session, *id, args, attempt),
-            Request::Batch(text) => self.run_batch(session, text, replies, attempt),
-        }
-    }
-
-    #[inline(always)]
-    fn run_exec(
-        &mut self,
-        session: SessionId,
-        id: StatementId,
-        args: &[Value],
-        attempt: &mut Attempt,
-    ) -> Result<Response, WaitReason> {
-        let result = match self.prepared[id.0 as usize].clone() {
-            Err(error) => Err(error),
-            Ok(statements) => match &statements[..] {
-                [] => return Ok(Response::Exec(Ok(QueryResult::tag("")))),
-                [statement] => match self.statement(session, statement, args, attempt, true) {
-                    Ok(reply) => Ok(reply),
-                    Err(Interrupt::Wait(waiting)) => return Err(waiting),
-                    Err(Interrupt::Error(error)) => Err(*error),
-                },
-                _ => Err(DbError::postgres(
-                    "42601",
-                    "cannot insert multiple commands into a prepared statement",
-                )),
-            },
-        };
-        Ok(Response::Exec(
-            self.finish_statement_result(session, result),
-        ))
-    }
-
-    /// Finishes a statement. On error, rolls back as much as the error requires.
-    #[inline(always)]
-    fn finish_statement_result(
-        &mut self,
-        session: SessionId,
-        result: Result<QueryResult, DbError>,
-    ) -> Result<QueryResult, DbError> {
-        if let Err(error) = &result {
-            if error.code == errors::terminated().code {
-                // The session terminated itself.
-                self.store.terminate_session(session, error.clone());
-                return result;
-            }
-            self.store.fail_block(session);
-        }
-        if self.store.session(session).transaction.is_some() {
-            self.store.end_statement(session);
-        }
-        result
-    }
-
-    #[inline(never)]
-    fn run_batch(
-        &mut self,
-        session: SessionId,
-        text: &str,
-        replies: &mut Vec<QueryResult>,
-        attempt: &mut Attempt,
-    ) -> Result<Response, WaitReason> {
-        let statements = match self.script(text) {
-            Ok(statements) => statements,
-            Err(error) => {
-                self.store.fail_block(session);
-                return Ok(self.batch_response(session, Vec::new(), Some(error)));
-            }
-        };
-        let count = statements.len();
-        while replies.len() < count {
-            let at = replies.len();
-            let last = at + 1 == count;
-            if count > 1 && attempt.fresh && self.store.session(session).block == BlockState::Idle {
-                self.store.session_mut(session).block = BlockState::Implicit;
-            }
-            let result = self.statement(session, &statements[at], &[], attempt, last);
-            let result = match result {
-                Ok(reply) => Ok(reply),
-                Err(Interrupt::Wait(waiting)) => return Err(waiting),
-                Err(Interrupt::Error(error)) => Err(*error),
-            };
-            match self.finish_statement_result(session, result) {
-                Ok(reply) => replies.push(reply),
-                Err(error) => {
-                    let replies = std::mem::take(replies);
-                    if self.store.session(session).terminated.is_some() {
-                        return Ok(Response::Batch(Err(error)));
-                    }
-                    self.leave_implicit(session);
-                    return Ok(self.batch_response(session, replies, Some(error)));
-                }
-            }
-            // All statements of a message share one `statement_timestamp()`.
-            attempt.reset(session, attempt.start_micros);
-        }
-        self.leave_implicit(session);
-        let replies = std::mem::take(replies);
-        Ok(self.batch_response(session, replies, None))
-    }
-
-    /// Closes an implicit block that has no transaction at the end of a message.
-    fn leave_implicit(&mut self, session: SessionId) {
-        if self.store.session(session).block == BlockState::Implicit {
-            self.store.session_mut(session).block = BlockState::Idle;
-        }
-    }
-
-    fn batch_response(
-        &self,
-        session: SessionId,
-        replies: Vec<QueryResult>,
-        error: Option<DbError>,
-    ) -> Response {
-        Response::Batch(Ok(BatchResult {
-            replies,
-            error,
-            status: self.store.session(session).status(),
-        }))
-    }
-
-    /// Fails a waiting request with `error` and returns the response. A `fatal` error also ends the
-    /// session.
-    fn fail_request(&mut self, session: SessionId, error: DbError, fatal: bool) -> Response {
-        let pending = self.store.session(session).pending.clone();
-        if fatal {
-            self.store.terminate_session(session, error.clone());
-        } else {
-            self.store.abort_request(session);
-        }
-        self.mark_idle(session);
-        match pending.as_deref() {
-            Some(PendingRequest {
-                request: Request::Batch(_),
-                replies,
-                ..
-            }) if !fatal => self.batch_response(session, replies.clone(), Some(error)),
-            Some(PendingRequest {
-                request: Request::Batch(_),
-                ..
-            }) => Response::Batch(Err(error)),
-            _ => Response::Exec(Err(error)),
-        }
-    }
-
-    /// Ends a lock wait with an error and resumes the statement, if it is in a block that may catch
-    /// the error. Returns `None` otherwise.
-    fn fail_wait(&mut self, session: SessionId, error: &DbError) -> Option<Progress> {
-        let pending = self.store.session(session).pending.as_ref()?;
-        if !matches!(pending.waiting, WaitReason::Lock) || !pending.journal.may_catch() {
-            return None;
-        }
-        self.store.cancel_wait(session);
-        let state = self.store.session_mut(session);
-        if let Some(pending) = &mut state.pending {
-            Rc::make_mut(pending).journal.fail_wait(error.clone());
-        }
-        Some(self.resume(session))
-    }
-
-    fn resume(&mut self, session: SessionId) -> Progress {
-        let Some(pending) = self.store.set_pending(session, None) else {
-            panic!("session {} has nothing to resume", session.0)
-        };
-        let pending = Rc::unwrap_or_clone(pending);
-        if let WaitReason::Interrupted(response) = pending.waiting {
-            self.mark_idle(session);
-            return Progress::Done(*response);
-        }
-        let mut run = pending.journal;
-        run.rewind();
-        let mut work = ActiveRequest {
-            request: &pending.request,
-            replies: pending.replies,
-            attempt: &mut Attempt {
-                journal: run,
-                fresh: false,
-                slept: matches!(pending.waiting, WaitReason::Sleep(_)),
-                start_micros: pending.start_micros,
-                stamp: pending.stamp,
-                notices_sent: pending.notices_sent,
-                insert_targets: Vec::new(),
-            },
-        };
-        self.drive_request(session, &mut work)
     }
 
     /// Returns the session's timers as tuples of due time, error, and whether the error is fatal.
@@ -560,7 +290,7 @@ impl Postgres {
     }
 
     /// Returns the name of a relation for use in messages.
-    pub(super) fn relation_name(&self, rel: crate::RelId) -> String {
+    pub(crate) fn relation_name(&self, rel: crate::RelId) -> String {
         let (schema, _) = self.store.catalog_unrecorded().view(None);
         schema
             .name(rel)
@@ -865,174 +595,6 @@ impl Configure for Postgres {
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
         self.store.set_pauses(granularity == Granularity::Row);
         Ok(())
-    }
-}
-
-impl Audit for Postgres {
-    fn has_transaction(&self, session: SessionId) -> bool {
-        self.is_in_transaction(session)
-    }
-
-    fn held_resources(&self, session: SessionId) -> Vec<String> {
-        self.describe_held_resources(session)
-    }
-
-    fn pool_held_resources(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn tables(&self) -> Vec<String> {
-        self.user_tables()
-    }
-
-    fn tracer(&mut self) -> Option<&mut Tracer> {
-        Some(&mut self.store.world.trace)
-    }
-
-    fn replay_inputs(&mut self, session: SessionId, volatile_inputs: VolatileInputs) {
-        if let Some(drawn) = volatile_inputs.drawn {
-            Rc::make_mut(&mut self.store.session_mut(session).generated).uuids = drawn;
-        }
-    }
-
-    fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        query_committed(self, query, args)
-    }
-
-    fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        self.existence_only = true;
-        let rows = self.query(query, args);
-        self.existence_only = false;
-        rows
-    }
-
-    #[inline]
-    fn committed_version(&self) -> u64 {
-        self.store.committed_version()
-    }
-}
-
-impl Backtrack for Postgres {
-    #[inline]
-    fn mark(&self) -> Mark {
-        self.store.mark()
-    }
-
-    fn undo_to(&mut self, mark: Mark) {
-        self.store.undo_to(mark);
-    }
-
-    fn fingerprint(&mut self) -> u128 {
-        self.store.fingerprint()
-    }
-
-    fn fingerprint_parts(&self) -> Vec<(u128, String)> {
-        self.store.world.fingerprint_parts()
-    }
-
-    fn object_kind(&self, name: u64) -> String {
-        format!("the object {name:#x}")
-    }
-
-    fn next_object_ids(&self) -> u64 {
-        0
-    }
-
-    #[inline]
-    fn rules_version(&self) -> u64 {
-        let world = &self.store.world;
-        let seen = 2 * world.observed_order_count() as u64 + u64::from(world.is_clock_observed());
-        self.store.fingerprint_detail() + 4 * seen
-    }
-
-    fn fingerprint_rules(&self) -> u64 {
-        self.rules_version() << 32 | u64::from(self.store.world.rules_version())
-    }
-
-    fn begin_footprint(&mut self) {
-        self.store.begin_footprint();
-    }
-
-    fn end_footprint(&mut self) {
-        self.store.end_footprint();
-    }
-
-    fn footprint(&self) -> Footprint {
-        self.store.footprint()
-    }
-
-    fn footprint_into(&self, footprint: &mut Footprint) {
-        self.store.world.footprint.footprint_into(footprint);
-    }
-}
-
-impl Reduce for Postgres {
-    fn has_verified_footprints(&self) -> bool {
-        // Verified by `tests/reductions`.
-        true
-    }
-
-    fn set_row_order(&mut self, order: Abstraction) {
-        self.store.set_row_order(order);
-    }
-
-    fn row_order(&self) -> Abstraction {
-        self.store.row_order
-    }
-
-    fn set_clock_abstraction(&mut self, clock: Abstraction) {
-        self.store.set_clock(clock);
-    }
-
-    fn clock_abstraction(&self) -> Abstraction {
-        self.store.world.clock_abstraction()
-    }
-
-    fn mark_clock_observed(&mut self) {
-        self.store.world.mark_clock_observed();
-    }
-
-    #[inline]
-    fn uses_relative_time(&self) -> bool {
-        self.store.world.uses_relative_time()
-    }
-
-    fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
-        // The SSI state is stored in an order that depends on session IDs.
-        (!self.store.ssi_in_use()).then(|| self.store.world.fingerprint_renamed(renaming))
-    }
-
-    fn session_color(&mut self, session: SessionId, alone: &Renaming) -> u128 {
-        self.store.session_digest(session, alone)
-    }
-
-    fn exposes_session_ids(&self) -> bool {
-        self.exposes_session_ids || self.store.draws.exposes_session_ids()
-    }
-
-    fn is_memoizable(&self) -> bool {
-        false
-    }
-
-    fn set_memo_mode(&mut self, _memory: MemoMode, _sessions: u8) {}
-
-    fn memo_stats(&self) -> (u64, u64) {
-        (0, 0)
-    }
-
-    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
-        let progress = self.submit(session, request);
-        if let (Request::Exec(statement, _), Progress::Done(Response::Exec(Ok(reply)))) =
-            (request, &progress)
-            && let Some(number) = self.replies.intern(*statement, reply)
-        {
-            return SubmitResult::Interned(number);
-        }
-        SubmitResult::Other(progress)
-    }
-
-    fn interned_response(&self, number: u32) -> Response {
-        Response::Exec(Ok(self.replies.get(number).clone()))
     }
 }
 

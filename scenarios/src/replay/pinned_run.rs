@@ -1,0 +1,436 @@
+//! Executes a pinned schedule event by event, and compares each outcome with its expectation.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use rowlock_model::Outcome;
+use rowlock_model::schedule::{Choice, ProcessId, RequestId, SessionId, Statement};
+
+use super::execute::{
+    Operation, WakeReason, build_events, check_idle, format_outcome, ok, pause_plan, perform,
+};
+use super::session_table::{InFlight, Response, ResponseKind, SessionConfig, SessionTable};
+use super::{FinalQuery, Replay, ReplayError, Step, StepVerdict};
+use crate::harness::{self, Harness};
+use crate::pinned::{Expected, Pinned, PinnedAction, SessionRef, session_label, sessions};
+use crate::scenario::Case;
+use crate::script::{Action, ActionResult, Script, ScriptState};
+
+/// Returns the pauses that a pinned schedule expects, as pairs of statement text and row.
+fn pinned_pauses(pinned: &Pinned, scripts: &[Script]) -> Vec<(String, String)> {
+    let text = |process: usize, step: usize| {
+        let state = scripts[process].start();
+        match scripts[process].pinned_action(step, &state, &|| 0) {
+            Action::Send(statement) => Some(statement.sql.to_string()),
+            _ => None,
+        }
+    };
+    let mut running: Vec<Option<(usize, usize)>> = vec![None; pinned.processes.len()];
+    let mut pauses = Vec::new();
+    for event in &pinned.events {
+        let own = match event.action {
+            PinnedAction::Step(process, step) => {
+                running[process] = Some((process, step));
+                running[process]
+            }
+            PinnedAction::Continue(session)
+            | PinnedAction::Route(session, _)
+            | PinnedAction::Resume(session) => running[session.process],
+            _ => None,
+        };
+        let then = event.expected.resumed.iter();
+        let others = then.map(|(session, step, outcome)| (Some((session.process, *step)), outcome));
+        for (step, outcome) in std::iter::once((own, &event.expected.own)).chain(others) {
+            if let (Some((process, step)), Expected::Pauses(Some(row))) = (step, outcome)
+                && let Some(sql) = text(process, step)
+            {
+                pauses.push((sql, row.to_string()));
+            }
+        }
+    }
+    pauses
+}
+
+/// Runs a pinned schedule.
+pub(super) fn run_pinned(
+    harness: &mut dyn Harness,
+    case: &Case,
+    pinned: &Pinned,
+    stop_at_difference: bool,
+) -> Result<Replay, ReplayError> {
+    let server = harness.version()?;
+    let refs = sessions(&pinned.processes);
+    let parts = refs.iter().map(|session| {
+        let process = &pinned.processes[session.process];
+        SessionConfig {
+            label: session_label(&pinned.processes, *session),
+            process: session.process,
+            isolation: process.isolation,
+            connect: process.connect.as_ref().map(|text| text.text.clone()),
+        }
+    });
+    let slot = |session: SessionRef| refs.iter().position(|r| *r == session).unwrap_or(0);
+    let victims: Vec<usize> = pinned
+        .events
+        .iter()
+        .filter_map(|event| match event.action {
+            PinnedAction::Deadlock(session) => Some(slot(session)),
+            _ => None,
+        })
+        .collect();
+    let setup = case.setup.as_ref().map(|text| &*text.text);
+    let scripts: Vec<Script> = pinned
+        .processes
+        .iter()
+        .filter_map(|process| Script::for_process(process, case.database))
+        .collect();
+    let plan = pause_plan(pinned.granularity, pinned_pauses(pinned, &scripts));
+    let parts = parts.collect();
+    let clients = (case.pooler, case.found_rows);
+    let session_table = SessionTable::open(harness, setup, parts, &victims, plan, clients)?;
+    let states = scripts.iter().map(Script::start).collect();
+    let mut run = PinnedRun {
+        pinned,
+        refs: &refs,
+        session_table,
+        scripts,
+        states,
+        early_responses: VecDeque::new(),
+        elapsed_micros: 0,
+    };
+    let mut steps = Vec::new();
+    for number in 0..pinned.events.len() {
+        let step = match run.run_event(number) {
+            Ok(step) => step,
+            Err(error) => {
+                let so_far = Replay::conclude(server, steps, Vec::new());
+                return so_far.ended_early(error, stop_at_difference);
+            }
+        };
+        let stop = step.verdict != StepVerdict::Same && stop_at_difference;
+        steps.push(step);
+        if stop {
+            return Ok(Replay::conclude(server, steps, Vec::new()));
+        }
+    }
+    let mut finals = Vec::new();
+    for query in &pinned.finals {
+        let actual = Outcome::from_result(&run.session_table.query(&query.sql.text)?);
+        finals.push(FinalQuery {
+            sql: query.sql.text.clone(),
+            expected: query.rows.to_string(),
+            matches: query.rows.accepts(&actual),
+            actual: format_outcome(&actual),
+            outcome: actual,
+        });
+    }
+    Ok(Replay::conclude(server, steps, finals))
+}
+
+struct PinnedRun<'a, 'b> {
+    pinned: &'a Pinned,
+    refs: &'a [SessionRef],
+    session_table: SessionTable<'b>,
+    scripts: Vec<Script>,
+    states: Vec<ScriptState>,
+    /// Responses that arrived before the token that expects them.
+    early_responses: VecDeque<Response>,
+    elapsed_micros: i64,
+}
+
+impl PinnedRun<'_, '_> {
+    fn slot(&self, session: SessionRef) -> usize {
+        let found = self.refs.iter().position(|r| *r == session);
+        found.unwrap_or(0)
+    }
+
+    fn run_event(&mut self, number: usize) -> Result<Step, ReplayError> {
+        let pinned = self.pinned;
+        let event = &pinned.events[number];
+        let expected = &event.expected;
+        let first = match (expected.resumed.first(), pinned.events.get(number + 1)) {
+            (Some((session, ..)), _) => Some(self.slot(*session)),
+            (None, Some(next)) => match next.action {
+                PinnedAction::Resume(session) => Some(self.slot(session)),
+                _ => None,
+            },
+            (None, None) => None,
+        };
+        let (operation, choice, sent) = self.plan_event(number)?;
+        let actor = self.actor(&choice, sent.as_ref());
+        let done = perform(
+            &mut self.session_table,
+            operation,
+            first,
+            &mut self.early_responses,
+        )?;
+        let own = done.own.clone().unwrap_or_else(ok);
+        if let Some(response) = &done.own_response {
+            self.record_response(response)?;
+        }
+        for response in &done.others {
+            self.record_response(response)?;
+        }
+        let waiting = self.session_table.blocked_sessions()?;
+        let events = build_events(&self.session_table, choice, actor, sent, &done);
+        let verdict = self.verdict(number, &own, done.others);
+        Ok(Step {
+            token: event.token.clone(),
+            events,
+            waiting,
+            verdict,
+        })
+    }
+
+    /// Records a response in its process's local state, for use by the bindings of later steps.
+    fn record_response(&mut self, response: &Response) -> Result<(), ReplayError> {
+        let process = self.session_table.entries[response.slot].process;
+        let now = || now_micros(self.elapsed_micros);
+        let answer = match &response.kind {
+            ResponseKind::Completed(harness::StatementResult::Exec(result)) => {
+                ActionResult::Exec(result.clone())
+            }
+            ResponseKind::Completed(harness::StatementResult::Batch(result)) => {
+                ActionResult::Batch(result.clone())
+            }
+            ResponseKind::Paused(_) => return Ok(()),
+        };
+        let state = &mut self.states[process];
+        Ok(self.scripts[process].complete_pinned(response.request.index, state, &answer, &now)?)
+    }
+
+    fn actor(&self, choice: &Choice, sent: Option<&InFlight>) -> Arc<str> {
+        let label = match choice {
+            Choice::Advance(_) => return "".into(),
+            Choice::Crash(p) | Choice::Step(p, _) | Choice::Lose(p, ..) | Choice::Cancel(p, _) => {
+                let process = usize::from(p.0);
+                let steps = self.pinned.processes[process].steps();
+                let session = sent
+                    .and_then(|sent| steps.get(sent.index))
+                    .map_or(0, |s| s.session);
+                session_label(&self.pinned.processes, SessionRef { process, session })
+            }
+            Choice::Resume(s)
+            | Choice::Continue(s)
+            | Choice::Route(s, _)
+            | Choice::Deadlock(s)
+            | Choice::Expire(s)
+            | Choice::Notice(s)
+            | Choice::Kill(s)
+            | Choice::Late(s) => self.session_table.entries[usize::from(s.0)].label.clone(),
+        };
+        label.into()
+    }
+
+    fn plan_event(
+        &mut self,
+        number: usize,
+    ) -> Result<(Operation, Choice, Option<InFlight>), ReplayError> {
+        let session_id = |slot: usize| SessionId(slot as u8);
+        let process_id = |process: usize| ProcessId(process as u8);
+        let event = &self.pinned.events[number];
+        let due =
+            |this: &Self, session: SessionRef, due: WakeReason, choice: fn(SessionId) -> Choice| {
+                let slot = this.slot(session);
+                let sent = this
+                    .early_responses
+                    .iter()
+                    .find(|a| a.slot == slot)
+                    .map(|a| a.request.clone());
+                (Operation::Await(slot, due), choice(session_id(slot)), sent)
+            };
+        Ok(match event.action {
+            PinnedAction::Step(process, step) => {
+                let (operation, sent) = self.plan_step(number, process, step)?;
+                (
+                    operation,
+                    Choice::Step(process_id(process), RequestId(0)),
+                    sent,
+                )
+            }
+            PinnedAction::Lose(process, step, loss) => {
+                let (_, sent) = self.plan_step(number, process, step)?;
+                let session = self.pinned.processes[process].steps()[step].session;
+                let slot = self.slot(SessionRef { process, session });
+                let choice = Choice::Lose(process_id(process), RequestId(0), loss);
+                (Operation::Lose(slot, sent.clone(), loss), choice, sent)
+            }
+            PinnedAction::Observe(observer) => {
+                let sql = self.pinned.observers[observer].sql.text.clone();
+                let sent = InFlight {
+                    step: Some(event.token.clone()),
+                    index: 0,
+                    statement: Statement {
+                        sql: sql.clone(),
+                        args: Vec::new(),
+                        batch: false,
+                    },
+                };
+                (Operation::Observe(sql), Choice::Advance(0), Some(sent))
+            }
+            PinnedAction::Advance(by) => {
+                let micros = by.as_micros() as i64;
+                self.elapsed_micros += micros;
+                (Operation::Advance(by), Choice::Advance(micros), None)
+            }
+            PinnedAction::Crash(process) => {
+                let members = (0..self.refs.len()).filter(|m| self.refs[*m].process == process);
+                let choice = Choice::Crash(process_id(process));
+                (Operation::Disconnect(members.collect()), choice, None)
+            }
+            PinnedAction::Notice(process) => {
+                let slot = self.slot(SessionRef {
+                    process,
+                    session: 0,
+                });
+                let choice = Choice::Notice(session_id(slot));
+                (Operation::Notice(process, None), choice, None)
+            }
+            PinnedAction::Kill(session) => {
+                let slot = self.slot(session);
+                (Operation::Kill(slot), Choice::Kill(session_id(slot)), None)
+            }
+            PinnedAction::Continue(session) => {
+                let slot = self.slot(session);
+                let choice = Choice::Continue(session_id(slot));
+                (Operation::Continue(slot), choice, None)
+            }
+            PinnedAction::Route(session, backend) => {
+                let slot = self.slot(session);
+                let choice = Choice::Route(session_id(slot), backend);
+                (Operation::Route(slot, backend), choice, None)
+            }
+            PinnedAction::Late(session) => {
+                let slot = self.slot(session);
+                (Operation::Late(slot), Choice::Late(session_id(slot)), None)
+            }
+            PinnedAction::Resume(s) => due(self, s, WakeReason::Resume, Choice::Resume),
+            PinnedAction::Deadlock(s) => due(self, s, WakeReason::Deadlock, Choice::Deadlock),
+            PinnedAction::Expire(s) => due(self, s, WakeReason::Expire, Choice::Expire),
+        })
+    }
+
+    /// Returns the operation for a process's step, and the statement that it sends, if any.
+    fn plan_step(
+        &mut self,
+        number: usize,
+        process: usize,
+        index: usize,
+    ) -> Result<(Operation, Option<InFlight>), ReplayError> {
+        let step = &self.pinned.processes[process].steps()[index];
+        let session = step.session;
+        let slot = self.slot(SessionRef { process, session });
+        let now = || now_micros(self.elapsed_micros);
+        let act = self.scripts[process].pinned_action(index, &self.states[process], &now);
+        let statement = match act {
+            Action::Send(statement) => statement,
+            Action::Close => return Ok((Operation::Close(slot), None)),
+            _ => {
+                let state = &mut self.states[process];
+                self.scripts[process].complete_pinned(index, state, &ActionResult::Done, &now)?;
+                return Ok((Operation::Nothing, None));
+            }
+        };
+        check_idle(&self.session_table, slot, number)?;
+        let sent = InFlight {
+            step: Some(step.name.clone()),
+            index,
+            statement,
+        };
+        Ok((Operation::Send(slot, sent.clone()), Some(sent)))
+    }
+
+    /// Compares an event with its expectation. Responses that a later token expects are saved for
+    /// that token.
+    fn verdict(&mut self, number: usize, own: &Outcome, others: Vec<Response>) -> StepVerdict {
+        let event = &self.pinned.events[number];
+        let expected = &event.expected;
+        let received: Vec<String> = others.iter().map(|a| self.response_text(a)).collect();
+        let mut others: Vec<Option<Response>> = others.into_iter().map(Some).collect();
+        let mut all_same = expected.own.accepts(own);
+        let mut other_branch = all_same;
+        let mut missing = false;
+        for (session, _, outcome) in &expected.resumed {
+            let slot = self.slot(*session);
+            let received = others
+                .iter_mut()
+                .find(|other| other.as_ref().is_some_and(|a| a.slot == slot))
+                .and_then(Option::take);
+            match received {
+                Some(response) if outcome.accepts(&response.outcome()) => {}
+                Some(_) => {
+                    all_same = false;
+                    other_branch = false;
+                }
+                None => {
+                    all_same = false;
+                    missing = true;
+                }
+            }
+        }
+        // The immediately following tokens may consume the responses of waiters.
+        let due = self.pinned.events[number + 1..]
+            .iter()
+            .map_while(|next| match next.action {
+                PinnedAction::Resume(s) | PinnedAction::Deadlock(s) | PinnedAction::Expire(s) => {
+                    Some(s)
+                }
+                _ => None,
+            });
+        let due: Vec<usize> = due.map(|session| self.slot(session)).collect();
+        let mut surplus = false;
+        for response in others.into_iter().flatten() {
+            match due.contains(&response.slot) {
+                true => self.early_responses.push_back(response),
+                false => surplus = true,
+            }
+        }
+        if all_same && !surplus {
+            return StepVerdict::Same;
+        }
+        let expected_text = self.expected_text(number);
+        let actual = self.actual_text(own, &received);
+        match other_branch && missing && surplus {
+            true => StepVerdict::OtherBranch {
+                expected: expected_text,
+                actual,
+            },
+            false => StepVerdict::Differs {
+                expected: expected_text,
+                actual,
+            },
+        }
+    }
+
+    fn expected_text(&self, number: usize) -> String {
+        let expected = &self.pinned.events[number].expected;
+        let mut text = expected.own.to_string();
+        for (session, step, outcome) in &expected.resumed {
+            let label = session_label(&self.pinned.processes, *session);
+            let step = &self.pinned.processes[session.process].steps()[*step].name;
+            text += &format!("; {label}:{step} {outcome}");
+        }
+        text
+    }
+
+    /// Formats the actual outcome in file syntax: the event's own outcome, then those of the
+    /// sessions that it unblocked.
+    fn actual_text(&self, own: &Outcome, received: &[String]) -> String {
+        let mut parts = vec![format_outcome(own)];
+        parts.extend_from_slice(received);
+        parts.join("; ")
+    }
+
+    fn response_text(&self, response: &Response) -> String {
+        let label = &self.session_table.entries[response.slot].label;
+        let step = response.request.step.as_deref().unwrap_or_default();
+        format!("{label}:{step} {}", format_outcome(&response.outcome()))
+    }
+}
+
+/// Returns the host's clock during a replay. It starts at a fixed timestamp and advances only as
+/// the schedule dictates.
+fn now_micros(elapsed_micros: i64) -> i64 {
+    const START_MICROS: i64 = 1_700_000_000_000_000;
+    START_MICROS + elapsed_micros
+}

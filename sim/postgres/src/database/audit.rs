@@ -1,0 +1,54 @@
+//! Implements [`Audit`], through which property checks inspect the server.
+
+use std::rc::Rc;
+
+use rowlock_engine::database::{Audit, StatementId, query_committed};
+use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{DbError, Row, Value};
+
+use super::Postgres;
+
+impl Audit for Postgres {
+    fn has_transaction(&self, session: SessionId) -> bool {
+        self.is_in_transaction(session)
+    }
+
+    fn held_resources(&self, session: SessionId) -> Vec<String> {
+        self.describe_held_resources(session)
+    }
+
+    fn pool_held_resources(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tables(&self) -> Vec<String> {
+        self.user_tables()
+    }
+
+    fn tracer(&mut self) -> Option<&mut Tracer> {
+        Some(&mut self.store.world.trace)
+    }
+
+    fn replay_inputs(&mut self, session: SessionId, volatile_inputs: VolatileInputs) {
+        if let Some(drawn) = volatile_inputs.drawn {
+            Rc::make_mut(&mut self.store.session_mut(session).generated).uuids = drawn;
+        }
+    }
+
+    fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        query_committed(self, query, args)
+    }
+
+    fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        self.existence_only = true;
+        let rows = self.query(query, args);
+        self.existence_only = false;
+        rows
+    }
+
+    #[inline]
+    fn committed_version(&self) -> u64 {
+        self.store.committed_version()
+    }
+}

@@ -1,0 +1,294 @@
+//! Runs a request until it completes, fails or must wait, and resumes it after a wait.
+
+use std::rc::Rc;
+
+use rowlock_engine::database::{Database, Progress, Request, Response, StatementId};
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{BatchResult, DbError, QueryResult, Value};
+
+use super::{ActiveRequest, Postgres};
+use crate::session::state::{BlockState, PendingRequest, WaitReason};
+use crate::session::statement::{Attempt, Interrupt};
+use crate::{StatementJournal, errors};
+
+impl Postgres {
+    #[inline(always)]
+    pub(super) fn drive_request(
+        &mut self,
+        session: SessionId,
+        work: &mut ActiveRequest<'_>,
+    ) -> Progress {
+        if !work.attempt.fresh {
+            // Other sessions have observed this transaction, which may end now. See
+            // `Store::record_start_time_dependency`.
+            self.store.now_micros();
+        }
+        match self.run_request(session, work) {
+            Ok(response) => {
+                self.mark_idle(session);
+                Progress::Done(response)
+            }
+            Err(waiting) => self.suspend(session, work, waiting),
+        }
+    }
+
+    /// Suspends a blocked or paused request and saves its progress in the session.
+    #[inline(never)]
+    fn suspend(
+        &mut self,
+        session: SessionId,
+        work: &mut ActiveRequest<'_>,
+        waiting: WaitReason,
+    ) -> Progress {
+        let pauses = matches!(waiting, WaitReason::Pause(_));
+        let since_micros = self.store.now_micros();
+        self.store.record_long_lived_snapshot();
+        let attempt = &mut work.attempt;
+        let pending = PendingRequest {
+            request: work.request.clone(),
+            replies: std::mem::take(&mut work.replies),
+            journal: std::mem::replace(&mut attempt.journal, StatementJournal::new(session)),
+            waiting,
+            since_micros,
+            start_micros: attempt.start_micros,
+            stamp: attempt.stamp,
+            notices_sent: attempt.notices_sent,
+            insert_targets: std::mem::take(&mut attempt.insert_targets),
+        };
+        self.store.set_pending(session, Some(Rc::new(pending)));
+        match pauses {
+            true => Progress::Paused,
+            false => Progress::Blocked,
+        }
+    }
+
+    /// Marks the session idle after a request has completed.
+    #[inline(always)]
+    fn mark_idle(&mut self, session: SessionId) {
+        if self.store.tracks_views() {
+            let now = self.store.now_unrecorded();
+            self.store.session_mut(session).activity.change_micros = now;
+        }
+        self.store.record_listening(session);
+        if self.store.has_listeners() {
+            self.deliver_notifications();
+        }
+        let settings = &self.store.session(session).settings;
+        if settings.is_plain() {
+            return;
+        }
+        let settings = settings.get();
+        let has_timers = settings.has_timeouts();
+        let ends_idle = settings.idle_session_timeout_ms != 0
+            || settings.idle_in_transaction_session_timeout_ms != 0;
+        self.store.has_timers |= has_timers;
+        if ends_idle {
+            let now = self.store.now_micros();
+            self.store.session_mut(session).idle_since_micros = now;
+        }
+    }
+
+    #[inline(always)]
+    fn run_request(
+        &mut self,
+        session: SessionId,
+        work: &mut ActiveRequest<'_>,
+    ) -> Result<Response, WaitReason> {
+        let ActiveRequest {
+            request,
+            replies,
+            attempt,
+        } = work;
+        match request {
+            Request::Exec(id, args) => self.run_exec(session, *id, args, attempt),
+            Request::Batch(text) => self.run_batch(session, text, replies, attempt),
+        }
+    }
+
+    #[inline(always)]
+    fn run_exec(
+        &mut self,
+        session: SessionId,
+        id: StatementId,
+        args: &[Value],
+        attempt: &mut Attempt,
+    ) -> Result<Response, WaitReason> {
+        let result = match self.prepared[id.0 as usize].clone() {
+            Err(error) => Err(error),
+            Ok(statements) => match &statements[..] {
+                [] => return Ok(Response::Exec(Ok(QueryResult::tag("")))),
+                [statement] => match self.statement(session, statement, args, attempt, true) {
+                    Ok(reply) => Ok(reply),
+                    Err(Interrupt::Wait(waiting)) => return Err(waiting),
+                    Err(Interrupt::Error(error)) => Err(*error),
+                },
+                _ => Err(DbError::postgres(
+                    "42601",
+                    "cannot insert multiple commands into a prepared statement",
+                )),
+            },
+        };
+        Ok(Response::Exec(
+            self.finish_statement_result(session, result),
+        ))
+    }
+
+    /// Finishes a statement. On error, rolls back as much as the error requires.
+    #[inline(always)]
+    fn finish_statement_result(
+        &mut self,
+        session: SessionId,
+        result: Result<QueryResult, DbError>,
+    ) -> Result<QueryResult, DbError> {
+        if let Err(error) = &result {
+            if error.code == errors::terminated().code {
+                // The session terminated itself.
+                self.store.terminate_session(session, error.clone());
+                return result;
+            }
+            self.store.fail_block(session);
+        }
+        if self.store.session(session).transaction.is_some() {
+            self.store.end_statement(session);
+        }
+        result
+    }
+
+    #[inline(never)]
+    fn run_batch(
+        &mut self,
+        session: SessionId,
+        text: &str,
+        replies: &mut Vec<QueryResult>,
+        attempt: &mut Attempt,
+    ) -> Result<Response, WaitReason> {
+        let statements = match self.script(text) {
+            Ok(statements) => statements,
+            Err(error) => {
+                self.store.fail_block(session);
+                return Ok(self.batch_response(session, Vec::new(), Some(error)));
+            }
+        };
+        let count = statements.len();
+        while replies.len() < count {
+            let at = replies.len();
+            let last = at + 1 == count;
+            if count > 1 && attempt.fresh && self.store.session(session).block == BlockState::Idle {
+                self.store.session_mut(session).block = BlockState::Implicit;
+            }
+            let result = self.statement(session, &statements[at], &[], attempt, last);
+            let result = match result {
+                Ok(reply) => Ok(reply),
+                Err(Interrupt::Wait(waiting)) => return Err(waiting),
+                Err(Interrupt::Error(error)) => Err(*error),
+            };
+            match self.finish_statement_result(session, result) {
+                Ok(reply) => replies.push(reply),
+                Err(error) => {
+                    let replies = std::mem::take(replies);
+                    if self.store.session(session).terminated.is_some() {
+                        return Ok(Response::Batch(Err(error)));
+                    }
+                    self.leave_implicit(session);
+                    return Ok(self.batch_response(session, replies, Some(error)));
+                }
+            }
+            // All statements of a message share one `statement_timestamp()`.
+            attempt.reset(session, attempt.start_micros);
+        }
+        self.leave_implicit(session);
+        let replies = std::mem::take(replies);
+        Ok(self.batch_response(session, replies, None))
+    }
+
+    /// Closes an implicit block that has no transaction at the end of a message.
+    fn leave_implicit(&mut self, session: SessionId) {
+        if self.store.session(session).block == BlockState::Implicit {
+            self.store.session_mut(session).block = BlockState::Idle;
+        }
+    }
+
+    fn batch_response(
+        &self,
+        session: SessionId,
+        replies: Vec<QueryResult>,
+        error: Option<DbError>,
+    ) -> Response {
+        Response::Batch(Ok(BatchResult {
+            replies,
+            error,
+            status: self.store.session(session).status(),
+        }))
+    }
+
+    /// Fails a waiting request with `error` and returns the response. A `fatal` error also ends the
+    /// session.
+    pub(super) fn fail_request(
+        &mut self,
+        session: SessionId,
+        error: DbError,
+        fatal: bool,
+    ) -> Response {
+        let pending = self.store.session(session).pending.clone();
+        if fatal {
+            self.store.terminate_session(session, error.clone());
+        } else {
+            self.store.abort_request(session);
+        }
+        self.mark_idle(session);
+        match pending.as_deref() {
+            Some(PendingRequest {
+                request: Request::Batch(_),
+                replies,
+                ..
+            }) if !fatal => self.batch_response(session, replies.clone(), Some(error)),
+            Some(PendingRequest {
+                request: Request::Batch(_),
+                ..
+            }) => Response::Batch(Err(error)),
+            _ => Response::Exec(Err(error)),
+        }
+    }
+
+    /// Ends a lock wait with an error and resumes the statement, if it is in a block that may catch
+    /// the error. Returns `None` otherwise.
+    pub(super) fn fail_wait(&mut self, session: SessionId, error: &DbError) -> Option<Progress> {
+        let pending = self.store.session(session).pending.as_ref()?;
+        if !matches!(pending.waiting, WaitReason::Lock) || !pending.journal.may_catch() {
+            return None;
+        }
+        self.store.cancel_wait(session);
+        let state = self.store.session_mut(session);
+        if let Some(pending) = &mut state.pending {
+            Rc::make_mut(pending).journal.fail_wait(error.clone());
+        }
+        Some(self.resume(session))
+    }
+
+    pub(super) fn resume(&mut self, session: SessionId) -> Progress {
+        let Some(pending) = self.store.set_pending(session, None) else {
+            panic!("session {} has nothing to resume", session.0)
+        };
+        let pending = Rc::unwrap_or_clone(pending);
+        if let WaitReason::Interrupted(response) = pending.waiting {
+            self.mark_idle(session);
+            return Progress::Done(*response);
+        }
+        let mut run = pending.journal;
+        run.rewind();
+        let mut work = ActiveRequest {
+            request: &pending.request,
+            replies: pending.replies,
+            attempt: &mut Attempt {
+                journal: run,
+                fresh: false,
+                slept: matches!(pending.waiting, WaitReason::Sleep(_)),
+                start_micros: pending.start_micros,
+                stamp: pending.stamp,
+                notices_sent: pending.notices_sent,
+                insert_targets: Vec::new(),
+            },
+        };
+        self.drive_request(session, &mut work)
+    }
+}

@@ -1,0 +1,422 @@
+//! Executes the actions of `ALTER TABLE`.
+
+use std::sync::Arc;
+
+use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::{Check, Column, ForeignKey, Sequence, Table};
+use rowlock_sql_postgres::plan::ddl::AlterTable;
+use rowlock_sql_postgres::plan::expr;
+
+use super::{EMPTY_SCOPE, resolve_foreign_key};
+use crate::exec::bound::BoundRow;
+use crate::exec::constraint::output_text;
+use crate::exec::{Exec, Stop};
+use crate::storage::catalog::{Edit, NewName};
+use crate::{RelId, errors};
+
+/// Returns whether an action makes the server rewrite the whole table (manual, `ALTER TABLE`,
+/// "Notes").
+pub(super) fn requires_rewrite(action: &AlterTable) -> bool {
+    match action {
+        AlterTable::SetType { rewrites, .. } => *rewrites,
+        AlterTable::AddColumn { column, .. } => has_per_row_value(column),
+        _ => false,
+    }
+}
+
+/// Returns whether a new column's value must be computed separately for each row.
+fn has_per_row_value(column: &Column) -> bool {
+    column.generated.is_some()
+        || column
+            .default
+            .as_ref()
+            .is_some_and(crate::exec::walk::is_volatile)
+}
+
+impl Exec<'_> {
+    /// Makes a column `NOT NULL`.
+    pub(super) fn set_not_null(&mut self, table: &mut Table, column: usize) -> Result<(), Stop> {
+        let name = Arc::clone(&table.columns[column].name);
+        let mut rows = self.live_rows(table.id).into_iter();
+        if rows.any(|(_, row)| row.get(column).is_none_or(Value::is_null)) {
+            return Err(DbError::postgres(
+                "23502",
+                format!(
+                    "column \"{name}\" of relation \"{}\" contains null values",
+                    table.name
+                ),
+            )
+            .into());
+        }
+        table.columns[column].not_null = true;
+        Ok(())
+    }
+
+    pub(super) fn alter(&mut self, mut table: Table, action: &AlterTable) -> Result<(), Stop> {
+        if let AlterTable::DropColumn { .. }
+        | AlterTable::SetType { .. }
+        | AlterTable::RenameColumn { .. }
+        | AlterTable::RenameTable { .. } = action
+        {
+            self.check_no_dependent_view(&table, "this change to a table")?;
+        }
+        match action {
+            AlterTable::AddColumn {
+                column,
+                sequence,
+                if_not_exists,
+            } => return self.add_column(table, column, sequence.as_ref(), *if_not_exists),
+            AlterTable::DropColumn { column, .. } => self.drop_column(&mut table, *column)?,
+            AlterTable::AddIndex(index) => {
+                self.check_relation_exists(&table.schema, &index.name, false)?;
+                self.add_index(&mut table, index)?;
+            }
+            AlterTable::AddExclusion(exclusion) => {
+                self.check_relation_exists(&table.schema, &exclusion.name, false)?;
+                self.check_existing_exclusion(&table, exclusion, EMPTY_SCOPE)?;
+                table.exclusions.push(exclusion.clone());
+            }
+            AlterTable::AddCheck(check) => self.add_check(&mut table, check)?,
+            AlterTable::AddForeignKey(key) => {
+                let key = resolve_foreign_key(&table, key);
+                if key.validated {
+                    self.validate_foreign_key(&table, &key)?;
+                }
+                table.foreign_keys.push(key);
+            }
+            AlterTable::AddTrigger(trigger) => {
+                table.triggers.retain(|t| t.name != trigger.name);
+                table.triggers.push(trigger.clone());
+            }
+            AlterTable::Attach {
+                partition,
+                bound,
+                indexes,
+                foreign_keys,
+            } => return self.attach(&table, partition.id, bound, indexes, foreign_keys),
+            AlterTable::Detach { partition } => return self.detach(partition.id),
+            AlterTable::DropTrigger { name } => table.triggers.retain(|t| t.name != *name),
+            AlterTable::SetTrigger { name, enabled } => {
+                for trigger in &mut table.triggers {
+                    if name.as_ref().is_none_or(|name| *name == trigger.name) {
+                        trigger.enabled = *enabled;
+                    }
+                }
+            }
+            AlterTable::Validate { name, .. } => {
+                let at = table.foreign_keys.iter().position(|key| key.name == *name);
+                if let Some(at) = at.filter(|at| !table.foreign_keys[*at].validated) {
+                    self.validate_foreign_key(&table, &table.foreign_keys[at])?;
+                    table.foreign_keys[at].validated = true;
+                }
+                let at = table.checks.iter().position(|check| check.name == *name);
+                if let Some(at) = at.filter(|at| !table.checks[*at].validated) {
+                    self.validate_check(&table, &table.checks[at])?;
+                    table.checks[at].validated = true;
+                }
+            }
+            AlterTable::DropConstraint { name, cascade } => {
+                self.drop_constraint(&mut table, name, *cascade)?;
+            }
+            AlterTable::SetDefault { column, default } => {
+                table.columns[*column].default = default.clone();
+            }
+            AlterTable::SetNotNull { column, not_null } => {
+                if *not_null {
+                    self.set_not_null(&mut table, *column)?;
+                } else {
+                    table.columns[*column].not_null = false;
+                }
+            }
+            AlterTable::SetType {
+                column,
+                declared,
+                value,
+                rewrites,
+                default,
+            } => {
+                self.set_type(&mut table, *column, value, *rewrites)?;
+                table.columns[*column].declared = *declared;
+                table.columns[*column].default = default.clone();
+            }
+            AlterTable::RenameConstraint { from, to } => {
+                let names = table.checks.iter_mut().map(|check| &mut check.name);
+                let names = names.chain(table.foreign_keys.iter_mut().map(|key| &mut key.name));
+                let names = names.chain(table.indexes.iter_mut().map(|index| &mut index.name));
+                for name in names.filter(|name| *name == from) {
+                    *name = Arc::clone(to);
+                }
+                table.checks.sort_by(|a, b| a.name.cmp(&b.name));
+            }
+            AlterTable::SetFillFactor(factor) => table.fillfactor = Some(*factor),
+            AlterTable::RenameColumn { column, name } => {
+                table.columns[*column].name = Arc::clone(name);
+            }
+            AlterTable::RenameTable { name } => {
+                self.check_relation_exists(&table.schema, name, false)?;
+                self.reserve_name(NewName::Relation(&table.schema, name))?;
+                table.name = Arc::clone(name);
+            }
+        }
+        self.edit(Edit::Table(Arc::new(table)));
+        Ok(())
+    }
+
+    fn add_column(
+        &mut self,
+        mut table: Table,
+        column: &Column,
+        sequence: Option<&Sequence>,
+        if_not_exists: bool,
+    ) -> Result<(), Stop> {
+        if table.column(&column.name).is_some() {
+            if !if_not_exists {
+                return Err(DbError::postgres(
+                    "42701",
+                    format!(
+                        "column \"{}\" of relation \"{}\" already exists",
+                        column.name, table.name
+                    ),
+                )
+                .into());
+            }
+            self.notice(
+                "NOTICE",
+                format!(
+                    "column \"{}\" of relation \"{}\" already exists, skipping",
+                    column.name, table.name
+                ),
+            );
+            return Ok(());
+        }
+        let at = table.columns.len();
+        if let Some(sequence) = sequence {
+            self.create_sequence(sequence, Some((table.id, at)));
+        }
+        table.columns.push(column.clone());
+        let table = Arc::new(table);
+        self.edit(Edit::Table(Arc::clone(&table)));
+        // Compute one value per existing row version, in physical order.
+        let items = self.store.scan(table.id);
+        let mut values = Vec::with_capacity(items.len());
+        for &version in items.iter() {
+            let row = Row::clone(self.store.row(version));
+            let value = match (&column.generated, &column.default) {
+                // The table rewrite discards this dead version.
+                _ if has_per_row_value(column) && !self.store.live(Some(self.session), version) => {
+                    Value::Null
+                }
+                (Some(generated), _) => self.eval_on_row(generated, &row, EMPTY_SCOPE)?,
+                (None, Some(default)) => self.evaluate(default, &[], EMPTY_SCOPE)?,
+                (None, None) => Value::Null,
+            };
+            if value.is_null() && column.not_null && self.store.live(Some(self.session), version) {
+                return Err(DbError::postgres(
+                    "23502",
+                    format!(
+                        "column \"{}\" of relation \"{}\" contains null values",
+                        column.name, table.name
+                    ),
+                )
+                .into());
+            }
+            values.push(value);
+        }
+        let mut values = values.into_iter();
+        self.store.rewrite(self.session, table.id, |row| {
+            let mut row = row.to_vec();
+            row.push(values.next().unwrap_or(Value::Null));
+            Some(row.into())
+        });
+        Ok(())
+    }
+
+    fn drop_column(&mut self, table: &mut Table, column: usize) -> Result<(), Stop> {
+        table.columns[column].dropped = true;
+        table.columns[column].not_null = false;
+        table.columns[column].default = None;
+        table.columns[column].name = format!("........pg.dropped.{}........", column + 1).into();
+        let gone: Vec<Arc<str>> = table
+            .indexes
+            .iter()
+            .filter(|i| i.keys.iter().any(|k| k.column == Some(column)))
+            .map(|i| Arc::clone(&i.name))
+            .collect();
+        for name in gone {
+            self.drop_index(table, &name)?;
+        }
+        table.foreign_keys.retain(|k| !k.columns.contains(&column));
+        Ok(())
+    }
+
+    /// Replaces the value of a column in every row.
+    fn set_type(
+        &mut self,
+        table: &mut Table,
+        column: usize,
+        value: &expr::Expr,
+        rewrites: bool,
+    ) -> Result<(), Stop> {
+        let items = self.store.scan(table.id);
+        let mut rows = Vec::with_capacity(items.len());
+        for &version in items.iter() {
+            let row = Row::clone(self.store.row(version));
+            let mut new = row.to_vec();
+            new[column] = match !rewrites || self.store.live(Some(self.session), version) {
+                true => self.eval_on_row(value, &row, EMPTY_SCOPE)?,
+                // The rewrite discards this version, so it is never read again.
+                false => Value::Null,
+            };
+            rows.push(new.into());
+        }
+        let mut rows = rows.into_iter();
+        self.store.rewrite(self.session, table.id, |_| rows.next());
+        Ok(())
+    }
+
+    /// Rewrites a table. Its rows become rows of this transaction, so the table appears empty to
+    /// older snapshots (manual, MVCC "Caveats").
+    pub(super) fn rewrite_table(&mut self, table: RelId) -> Result<(), Stop> {
+        let table = self.table(table);
+        let rows = self.live_rows(table.id);
+        self.store.ssi_table_rewritten(&table);
+        self.store.truncate(self.session, &self.snapshot, table.id);
+        for (_, row) in rows {
+            let version = self
+                .store
+                .insert(self.run, &self.snapshot, table.id, Row::clone(&row));
+            for index in &table.indexes {
+                if let Some(key) = self.index_key(index, &row, EMPTY_SCOPE)? {
+                    self.store.index_build(index.id, key, version);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_check(&mut self, table: &mut Table, check: &Check) -> Result<(), Stop> {
+        if check.validated {
+            self.validate_check(table, check)?;
+        }
+        table.checks.push(check.clone());
+        table.checks.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(())
+    }
+
+    /// Checks that every existing row satisfies a check constraint.
+    fn validate_check(&mut self, table: &Table, check: &Check) -> Result<(), Stop> {
+        for (_, row) in self.live_rows(table.id) {
+            let bound = [BoundRow::computed(row)];
+            let holds =
+                EMPTY_SCOPE.with_scope(&bound, |scope| expr::test(&check.expr, scope, self))?;
+            if holds == Some(false) {
+                return Err(DbError::postgres(
+                    "23514",
+                    format!(
+                        "check constraint \"{}\" of relation \"{}\" is violated by some row",
+                        check.name, table.name
+                    ),
+                )
+                .with_constraint(Arc::clone(&check.name))
+                .into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that every existing row satisfies a foreign key.
+    pub(super) fn validate_foreign_key(
+        &mut self,
+        table: &Table,
+        key: &ForeignKey,
+    ) -> Result<(), Stop> {
+        let mut parents = Vec::new();
+        for leaf in self.leaves(&self.table(key.parent)) {
+            for (version, row) in self.live_rows(leaf.table.id) {
+                parents.push((version, leaf.to_ancestor_row(&row)));
+            }
+        }
+        for (_, row) in self.live_rows(table.id) {
+            let values: Vec<&Value> = key.columns.iter().map(|c| &row[*c]).collect();
+            if values.iter().any(|v| v.is_null()) {
+                continue;
+            }
+            let found = parents.iter().any(|(_, parent)| {
+                key.parent_columns
+                    .iter()
+                    .zip(&values)
+                    .all(|(c, v)| crate::exec::order::equal(&parent[*c], v))
+            });
+            if !found {
+                let columns: Vec<&str> = key
+                    .columns
+                    .iter()
+                    .map(|c| &*table.columns[*c].name)
+                    .collect();
+                let shown: Vec<String> = key
+                    .columns
+                    .iter()
+                    .map(|c| output_text(&row[*c], table.columns[*c].declared.ty))
+                    .collect();
+                let parent = self.table(key.parent);
+                return Err(errors::foreign_key_missing(
+                    &table.name,
+                    &key.name,
+                    &columns.join(", "),
+                    &shown.join(", "),
+                    &parent.name,
+                )
+                .into());
+            }
+        }
+        Ok(())
+    }
+
+    fn drop_constraint(
+        &mut self,
+        table: &mut Table,
+        name: &Arc<str>,
+        cascade: bool,
+    ) -> Result<(), Stop> {
+        if let Some(at) = table.checks.iter().position(|c| c.name == *name) {
+            table.checks.remove(at);
+        } else if let Some(at) = table.exclusions.iter().position(|e| e.name == *name) {
+            table.exclusions.remove(at);
+        } else if let Some(at) = table.foreign_keys.iter().position(|k| k.name == *name) {
+            table.foreign_keys.remove(at);
+        } else if let Some(index) = table
+            .indexes
+            .iter()
+            .find(|i| i.constraint && i.name == *name)
+        {
+            let id = index.id;
+            let dependents = self.referencing_keys(table.id, |key| key.parent_index == id, &[]);
+            if !cascade && let Some((child, key)) = dependents.first() {
+                return Err(DbError::postgres(
+                    "2BP01",
+                    format!(
+                        "cannot drop constraint {name} on table {} because other objects depend on it",
+                        table.name
+                    ),
+                )
+                .with_detail(format!(
+                    "constraint {key} on table {} depends on index {name}",
+                    child.name
+                ))
+                .into());
+            }
+            self.drop_foreign_keys(&dependents);
+            self.drop_index(table, name)?;
+        } else {
+            return Err(DbError::postgres(
+                "42704",
+                format!(
+                    "constraint \"{name}\" of relation \"{}\" does not exist",
+                    table.name
+                ),
+            )
+            .into());
+        }
+        Ok(())
+    }
+}

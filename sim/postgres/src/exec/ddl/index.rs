@@ -1,0 +1,175 @@
+//! Creates and drops indexes.
+
+use std::sync::Arc;
+
+use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, Table, TableStats};
+use rowlock_sql_postgres::plan::cost::estimated_rows;
+
+use super::{EMPTY_SCOPE, index_shape};
+use crate::exec::constraint::format_key;
+use crate::exec::{Exec, Stop};
+use crate::session::state::BlockState;
+use crate::storage::catalog::{Edit, NewName};
+use crate::{Entry, LockMode, RelId, Tag, compare_values, errors};
+
+/// Returns whether the server would prefer a sequential scan to an index lookup of one row. The
+/// lookup costs a little over 8. The scan costs 1 per page and 0.0125 per row read and compared
+/// (manual, "Planner Cost Constants"). A row is assumed to take 8 bytes per column plus 28 bytes of
+/// overhead.
+fn is_small(rows: usize, columns: usize) -> bool {
+    let pages = rows.div_ceil(8_168 / (28 + 8 * columns.min(100)));
+    pages as f64 + rows as f64 * 0.0125 < 8.2
+}
+
+impl Exec<'_> {
+    /// Executes `CREATE INDEX`.
+    pub(super) fn create_index(
+        &mut self,
+        table: &Table,
+        index: &Index,
+        if_not_exists: bool,
+        concurrently: bool,
+    ) -> Result<(), Stop> {
+        if concurrently && self.store.session(self.session).block != BlockState::Idle {
+            let description = "CREATE INDEX CONCURRENTLY";
+            return Err(errors::not_in_transaction_block(description).into());
+        }
+        if !self.check_relation_exists(&table.schema, &index.name, if_not_exists)? {
+            self.reserve_name(NewName::Relation(&table.schema, &index.name))?;
+            if concurrently {
+                self.begin_concurrent_index(table.id, index)?;
+            }
+            let mut table = Table::clone(&self.table(table.id));
+            table.remove_unfinished_index(&index.name);
+            self.add_index(&mut table, index)?;
+            self.edit(Edit::Table(Arc::new(table)));
+        }
+        Ok(())
+    }
+
+    /// Executes `DROP INDEX`.
+    pub(super) fn drop_indexes(&mut self, indexes: &[(Arc<Table>, Arc<str>)]) -> Result<(), Stop> {
+        for (table, name) in indexes {
+            let mut table = Table::clone(&self.table(table.id));
+            if !table.remove_unfinished_index(name) {
+                self.drop_index(&mut table, name)?;
+            }
+            self.edit(Edit::Table(Arc::new(table)));
+        }
+        Ok(())
+    }
+
+    /// Runs the first phase of `CREATE INDEX CONCURRENTLY` and its waits. The first phase commits
+    /// separately and persists if the later ones fail.
+    fn begin_concurrent_index(&mut self, table: RelId, index: &Index) -> Result<(), Stop> {
+        let mut begun = Table::clone(&self.table(table));
+        self.run.once(|| {
+            begun.unfinished_indexes.push(Arc::clone(&index.name));
+            let edit = Edit::Table(Arc::new(begun));
+            self.store.catalog_mut().publish(&edit);
+            Ok(Entry::Done)
+        })?;
+        self.reload_schema();
+        // Wait once before the build and once before adding the rows written in the meantime.
+        for _ in 0..2 {
+            self.store
+                .wait_for_older_transactions(self.run, table, false)?;
+            if !self.run.is_replaying() {
+                self.check_unique(&self.table(table), index)?;
+            }
+        }
+        self.store
+            .wait_for_older_transactions(self.run, table, true)?;
+        if self.store.has_blocked_writer(table) {
+            let description = "finishing CREATE INDEX CONCURRENTLY while another statement has written only \
+             some of its rows";
+            return Err(DbError::unsupported(description, None).into());
+        }
+        // The server would have rejected the row, not the index.
+        let description =
+            "a duplicate key that is written while CREATE UNIQUE INDEX CONCURRENTLY waits";
+        let unique = self.check_unique(&self.table(table), index);
+        unique.map_err(|_| DbError::unsupported(description, None).into())
+    }
+
+    /// Builds an index over the existing rows and adds it to `table`.
+    pub(super) fn add_index(&mut self, table: &mut Table, new: &Index) -> Result<(), Stop> {
+        let mut index = new.clone();
+        index.id = self.new_id();
+        if index.primary {
+            for column in index.keys.iter().filter_map(|k| k.column) {
+                self.set_not_null(table, column)?;
+            }
+        }
+        self.store
+            .create_index(self.session, index_shape(table.id, &index));
+        self.record_private_lock(Tag::Relation(index.id), LockMode::AccessExclusive);
+        self.check_unique(table, &index)?;
+        let items = self.store.scan(table.id);
+        for &version in items.iter() {
+            let row = Row::clone(self.store.row(version));
+            let Some(key) = self.index_key(&index, &row, EMPTY_SCOPE)? else {
+                continue;
+            };
+            self.store.index_build(index.id, key, version);
+        }
+        if let IndexMethod::Hash { buckets } = &mut index.method {
+            let last = items
+                .last()
+                .map(|version| self.store.tuple_location(*version).0);
+            let pages = last.map_or(0, |page| page as usize + 1);
+            let rows = match table.stats {
+                Some(_) => items.len(),
+                None => estimated_rows(table, pages),
+            };
+            *buckets = crate::initial_bucket_count(rows);
+        }
+        if !items.is_empty() {
+            let entries = self.store.index(index.id).entries.len();
+            index.entries_at_build = (entries > 0).then_some(entries);
+            table.stats = Some(TableStats {
+                pages: self.store.table_page_count(table.id),
+                rows: items.len() as f64,
+                is_small: is_small(items.len(), table.columns.len()),
+            });
+        }
+        table.indexes.push(index);
+        Ok(())
+    }
+
+    /// Returns 23505 if the index is unique and the existing rows contain a duplicate key.
+    fn check_unique(&mut self, table: &Table, index: &Index) -> Result<(), Stop> {
+        if !index.unique {
+            return Ok(());
+        }
+        let mut live: Vec<Vec<Value>> = Vec::new();
+        for (_, row) in self.live_rows(table.id) {
+            let key = self.index_key(index, &row, EMPTY_SCOPE)?;
+            live.extend(
+                key.filter(|key| !key.iter().any(Value::is_null))
+                    .map(|key| key.to_vec()),
+            );
+        }
+        live.sort_by_key(|key| crate::exec::order::GroupKey(key.clone()));
+        let duplicate = live.windows(2).find(|w| {
+            w[0].iter()
+                .zip(&w[1])
+                .all(|(a, b)| compare_values(a, b).is_eq())
+        });
+        if let Some(duplicate) = duplicate {
+            let (columns, values) = format_key(table, index, &duplicate[0]);
+            return Err(errors::unique_build(&index.name, &columns, &values).into());
+        }
+        Ok(())
+    }
+
+    pub(super) fn drop_index(&mut self, table: &mut Table, name: &str) -> Result<(), Stop> {
+        let Some(at) = table.indexes.iter().position(|i| &*i.name == name) else {
+            return Ok(());
+        };
+        let index = table.indexes.remove(at);
+        self.store.drop_relation(self.session, index.id);
+        Ok(())
+    }
+}

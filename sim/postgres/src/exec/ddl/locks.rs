@@ -1,0 +1,178 @@
+//! Determines the table locks that a DDL statement acquires before it makes any change.
+
+use std::sync::Arc;
+
+use rowlock_sql_postgres::plan::catalog::Table;
+use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl};
+use rowlock_sql_postgres::plan::descendants;
+use rowlock_sql_postgres::plan::partition::Bound as Belonging;
+
+use crate::storage::catalog::Schema;
+use crate::{LockMode, RelId};
+
+/// Returns the tables that a DDL statement locks before it does anything else, with their lock
+/// modes.
+pub(in crate::exec) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
+    match ddl {
+        Ddl::CreateTable {
+            table,
+            foreign_keys,
+            ..
+        } => {
+            let mut locks = Vec::new();
+            let mode = if table.partition.is_some() {
+                LockMode::AccessExclusive
+            } else {
+                LockMode::ShareUpdateExclusive
+            };
+            for parent in &table.parents {
+                locks.push((*parent, mode));
+                if table.partition.is_some() {
+                    locks.extend(default_partition(schema, *parent));
+                }
+            }
+            let keys = foreign_keys.iter().filter_map(|key| key.parent.as_ref());
+            locks.extend(keys.flat_map(|parent| referenced_table_locks(schema, parent)));
+            locks
+        }
+        Ddl::CreateIndex {
+            table,
+            concurrently,
+            ..
+        } => vec![(
+            table.id,
+            if *concurrently {
+                LockMode::ShareUpdateExclusive
+            } else {
+                LockMode::Share
+            },
+        )],
+        Ddl::AlterTable { table, actions } => alter_table_locks(table, actions, schema),
+        Ddl::DropTables { tables, .. } => drop_table_locks(tables, schema),
+        Ddl::DropIndexes { indexes, .. } => indexes
+            .iter()
+            .map(|(table, _)| (table.id, LockMode::AccessExclusive))
+            .collect(),
+        Ddl::Truncate { tables, .. } => {
+            let all = tables.iter().flat_map(|table| descendants(schema, table));
+            all.map(|table| (table.id, LockMode::AccessExclusive))
+                .collect()
+        }
+        Ddl::CreateView { view, replace } => {
+            let old = schema
+                .id(Some(&view.schema), &view.name)
+                .filter(|_| *replace);
+            let old = old.map(|id| (id, LockMode::AccessExclusive));
+            old.into_iter().collect()
+        }
+        Ddl::Comment { table } => vec![(table.id, LockMode::ShareUpdateExclusive)],
+        Ddl::DropSchemas { names, .. } => super::schema::locks(names, schema),
+        Ddl::CreateSequence { .. }
+        | Ddl::CreateExtension { .. }
+        | Ddl::CreateSchema { .. }
+        | Ddl::CreateEnum(_)
+        | Ddl::AddLabel { .. }
+        | Ddl::CreateComposite(_)
+        | Ddl::CreateRoutine { .. }
+        | Ddl::DropRoutines { .. }
+        | Ddl::DropEnums { .. } => Vec::new(),
+        Ddl::DropSequences { sequences, .. } => sequences
+            .iter()
+            .map(|sequence| (sequence.id, LockMode::AccessExclusive))
+            .collect(),
+    }
+}
+
+/// Returns the locks of `ALTER TABLE`: the table itself, then the other tables that its actions
+/// involve.
+fn alter_table_locks(
+    table: &Table,
+    actions: &[AlterTable],
+    schema: &Schema,
+) -> Vec<(RelId, LockMode)> {
+    // Take the strongest mode that any of the actions needs (manual, `ALTER TABLE`).
+    let needs = |action: &AlterTable| match action {
+        AlterTable::Validate { .. } | AlterTable::Attach { .. } | AlterTable::SetFillFactor(_) => {
+            LockMode::ShareUpdateExclusive
+        }
+        AlterTable::AddForeignKey(_)
+        | AlterTable::AddTrigger(_)
+        | AlterTable::SetTrigger { .. } => LockMode::ShareRowExclusive,
+        _ => LockMode::AccessExclusive,
+    };
+    let own = actions.iter().map(needs).max();
+    let others = actions.iter().flat_map(|action| match action {
+        AlterTable::AddForeignKey(key) => match &key.parent {
+            Some(parent) => referenced_table_locks(schema, parent),
+            None => Vec::new(),
+        },
+        AlterTable::Validate { parent, .. } => parent
+            .iter()
+            .map(|parent| (*parent, LockMode::RowShare))
+            .collect(),
+        AlterTable::Attach {
+            partition,
+            foreign_keys,
+            ..
+        } => {
+            let mut locks = vec![(partition.id, LockMode::AccessExclusive)];
+            locks.extend(default_partition(schema, table.id));
+            let keys = foreign_keys.iter().filter_map(|key| key.parent.as_ref());
+            locks.extend(keys.flat_map(|parent| referenced_table_locks(schema, parent)));
+            locks
+        }
+        AlterTable::Detach { partition } => {
+            let mut locks = vec![(partition.id, LockMode::AccessExclusive)];
+            locks.extend(default_partition(schema, table.id));
+            locks
+        }
+        _ => Vec::new(),
+    });
+    std::iter::once((table.id, own.unwrap_or(LockMode::AccessExclusive)))
+        .chain(others)
+        .collect()
+}
+
+/// Returns the locks of `DROP TABLE`.
+fn drop_table_locks(tables: &[Arc<Table>], schema: &Schema) -> Vec<(RelId, LockMode)> {
+    let mut locks = Vec::new();
+    for table in tables {
+        if table.partition.is_some() {
+            for parent in &table.parents {
+                locks.push((*parent, LockMode::AccessExclusive));
+                locks.extend(default_partition(schema, *parent));
+            }
+        }
+        let all = descendants(schema, table);
+        locks.extend(all.iter().map(|t| (t.id, LockMode::AccessExclusive)));
+    }
+    for table in tables {
+        // Dropping a foreign key locks both of its tables.
+        let parents = table.foreign_keys.iter().map(|key| key.parent);
+        let children = schema.references(table.id).map(|(child, _)| child.id);
+        locks.extend(
+            parents
+                .chain(children)
+                .map(|id| (id, LockMode::AccessExclusive)),
+        );
+    }
+    locks
+}
+
+/// Returns the lock on a table's default partition, whose constraint changes whenever another
+/// partition is added or removed.
+fn default_partition(schema: &Schema, parent: RelId) -> Option<(RelId, LockMode)> {
+    let mut partitions = schema.tables.values();
+    let found = partitions
+        .find(|t| t.partition == Some(Belonging::Default) && t.parents.first() == Some(&parent))?;
+    Some((found.id, LockMode::AccessExclusive))
+}
+
+/// Returns the locks on the table that a new foreign key references, and on its partitions.
+fn referenced_table_locks(schema: &Schema, parent: &Arc<Table>) -> Vec<(RelId, LockMode)> {
+    let all = descendants(schema, parent);
+    let kept = all
+        .iter()
+        .filter(|t| t.id == parent.id || parent.partitioned.is_some());
+    kept.map(|t| (t.id, LockMode::ShareRowExclusive)).collect()
+}

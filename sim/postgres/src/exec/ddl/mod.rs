@@ -1,0 +1,460 @@
+//! Executes DDL statements.
+//!
+//! All table locks are acquired beforehand ([`locks()`]), so the changes themselves do not wait and
+//! are made exactly once. Catalog entries are replaced as a whole; see [`crate::storage::catalog`].
+
+mod alter;
+mod index;
+mod locks;
+mod partition;
+mod schema;
+mod table;
+
+pub(super) use locks::locks;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::{EnumType, ForeignKey, Index, TEMPORARY, Table};
+use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl, NewForeignKey};
+use rowlock_sql_postgres::plan::routine::{Argument, ArgumentType};
+use rowlock_sql_postgres::plan::types::{EnumId, Type};
+
+use crate::exec::bound::OuterScope;
+use crate::exec::run::ExecResult;
+use crate::exec::{Exec, Stop};
+use crate::session::state::BlockState;
+use crate::storage::catalog::{Edit, NewName, Schema, temporary_schema};
+use crate::{IndexSpec, LockMode, RelId, Tag, VersionId, errors};
+use alter::requires_rewrite;
+
+/// The scope for expressions that have no parameters and no outer levels.
+const EMPTY_SCOPE: OuterScope<'static> = OuterScope {
+    params: &[],
+    outer: None,
+};
+
+/// Returns the OID of a type in the server's catalog, for error messages.
+fn type_oid(ty: Type) -> Option<u32> {
+    Some(match ty {
+        Type::Bool => 16,
+        Type::Bytea => 17,
+        Type::Int8 => 20,
+        Type::Int2 => 21,
+        Type::Int4 => 23,
+        Type::Text => 25,
+        Type::Json => 114,
+        Type::Float4 => 700,
+        Type::Float8 => 701,
+        Type::Varchar => 1_043,
+        Type::Date => 1_082,
+        Type::Timestamp => 1_114,
+        Type::TimestampTz => 1_184,
+        Type::Interval => 1_186,
+        Type::Numeric => 1_700,
+        Type::Uuid => 2_950,
+        Type::Jsonb => 3_802,
+        _ => return None,
+    })
+}
+
+/// The OID of the schema `public`.
+const PUBLIC_OID: u32 = 2_200;
+
+impl Exec<'_> {
+    /// Executes a DDL statement.
+    pub(super) fn ddl(&mut self, ddl: &Ddl) -> Result<ExecResult, Stop> {
+        self.check_not_in_use(ddl)?;
+        match ddl {
+            Ddl::CreateTable {
+                table,
+                foreign_keys,
+                sequences,
+                if_not_exists,
+                fill,
+            } => {
+                if self.check_relation_exists(&table.schema, &table.name, *if_not_exists)? {
+                    return Ok(ExecResult::default());
+                }
+                return self.create_table(table, foreign_keys, sequences, fill.as_deref());
+            }
+            Ddl::CreateIndex {
+                table,
+                index,
+                if_not_exists,
+                concurrently,
+            } => self.create_index(table, index, *if_not_exists, *concurrently)?,
+            Ddl::CreateSequence {
+                sequence,
+                if_not_exists,
+            } => {
+                if !self.check_relation_exists(&sequence.schema, &sequence.name, *if_not_exists)? {
+                    self.reserve_name(NewName::Relation(&sequence.schema, &sequence.name))?;
+                    self.create_sequence(sequence, sequence.owner);
+                }
+            }
+            Ddl::Comment { .. } => {}
+            Ddl::CreateSchema {
+                name,
+                if_not_exists,
+            } => self.create_schema(name, *if_not_exists)?,
+            Ddl::DropSchemas {
+                names,
+                missing,
+                cascade,
+            } => self.drop_schemas(names, missing, *cascade)?,
+            Ddl::CreateView { view, replace } => self.create_view(view, *replace)?,
+            Ddl::CreateComposite(table) => {
+                self.check_type_name_free(&table.schema, &table.name)?;
+                return self.create_table(table, &[], &[], None);
+            }
+            Ddl::CreateEnum(labels) => self.create_enum(labels)?,
+            Ddl::AddLabel {
+                enum_type,
+                label,
+                before,
+                if_not_exists,
+            } => self.add_enum_label(enum_type, label, *before, *if_not_exists)?,
+            Ddl::CreateRoutine { routine, replace } => self.create_routine(routine, *replace)?,
+            Ddl::DropRoutines {
+                routines,
+                missing,
+                cascade,
+            } => {
+                for name in missing {
+                    self.notice(
+                        "NOTICE",
+                        format!("function {name} does not exist, skipping"),
+                    );
+                }
+                self.drop_routines(routines, *cascade)?;
+            }
+            Ddl::CreateExtension {
+                name,
+                if_not_exists,
+            } => self.create_extension(name, *if_not_exists)?,
+            Ddl::AlterTable { table, actions } => {
+                for action in actions {
+                    let table = Table::clone(&self.table(table.id));
+                    self.alter(table, action)?;
+                }
+                if actions.iter().any(requires_rewrite) {
+                    self.rewrite_table(table.id)?;
+                }
+            }
+            Ddl::DropTables {
+                tables,
+                missing,
+                cascade,
+            } => {
+                self.report_missing(missing);
+                self.drop_tables(tables, *cascade)?;
+            }
+            Ddl::DropIndexes {
+                indexes, missing, ..
+            } => {
+                self.report_missing(missing);
+                self.drop_indexes(indexes)?;
+            }
+            Ddl::DropSequences { sequences, missing } => {
+                self.report_missing(missing);
+                for sequence in sequences {
+                    self.edit(Edit::Drop(sequence.id));
+                }
+            }
+            Ddl::DropEnums { enums, missing } => {
+                self.report_missing(missing);
+                for labels in enums {
+                    self.edit(Edit::DropEnum(labels.id));
+                }
+            }
+            Ddl::Truncate {
+                tables,
+                restart_identity,
+                cascade,
+            } => self.truncate(tables, *restart_identity, *cascade)?,
+        }
+        Ok(ExecResult::default())
+    }
+
+    /// Executes `CREATE TYPE .. AS ENUM`.
+    fn create_enum(&mut self, labels: &EnumType) -> Result<(), Stop> {
+        self.check_type_name_free(&labels.schema, &labels.name)?;
+        self.reserve_name(NewName::Type(&labels.schema, &labels.name))?;
+        let id = self.new_id();
+        self.edit(Edit::Enum(Arc::new(EnumType {
+            id: EnumId(id.0),
+            ..EnumType::clone(labels)
+        })));
+        Ok(())
+    }
+
+    /// Executes `ALTER TYPE .. ADD VALUE`. The label is inserted at position `at`, or else last.
+    fn add_enum_label(
+        &mut self,
+        of: &EnumType,
+        label: &Arc<str>,
+        at: Option<usize>,
+        if_not_exists: bool,
+    ) -> Result<(), Stop> {
+        if self.store.session(self.session).block != BlockState::Idle {
+            return Err(
+                DbError::unsupported("adding an enum label in a transaction block", None).into(),
+            );
+        }
+        if of.labels.contains(label) {
+            let message = format!("enum label \"{label}\" already exists");
+            if !if_not_exists {
+                return Err(DbError::postgres("42710", message).into());
+            }
+            self.notice("NOTICE", message + ", skipping");
+            return Ok(());
+        }
+        let mut of = EnumType::clone(of);
+        of.labels
+            .insert(at.unwrap_or(of.labels.len()), Arc::clone(label));
+        self.edit(Edit::Enum(Arc::new(of)));
+        Ok(())
+    }
+
+    /// Executes `CREATE EXTENSION`.
+    fn create_extension(&mut self, name: &Arc<str>, if_not_exists: bool) -> Result<(), Stop> {
+        match (self.schema.extensions.contains(name), if_not_exists) {
+            (false, _) => self.edit(Edit::Extension(Arc::clone(name))),
+            (true, true) => self.notice(
+                "NOTICE",
+                format!("extension \"{name}\" already exists, skipping"),
+            ),
+            (true, false) => {
+                let message = format!("extension \"{name}\" already exists");
+                return Err(DbError::postgres("42710", message).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns 55006 if a cursor of the session is reading the table or a check of its rows is
+    /// deferred (`CheckTableNotInUse`).
+    fn check_not_in_use(&self, ddl: &Ddl) -> Result<(), DbError> {
+        // The server treats these as separate statement types.
+        let is_separate_statement = |action: &AlterTable| {
+            matches!(
+                action,
+                AlterTable::RenameTable { .. }
+                    | AlterTable::RenameColumn { .. }
+                    | AlterTable::RenameConstraint { .. }
+                    | AlterTable::AddTrigger(_)
+                    | AlterTable::DropTrigger { .. }
+            )
+        };
+        let (command, tables) = match ddl {
+            Ddl::AlterTable { table, actions } if !actions.iter().any(is_separate_statement) => {
+                ("ALTER TABLE", std::slice::from_ref(table))
+            }
+            Ddl::CreateIndex { table, .. } => ("CREATE INDEX", std::slice::from_ref(table)),
+            Ddl::DropTables { tables, .. } => ("DROP TABLE", &tables[..]),
+            Ddl::Truncate { tables, .. } => ("TRUNCATE", &tables[..]),
+            _ => return Ok(()),
+        };
+        let state = self.store.session(self.session);
+        for table in tables {
+            let why = if state.cursors.values().any(|cursor| cursor.reads(table.id)) {
+                "is being used by active queries in this session"
+            } else if state.deferred.iter().any(|check| check.changed == table.id) {
+                "has pending trigger events"
+            } else {
+                continue;
+            };
+            let message = format!("cannot {command} \"{}\" because it {why}", table.name);
+            return Err(DbError::postgres("55006", message));
+        }
+        Ok(())
+    }
+
+    /// Raises a notice for each object that `IF EXISTS` did not find. Each entry gives the kind and
+    /// the name.
+    fn report_missing(&mut self, missing: &[Arc<str>]) {
+        for object in missing {
+            self.notice("NOTICE", format!("{object} does not exist, skipping"));
+        }
+    }
+
+    /// Returns 42710 if a type with this name already exists.
+    fn check_type_name_free(&mut self, schema: &str, name: &str) -> Result<(), Stop> {
+        let taken = self
+            .run
+            .once_value(|| Ok(Value::Bool(self.schema.has_type(schema, name))))?;
+        match taken == Value::Bool(true) {
+            true => Err(errors::duplicate_type(name).into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Records a lock on an object that no other session can see, so that it appears in `pg_locks`.
+    fn record_private_lock(&mut self, tag: Tag, mode: LockMode) {
+        self.store.record_lock_for_views(self.session, tag, mode);
+    }
+
+    pub(super) fn new_id(&mut self) -> RelId {
+        self.store.catalog_mut().new_id()
+    }
+
+    /// Applies a catalog edit and makes it visible to the running statement.
+    pub(super) fn edit(&mut self, edit: Edit) {
+        let levels = self.store.xact(self.session).levels.len();
+        let level = levels.saturating_sub(1) as u8;
+        self.store.ensure_xid(self.session);
+        self.store.catalog_mut().edit(self.session, level, edit);
+        self.reload_schema();
+    }
+
+    /// Reloads the schema after it has changed during the statement.
+    pub(super) fn reload_schema(&mut self) {
+        self.schema = self.visible_schema().0;
+    }
+
+    /// Returns the schema under the current search path, and a stamp that identifies its content.
+    pub(super) fn visible_schema(&mut self) -> (Rc<Schema>, u64) {
+        let (schema, stamp) = self.store.schema_of(self.session);
+        match &self.search_path {
+            Some(path) => self.store.schema_with_path(self.session, Some(path)),
+            None => (schema, stamp),
+        }
+    }
+
+    /// Inserts a new object's name into a unique index of the server's catalog. Waits for any open
+    /// transaction that has created the same name, and fails if that transaction commits. Unlike
+    /// [`check_relation_exists`](Self::check_relation_exists), it fails even with `IF NOT EXISTS`.
+    pub(super) fn reserve_name(&mut self, name: NewName<'_>) -> Result<(), Stop> {
+        if !self.store.await_name(self.run, &name)? {
+            return Ok(());
+        }
+        let number = |schema: &str| {
+            self.schema
+                .schemas
+                .get(schema)
+                .map_or(PUBLIC_OID, |id| id.0)
+        };
+        // The unique indexes of the server's catalog.
+        let (index, columns, values) = match name {
+            NewName::Relation(schema, name) => (
+                "pg_class_relname_nsp_index",
+                "relname, relnamespace",
+                format!("{name}, {}", number(schema)),
+            ),
+            // This includes a table's row type, which is created before the table.
+            NewName::Type(schema, name) => (
+                "pg_type_typname_nsp_index",
+                "typname, typnamespace",
+                format!("{name}, {}", number(schema)),
+            ),
+            NewName::Namespace(name) => ("pg_namespace_nspname_index", "nspname", name.to_owned()),
+            NewName::Routine(new) => {
+                let oid = |arg: &Argument| match arg.ty {
+                    ArgumentType::Declared(declared) => type_oid(declared.ty),
+                    _ => None,
+                };
+                let index = "pg_proc_proname_args_nsp_index";
+                let numbers: Option<Vec<u32>> = new.args.iter().map(oid).collect();
+                let Some(numbers) = numbers else {
+                    return Err(errors::unique_without_key(index).into());
+                };
+                let numbers: Vec<String> = numbers.iter().map(u32::to_string).collect();
+                let (name, schema) = (&new.name, number(&new.schema));
+                (
+                    index,
+                    "proname, proargtypes, pronamespace",
+                    format!("{name}, {}, {schema}", numbers.join(" ")),
+                )
+            }
+        };
+        Err(errors::unique(index, columns, &values).into())
+    }
+
+    /// Returns whether a relation with this name exists. If it does, raises 42P07 or, if `lenient`,
+    /// the `IF NOT EXISTS` notice.
+    fn check_relation_exists(
+        &mut self,
+        schema: &str,
+        name: &str,
+        lenient: bool,
+    ) -> Result<bool, Stop> {
+        let found = self
+            .run
+            .once_value(|| Ok(Value::Bool(self.schema.id(Some(schema), name).is_some())))?;
+        if found != Value::Bool(true) {
+            return Ok(false);
+        }
+        if !lenient {
+            return Err(errors::duplicate_table(name).into());
+        }
+        self.notice(
+            "NOTICE",
+            format!("relation \"{name}\" already exists, skipping"),
+        );
+        Ok(true)
+    }
+
+    /// Returns the actual schema for a new object. The session's temporary schema is created on
+    /// first use.
+    fn resolve_creation_schema(&mut self, schema: &Arc<str>) -> Arc<str> {
+        if **schema != *TEMPORARY {
+            return Arc::clone(schema);
+        }
+        let own: Arc<str> = temporary_schema(self.session).into();
+        if !self.schema.schemas.contains_key(&own) {
+            let id = self.new_id();
+            self.edit(Edit::Namespace(Arc::clone(&own), Some(id)));
+        }
+        own
+    }
+
+    /// Returns the newest versions of a table's live rows.
+    pub(super) fn live_rows(&mut self, table: RelId) -> Vec<(VersionId, Row)> {
+        let items = self.store.scan(table);
+        let mut rows = Vec::new();
+        for &version in items.iter() {
+            if self.store.live(Some(self.session), version) {
+                rows.push((version, Row::clone(self.store.row(version))));
+            }
+        }
+        rows
+    }
+}
+
+fn index_shape(table: RelId, index: &Index) -> IndexSpec {
+    IndexSpec {
+        rel: index.id,
+        table,
+        unique: index.unique,
+        nulls_not_distinct: false,
+        order: index
+            .keys
+            .iter()
+            .map(|k| (k.descending, k.nulls_first))
+            .collect(),
+    }
+}
+
+/// Builds the catalog entry of a foreign key, with the IDs of the referenced table and index.
+pub(super) fn resolve_foreign_key(table: &Table, key: &NewForeignKey) -> ForeignKey {
+    let (parent, indexes) = match &key.parent {
+        Some(parent) if parent.id != table.id => (parent.id, &parent.indexes),
+        _ => (table.id, &table.indexes),
+    };
+    ForeignKey {
+        name: Arc::clone(&key.name),
+        columns: key.columns.clone(),
+        parent,
+        parent_columns: key.parent_columns.clone(),
+        parent_index: indexes[key.parent_index].id,
+        on_delete: key.on_delete,
+        on_update: key.on_update,
+        deferrable: key.deferrable,
+        deferred: key.deferred,
+        match_full: key.match_full,
+        validated: key.validated,
+        inherited: key.inherited,
+    }
+}

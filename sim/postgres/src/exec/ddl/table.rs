@@ -1,0 +1,309 @@
+//! Creates, drops and truncates tables, and creates views and sequences.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rowlock_model::DbError;
+use rowlock_sql_postgres::plan::catalog::{ForeignKey, Sequence, Table};
+use rowlock_sql_postgres::plan::ddl::NewForeignKey;
+use rowlock_sql_postgres::plan::descendants;
+use rowlock_sql_postgres::plan::query::Query;
+
+use super::{EMPTY_SCOPE, index_shape, resolve_foreign_key};
+use crate::exec::run::ExecResult;
+use crate::exec::{Exec, Stop};
+use crate::storage::catalog::{Edit, NewName};
+use crate::{LockMode, RelId, Tag};
+
+impl Exec<'_> {
+    pub(super) fn create_sequence(
+        &mut self,
+        sequence: &Sequence,
+        owner: Option<(RelId, usize)>,
+    ) -> RelId {
+        let id = self.new_id();
+        self.store
+            .create_sequence(self.session, id, sequence.start, false);
+        let schema = self.resolve_creation_schema(&sequence.schema);
+        self.edit(Edit::Sequence(Arc::new(Sequence {
+            id,
+            schema,
+            owner,
+            ..Sequence::clone(sequence)
+        })));
+        id
+    }
+
+    pub(super) fn create_table(
+        &mut self,
+        new: &Table,
+        foreign_keys: &[NewForeignKey],
+        sequences: &[Sequence],
+        fill: Option<&Query>,
+    ) -> Result<ExecResult, Stop> {
+        let rows = match fill {
+            Some(query) => self.all_rows(query, EMPTY_SCOPE)?,
+            None => Vec::new(),
+        };
+        for sequence in sequences {
+            self.reserve_name(NewName::Relation(&sequence.schema, &sequence.name))?;
+        }
+        self.reserve_name(NewName::Type(&new.schema, &new.name))?;
+        for index in &new.indexes {
+            self.reserve_name(NewName::Relation(&new.schema, &index.name))?;
+        }
+        let mut table = Table::clone(new);
+        table.schema = self.resolve_creation_schema(&new.schema);
+        table.id = self.new_id();
+        for sequence in sequences {
+            let owner = sequence.owner.map(|(_, column)| (table.id, column));
+            self.create_sequence(sequence, owner);
+        }
+        self.store.create_heap(self.session, table.id);
+        self.record_private_lock(Tag::Relation(table.id), LockMode::AccessExclusive);
+        for index in &mut table.indexes {
+            index.id = self.store.catalog_mut().new_id();
+            self.store
+                .create_index(self.session, index_shape(table.id, index));
+            self.record_private_lock(Tag::Relation(table.id), LockMode::Share);
+            self.record_private_lock(Tag::Relation(index.id), LockMode::AccessExclusive);
+        }
+        for key in foreign_keys {
+            let key = resolve_foreign_key(&table, key);
+            table.foreign_keys.push(key);
+        }
+        let table = Arc::new(table);
+        self.edit(Edit::Table(Arc::clone(&table)));
+        if table.partition.is_some() {
+            self.check_default_partition(&table)?;
+        }
+        let affected = rows.len() as u64;
+        for row in rows {
+            let row = self.finish_row(&table, row.to_vec(), EMPTY_SCOPE)?;
+            self.store_row(&table, &row, EMPTY_SCOPE)?;
+        }
+        Ok(ExecResult {
+            rows: Vec::new(),
+            affected,
+        })
+    }
+
+    pub(super) fn create_view(&mut self, new: &Table, replace: bool) -> Result<(), Stop> {
+        let mut known = self.schema.tables.values();
+        let old = known.find(|t| t.name == new.name && t.schema == new.schema);
+        if let Some(old) = old.map(Arc::clone).filter(|_| replace) {
+            let kept = old.columns.iter().zip(&new.columns);
+            let keeps = old.columns.len() <= new.columns.len()
+                && kept
+                    .clone()
+                    .all(|(a, b)| a.name == b.name && a.declared.ty == b.declared.ty);
+            if old.view.is_none() {
+                let message = format!("\"{}\" is not a view", new.name);
+                return Err(DbError::postgres("42809", message).into());
+            }
+            if !keeps {
+                let description = "CREATE OR REPLACE VIEW with different columns";
+                return Err(DbError::unsupported(description, None).into());
+            }
+            self.edit(Edit::Table(Arc::new(Table {
+                id: old.id,
+                ..Table::clone(new)
+            })));
+            return Ok(());
+        }
+        self.check_relation_exists(&new.schema, &new.name, false)?;
+        self.create_table(new, &[], &[], None)?;
+        Ok(())
+    }
+
+    /// Rejects dropping or renaming parts of a table that a view references, because the view is
+    /// stored as text.
+    pub(super) fn check_no_dependent_view(
+        &self,
+        table: &Table,
+        description: &str,
+    ) -> Result<(), Stop> {
+        let mut views = self.schema.tables.values().filter_map(|t| t.view.as_ref());
+        match views.any(|view| view.uses.contains(&table.id)) {
+            true => Err(DbError::unsupported(
+                format!("{description} that a view references"),
+                None,
+            )
+            .into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the foreign keys that reference `parent`, excluding those of the tables in `except`.
+    pub(super) fn referencing_keys(
+        &self,
+        parent: RelId,
+        which: impl Fn(&ForeignKey) -> bool,
+        except: &[RelId],
+    ) -> Vec<(Arc<Table>, Arc<str>)> {
+        self.schema
+            .references(parent)
+            .filter(|(child, key)| !except.contains(&child.id) && which(key))
+            .map(|(child, key)| (Arc::clone(child), Arc::clone(&key.name)))
+            .collect()
+    }
+
+    pub(super) fn drop_foreign_keys(&mut self, dependents: &[(Arc<Table>, Arc<str>)]) {
+        for (child, key) in dependents {
+            let mut child = Table::clone(&self.table(child.id));
+            child.foreign_keys.retain(|k| k.name != *key);
+            self.edit(Edit::Table(Arc::new(child)));
+        }
+    }
+
+    pub(super) fn drop_tables(&mut self, named: &[Arc<Table>], cascade: bool) -> Result<(), Stop> {
+        let tables = &self.with_descendants(named, cascade)?;
+        let ids: Vec<RelId> = tables.iter().map(|t| t.id).collect();
+        let schema = Rc::clone(&self.schema);
+        for table in tables {
+            let mut others = schema.tables.values().filter(|t| !ids.contains(&t.id));
+            let references_table =
+                |t: &&Arc<Table>| t.view.as_ref().is_some_and(|v| v.uses.contains(&table.id));
+            let Some(view) = others.find(references_table) else {
+                continue;
+            };
+            if cascade {
+                let description = "DROP .. CASCADE of a relation that a view references";
+                return Err(DbError::unsupported(description, None).into());
+            }
+            let description = if table.view.is_some() {
+                "view"
+            } else {
+                "table"
+            };
+            let name = &table.name;
+            let message =
+                format!("cannot drop {description} {name} because other objects depend on it");
+            return Err(DbError::postgres("2BP01", message)
+                .with_detail(format!(
+                    "view {} depends on {description} {name}",
+                    view.name
+                ))
+                .into());
+        }
+        let mut dependents = Vec::new();
+        for table in tables {
+            let of_table = self.referencing_keys(table.id, |_| true, &ids);
+            if !cascade && let Some((child, key)) = of_table.first() {
+                return Err(DbError::postgres(
+                    "2BP01",
+                    format!(
+                        "cannot drop table {} because other objects depend on it",
+                        table.name
+                    ),
+                )
+                .with_detail(format!(
+                    "constraint {key} on table {} depends on table {}",
+                    child.name, table.name
+                ))
+                .into());
+            }
+            dependents.extend(of_table);
+        }
+        let inheritors = tables
+            .iter()
+            .filter(|t| t.partition.is_none() && named.iter().all(|n| n.id != t.id));
+        let inheritors: Vec<&Arc<Table>> = inheritors.collect();
+        match (&dependents[..], &inheritors[..]) {
+            ([], []) => {}
+            ([], [inheritor]) => self.notice(
+                "NOTICE",
+                format!("drop cascades to table {}", inheritor.name),
+            ),
+            ([(child, key)], []) => self.notice(
+                "NOTICE",
+                format!("drop cascades to constraint {key} on table {}", child.name),
+            ),
+            (keys, inheritors) => self.notice(
+                "NOTICE",
+                format!(
+                    "drop cascades to {} other objects",
+                    keys.len() + inheritors.len()
+                ),
+            ),
+        }
+        self.drop_foreign_keys(&dependents);
+        for table in tables {
+            let table = self.table(table.id);
+            for index in &table.indexes {
+                self.store.drop_relation(self.session, index.id);
+            }
+            self.store.ssi_truncate(self.session, table.id)?;
+            self.store.drop_relation(self.session, table.id);
+            let owned: Vec<RelId> = self
+                .schema
+                .sequences
+                .values()
+                .filter(|s| s.owner.is_some_and(|(owner, _)| owner == table.id))
+                .map(|s| s.id)
+                .collect();
+            for sequence in owned {
+                self.edit(Edit::Drop(sequence));
+            }
+            self.edit(Edit::Drop(table.id));
+        }
+        Ok(())
+    }
+
+    pub(super) fn truncate(
+        &mut self,
+        named: &[Arc<Table>],
+        restart_identity: bool,
+        cascade: bool,
+    ) -> Result<(), Stop> {
+        let mut tables: Vec<Arc<Table>> = Vec::new();
+        for table in named.iter().flat_map(|t| descendants(&*self.schema, t)) {
+            if tables.iter().all(|known| known.id != table.id) {
+                tables.push(table);
+            }
+        }
+        let tables = &tables;
+        let ids: Vec<RelId> = tables.iter().map(|t| t.id).collect();
+        for table in tables {
+            let dependents = self.referencing_keys(table.id, |_| true, &ids);
+            if let Some((child, _)) = dependents.first() {
+                if cascade {
+                    return Err(DbError::unsupported(
+                        format!("TRUNCATE that cascades to {}", child.name),
+                        None,
+                    )
+                    .into());
+                }
+                return Err(DbError::postgres(
+                    "0A000",
+                    "cannot truncate a table referenced in a foreign key constraint",
+                )
+                .with_detail(format!(
+                    "Table \"{}\" references \"{}\".",
+                    child.name, table.name
+                ))
+                .into());
+            }
+        }
+        for table in tables {
+            if table.triggers.iter().any(|t| t.enabled && t.truncate) {
+                return Err(DbError::unsupported("TRUNCATE triggers", None).into());
+            }
+            self.store.ssi_truncate(self.session, table.id)?;
+            self.store.truncate(self.session, &self.snapshot, table.id);
+            // TRUNCATE rebuilds the indexes.
+            self.record_private_lock(Tag::Relation(table.id), LockMode::Share);
+            self.record_private_lock(Tag::Indexes(table.id), LockMode::AccessExclusive);
+            if restart_identity {
+                let schema = Rc::clone(&self.schema);
+                for sequence in schema.sequences.values() {
+                    if sequence.owner.is_some_and(|(owner, _)| owner == table.id) {
+                        self.store
+                            .alter_sequence(self.session, sequence.id, sequence.start, false);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}

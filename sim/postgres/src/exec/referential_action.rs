@@ -1,0 +1,358 @@
+//! The referenced side of a foreign key: `NO ACTION`, `RESTRICT`, `CASCADE`, `SET NULL` and `SET
+//! DEFAULT`. See [`super::foreign_key`] for the order of execution and the snapshots used.
+
+use std::sync::Arc;
+
+use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::{ForeignKey, ReferentialAction, Table, Timing};
+use rowlock_sql_postgres::plan::descendants;
+use rowlock_sql_postgres::plan::write::Assignment;
+
+use super::bound::OuterScope;
+use super::foreign_key::{QueuedEvent, RowEvent, format_columns, format_values, same_key};
+use super::partition::Leaf;
+use super::trigger::TriggerOp as Fired;
+use super::write::RowWriteResult;
+use super::{Exec, Stop};
+use crate::{LockMode, RelId, RowLock, VersionId, errors};
+
+impl Exec<'_> {
+    /// Runs the referential action for a parent row that was deleted or whose key may have changed.
+    pub(super) fn parent_changed(
+        &mut self,
+        queued: &QueuedEvent,
+        child: &Arc<Table>,
+        key: &ForeignKey,
+    ) -> Result<(), Stop> {
+        let (old, new) = match &queued.event {
+            RowEvent::Delete(old) => (old, None),
+            RowEvent::Update(old, new) => (old, Some(new)),
+            RowEvent::Insert(_) | RowEvent::Key(_) => return Ok(()),
+        };
+        let changed = self.store.version(queued.version).table;
+        let old_values: Vec<Value> = key.parent_columns.iter().map(|c| old[*c].clone()).collect();
+        if old_values.iter().any(Value::is_null) {
+            return Ok(());
+        }
+        let action = match new {
+            Some(new) if same_key(&key.parent_columns, old, new) => return Ok(()),
+            Some(_) => key.on_update,
+            None => key.on_delete,
+        };
+        match action {
+            ReferentialAction::NoAction
+                if self.is_deferred(&key.name, key.deferrable, key.deferred) =>
+            {
+                self.defer(child, &key.name, queued)
+            }
+            ReferentialAction::NoAction => self.no_action(child, key, old, changed),
+            ReferentialAction::Restrict => self.restrict(child, key, &old_values, changed),
+            ReferentialAction::Cascade => match new {
+                None => self.cascade_delete(child, key, &old_values),
+                Some(new) => {
+                    let set = key
+                        .columns
+                        .iter()
+                        .zip(&key.parent_columns)
+                        .map(|(c, p)| (*c, new[*p].clone()))
+                        .collect();
+                    self.set_children(child, key, &old_values, set)
+                }
+            },
+            ReferentialAction::SetNull => {
+                let set = key.columns.iter().map(|c| (*c, Value::Null)).collect();
+                self.set_children(child, key, &old_values, set)
+            }
+            ReferentialAction::SetDefault => {
+                let outer = OuterScope {
+                    params: &[],
+                    outer: None,
+                };
+                let mut set = Vec::new();
+                for c in &key.columns {
+                    let value = match &child.columns[*c].default {
+                        Some(default) => self.evaluate(default, &[], outer)?,
+                        None => Value::Null,
+                    };
+                    set.push((*c, value));
+                }
+                self.set_children(child, key, &old_values, set)?;
+                self.no_action(child, key, old, changed)
+            }
+        }
+    }
+
+    /// NO ACTION: fails if children remain, unless another parent row now has the key. `changed` is
+    /// the table that stored the row.
+    pub(super) fn no_action(
+        &mut self,
+        child: &Arc<Table>,
+        key: &ForeignKey,
+        old: &Row,
+        changed: RelId,
+    ) -> Result<(), Stop> {
+        let values: Vec<Value> = key.parent_columns.iter().map(|c| old[*c].clone()).collect();
+        let parent = self.table(key.parent);
+        if self.lock_parent(&parent, key, &values)? {
+            return Ok(());
+        }
+        self.restrict(child, key, &values, changed)
+    }
+
+    /// Returns 23503 if a child row has these values.
+    fn restrict(
+        &mut self,
+        child: &Arc<Table>,
+        key: &ForeignKey,
+        values: &[Value],
+        changed: RelId,
+    ) -> Result<(), Stop> {
+        let leaves = self.lock_child_leaves(child, key, values, LockMode::RowShare)?;
+        let found = self.nested(true, |exec| {
+            for (leaf, columns) in &leaves {
+                let candidates = exec.candidate_children(&leaf.table, columns, values)?;
+                if exec.lock_matching(&candidates, columns, values)? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })?;
+        if !found {
+            return Ok(());
+        }
+        let parent = self.table(key.parent);
+        let columns = format_columns(&parent, &key.parent_columns);
+        let shown = format_values(&parent, &key.parent_columns, values);
+        // A foreign key that references a partitioned table has one constraint per partition.
+        let parts = descendants(&*self.schema, &parent);
+        let (table, name) = match parts.iter().position(|t| t.id == changed) {
+            Some(n) if n > 0 => (
+                Arc::clone(&parts[n].name),
+                format!("{}{n}", key.name).into(),
+            ),
+            _ => (Arc::clone(&parent.name), Arc::clone(&key.name)),
+        };
+        Err(
+            errors::foreign_key_still_referenced(&table, &name, &columns, &shown, &child.name)
+                .into(),
+        )
+    }
+
+    /// Locks and returns the tables that can hold child rows.
+    fn lock_child_leaves(
+        &mut self,
+        child: &Arc<Table>,
+        key: &ForeignKey,
+        values: &[Value],
+        mode: LockMode,
+    ) -> Result<Vec<(Leaf, Vec<usize>)>, Stop> {
+        self.lock_with_indexes(child.id, mode)?;
+        let leaves = self.candidate_leaves(child, &key.columns, values)?;
+        for (leaf, _) in leaves.iter().filter(|(leaf, _)| leaf.table.id != child.id) {
+            self.lock_with_indexes(leaf.table.id, mode)?;
+        }
+        Ok(leaves)
+    }
+
+    /// Returns the row versions that may be children with these values.
+    fn candidate_children(
+        &mut self,
+        child: &Table,
+        columns: &[usize],
+        values: &[Value],
+    ) -> Result<Vec<VersionId>, Stop> {
+        let index = child.indexes.iter().find(|index| {
+            index.predicate.is_none()
+                && index
+                    .keys
+                    .first()
+                    .and_then(|k| k.column)
+                    .is_some_and(|c| columns.contains(&c))
+        });
+        let Some(index) = index else {
+            let was_order_independent = self.store.begin_order_sensitive();
+            let items = self.store.scan(child.id);
+            self.store.is_blind = was_order_independent;
+            self.record_seq_scan(child.id, &items)?;
+            return Ok(items.to_vec());
+        };
+        let prefix: Vec<Value> = index
+            .keys
+            .iter()
+            .map_while(|k| {
+                let at = columns.iter().position(|c| Some(*c) == k.column)?;
+                Some(values[at].clone())
+            })
+            .collect();
+        let was_order_independent = self.store.begin_order_sensitive();
+        let found = self.store.index_lookup(index.id, &prefix, false);
+        self.store.is_blind = was_order_independent;
+        self.record_index_lookup(index.id, &prefix, &found)?;
+        Ok(found)
+    }
+
+    fn cascade_delete(
+        &mut self,
+        child: &Arc<Table>,
+        key: &ForeignKey,
+        values: &[Value],
+    ) -> Result<(), Stop> {
+        reject_transition_tables(child)?;
+        let leaves = self.lock_child_leaves(child, key, values, LockMode::RowExclusive)?;
+        self.nested(true, |exec| {
+            exec.before_statement(child, Fired::Delete, &[])?;
+            for (leaf, columns) in &leaves {
+                for version in exec.candidate_children(&leaf.table, columns, values)? {
+                    exec.delete_child(&leaf.table, columns, values, version)?;
+                }
+            }
+            exec.after_statement(child, Fired::Delete, &[]);
+            Ok(())
+        })
+    }
+
+    fn delete_child(
+        &mut self,
+        child: &Table,
+        columns: &[usize],
+        values: &[Value],
+        mut version: VersionId,
+    ) -> Result<(), Stop> {
+        if !self.is_child(version, columns, values)? {
+            return Ok(());
+        }
+        if child.has_triggers(Timing::Before, true, Fired::Delete) {
+            match self.lock_for_trigger(version, RowLock::Update)? {
+                RowWriteResult::Done(_) => {}
+                RowWriteResult::Newer(newer) if self.row_has_values(newer, columns, values) => {
+                    version = newer
+                }
+                _ => return Ok(()),
+            }
+            let old = Row::clone(self.store.row(version));
+            if !self.before_delete(child, &old)? {
+                return Ok(());
+            }
+        }
+        while let RowWriteResult::Newer(newer) = self.remove(child, version)? {
+            if !self.row_has_values(newer, columns, values) {
+                break;
+            }
+            version = newer;
+        }
+        Ok(())
+    }
+
+    fn set_children(
+        &mut self,
+        child: &Arc<Table>,
+        key: &ForeignKey,
+        values: &[Value],
+        set: Vec<(usize, Value)>,
+    ) -> Result<(), Stop> {
+        let keys = child.partitioned.iter().flat_map(|p| &p.keys);
+        let mut keys = keys.filter_map(|k| k.column);
+        if keys.any(|k| set.iter().any(|(column, _)| *column == k)) {
+            return Err(DbError::unsupported(
+                "a foreign key action that sets a partition key",
+                None,
+            )
+            .into());
+        }
+        let assignments: Vec<Assignment> = set
+            .iter()
+            .map(|(column, value)| Assignment {
+                column: *column,
+                value: rowlock_sql_postgres::plan::expr::Expr::Const(value.clone()),
+            })
+            .collect();
+        let columns_set = super::trigger::assigned_columns(&assignments);
+        reject_transition_tables(child)?;
+        let leaves = self.lock_child_leaves(child, key, values, LockMode::RowExclusive)?;
+        self.nested(true, |exec| {
+            exec.before_statement(child, Fired::Update, &columns_set)?;
+            for (leaf, columns) in &leaves {
+                let set = leaf.to_leaf_assignments(&assignments);
+                for version in exec.candidate_children(&leaf.table, columns, values)? {
+                    exec.set_child(&leaf.table, columns, values, &set, version)?;
+                }
+            }
+            exec.after_statement(child, Fired::Update, &columns_set);
+            Ok(())
+        })
+    }
+
+    fn set_child(
+        &mut self,
+        child: &Table,
+        columns: &[usize],
+        values: &[Value],
+        set: &[Assignment],
+        mut version: VersionId,
+    ) -> Result<(), Stop> {
+        let outer = OuterScope {
+            params: &[],
+            outer: None,
+        };
+        if !self.is_child(version, columns, values)? {
+            return Ok(());
+        }
+        let assigned = super::trigger::assigned_columns(set);
+        if child.has_triggers(Timing::Before, true, Fired::Update) {
+            let strength = super::write::lock_mode_for_assignments(child, set);
+            match self.lock_for_trigger(version, strength)? {
+                RowWriteResult::Done(_) => {}
+                RowWriteResult::Newer(newer) if self.row_has_values(newer, columns, values) => {
+                    version = newer
+                }
+                _ => return Ok(()),
+            }
+        }
+        loop {
+            let old = Row::clone(self.store.row(version));
+            let row = self.apply_assignments(set, old.to_vec(), &[], outer)?;
+            let fired = Fired::Update;
+            let Some(row) = self.before_row(child, fired, &assigned, Some(&old), row)? else {
+                return Ok(());
+            };
+            let row = self.finish_row(child, row, outer)?;
+            match self.replace(child, set, version, row, outer)? {
+                RowWriteResult::Newer(newer) if self.row_has_values(newer, columns, values) => {
+                    version = newer
+                }
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns whether a row version is a child that a referential action applies to.
+    fn is_child(
+        &mut self,
+        version: VersionId,
+        columns: &[usize],
+        values: &[Value],
+    ) -> Result<bool, Stop> {
+        if !self.row_has_values(version, columns, values)
+            || !self.store.visible(self.session, &self.snapshot, version)
+        {
+            return Ok(false);
+        }
+        if self.uses_transaction_snapshot()
+            && let Some(snapshot) = self.transaction_snapshot()
+            && !self.store.visible(self.session, &snapshot, version)
+        {
+            return Err(errors::concurrent_update().into());
+        }
+        Ok(true)
+    }
+}
+
+/// Rejects cascading into a table with transition tables. Each cascade would be a separate
+/// statement with its own transition tables, which is not modeled.
+fn reject_transition_tables(child: &Table) -> Result<(), Stop> {
+    if !child.has_transition_tables() {
+        return Ok(());
+    }
+    let subject = "transition tables for rows that a foreign key action changes";
+    Err(DbError::unsupported(subject, None).into())
+}

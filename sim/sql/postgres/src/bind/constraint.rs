@@ -1,0 +1,476 @@
+//! Binds primary key, unique, check and foreign key constraints.
+
+use rowlock_model::DbError;
+use sqlparser::ast::{self, TableConstraint};
+
+use super::ddl::plain_column;
+use super::from::name_offset;
+use super::table::{NewTable, deferral};
+use super::{Binder, error, ident, reject_if, start_offset, unsupported};
+use crate::parse::control::TableLockMode;
+use crate::parse::tokens::start_of;
+use crate::plan::catalog::{
+    Check, Index, IndexKey, IndexMethod, ReferentialAction, RelationId, Table,
+};
+use crate::plan::ddl::NewForeignKey;
+use crate::plan::expr::Expr;
+use crate::plan::types::Type;
+use crate::plan::types::coerce::{Context, can_coerce};
+use crate::plan::walk;
+
+impl Binder<'_> {
+    pub(super) fn table_constraint(
+        &mut self,
+        new: &mut NewTable,
+        constraint: &TableConstraint,
+    ) -> Result<(), DbError> {
+        match constraint {
+            TableConstraint::PrimaryKey(key) => {
+                let spec = KeySpec::primary(key, self.begin)?;
+                self.key_constraint(new, spec)
+            }
+            TableConstraint::Unique(key) => {
+                let spec = KeySpec::unique(key, self.begin)?;
+                self.key_constraint(new, spec)
+            }
+            TableConstraint::ForeignKey(key) => self.foreign_key(new, key, None, None),
+            TableConstraint::Check(check) => self.check_constraint(new, check, None),
+            TableConstraint::Exclude(exclude) => self.exclusion(new, exclude),
+            TableConstraint::PrimaryKeyUsingIndex(_) | TableConstraint::UniqueUsingIndex(_) => {
+                unsupported("USING INDEX", self.begin)
+            }
+            TableConstraint::Index(_) | TableConstraint::FulltextOrSpatial(_) => {
+                error("42601", "syntax error at or near \"INDEX\"", self.begin)
+            }
+        }
+    }
+
+    /// Adds a primary key or unique constraint.
+    pub(super) fn key_constraint(
+        &mut self,
+        new: &mut NewTable,
+        spec: KeySpec,
+    ) -> Result<(), DbError> {
+        if spec.primary && new.table.indexes.iter().any(|i| i.primary) {
+            return error(
+                "42P16",
+                format!(
+                    "multiple primary keys for table \"{}\" are not allowed",
+                    new.table.name
+                ),
+                self.begin,
+            );
+        }
+        let mut keys = Vec::with_capacity(spec.columns.len());
+        for column in &spec.columns {
+            let index = self.key_column(new, column)?;
+            if spec.primary {
+                new.table.columns[index].not_null = true;
+            }
+            keys.push(index_key(index, new.table.columns[index].declared.ty));
+        }
+        let mut include = Vec::with_capacity(spec.include.len());
+        for column in &spec.include {
+            include.push(self.key_column(new, &KeyColumn::Named(column.clone(), self.begin))?);
+        }
+        let base = if spec.primary {
+            format!("{}_pkey", new.table.name)
+        } else {
+            let names: Vec<&str> = keys
+                .iter()
+                .filter_map(|k| k.column)
+                .map(|c| &*new.table.columns[c].name)
+                .collect();
+            format!("{}_{}_key", new.table.name, names.join("_"))
+        };
+        let name = match spec.name {
+            Some(name) => {
+                new.used_names.push(name.clone());
+                name
+            }
+            None => self.choose_name(new, &base),
+        };
+        new.table.indexes.push(Index {
+            id: RelationId(0),
+            name: name.into(),
+            method: IndexMethod::BTree,
+            keys,
+            include,
+            unique: true,
+            primary: spec.primary,
+            constraint: true,
+            deferrable: spec.deferrable,
+            deferred: spec.deferred,
+            predicate: None,
+            entries_at_build: None,
+            predicate_text: None,
+            parent: None,
+        });
+        Ok(())
+    }
+
+    fn key_column(&self, new: &NewTable, column: &KeyColumn) -> Result<usize, DbError> {
+        match column {
+            KeyColumn::At(index) => Ok(*index),
+            KeyColumn::Named(name, at) => match new.table.column(name) {
+                Some(index) => Ok(index),
+                None => error(
+                    "42703",
+                    format!("column \"{name}\" named in key does not exist"),
+                    *at,
+                ),
+            },
+        }
+    }
+
+    pub(super) fn check_constraint(
+        &mut self,
+        new: &mut NewTable,
+        check: &ast::CheckConstraint,
+        name: Option<String>,
+    ) -> Result<(), DbError> {
+        let ast::CheckConstraint {
+            name: own_name,
+            expr,
+            no_inherit: _,
+            enforced,
+        } = check;
+        reject_if(enforced.is_some(), "ENFORCED", self.begin)?;
+        let typed = self.row_expr(&new.table, "check constraints", expr)?;
+        let condition = self.condition(typed, "CHECK")?;
+        let mut columns: Vec<u32> = Vec::new();
+        walk::expr(&mut condition.clone(), 0, &mut |e, _| {
+            if let Expr::Column { column, .. } = e
+                && !columns.contains(column)
+            {
+                columns.push(*column);
+            }
+            true
+        });
+        let base = match columns.as_slice() {
+            [one] => format!(
+                "{}_{}_check",
+                new.table.name, new.table.columns[*one as usize].name
+            ),
+            _ => format!("{}_check", new.table.name),
+        };
+        let name = match name.or(own_name.as_ref().map(ident)) {
+            Some(name) => name,
+            None => self.choose_name(new, &base),
+        };
+        new.table.checks.push(Check {
+            name: name.into(),
+            expr: condition,
+            validated: true,
+        });
+        // The server evaluates check constraints in name order.
+        new.table.checks.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(())
+    }
+
+    pub(super) fn foreign_key(
+        &mut self,
+        new: &mut NewTable,
+        key: &ast::ForeignKeyConstraint,
+        name: Option<String>,
+        column: Option<usize>,
+    ) -> Result<(), DbError> {
+        let ast::ForeignKeyConstraint {
+            name: own_name,
+            index_name,
+            columns,
+            foreign_table,
+            referred_columns,
+            on_delete,
+            on_update,
+            match_kind,
+            characteristics,
+        } = key;
+        let at = name_offset(foreign_table, self.begin);
+        reject_if(index_name.is_some(), "an index name on a foreign key", at)?;
+        reject_if(
+            matches!(match_kind, Some(ast::ConstraintReferenceMatchKind::Partial)),
+            "MATCH PARTIAL",
+            at,
+        )?;
+        let mut own = Vec::new();
+        if let Some(column) = column {
+            own.push(column);
+        }
+        for name in columns {
+            let column = KeyColumn::Named(ident(name), start_of(name.span));
+            match self.key_column(new, &column) {
+                Ok(index) => own.push(index),
+                Err(_) => {
+                    return error(
+                        "42703",
+                        format!(
+                            "column \"{}\" referenced in foreign key constraint does not exist",
+                            ident(name)
+                        ),
+                        start_of(name.span),
+                    );
+                }
+            }
+        }
+        let (schema, parent_name) = self.split_name(foreign_table, at)?;
+        let is_self_reference = *parent_name == *new.table.name
+            && schema.is_none_or(|schema| *schema == *new.table.schema);
+        let parent = if is_self_reference {
+            None
+        } else {
+            Some(self.ddl_target(foreign_table, TableLockMode::ShareRowExclusive)?)
+        };
+        let target: &Table = parent.as_deref().unwrap_or(&new.table);
+        let (parent_columns, parent_index) =
+            self.parent_key(target, referred_columns, own.len())?;
+        let base = {
+            let names: Vec<&str> = own.iter().map(|c| &*new.table.columns[*c].name).collect();
+            format!("{}_{}_fkey", new.table.name, names.join("_"))
+        };
+        let name = name.or(own_name.as_ref().map(ident));
+        for (child, parent) in own.iter().zip(&parent_columns) {
+            let (a, b) = (&new.table.columns[*child], &target.columns[*parent]);
+            let comparable = a.declared.ty == b.declared.ty
+                || can_coerce(a.declared.ty, b.declared.ty, Context::Implicit)
+                || can_coerce(b.declared.ty, a.declared.ty, Context::Implicit);
+            if !comparable {
+                let shown = name.clone().unwrap_or(base);
+                return Err(DbError::postgres(
+                    "42804",
+                    format!("foreign key constraint \"{shown}\" cannot be implemented"),
+                )
+                .with_detail(format!(
+                    "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
+                    a.name,
+                    b.name,
+                    self.type_name(a.declared.ty),
+                    self.type_name(b.declared.ty)
+                )));
+            }
+        }
+        let (deferrable, deferred) = deferral(characteristics.as_ref(), at)?;
+        let name = match name {
+            Some(name) => name,
+            None => self.choose_name(new, &base),
+        };
+        new.foreign_keys.push(NewForeignKey {
+            name: name.into(),
+            columns: own,
+            parent,
+            parent_columns,
+            parent_index,
+            on_delete: action(on_delete.as_ref()),
+            on_update: action(on_update.as_ref()),
+            deferrable,
+            deferred,
+            match_full: matches!(match_kind, Some(ast::ConstraintReferenceMatchKind::Full)),
+            validated: true,
+            inherited: false,
+        });
+        Ok(())
+    }
+
+    /// Returns the referenced columns and the unique index on exactly those columns.
+    fn parent_key(
+        &self,
+        parent: &Table,
+        names: &[ast::Ident],
+        count: usize,
+    ) -> Result<(Vec<usize>, usize), DbError> {
+        if names.is_empty() {
+            let Some(index) = parent.indexes.iter().position(|i| i.primary) else {
+                return Err(DbError::postgres(
+                    "42704",
+                    format!(
+                        "there is no primary key for referenced table \"{}\"",
+                        parent.name
+                    ),
+                ));
+            };
+            let columns: Vec<usize> = parent.indexes[index]
+                .keys
+                .iter()
+                .filter_map(|k| k.column)
+                .collect();
+            if columns.len() != count {
+                return Err(DbError::postgres(
+                    "42830",
+                    "number of referencing and referenced columns for foreign key disagree",
+                ));
+            }
+            return Ok((columns, index));
+        }
+        let mut columns = Vec::with_capacity(names.len());
+        for name in names {
+            match parent.column(&ident(name)) {
+                Some(column) => columns.push(column),
+                None => {
+                    return Err(DbError::postgres(
+                        "42703",
+                        format!(
+                            "column \"{}\" referenced in foreign key constraint does not exist",
+                            ident(name)
+                        ),
+                    ));
+                }
+            }
+        }
+        if columns.len() != count {
+            return Err(DbError::postgres(
+                "42830",
+                "number of referencing and referenced columns for foreign key disagree",
+            ));
+        }
+        let index = parent.indexes.iter().position(|i| {
+            i.unique
+                && i.predicate.is_none()
+                && i.keys.len() == columns.len()
+                && i.keys
+                    .iter()
+                    .all(|k| k.column.is_some_and(|c| columns.contains(&c)))
+        });
+        match index {
+            Some(index) => Ok((columns, index)),
+            None => Err(DbError::postgres(
+                "42830",
+                format!(
+                    "there is no unique constraint matching given keys for referenced table \"{}\"",
+                    parent.name
+                ),
+            )),
+        }
+    }
+}
+
+/// A key column: given by name, or by position for a column constraint.
+#[derive(Clone)]
+enum KeyColumn {
+    Named(String, usize),
+    At(usize),
+}
+
+/// The definition of a primary key or unique constraint.
+pub(super) struct KeySpec {
+    name: Option<String>,
+    primary: bool,
+    columns: Vec<KeyColumn>,
+    include: Vec<String>,
+    deferrable: bool,
+    deferred: bool,
+}
+
+impl KeySpec {
+    pub(super) fn primary(key: &ast::PrimaryKeyConstraint, at: usize) -> Result<KeySpec, DbError> {
+        let ast::PrimaryKeyConstraint {
+            name,
+            index_name,
+            index_type,
+            columns,
+            include,
+            index_options,
+            characteristics,
+        } = key;
+        let foreign = index_name.is_some() || index_type.is_some() || !index_options.is_empty();
+        reject_if(foreign, "primary key options", at)?;
+        KeySpec::new(
+            true,
+            name.as_ref(),
+            columns,
+            include,
+            characteristics.as_ref(),
+            at,
+        )
+    }
+
+    pub(super) fn unique(key: &ast::UniqueConstraint, at: usize) -> Result<KeySpec, DbError> {
+        let ast::UniqueConstraint {
+            name,
+            index_name,
+            index_type_display,
+            index_type,
+            columns,
+            include,
+            index_options,
+            characteristics,
+            nulls_distinct,
+        } = key;
+        let foreign = index_name.is_some()
+            || index_type.is_some()
+            || !index_options.is_empty()
+            || *index_type_display != ast::KeyOrIndexDisplay::None;
+        reject_if(foreign, "unique constraint options", at)?;
+        let not_distinct = *nulls_distinct == ast::NullsDistinctOption::NotDistinct;
+        reject_if(not_distinct, "NULLS NOT DISTINCT", at)?;
+        KeySpec::new(
+            false,
+            name.as_ref(),
+            columns,
+            include,
+            characteristics.as_ref(),
+            at,
+        )
+    }
+
+    fn new(
+        primary: bool,
+        name: Option<&ast::Ident>,
+        columns: &[ast::IndexColumn],
+        include: &[ast::Ident],
+        characteristics: Option<&ast::ConstraintCharacteristics>,
+        at: usize,
+    ) -> Result<KeySpec, DbError> {
+        let mut named = Vec::with_capacity(columns.len());
+        for column in columns {
+            match plain_column(column) {
+                Some(name) => named.push(KeyColumn::Named(
+                    name,
+                    start_offset(&column.column.expr, at),
+                )),
+                None => return error("42601", "syntax error in a key", at),
+            }
+        }
+        let (deferrable, deferred) = deferral(characteristics, at)?;
+        Ok(KeySpec {
+            name: name.map(ident),
+            primary,
+            columns: named,
+            include: include.iter().map(ident).collect(),
+            deferrable,
+            deferred,
+        })
+    }
+
+    /// Fills in the name and the column for a key that is declared as a column constraint.
+    pub(super) fn for_column(mut self, name: Option<String>, column: usize) -> KeySpec {
+        self.name = self.name.or(name);
+        if self.columns.is_empty() {
+            self.columns = vec![KeyColumn::At(column)];
+        }
+        self
+    }
+}
+
+fn index_key(column: usize, ty: Type) -> IndexKey {
+    IndexKey {
+        expr: Expr::Column {
+            level: 0,
+            entry: 0,
+            column: column as u32,
+        },
+        column: Some(column),
+        ty,
+        descending: false,
+        nulls_first: false,
+    }
+}
+
+fn action(action: Option<&ast::ReferentialAction>) -> ReferentialAction {
+    match action {
+        None | Some(ast::ReferentialAction::NoAction) => ReferentialAction::NoAction,
+        Some(ast::ReferentialAction::Restrict) => ReferentialAction::Restrict,
+        Some(ast::ReferentialAction::Cascade) => ReferentialAction::Cascade,
+        Some(ast::ReferentialAction::SetNull) => ReferentialAction::SetNull,
+        Some(ast::ReferentialAction::SetDefault) => ReferentialAction::SetDefault,
+    }
+}

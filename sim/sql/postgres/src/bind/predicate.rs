@@ -1,0 +1,378 @@
+//! Binds predicates: `IS`, `IN`, `BETWEEN`, `LIKE`, `ANY`, `ALL` and row comparisons.
+
+use rowlock_model::{DbError, Value};
+use sqlparser::ast::{self, BinaryOperator, Expr as Tree, InTarget};
+
+use super::expr::{is_row, row_items, spellings, strip_parens, symbol};
+use super::{Binder, Typed, end_offset, error, start_offset, unsupported};
+use crate::plan::expr::{Compare, Comparison, Expr, Function};
+use crate::plan::query::SubqueryKind;
+use crate::plan::types::Type;
+use crate::plan::types::coerce::Context;
+
+impl Binder<'_> {
+    pub(super) fn is_null(&mut self, inner: &Tree, negated: bool) -> Result<Typed, DbError> {
+        let at = start_offset(inner, self.begin);
+        // A row `IS NULL` if all its fields are null, and `IS NOT NULL` if none is.
+        if let Tree::Tuple(items) = inner {
+            let mut parts = Vec::with_capacity(items.len());
+            for item in items {
+                let typed = self.expr(item)?;
+                parts.push(Expr::IsNull {
+                    expr: Box::new(typed.expr),
+                    negated,
+                });
+            }
+            return Ok(Typed::new(Expr::And(parts), Type::Bool, at));
+        }
+        let typed = self.expr(inner)?;
+        let typed = self.resolve_unknown(typed)?;
+        if matches!(typed.ty, Type::Record | Type::Row(_)) {
+            let expr = Expr::Call {
+                function: Function::RowIsNull(negated),
+                args: vec![typed.expr],
+            };
+            return Ok(Typed::new(expr, Type::Bool, at));
+        }
+        let expr = Expr::IsNull {
+            expr: Box::new(typed.expr),
+            negated,
+        };
+        Ok(Typed::new(expr, Type::Bool, at))
+    }
+
+    pub(super) fn is_bool(
+        &mut self,
+        inner: &Tree,
+        value: bool,
+        negated: bool,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let words = match (value, negated) {
+            (true, false) => "IS TRUE",
+            (true, true) => "IS NOT TRUE",
+            (false, false) => "IS FALSE",
+            (false, true) => "IS NOT FALSE",
+        };
+        let typed = self.expr(inner)?;
+        let expr = Expr::IsBool {
+            expr: Box::new(self.condition(typed, words)?),
+            value,
+            negated,
+        };
+        Ok(Typed::new(expr, Type::Bool, at))
+    }
+
+    pub(super) fn is_unknown(
+        &mut self,
+        inner: &Tree,
+        negated: bool,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let words = if negated {
+            "IS NOT UNKNOWN"
+        } else {
+            "IS UNKNOWN"
+        };
+        let typed = self.expr(inner)?;
+        let expr = Expr::IsNull {
+            expr: Box::new(self.condition(typed, words)?),
+            negated,
+        };
+        Ok(Typed::new(expr, Type::Bool, at))
+    }
+
+    pub(super) fn is_distinct(
+        &mut self,
+        left: &Tree,
+        right: &Tree,
+        distinct: bool,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        if is_row(left) || is_row(right) {
+            return unsupported("IS DISTINCT FROM on rows", at);
+        }
+        let error_at = self.operator_offset(&["is"], left, right);
+        let (left, right) = (self.expr(left)?, self.expr(right)?);
+        let (by, left, right) = self.compare(Compare::Eq, left, right, error_at)?;
+        let expr = Expr::Distinct {
+            distinct,
+            by,
+            sides: Box::new((left, right)),
+        };
+        Ok(Typed::new(expr, Type::Bool, at))
+    }
+
+    pub(super) fn in_target(
+        &mut self,
+        left: &Tree,
+        target: &InTarget,
+        negated: bool,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let typed = match target {
+            InTarget::List(items) => self.in_list(left, items, at)?,
+            InTarget::Subquery(query) => self.any_of_rows(left, Compare::Eq, false, query, at)?,
+            InTarget::Unnest(_) | InTarget::Table { .. } => {
+                return unsupported("this right side of IN", at);
+            }
+        };
+        Ok(if negated {
+            Typed::new(Expr::Not(Box::new(typed.expr)), Type::Bool, at)
+        } else {
+            typed
+        })
+    }
+
+    fn in_list(&mut self, left: &Tree, items: &[Tree], at: usize) -> Result<Typed, DbError> {
+        if is_row(left) {
+            let mut parts = Vec::with_capacity(items.len());
+            for item in items {
+                parts.push(self.compare_rows(left, Compare::Eq, item, at)?.expr);
+            }
+            return Ok(Typed::new(Expr::Or(parts), Type::Bool, at));
+        }
+        let left = self.expr(left)?;
+        let mut list = Vec::with_capacity(items.len());
+        for item in items {
+            list.push(self.expr(item)?);
+        }
+        // Items with a common type become an array. Otherwise each is compared separately.
+        let mut all = vec![left.clone()];
+        all.extend(list.iter().cloned());
+        for typed in &mut all {
+            self.resolve_param_type(typed);
+        }
+        let types: Vec<Type> = all.iter().map(|t| t.ty).collect();
+        if let Ok(common) = crate::plan::types::coerce::common_type(&types) {
+            let mut items = Vec::with_capacity(list.len());
+            for item in list {
+                items.push(self.require_type(item, common, "IN")?);
+            }
+            let array_at = items.first().map_or(at, |t| t.at);
+            let probe = items.first().cloned().unwrap_or(left.clone());
+            let (by, left, _) = self.compare(Compare::Eq, left, probe, array_at)?;
+            let items = items.into_iter().map(|t| t.expr).collect();
+            let expr = Expr::AnyOfArray {
+                op: Compare::Eq,
+                all: false,
+                by,
+                sides: Box::new((left, Expr::Array(items))),
+            };
+            return Ok(Typed::new(expr, Type::Bool, at));
+        }
+        let mut parts = Vec::with_capacity(list.len());
+        for item in list {
+            parts.push(self.operator("=", left.clone(), item, at)?.expr);
+        }
+        Ok(Typed::new(Expr::Or(parts), Type::Bool, at))
+    }
+
+    pub(super) fn between(
+        &mut self,
+        value: &Tree,
+        negated: bool,
+        low: &Tree,
+        high: &Tree,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let (low_op, high_op) = if negated { ("<", ">") } else { (">=", "<=") };
+        let words: &[&str] = if negated { &["not"] } else { &["between"] };
+        let error_at = self.operator_offset(words, value, low);
+        let (value, low, high) = (self.expr(value)?, self.expr(low)?, self.expr(high)?);
+        let first = self.operator(low_op, value.clone(), low, error_at)?.expr;
+        let second = self.operator(high_op, value, high, error_at)?.expr;
+        let expr = if negated {
+            Expr::Or(vec![first, second])
+        } else {
+            Expr::And(vec![first, second])
+        };
+        Ok(Typed::new(expr, Type::Bool, at))
+    }
+
+    pub(super) fn like(
+        &mut self,
+        value: &Tree,
+        pattern: &Tree,
+        escape: Option<&Tree>,
+        (fold, negated): (bool, bool),
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let symbol = match (fold, negated) {
+            (false, false) => "~~",
+            (false, true) => "!~~",
+            (true, false) => "~~*",
+            (true, true) => "!~~*",
+        };
+        let words: &[&str] = if negated {
+            &["not"]
+        } else {
+            &["like", "ilike"]
+        };
+        let error_at = self.operator_offset(words, value, pattern);
+        let (value, pattern) = (self.expr(value)?, self.expr(pattern)?);
+        let mut typed = self.operator(symbol, value, pattern, error_at)?;
+        if let Some(escape) = escape {
+            let escape = self.expr(escape)?;
+            let escape = self.require_type(escape, Type::Text, "ESCAPE")?.expr;
+            let like = match &mut typed.expr {
+                Expr::Not(inner) => &mut **inner,
+                other => other,
+            };
+            if let Expr::Call { args, .. } = like {
+                args.push(escape);
+            }
+        }
+        Ok(Typed { at, ..typed })
+    }
+
+    /// Binds `x op ANY (..)` and `x op ALL (..)`.
+    pub(super) fn quantified(
+        &mut self,
+        left: &Tree,
+        op: &BinaryOperator,
+        right: &Tree,
+        all: bool,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let Some(compare) = symbol(op).and_then(super::operator::parse_comparison) else {
+            return unsupported(format!("{op} with ANY or ALL"), at);
+        };
+        if let Tree::Subquery(query) = strip_parens(right) {
+            return self.any_of_rows(left, compare, all, query, at);
+        }
+        let error_at = self.operator_offset(&spellings(compare.symbol()), left, right);
+        let left = self.expr(left)?;
+        let mut right = self.expr(right)?;
+        self.resolve_param_type(&mut right);
+        if right.is_untyped() {
+            // An untyped array becomes an array of the left operand's type.
+            let element = if left.is_untyped() {
+                Type::Text
+            } else {
+                left.ty
+            };
+            let element = if element == Type::Varchar {
+                Type::Text
+            } else {
+                element
+            };
+            let Some(array) = super::datatype::array_of(element) else {
+                return unsupported(format!("arrays of {}", element.name()), right.at);
+            };
+            if let Some(typed) = self.coerce(right.clone(), array, Context::Implicit)? {
+                right = typed;
+            }
+        }
+        let Type::Array(element) = right.ty else {
+            return error(
+                "42809",
+                "op ANY/ALL (array) requires array on right side",
+                error_at,
+            );
+        };
+        let probe = Typed::new(Expr::Const(Value::Null), *element, right.at);
+        let (by, left, probe) = self.compare(compare, left, probe, error_at)?;
+        let mut array = right.expr;
+        // The element type may have been widened to that of the left operand.
+        if let Expr::Cast { to, .. } = probe
+            && to != *element
+        {
+            let Some(target) = super::datatype::array_of(to) else {
+                return unsupported("this array", right.at);
+            };
+            array = Expr::Cast {
+                expr: Box::new(array),
+                from: right.ty,
+                to: target,
+                modifier: None,
+                explicit: false,
+                labels: None,
+            };
+        } else if !matches!(probe, Expr::Const(_)) {
+            return unsupported("this comparison with array elements", error_at);
+        }
+        let expr = Expr::AnyOfArray {
+            op: compare,
+            all,
+            by,
+            sides: Box::new((left, array)),
+        };
+        Ok(Typed::new(expr, Type::Bool, at))
+    }
+
+    /// Binds `(a, b) op ANY (SELECT ..)`.
+    fn any_of_rows(
+        &mut self,
+        left: &Tree,
+        op: Compare,
+        all: bool,
+        query: &ast::Query,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let error_at = end_offset(left, at);
+        let keyword = self.text.get(error_at..).unwrap_or_default();
+        let error_at = error_at + keyword.len() - keyword.trim_start().len();
+        let mut plan = self.subplan(query, SubqueryKind::Rows)?;
+        let sides: Vec<&Tree> = match strip_parens(left) {
+            Tree::Tuple(items) => items.iter().collect(),
+            one => vec![one],
+        };
+        let columns = plan.query.columns.len();
+        if columns != sides.len() {
+            let message = if columns > sides.len() {
+                "subquery has too many columns"
+            } else {
+                "subquery has too few columns"
+            };
+            return error("42601", message, error_at);
+        }
+        let mut fields = Vec::with_capacity(sides.len());
+        for (i, side) in sides.into_iter().enumerate() {
+            let typed = self.expr(side)?;
+            let ty = plan.query.columns[i].ty;
+            // Compare against a placeholder to find out which cast the column needs.
+            let marker = Expr::Window(u32::MAX);
+            let probe = Typed::new(marker.clone(), ty, typed.at);
+            let (by, left, probe) = self.compare(op, typed, probe, error_at)?;
+            match probe {
+                e if e == marker => {}
+                Expr::Cast { to, .. } => {
+                    super::query::convert_column(&mut plan.query, i, to.into(), error_at, self)?;
+                }
+                _ => return unsupported("this comparison with a subquery", error_at),
+            }
+            fields.push((left, by));
+        }
+        let expr = Expr::AnyOfRows {
+            op,
+            all,
+            left: fields,
+            plan: Box::new(plan),
+        };
+        Ok(Typed::new(expr, Type::Bool, at))
+    }
+
+    /// Binds `(a, b) op (c, d)`.
+    pub(super) fn compare_rows(
+        &mut self,
+        left: &Tree,
+        op: Compare,
+        right: &Tree,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let (Some(left), Some(right)) = (row_items(left), row_items(right)) else {
+            return unsupported("comparing a row with a non-row value", at);
+        };
+        if left.len() != right.len() {
+            return error("42601", "unequal number of entries in row expressions", at);
+        }
+        let mut fields: Vec<(Expr, Expr, Comparison)> = Vec::with_capacity(left.len());
+        for (a, b) in left.into_iter().zip(right) {
+            let (a, b) = (self.expr(a)?, self.expr(b)?);
+            let (by, a, b) = self.compare(op, a, b, at)?;
+            fields.push((a, b, by));
+        }
+        Ok(Typed::new(Expr::CompareRows { op, fields }, Type::Bool, at))
+    }
+}
