@@ -11,7 +11,7 @@ use rowlock_model::{DbError, Outcome};
 use super::ReplayError;
 use super::compare::describe;
 use super::session_table::{InFlight, Response, SessionTable};
-use crate::harness::{Harness, PausePlan, PausingStatement};
+use crate::harness::{PausePlan, PausingStatement};
 
 /// The operation that an event performs on the session table.
 pub(super) enum Operation {

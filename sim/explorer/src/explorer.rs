@@ -57,6 +57,7 @@ pub struct Explorer {
     pub(crate) reductions: Reductions,
     pub(crate) injected_bug: InjectedBug,
     /// The salt from which tests derive the order of the choices in each state.
+    #[cfg_attr(not(feature = "selfcheck"), expect(dead_code))]
     pub(crate) shuffled: Option<u64>,
     guarantees: Vec<Guarantee>,
 }

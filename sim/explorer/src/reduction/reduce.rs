@@ -101,7 +101,7 @@ impl Default for Reductions {
 /// A bug that is deliberately injected into the reductions, so that a test can show that the
 /// affected rule is necessary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-#[cfg_attr(not(feature = "selfcheck"), expect(unreachable_pub))]
+#[cfg_attr(not(feature = "selfcheck"), expect(unreachable_pub, dead_code))]
 pub enum InjectedBug {
     /// No bug.
     #[default]

@@ -10,8 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{
-    Audit, Configure, Database, Pause, Progress, Reduce, Request, Response, ServerEvent,
-    StatementId, Wait,
+    Configure, Database, Pause, Progress, Request, Response, ServerEvent, StatementId, Wait,
 };
 use rowlock_engine::pooler::Poolable;
 use rowlock_model::schedule::{Granularity, SessionId};

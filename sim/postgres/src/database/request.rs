@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use rowlock_engine::database::{Database, Progress, Request, Response, StatementId};
+use rowlock_engine::database::{Progress, Request, Response, StatementId};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{BatchResult, DbError, QueryResult, Value};
 

@@ -1,7 +1,7 @@
 //! Binds literals and parameters.
 
 use rowlock_model::{DbError, Value};
-use sqlparser::ast::{self, Expr as Tree, Spanned};
+use sqlparser::ast::{self, Expr as Tree};
 
 use super::{Binder, Typed, constant, error, reject_if, unsupported};
 use crate::parse::tokens::{has_location, start_of};
