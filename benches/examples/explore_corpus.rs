@@ -1,5 +1,5 @@
 //! Explores every case of the given scenario files and prints the results: `cargo run -p
-//! rowlock-sim --example explore_corpus scenarios/bugs/*.toml`.
+//! rowlock-benches --example explore_corpus scenarios/bugs/*.toml`.
 
 use std::ops::ControlFlow;
 use std::time::Instant;

@@ -1,5 +1,5 @@
 //! Benchmarks the explorer with real SQL on the simulated PostgreSQL: `cargo run --release -p
-//! rowlock-sim --example explore_sql [WORKERS ROWS CRASHES]`.
+//! rowlock-benches --example explore_sql [WORKERS ROWS CRASHES]`.
 //!
 //! A fourth argument runs only that many random executions, and a fifth also counts their states.
 //! To measure the cost per statement without one-time costs, subtract the results for two execution

@@ -1,5 +1,5 @@
 //! Measures how much each reduction saves on scenario files and prints the table in
-//! `docs/soundness.md`: `cargo run --release -p rowlock-sim --example reductions_table
+//! `docs/soundness.md`: `cargo run --release -p rowlock-benches --example reductions_table
 //! scenarios/*/*.toml`.
 //!
 //! Every case is explored exhaustively, even after a violation. Each large case gets a row, as does

@@ -1,5 +1,5 @@
 //! Measures the benefit of memoizing statements by server state: `cargo run --release -p
-//! rowlock-sim --example repeated_statements [DATABASE WORKERS ROWS CRASHES LOCKS MEMORY]`.
+//! rowlock-benches --example repeated_statements [DATABASE WORKERS ROWS CRASHES LOCKS MEMORY]`.
 //!
 //! Workers drain a job table, with locks (`LOCKS` is 1) or without (0). `MEMORY` turns memoization
 //! on (1) or off (0). With arguments, only one exploration runs, which suits

@@ -67,8 +67,7 @@ impl HarnessCache<'_> {
     /// Returns the harness for `dialect`, opening it if necessary.
     ///
     /// # Errors
-    /// Fails if the server does not start, is unreachable or must not be used, or if the database
-    /// has no simulator.
+    /// Fails if the server does not start, is unreachable or must not be used.
     pub(crate) fn get_or_open(&mut self, dialect: Dialect) -> Result<&mut dyn Harness, Failure> {
         let at = match self.open.iter().position(|(open, _)| *open == dialect) {
             Some(at) => at,

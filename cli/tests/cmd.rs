@@ -1,4 +1,4 @@
-//! Tests the command's output and exit codes. `TRYCMD=overwrite cargo test -p rowlock --test cmd`
+//! Tests the command's output and exit codes. `TRYCMD=overwrite cargo test -p rowlock-cli --test cli`
 //! rewrites the expected output; review the diff afterwards.
 
 use std::path::Path;

@@ -3,7 +3,7 @@
 //! All functions are pure: they do not read files, clocks or the environment. The caller supplies
 //! the terminal width and whether to use color.
 //!
-//! * [`lanes`]: a schedule as a timeline with one column per session.
+//! * [`timeline`]: a schedule as a timeline with one column per session.
 //! * [`terminal`]: exploration results for people.
 //! * [`json`]: the same results as deterministic JSON lines.
 //! * [`diagnose`]: rustc-style errors that point into a file.

@@ -1,4 +1,4 @@
-//! The simulated [`Stage`], which replays an externally driven schedule on a simulated database.
+//! The simulated [`Harness`], which replays an externally driven schedule on a simulated database.
 
 use std::fmt;
 use std::time::Duration;
@@ -22,7 +22,7 @@ struct SessionSlot {
 
 /// A replay harness for any simulated database.
 ///
-/// Where the server leaves open which of several sessions resumes first, [`Stage::settle`] picks
+/// Where the server leaves open which of several sessions resumes first, [`Harness::settle`] picks
 /// the one that has waited longest.
 pub struct SimHarness {
     fresh: Box<dyn FnMut() -> BoxedEngine>,
@@ -64,7 +64,7 @@ fn convert_response(response: database::Response) -> StatementResult {
 }
 
 impl SimHarness {
-    /// Creates a harness that calls `fresh` for a new database on each [`Stage::reset`]. `version`
+    /// Creates a harness that calls `fresh` for a new database on each [`Harness::reset`]. `version`
     /// appears in reports, for example `simulated PostgreSQL 15`.
     pub fn new<D: Engine>(
         version: impl Into<String>,

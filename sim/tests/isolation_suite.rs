@@ -20,7 +20,7 @@ const TIERS: &str = include_str!("isolation_suite/tiers.txt");
 /// The specs that must match completely. Any other spec may be rejected as unsupported.
 const EQUAL: &str = include_str!("isolation_suite/equal.txt");
 
-/// Specs that use a million rows and are too slow in debug builds.
+/// Specs that use a million rows and are too slow without optimization.
 const SLOW: &[&str] = &["multiple-row-versions"];
 
 fn main() -> ExitCode {
@@ -31,11 +31,12 @@ fn main() -> ExitCode {
         fetch_suite()
     };
     let required = std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|v| v != "0");
+    let is_full_run = !cfg!(debug_assertions) || std::env::var_os("ROWLOCK_FULL_TESTS").is_some();
     let mut trials = Vec::new();
     for (name, permutations) in listed_permutations() {
         let suite = suite.clone();
-        let ignored = (suite.is_err() && !required)
-            || (cfg!(debug_assertions) && SLOW.contains(&name.as_str()));
+        let ignored =
+            (suite.is_err() && !required) || (!is_full_run && SLOW.contains(&name.as_str()));
         let title = format!("isolation::{name}");
         let trial = Trial::test(title, move || run_spec(&suite?, &name, &permutations));
         trials.push(trial.with_ignored_flag(ignored));

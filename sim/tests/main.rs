@@ -20,3 +20,9 @@ mod scenario_toy;
 mod scripts;
 mod shuttle_tasks;
 mod specs;
+
+/// Returns whether tests should use their full input sizes, which need optimized engines. `./test`
+/// builds those with debug assertions, and therefore sets the environment variable.
+fn is_full_run() -> bool {
+    !cfg!(debug_assertions) || std::env::var_os("ROWLOCK_FULL_TESTS").is_some()
+}

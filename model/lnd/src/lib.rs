@@ -8,7 +8,7 @@
 //! * [`bucket`]: a race between two creators, with partial unique indexes.
 //! * [`tower`]: acknowledgments that race with closing a channel, with an index cached in memory.
 //!
-//! This is ordinary service code that runs through [`retry::transaction`](crate::retry) and is
+//! This is ordinary service code that runs through [`retry::transaction`](rowlock_claims::retry) and is
 //! checked by the explorer. Variants are selected by values, not by separate code.
 //!
 //! [`Touch`] is the dummy write that makes two transactions conflict when each reads data that the

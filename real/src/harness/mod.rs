@@ -1,4 +1,4 @@
-//! Implements [`Stage`] for live servers.
+//! Implements [`Harness`] for live servers.
 //!
 //! The server reports whether a session is blocked; it is never inferred from elapsed time. After a
 //! statement is sent, [`settle`](Stage::settle) waits until every busy session has either responded

@@ -399,7 +399,7 @@ impl Monitor for CoverageMonitor {
     type State = ();
 
     fn name(&self) -> &str {
-        "what was put to the test"
+        "coverage"
     }
 
     fn initial_state(&self) {}

@@ -3,8 +3,8 @@
 //! ```
 //! use std::ops::ControlFlow;
 //!
-//! use crate::Verdict;
-//! use crate::run::{Explored, Mode, Scenario, Source, explore};
+//! use rowlock::Verdict;
+//! use rowlock::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 //!
 //! let text = r#"
 //! title = "Two sessions increment a counter"
@@ -22,8 +22,8 @@
 //! "#;
 //! let scenario = Scenario::parse(Source::new("counter.toml", text)).unwrap();
 //! let mut keep_going = |_: &_| ControlFlow::Continue(());
-//! match explore(&scenario, &scenario.cases[0], &Mode::default(), &mut keep_going) {
-//!     Explored::Done(exploration, _notes) => assert_eq!(exploration.verdict, Verdict::Holds),
+//! match check_case(&scenario, &scenario.cases[0], &ExploreOptions::default(), &mut keep_going) {
+//!     CaseOutcome::Done(exploration, _notes) => assert_eq!(exploration.verdict, Verdict::Holds),
 //!     other => panic!("{other:?}"),
 //! }
 //! ```

@@ -196,10 +196,10 @@ impl<'a> SessionTable<'a> {
     pub(super) fn settle(&mut self, first: Option<usize>) -> Result<Vec<Response>, ReplayError> {
         let first = first.and_then(|member| self.id(member));
         let completions = self.harness.settle(first)?;
-        Ok(self.to_responses(completions))
+        Ok(self.record_completions(completions))
     }
 
-    fn to_responses(&mut self, completions: Vec<Completion>) -> Vec<Response> {
+    fn record_completions(&mut self, completions: Vec<Completion>) -> Vec<Response> {
         let mut responses = Vec::new();
         for Completion {
             session,
@@ -306,7 +306,7 @@ impl<'a> SessionTable<'a> {
             return Ok(Vec::new());
         };
         let completions = self.harness.deadlock(id)?;
-        Ok(self.to_responses(completions))
+        Ok(self.record_completions(completions))
     }
 
     /// Waits for a session's expired timeout to fire. Servers check their timers periodically;

@@ -65,7 +65,7 @@ pub enum Progress {
 /// The outcome of submitting a request to a server that may intern its responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SubmitResult {
-    /// The request succeeded. [`Database::interned_response`] returns the response for this number.
+    /// The request succeeded. [`Reduce::interned_response`] returns the response for this number.
     Interned(u32),
     /// Any other outcome.
     Other(Progress),
@@ -177,6 +177,9 @@ pub enum MemoMode {
     /// Steps are memoized without regard to the state. Unsound; used by tests that must detect the
     /// error.
     IgnoreState,
+    /// Steps are memoized, but each is also executed and compared with its memoized result. Used by
+    /// tests.
+    Verified,
 }
 
 /// A simulated database server. Sessions are numbered from 0 in the order of the calls to

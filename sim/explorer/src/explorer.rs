@@ -7,7 +7,7 @@ use std::hash::Hash;
 use std::ops::ControlFlow;
 
 use rowlock_engine::database::{
-    Abstraction, BoxedEngine, Engine, Progress as Reached, Request, Response, StatementId,
+    Abstraction, BoxedEngine, Engine, MemoMode, Progress as Reached, Request, Response, StatementId,
 };
 use rowlock_engine::trace::TraceLevel;
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
@@ -33,14 +33,14 @@ use crate::state::trie::Trie;
 /// A model checker for concurrent processes that share one database.
 ///
 /// ```
-/// # use rowlock_sim::explore::Explorer;
-/// # use rowlock_sim::toy::{self, Toy};
+/// # use rowlock_explorer::Explorer;
+/// # use rowlock_explorer::toy::{self, Toy};
 /// let exploration = Explorer::new(Toy::new(2))
 ///     .steps("worker", (), toy::worker)
 ///     .count(3)
 ///     .run()?;
 /// assert_eq!(exploration.verdict, rowlock_model::verdict::Verdict::Holds);
-/// # Ok::<(), rowlock_sim::explore::ExploreError>(())
+/// # Ok::<(), rowlock_explorer::ExploreError>(())
 /// ```
 pub struct Explorer {
     db: BoxedEngine,
@@ -59,6 +59,8 @@ pub struct Explorer {
     /// The salt from which tests derive the order of the choices in each state.
     #[cfg_attr(not(feature = "selfcheck"), expect(dead_code))]
     pub(crate) shuffled: Option<u64>,
+    /// Whether memoized steps are also executed and compared, which only tests request.
+    pub(crate) verifies_memoization: bool,
     guarantees: Vec<Guarantee>,
 }
 
@@ -110,6 +112,7 @@ impl Explorer {
             reductions: Reductions::default(),
             injected_bug: InjectedBug::Nothing,
             shuffled: None,
+            verifies_memoization: false,
             guarantees: Vec::new(),
         }
     }
@@ -463,7 +466,10 @@ impl Explorer {
             // does not.
             let set = global.db.set_granularity(granularity);
             set.map_err(|error| PathAbort::from_sql_error("the granularity".to_owned(), error))?;
-            global.memo_mode = self.reductions.memo_mode(self.injected_bug);
+            global.memo_mode = match self.reductions.memo_mode(self.injected_bug) {
+                MemoMode::On if self.verifies_memoization => MemoMode::Verified,
+                mode => mode,
+            };
             global.no_leak = self.guarantees.contains(&Guarantee::NoLeak);
             let mut anomalies = self.guarantees.clone();
             anomalies.retain(|guarantee| Guarantee::ANOMALIES.contains(guarantee));

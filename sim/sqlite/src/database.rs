@@ -328,7 +328,7 @@ impl Database for Sqlite {
                 LockRequest::Read => "the file, to read it",
                 LockRequest::Write => "the file, to write it",
                 LockRequest::Exclusive => "the file's readers",
-                LockRequest::Checkpoint(_) => "who reads the log or writes",
+                LockRequest::Checkpoint(_) => "the readers and the writer of the WAL",
             };
             Some(Wait {
                 session,

@@ -10,7 +10,7 @@
 //! | `rounds` | 1 | claims per process; 0 repeats until a claim finds nothing |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `except` | | invariants that are not checked |
-//! | `mutation` | | a deliberate bug; see [`rowlock_model::claim::Mutation`] |
+//! | `mutation` | | a deliberate bug; see [`rowlock_claims::claim::Mutation`] |
 //!
 //! Its steps are `choose`, `lock`, `take`, then `ack` or the configured settlement, and `unlock`.
 

@@ -1,7 +1,7 @@
 //! Monitors for the invariants of the claim strategies and guards.
 //!
 //! The library emits an event whenever its hold on a row changes (`claimed`, `extended`, `settled`,
-//! `lost`, `left`; see [`rowlock_model::claim`]), and these monitors track those events. A crashed
+//! `lost`, `left`; see [`rowlock_claims::claim`]), and these monitors track those events. A crashed
 //! process holds nothing. Claimed rows are identified by id only, so a scenario can use only one
 //! queue table.
 

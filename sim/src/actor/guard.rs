@@ -8,7 +8,7 @@
 //! | `write` | `"UPDATE object SET writer = $1 WHERE id = 1"` | the write statement; `$1` is the process name |
 //! | `stray` | | a statement that unrelated code sends on the guard's connection after the first write |
 //! | `except` | | invariants that are not checked |
-//! | `mutation` | | a deliberate bug; see [`rowlock_model::guard::Mutation`] |
+//! | `mutation` | | a deliberate bug; see [`rowlock_claims::guard::Mutation`] |
 //!
 //! The actor needs two sessions: the first for the guard and the second for the destination. Its
 //! steps are `deadline`, `lock`, `prove`, `write`, `unlock` and `stray`.

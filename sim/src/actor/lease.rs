@@ -12,7 +12,7 @@
 //! | `rounds` | 1 | claims per process; 0 repeats until a claim finds nothing |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `except` | | invariants that are not checked: `"one live holder, settled once"` |
-//! | `mutation` | | a deliberate bug; see [`rowlock_model::claim::Mutation`] |
+//! | `mutation` | | a deliberate bug; see [`rowlock_claims::claim::Mutation`] |
 //!
 //! Its steps are `poll` (which sends no statement), `claim`, then `ack` or the configured
 //! settlement. The library's background tasks add `extend` and `release`.

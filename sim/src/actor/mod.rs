@@ -10,7 +10,7 @@
 //!
 //! An actor sends the same statements as a production service would. Its steps have the names that
 //! the library gives them (`claim`, `ack`, `extend`, ...). Each actor adds the invariants of its
-//! claim strategy; see [`rules`].
+//! claim strategy; see [`claim_monitors`].
 
 mod advisory;
 pub mod claim_monitors;

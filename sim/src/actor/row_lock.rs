@@ -12,7 +12,7 @@
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `undo` | `false` | roll back the handler's writes unless it acknowledges |
 //! | `except` | | invariants that are not checked, such as `"one live holder, settled once"` |
-//! | `mutation` | | an injected bug, see [`rowlock_model::claim::Mutation`] |
+//! | `mutation` | | an injected bug, see [`rowlock_claims::claim::Mutation`] |
 
 use rowlock_claims::claim::{
     ClaimError, ClaimIsolation, Pool, RowLock, RowLockOptions, Settlement, Table, row_lock_round,

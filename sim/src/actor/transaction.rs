@@ -1,5 +1,5 @@
 //! The `transaction` actor, which runs statements in a transaction under the library's retry loop.
-//! See [`rowlock_model::retry`].
+//! See [`rowlock_claims::retry`].
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
@@ -8,7 +8,7 @@
 //! | `attempts` | 10 | maximum number of attempts |
 //! | `stored` | | a query that returns a row once the transaction has committed |
 //! | `except` | | invariants that are not checked |
-//! | `mutation` | | an injected bug, see [`rowlock_model::retry::Mutation`] |
+//! | `mutation` | | an injected bug, see [`rowlock_claims::retry::Mutation`] |
 //!
 //! There is no backoff between attempts, because the explorer decides which process runs first.
 

@@ -1,5 +1,5 @@
 //! The `write-path` actor, which runs read-modify-write transactions at isolation levels below
-//! SERIALIZABLE. See [`rowlock_model::paths`].
+//! SERIALIZABLE. See [`rowlock_lnd`].
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |

@@ -1,4 +1,4 @@
-//! The simulated [`Bench`], which runs isolation specs on the simulated PostgreSQL.
+//! The simulated [`SpecHarness`], which runs isolation specs on the simulated PostgreSQL.
 //!
 //! The clock does not advance while any session can make progress. It advances only while the
 //! caller waits for a query to finish, from one server timer to the next (deadlock checks, timeouts

@@ -5,7 +5,7 @@
 Writes COUNT random statements, each run at three isolation levels on each server, in the format of
 `footprints.txt`. Then
 
-    ROWS=FILE cargo test -p rowlock-sim --test innodb_footprints -- --ignored rows_of_a_file
+    ROWS=FILE cargo test -p rowlock-sim --test sim -- --ignored external_rows_match
 
 reports those for which the simulator's result or locks differ. Requires PyMySQL and a server on
 which the user root has all privileges, because the script drops and creates the database `lab`.

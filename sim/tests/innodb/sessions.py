@@ -10,7 +10,7 @@ isolation levels. Without it, scripts run at `rr`, on MariaDB with its default s
 setting. Pass `random:SEED:COUNT` instead of a file to generate scripts. Requires PyMySQL and the
 same server setup as `observe.py`. To compare the simulator with the output, run
 
-    ROWS=OUT cargo test -p rowlock-sim --test innodb_experiments -- --ignored scripts_of_a_file
+    ROWS=OUT cargo test -p rowlock-sim --test sim -- --ignored external_transcripts_match
 """
 
 import re

@@ -3,8 +3,8 @@
 //! states and violations. Each rule is also shown to be necessary: breaking it on purpose loses an
 //! outcome.
 //!
-//! `cargo test --release -p rowlock-sim --test reductions --
-//! --ignored` runs 5,000 programs per set. `ROWLOCK_PROGRAMS_SEED=N` selects another set.
+//! `cargo test --release -p rowlock-sim --test sim -- --ignored
+//! reductions` runs 5,000 programs per set. `ROWLOCK_PROGRAMS_SEED=N` selects another set.
 
 mod abstraction;
 mod dpor;
@@ -233,6 +233,12 @@ fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
             let (known, all) = (size(&memoized), size(&all));
             return Err(format!("repeated statements: {known:?} instead of {all:?}"));
         }
+        let verified = subject.explorer().verify_memoization().outcomes();
+        compare(
+            &all,
+            &verified.map_err(|error| error.to_string())?,
+            "verified memoization",
+        )?;
     }
     let both = subject.outcomes(Reductions::ALL, InjectedBug::Nothing)?;
     compare(&all, &both, "all reductions")?;
@@ -312,12 +318,11 @@ fn long_test_rng() -> TestRng {
     TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32])
 }
 
-/// Returns the number of programs for a default test. Debug builds are ten times slower and run a
-/// tenth of them.
+/// Returns the number of programs for a default test: all of them in a full run, otherwise a tenth.
 fn quick(programs: u32) -> u32 {
-    match cfg!(debug_assertions) {
-        true => programs / 10,
-        false => programs,
+    match crate::is_full_run() {
+        true => programs,
+        false => programs / 10,
     }
 }
 

@@ -4,10 +4,10 @@
 //! does not hold.
 //!
 //! ```text
-//! cargo run -p rowlock --example track_record                # from exploration
-//! cargo run -p rowlock --example track_record -- confirm     # replays on live servers first
-//! cargo run -p rowlock --example track_record -- check       # fails if the tables are out of date
-//! cargo run -p rowlock --example track_record -- details     # prints every case instead
+//! cargo xtask track-record             # from exploration
+//! cargo xtask track-record confirm     # replays on live servers first
+//! cargo xtask track-record check       # fails if the tables are out of date
+//! cargo xtask track-record details     # prints every case instead
 //! ```
 
 mod mutants;

@@ -7,7 +7,7 @@
 //! * Only the lease holder can settle the row ([`TokenRule`]).
 //! * A crash uses up one attempt, and the row is free again after the lease duration, rounded up to
 //!   a second, plus the clock skew.
-
+//!
 //! The strategy emits these events for logs and monitors ([`Host::emit`]): `claimed` (id, attempt,
 //! lease expiry and host clock, both in microseconds), `extended` (id, new expiry), and then one of
 //! `settled`, `lost` and `left` (id, settlement).

@@ -6,11 +6,11 @@
 //! built graph, like the trie of process histories.
 //!
 //! States are identified by the fingerprint and the clock, as in the search itself, and by
-//! [`Database::numbering`].
+//! `Backtrack::next_object_ids`.
 //!
 //! The underlying server is updated lazily. It executes memoized steps only when a lookup misses,
-//! and never executes those that are undone before then. Debug builds execute every step and
-//! compare the results.
+//! and never executes those that are undone before then. In [`MemoMode::Verified`] it executes
+//! every step and compares the results.
 
 mod server;
 
@@ -28,7 +28,7 @@ use rowlock_model::{DbError, Dialect, Isolation, Row, Value};
 
 use self::server::{LazyServer, Operation, Outcome, union_footprints};
 
-/// A database that memoizes its steps by state, while enabled with [`Database::remember`].
+/// A database that memoizes its steps by state, while enabled with [`Reduce::set_memo_mode`].
 #[derive(Clone, Debug)]
 pub struct Memoized(RefCell<LazyServer>);
 

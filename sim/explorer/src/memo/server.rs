@@ -74,7 +74,7 @@ type CachedQuery = (Result<Vec<Row>, DbError>, Option<Rc<Footprint>>);
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoTable {
     states: Vec<ServerState>,
-    /// State ids by fingerprint, clock and [`Database::numbering`].
+    /// State ids by fingerprint, clock and `Backtrack::next_object_ids`.
     state_ids: FxHashMap<(u128, i64, u64), u32>,
     edges: Vec<Edge>,
     edge_ids: FxHashMap<(u32, Operation), u32>,
@@ -321,7 +321,7 @@ impl LazyServer {
         self.state_id = Some(edge.to);
         self.committed = self.committed.wrapping_add(edge.commits);
         let outcome = edge.outcome.clone();
-        if cfg!(debug_assertions) && self.mode == MemoMode::On {
+        if self.mode == MemoMode::Verified {
             self.verify(at);
         }
         outcome

@@ -9,7 +9,7 @@
 //!
 //! The reduction is sound only while identities are unobservable. It is disabled for the whole
 //! search by a process that reads its name, a statement that may expose session ids
-//! ([`Database::exposes_session_ids`]), an error that names sessions, or a monitor that distinguishes
+//! (`Reduce::exposes_session_ids`), an error that names sessions, or a monitor that distinguishes
 //! processes.
 
 use rowlock_engine::database::Renaming;

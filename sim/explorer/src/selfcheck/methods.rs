@@ -34,6 +34,14 @@ impl Explorer {
         self
     }
 
+    /// Makes the search execute memoized steps anyway, and panic if one differs from its memoized
+    /// result.
+    #[must_use]
+    pub fn verify_memoization(mut self) -> Explorer {
+        self.verifies_memoization = true;
+        self
+    }
+
     /// Collects all outcomes of the interleavings, including violations. Used to compare
     /// reductions.
     ///

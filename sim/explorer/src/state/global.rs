@@ -37,7 +37,7 @@ pub(crate) struct ProcessState {
     pub(crate) phase: Phase,
     /// The number of rounds started. Counted only if rounds are bounded.
     pub(crate) rounds: u32,
-    /// A copy of [`Node::only`](super::trie::Node::only) for its node, cached because every state
+    /// A copy of [`Node::sole_request`](super::trie::Node::sole_request) for its node, cached because every state
     /// reads it.
     pub(crate) sole_request: Option<u32>,
 }
@@ -241,7 +241,7 @@ pub(crate) struct GlobalState {
     /// Whether every process was declared with exactly one session.
     one_session_each: bool,
     pub(crate) effects: StepEffects,
-    /// Whether to record [`Happened::answer`].
+    /// Whether to record [`StepEffects::response`].
     pub(crate) recording: bool,
     /// The number of statements submitted so far.
     pub(crate) statements: u64,

@@ -46,7 +46,7 @@ pub struct Postgres {
     notifications: FxHashMap<SessionId, Vec<Message>>,
     /// Whether notices and notifications are retained for the caller.
     keeps_notices: bool,
-    /// See [`Database::exposes_session_ids`].
+    /// See `Reduce::exposes_session_ids`.
     exposes_session_ids: bool,
     /// Whether the caller only checks if the statement returns a row.
     pub(crate) existence_only: bool,

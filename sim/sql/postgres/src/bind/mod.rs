@@ -90,7 +90,7 @@ pub fn bind(
 }
 
 /// Like [`bind`], for a statement that is sent with parameter values. The values are used for
-/// partition pruning ([`Plan::for_values`]). If there are no values, the statement uses the simple
+/// partition pruning ([`Plan::is_parameter_specific`]). If there are no values, the statement uses the simple
 /// query protocol and cannot have parameters.
 ///
 /// # Errors

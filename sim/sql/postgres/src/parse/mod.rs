@@ -6,7 +6,7 @@
 //! Row-locking clauses are rewritten first ([`locks`]), because `sqlparser` does not support all of
 //! them.
 //!
-//! `sqlparser` accepts more than PostgreSQL does. [`crate::plan::lower`] rejects any syntax tree
+//! `sqlparser` accepts more than PostgreSQL does. [`crate::plan::bind()`] rejects any syntax tree
 //! that it cannot translate.
 
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub struct Statement {
 pub enum StatementKind {
     /// A session or transaction control statement.
     Control(control::Control),
-    /// A query, DML or DDL statement, to be passed to [`crate::plan::lower`]. Spans in the tree are
+    /// A query, DML or DDL statement, to be passed to [`crate::plan::bind()`]. Spans in the tree are
     /// byte offsets ([`tokens::start_of`]).
     Data(Box<sqlparser::ast::Statement>),
     /// `DO`.
