@@ -158,9 +158,9 @@ sql = '''INSERT INTO job VALUES (1)'''
                2                                             B1: INSERT INTO job VALUES (1)
                                                              → waits for A
                3  ──── A crashes ─────────────────────────────────────────────────────────────────────
-               4  ──── the clock moves by 3s ─────────────────────────────────────────────────────────
-               5  ──── the server notices that A is gone ─────────────────────────────────────────────
-               6                                             B1 goes on → error 23505
+               4  ──── the clock advances by 3s ──────────────────────────────────────────────────────
+               5  ──── the server detects that A disconnected ────────────────────────────────────────
+               6                                             B1 resumes → error 23505
         "#]].assert_eq(&drawn);
     }
 }

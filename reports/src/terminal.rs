@@ -406,7 +406,7 @@ mod tests {
 
               1, 2  UPDATE job SET owner = 'x' WHERE id = 1
 
-            ● makes up the violation
+            ● part of the violation
 
             replay it: rowlock replay one.schedule --on postgres
         "#]]

@@ -107,7 +107,7 @@ fn waiting_is_a_bar_and_marked_steps_stand_out() {
            5                                        take: UPDATE job SET … WHERE id = 1
                                                     → waits for worker-1
            6  commit: COMMIT → ok                   │
-        ●  7                                        take goes on → 1 affected
+        ●  7                                        take resumes → 1 affected
 
           2, 3  SELECT id FROM job WHERE state = 'ready' LIMIT 1
           4, 5  UPDATE job SET state = 'running', owner = 'x'
@@ -146,11 +146,11 @@ fn faults_and_clock_advances_span_all_columns() {
            3                                   take is the deadlock victim
                                                → error 40P01: deadlock detect…
            4  ──── a crashes ─────────────────────────────────────────────────
-           5  ──── the clock moves by 30s ────────────────────────────────────
-           6  ──── the server notices that a is gone ─────────────────────────
+           5  ──── the clock advances by 30s ─────────────────────────────────
+           6  ──── the server detects that a disconnected ────────────────────
            7  ──── b loses its connection after its statement took effect: take ────
               UPDATE job SET state = 'running', owner = 'x' WHERE id = 1
-           8  ──── the server ends the session of b ──────────────────────────
+           8  ──── the server terminates the session of b ────────────────────
 
           1, 2  UPDATE job SET state = 'running', owner = 'x'
                 WHERE id = 1
@@ -177,7 +177,7 @@ fn narrow_columns_keep_the_step_and_the_outcome() {
                                   → waits for worke…
            6  commit: COMMIT      │
               → ok                │
-           7                      take goes on
+           7                      take resumes
                                   → 1 affected
            8                                          reap: UPDATE job…
                                                       → 0 affected
