@@ -1,5 +1,7 @@
-//! Tests the command's output and exit codes. `TRYCMD=overwrite cargo test -p rowlock --test cmd`
-//! rewrites the expected output; review the diff afterwards.
+//! Tests the command's output and exit codes.
+//!
+//! `TRYCMD=overwrite cargo test -p rowlock-cli --test cli` rewrites the expected output. Review the
+//! diff afterward, and restore the `[..]` wildcards in the lines that changed.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

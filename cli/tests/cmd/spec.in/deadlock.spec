@@ -1,4 +1,4 @@
-# Two transfers that lock the same rows, each in its own order.
+# Two transfers that lock the same rows in opposite orders.
 setup
 {
  CREATE TABLE account (id int PRIMARY KEY, amount int NOT NULL);

@@ -1,4 +1,4 @@
-# Whoever comes second waits for at most a second, or not at all.
+# The second session to request the lock waits for at most one second, or not at all.
 setup { CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1); }
 
 session holder
