@@ -438,7 +438,7 @@ fn a_nondeterministic_process_is_reported() {
         .to_string();
     assert_eq!(
         text,
-        "process `flaky-1` is not deterministic: after the same history it went on differently\n\
+        "process `flaky-1` is not deterministic: it behaved differently after the same history\n\
          history:\n  start\nfirst run:  claim\nsecond run: commit"
     );
 }

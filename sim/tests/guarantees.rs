@@ -211,7 +211,7 @@ fn finished_process_must_release_its_resources() {
     );
     assert_eq!(
         leak(postgres(), &["BEGIN", "SELECT v FROM t FOR UPDATE"]).as_deref(),
-        Some("p1 is done and still has an open transaction")
+        Some("p1 has finished but still holds an open transaction")
     );
     assert_eq!(
         leak(
@@ -223,7 +223,7 @@ fn finished_process_must_release_its_resources() {
             ]
         )
         .as_deref(),
-        Some("p1 is done and still has the advisory lock 7")
+        Some("p1 has finished but still holds the advisory lock 7")
     );
     assert_eq!(
         leak(
@@ -240,7 +240,7 @@ fn finished_process_must_release_its_resources() {
     );
     assert_eq!(
         innodb.expect("a leak").detail,
-        "p1 is done and still has the lock 'a'"
+        "p1 has finished but still holds the lock 'a'"
     );
 }
 
@@ -347,7 +347,7 @@ fn a_cycle_is_shown_with_its_statements() {
         "{statements:?}"
     );
     assert!(
-        violation.detail.contains("read what is replaced by"),
+        violation.detail.contains("read a row that is replaced by"),
         "{}",
         violation.detail
     );

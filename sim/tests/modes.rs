@@ -250,7 +250,7 @@ fn process_that_always_fails_while_others_commit_starves() {
         .guarantee(Guarantee::NoStarvation);
     let found = violation(starves.run().expect("explored").verdict);
     assert_eq!(found.property, "no starvation");
-    assert!(found.detail.contains("poor is refused"), "{}", found.detail);
+    assert!(found.detail.contains("poor is aborted"), "{}", found.detail);
     // A process that runs alone gets the lock.
     let alone = Explorer::new(Postgres::default())
         .setup(COUNTER)
@@ -347,7 +347,7 @@ fn looping_process_starves_only_without_progress() {
     assert!(
         found
             .detail
-            .ends_with("poor is refused while toggle commits"),
+            .ends_with("poor is aborted while toggle commits"),
         "{}",
         found.detail
     );
@@ -447,7 +447,7 @@ fn dpor_stops_at_its_limits() {
         ..Limits::default()
     };
     assert_eq!(limited(runs), Verdict::Incomplete("5 runs".to_owned()));
-    let long = "a run of 4 events";
+    let long = "an execution of 4 events";
     assert_eq!(limited(depth), Verdict::Incomplete(long.to_owned()));
     let time = limited(Limits::default());
     assert_eq!(time, Verdict::Incomplete("time".to_owned()));

@@ -94,7 +94,7 @@ fn a_mutant_violates_the_monitor_with_a_readable_schedule() {
     assert_eq!(violation.property, "no row twice");
     assert_eq!(
         violation.detail,
-        "happened twice for `0`, at most once expected"
+        "happened twice for `0`, expected at most once"
     );
     let events: Vec<String> = violation
         .schedule

@@ -26,8 +26,8 @@ fn parameters_are_checked() {
     assert_eq!(lease("lease", "45s"), "ok");
     assert_eq!(
         lease("lease", "45"),
-        "`lease` must be a length of time: `45` is not a duration; \
-         write `15s`, `200ms`, `5min` or `1h`"
+        "`lease` must be a duration: invalid duration `45`; \
+         expected a value such as `15s`, `200ms`, `5min` or `1h`"
     );
     assert_eq!(
         lease("token", "none"),
@@ -39,14 +39,17 @@ fn parameters_are_checked() {
         "`settle` must be one of: ack, drop, retry, retry after 5s"
     );
     assert!(lease("mutation", "none").starts_with("`mutation` must be one of: settle-without-"));
-    assert!(lease("leese", "45s").starts_with("no parameter `leese`; there are: attempt, clock"));
+    assert!(
+        lease("leese", "45s")
+            .starts_with("unknown parameter `leese`; expected one of: attempt, clock")
+    );
     assert_eq!(
         error("row-lock-worker", &[("limit", Value::Int(-1))]),
-        "`limit` must be a number from 0"
+        "`limit` must be a non-negative integer"
     );
     assert_eq!(
         error("worker", &[]),
-        "no actor `worker`; there are: advisory-worker, guarded-writer, lease-worker, row-lock-worker, transaction, write-path"
+        "unknown actor `worker`; expected one of: advisory-worker, guarded-writer, lease-worker, row-lock-worker, transaction, write-path"
     );
 }
 

@@ -62,7 +62,7 @@ fn step_that_disables_a_choice_enabled_by_another_is_found() {
     };
     assert_eq!(found(Mutant::DoneWithoutOwner), None);
     let exclusion = found(Mutant::EndHidesOwners).expect("the exclusion is found");
-    assert!(exclusion.reason.contains("does not make possible"));
+    assert!(exclusion.reason.contains("does not enable"));
 }
 
 #[test]
