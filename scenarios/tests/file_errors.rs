@@ -1,6 +1,8 @@
 //! Checks the location and message of each kind of error in scenario and schedule files.
 
 use proptest::prelude::*;
+use rowlock_model::Dialect;
+use rowlock_scenarios::scenario::When;
 use rowlock_scenarios::schedule::ScheduleFile;
 use rowlock_scenarios::{Scenario, Source};
 
@@ -64,10 +66,24 @@ fn base_scenario_is_valid() {
     assert_eq!(scenario.cases.len(), 2);
 }
 
+/// Checks the error message for each `(old, new, expected)` edit of the valid scenario.
+#[track_caller]
+fn assert_scenario_errors(table: &[(&str, &str, &str)]) {
+    let mut mismatches = Vec::new();
+    for &(old, new, expected) in table {
+        let message = error_message(old, new);
+        if message != expected {
+            mismatches.push(format!(
+                "{old:?} -> {new:?}\n  expected {expected:?}\n  actual   {message:?}"
+            ));
+        }
+    }
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+}
+
 #[test]
-fn scenario_errors() {
-    let table = [
-        // TOML syntax and keys.
+fn toml_syntax_and_key_errors() {
+    assert_scenario_errors(&[
         (
             "count = 2",
             "count = ",
@@ -76,7 +92,7 @@ fn scenario_errors() {
         (
             "count = 2",
             "counts = 2",
-            "x.toml:9:1: a process has no key `counts`\n    help: did you mean `count`?",
+            "x.toml:9:1: a process does not accept the key `counts`\n    help: did you mean `count`?",
         ),
         (
             "count = 2",
@@ -86,14 +102,19 @@ fn scenario_errors() {
         (
             "count = 2",
             "count = 0",
-            "x.toml:9:9: `count` must be from 1 to 16",
+            "x.toml:9:9: `count` must be between 1 and 16",
         ),
         (
             "title = 'two workers'",
             "source = []",
-            "x.toml:1:1: a scenario has no `title`",
+            "x.toml:1:1: a scenario requires the key `title`",
         ),
-        // Names of databases, isolation levels and error classes.
+    ]);
+}
+
+#[test]
+fn database_isolation_and_error_class_name_errors() {
+    assert_scenario_errors(&[
         (
             "'mysql']",
             "'oracle']",
@@ -102,7 +123,7 @@ fn scenario_errors() {
         (
             "'mysql']",
             "'postgres']",
-            "x.toml:2:26: `postgres` stands here twice",
+            "x.toml:2:26: `postgres` is listed twice",
         ),
         (
             "setup = '''",
@@ -112,23 +133,28 @@ fn scenario_errors() {
         (
             "'mysql']\n",
             "'sqlite']\nisolation = ['read committed']\n",
-            "x.toml:3:14: sqlite has no isolation level `read committed`",
+            "x.toml:3:14: sqlite does not support isolation level `read committed`",
         ),
         (
             "['serialization']",
             "['serialisation']",
-            "x.toml:24:10: there is no error class `serialisation`; did you mean `serialization`?",
+            "x.toml:24:10: unknown error class `serialisation`; did you mean `serialization`?",
         ),
-        // Expressions and bindings, located within their strings.
+    ]);
+}
+
+#[test]
+fn expression_and_binding_errors_are_located_within_strings() {
+    assert_scenario_errors(&[
         (
             "'look.rows > 0'",
             "'lok.rows > 0'",
-            "x.toml:22:9: there is no step `lok`; did you mean `look`?",
+            "x.toml:22:9: unknown step `lok`; did you mean `look`?",
         ),
         (
             "'look.rows > 0'",
             "'look.rows > \"a\"'",
-            "x.toml:22:21: expected a value\n    help: text is written in single quotes",
+            "x.toml:22:21: expected a value\n    help: use single quotes for string literals",
         ),
         (
             "'look.rows > 0'",
@@ -143,12 +169,12 @@ fn scenario_errors() {
         (
             "'look.rows > 0'",
             "'look.rows'",
-            "x.toml:22:9: expected a condition, this is a number",
+            "x.toml:22:9: expected a condition, found a number",
         ),
         (
             "'look.rows > 0'",
             "'look.rows > process'",
-            "x.toml:22:9: the left side is a number, the right side is text",
+            "x.toml:22:9: cannot compare a number with text",
         ),
         (
             "'look.rows > 0'",
@@ -158,198 +184,208 @@ fn scenario_errors() {
         (
             "'look.rows > 0'",
             "'take.rows > 0'",
-            "x.toml:22:9: the result of step `take` is not known yet",
+            "x.toml:22:9: the result of step `take` is not available until that step has run",
         ),
         (
             "'look.rows > 0'",
             "'look > 0'",
-            "x.toml:22:9: `look` is a step; say what of it, as in `look.rows`",
+            "x.toml:22:9: `look` is a step; select one of its attributes, as in `look.rows`",
         ),
         (
             "'look.rows > 0'",
             "'look.rows > 0 ; 1'",
-            "x.toml:22:23: `;` means nothing in an expression",
+            "x.toml:22:23: unexpected character `;` in expression",
         ),
         (
             "'look.rows > 0'",
             "'look.rows > 99999999999999999999'",
-            "x.toml:22:21: not an integer of 64 bits",
+            "x.toml:22:21: not a valid 64-bit integer",
         ),
         (
             ":look.id'''",
             ":lok.id'''",
-            "x.toml:23:53: there is no step `lok`; did you mean `look`?",
+            "x.toml:23:53: unknown step `lok`; did you mean `look`?",
         ),
         (
             "LIMIT 1\n",
             "LIMIT :n\n",
-            "x.toml:16:7: there is no variable `n`",
+            "x.toml:16:7: unknown variable `n`",
         ),
         (
             "LIMIT 1\n",
             "LIMIT $1\n",
-            "x.toml:16:7: a placeholder of postgres without an argument\n    help: bind a value with `:name`",
+            "x.toml:16:7: this postgres placeholder has no argument\n    help: bind a value with `:name`",
         ),
         (
             "LIMIT 1\n",
             "LIMIT ?\n",
-            "x.toml:16:7: a placeholder of mysql without an argument\n    help: bind a value with `:name`",
+            "x.toml:16:7: this mysql placeholder has no argument\n    help: bind a value with `:name`",
         ),
         (
             "LIMIT 1\n",
             "LIMIT 1;\nSELECT 2\n",
-            "x.toml:17:1: a second statement; `sql` is one, several are a `batch`",
+            "x.toml:17:1: `sql` must be a single statement; use `batch` for several",
         ),
         (
             "'seen + 1'",
             "'sen + 1'",
-            "x.toml:18:17: there is no variable `sen`; did you mean `seen`?",
+            "x.toml:18:17: unknown variable `sen`; did you mean `seen`?",
         ),
-        // Steps and processes.
+    ]);
+}
+
+#[test]
+fn step_and_process_errors() {
+    assert_scenario_errors(&[
         (
             "name = 'take'",
             "name = 'look'",
-            "x.toml:21:8: two steps are named `look`",
+            "x.toml:21:8: duplicate step name `look`",
         ),
         (
             "name = 'take'",
             "name = 'crash'",
-            "x.toml:21:8: `crash` has a meaning of its own and cannot name a step",
+            "x.toml:21:8: `crash` is a reserved word and cannot name a step",
         ),
         (
             "name = 'take'",
             "name = 'take it'",
-            "x.toml:21:8: `take it` cannot name a step: letters, digits and `_` only",
+            "x.toml:21:8: `take it` is not a valid name for a step: use only letters, digits and `_`",
         ),
         (
             "retry = ['serialization']",
             "app = 'x'",
-            "x.toml:20:1: a step has `sql` or `app`, not both",
+            "x.toml:20:1: a step cannot have both `sql` and `app`",
         ),
         (
             "retry = ['serialization']",
             "session = 2",
-            "x.toml:24:1: the process has no session 2; set `sessions`",
+            "x.toml:24:1: the process has no session 2; increase `sessions`",
         ),
         (
             "retry = ['serialization']",
             "on_error = 'go on'",
-            "x.toml:24:12: `go on` is neither `stop` nor `continue`",
+            "x.toml:24:12: expected `stop` or `continue`, found `go on`",
         ),
         (
             "name = 'worker'",
             "name = '1st'",
-            "x.toml:8:8: `1st` is not a process name",
+            "x.toml:8:8: `1st` is not a valid process name",
         ),
         (
             "count = 2",
             "until = 'true'",
-            "x.toml:9:1: `until` is for a process with `repeat = true`",
+            "x.toml:9:1: `until` requires `repeat = true`",
         ),
         (
             "count = 2",
             "skew = '20s'",
-            "x.toml:9:8: `20s` is not a skew; write `+20s` or `-500ms`",
+            "x.toml:9:8: invalid clock skew `20s`; expected a signed duration such as `+20s` or `-500ms`",
         ),
         (
             "set = { seen = 'seen + 1' }",
             "sleep = '5 days'",
-            "x.toml:12:1: a step has `sql` or `sleep`, not both\nx.toml:18:9: `5 days` is not a duration; write `15s`, `200ms`, `5min` or `1h`",
+            "x.toml:12:1: a step cannot have both `sql` and `sleep`\nx.toml:18:9: invalid duration `5 days`; expected a value such as `15s`, `200ms`, `5min` or `1h`",
         ),
-        // Properties.
+    ]);
+}
+
+#[test]
+fn property_errors() {
+    assert_scenario_errors(&[
         (
             "'take.affected == 1'",
             "'tak.affected == 1'",
-            "x.toml:28:10: there is no step `tak`; did you mean `take`?",
+            "x.toml:28:10: unknown step `tak`; did you mean `take`?",
         ),
         (
             "at_most = 1",
             "at_least = 1",
-            "x.toml:29:1: an `always` has no key `at_least`\n    help: its keys: at_most, event, name, per, sql, until",
+            "x.toml:29:1: an `always` does not accept the key `at_least`\n    help: valid keys: at_most, event, name, per, sql, until",
         ),
         (
             "event = 'take.affected == 1'",
             "sql = 'SELECT :process'",
-            "x.toml:28:15: a query has bindings only together with an `event`\nx.toml:29:1: an `always` has no key `at_most`\n    help: its keys: event, name, sql",
+            "x.toml:28:15: a property query can only use bindings together with an `event`\nx.toml:29:1: an `always` does not accept the key `at_most`\n    help: valid keys: event, name, sql",
         ),
         (
             "event = 'take.affected == 1'\n",
             "",
-            "x.toml:26:1: a property has `sql`, an `event`, or both",
+            "x.toml:26:1: a property must have `sql`, an `event`, or both",
         ),
-        // Pinned schedules.
+    ]);
+}
+
+#[test]
+fn pinned_schedule_errors() {
+    assert_scenario_errors(&[
         (
             "worker-1:take'",
             "worker-3:take'",
-            "x.toml:33:31: there is no process `worker-3`; the processes: worker-1, worker-2",
+            "x.toml:33:31: unknown process `worker-3`; available processes: worker-1, worker-2",
         ),
         (
             "worker-1:take'",
             "take'",
-            "x.toml:33:31: several processes have a step `take`; write `process:take`",
+            "x.toml:33:31: step `take` is ambiguous because several processes have it; write `process:take`",
         ),
         (
             "worker-1:take'",
             "worker-1:tke'",
-            "x.toml:33:31: there is no step `tke`; did you mean `take`?",
+            "x.toml:33:31: unknown step `tke`; did you mean `take`?",
         ),
         (
             "worker-1:take'",
             "worker-1:take!gone'",
-            "x.toml:33:31: `gone` is not a loss; write not-arrived, reply-lost or still-running",
+            "x.toml:33:31: unknown kind of connection loss `gone`; expected not-arrived, reply-lost or still-running",
         ),
         (
             "+5s",
             "+5",
-            "x.toml:33:27: `5` is not a duration; write `15s`, `200ms`, `5min` or `1h`",
+            "x.toml:33:27: invalid duration `5`; expected a value such as `15s`, `200ms`, `5min` or `1h`",
         ),
         (
             "'ok', '1 affected']",
             "'1 affected']",
-            "x.toml:34:26: 2 outcomes for 3 tokens",
+            "x.toml:34:26: found 2 outcomes for 3 schedule steps",
         ),
         (
             "'1 affected']",
             "'one affected']",
-            "x.toml:34:46: `one affected` is not an outcome",
+            "x.toml:34:46: `one affected` is not a valid outcome",
         ),
         (
             "'1 affected']",
             "'ok; worker-9:take ok']",
-            "x.toml:34:46: there is no process `worker-9`; the processes: worker-1, worker-2",
+            "x.toml:34:46: unknown process `worker-9`; available processes: worker-1, worker-2",
         ),
         (
             "'postgres' = [",
             "'sqlite' = [",
-            "x.toml:34:13: `sqlite` is not among the `databases`",
+            "x.toml:34:13: `sqlite` is not listed in `databases`",
         ),
-        // Expectations.
+    ]);
+}
+
+#[test]
+fn expectation_errors() {
+    assert_scenario_errors(&[
         (
             "'postgres' = 'violated",
             "'postgres/serializable' = 'violated",
-            "x.toml:37:1: `serializable` is not among the levels that are checked on postgres",
+            "x.toml:37:1: `serializable` is not one of the isolation levels checked on postgres",
         ),
         (
             "'violated: one owner'",
             "'violated: one ownr'",
-            "x.toml:37:14: there is no property `one ownr`; did you mean `one owner`?",
+            "x.toml:37:14: unknown property `one ownr`; did you mean `one owner`?",
         ),
         (
             "'violated: one owner'",
             "'fine'",
-            "x.toml:37:14: `fine` is not a verdict; write holds, violated: NAME, vacuous, incomplete or unsupported",
+            "x.toml:37:14: unknown verdict `fine`; expected holds, violated: NAME, vacuous, incomplete or unsupported",
         ),
-    ];
-    let mut mismatches = Vec::new();
-    for (old, new, expected) in table {
-        let message = error_message(old, new);
-        if message != expected {
-            mismatches.push(format!(
-                "{old:?} -> {new:?}\n  expected {expected:?}\n  actual   {message:?}"
-            ));
-        }
-    }
-    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+    ]);
 }
 
 #[test]
@@ -399,12 +435,12 @@ fn schedule_errors() {
         (
             "schedule 1",
             "schedule 2",
-            "x:1:1: a schedule file of another version\n    help: this program reads `rowlock schedule 1`",
+            "x:1:1: unsupported schedule file version\n    help: this version of rowlock reads `rowlock schedule 1`",
         ),
         (
             "rowlock schedule 1",
             "hello",
-            "x:1:1: the first line is not `rowlock schedule 1`",
+            "x:1:1: expected `rowlock schedule 1` on the first line",
         ),
         (
             "database: postgres",
@@ -414,58 +450,54 @@ fn schedule_errors() {
         (
             "database: postgres\n",
             "",
-            "x:7:1: no `database:` before the events",
+            "x:7:1: missing `database:` header before `events`",
         ),
         (
             "isolation: read",
             "levels: read",
-            "x:3:1: `levels` is not a header\n    help: headers: title, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup; then `events`",
+            "x:3:1: unknown header `levels`\n    help: valid headers: title, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup; followed by `events`",
         ),
         (
             "process a",
             "process a, skew 20s",
-            "x:4:17: expected a duration as in `+30s`, `-500ms` or `+12us`",
+            "x:4:17: expected a duration such as `+30s`, `-500ms` or `+12us`",
         ),
         (
             "setup:\n  | CREATE TABLE t (x INT);",
             "setup:",
-            "x:5:7: expected a text, or lines that begin with `  | `",
+            "x:5:7: expected text, or lines that begin with `  | `",
         ),
         (
             "events\n",
             "",
-            "x:8:1: `a` is not a header\n    help: headers: title, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup; then `events`",
+            "x:8:1: unknown header `a`\n    help: valid headers: title, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup; followed by `events`",
         ),
         (
             "a look #0",
             "b look #0",
-            "x:9:1: `b` is not in the table of processes; say the process with `%`",
+            "x:9:1: `b` is not a declared process; specify the process number with `%`",
         ),
         (
             "a look #0",
             "a look 0",
-            "x:9:8: expected `#` and the number of the request",
+            "x:9:8: expected `#` and the request number",
         ),
         (
             "a look #0",
             "a look",
-            "x:9:7: expected ` #` and the number of the request",
+            "x:9:7: expected ` #` and the request number",
         ),
         (
             "1 row (1, 'x')",
             "2 rows (1, 'x')",
-            "x:10:21: 1 rows stand here, not 2",
+            "x:10:21: found 1 rows, expected 2",
         ),
-        ("(1, 'x')", "(1, 'x)", "x:10:19: the quote is not closed"),
-        (
-            "(1, 'x')",
-            "(1, date 2026-02-30)",
-            "x:10:21: there is no such day",
-        ),
+        ("(1, 'x')", "(1, 'x)", "x:10:19: unterminated quoted string"),
+        ("(1, 'x')", "(1, date 2026-02-30)", "x:10:21: invalid date"),
         (
             "(1, 'x')",
             "(1, money 3)",
-            "x:10:16: `money` is not a type of values",
+            "x:10:16: unknown value type `money`",
         ),
         (
             "(1, 'x')",
@@ -480,17 +512,17 @@ fn schedule_errors() {
         (
             "-> 1 row (1, 'x')",
             "-> error 23505 oops: x",
-            "x:10:18: `oops` is not an error class",
+            "x:10:18: unknown error class `oops`",
         ),
         (
             "columns x int4, y text",
             "detail 'x'",
-            "x:11:3: this does not belong to the outcome above",
+            "x:11:3: this line is not valid for the preceding outcome",
         ),
         (
             "a crash",
             "  a crash",
-            "x:12:3: this does not belong to the outcome above",
+            "x:12:3: this line is not valid for the preceding outcome",
         ),
     ];
     let mut mismatches = Vec::new();
@@ -568,16 +600,21 @@ fn per_database_levels_and_sql() {
     let with = |line: &str| error_message(databases, &format!("{databases}\n{line}"));
     let level =
         "isolation = { postgres = ['serializable'], 'mysql, mariadb' = ['read committed'] }";
-    assert!(with(level).contains("`mariadb` is not among the `databases`"));
+    assert!(with(level).contains("`mariadb` is not listed in `databases`"));
     assert!(with(level).contains("x.toml:3:"), "{}", with(level));
     assert!(with("isolation = { oracle = ['serializable'] }").contains("oracle"));
-    assert!(with("isolation = { postgres = [] }").contains("no level"));
+    assert!(
+        with("isolation = { postgres = [] }").contains("expected at least one isolation level")
+    );
     assert!(with("isolation = { postgres = ['snapshot'] }").contains("snapshot"));
     let twice = "isolation = { postgres = ['serializable'], 'postgres, mysql' = ['serializable'] }";
-    assert!(with(twice).contains("the levels of postgres stand here twice"));
+    assert!(with(twice).contains("isolation levels for postgres are specified twice"));
     let look = "sql = '''\nSELECT id FROM job\nLIMIT 1\n'''";
     let missing = error_message(look, "sql = { postgres = 'SELECT id FROM job' }");
-    assert!(missing.contains("`sql` has no text for mysql"), "{missing}");
+    assert!(
+        missing.contains("`sql` has no value for mysql"),
+        "{missing}"
+    );
     let unknown = error_message(
         look,
         "sql = { postgres = 'SELECT 1', mysql = 'SELECT 1', oracle = 'x' }",
@@ -603,8 +640,66 @@ fn guarantee_groups_expand() {
     assert_eq!(asked, expected);
     let message = |list: &str| parse(list).expect_err("a mistake").to_string();
     let twice = message("'anomalies', 'no G0'");
-    assert!(twice.contains("`no G0` adds nothing"), "{twice}");
+    assert!(twice.contains("`no G0` is redundant"), "{twice}");
     assert!(twice.contains("x.toml:1:28"), "{twice}");
     let unknown = message("'no g3'");
-    assert!(unknown.contains("`no g3` is no guarantee"), "{unknown}");
+    assert!(unknown.contains("unknown guarantee `no g3`"), "{unknown}");
+}
+
+/// Returns the variant and the invariant names of each PostgreSQL case in a scenario.
+fn invariants(text: String) -> Vec<(String, Vec<String>)> {
+    let scenario =
+        Scenario::parse(Source::new("x.toml", text)).unwrap_or_else(|error| panic!("{error}"));
+    let cases = scenario.cases.iter();
+    cases
+        .filter(|case| case.database == Dialect::Postgres)
+        .map(|case| {
+            assert!(case.properties.iter().all(|p| p.when == When::Always));
+            let names = case.properties.iter().map(|p| p.name.to_string());
+            (case.variant.to_string(), names.collect())
+        })
+        .collect()
+}
+
+#[test]
+fn always_is_an_alias_of_never() {
+    for key in ["[[never]]", "[[always]]"] {
+        assert_eq!(
+            invariants(VALID_SCENARIO.replace("[[always]]", key)),
+            [(String::new(), vec!["one owner".to_owned()])],
+            "{key}"
+        );
+    }
+}
+
+#[test]
+fn variant_overrides_invariants_in_either_spelling() {
+    for top in ["never", "always"] {
+        for variant in ["never", "always"] {
+            let base = VALID_SCENARIO.replace("[[always]]", &format!("[[{top}]]"));
+            let text = format!(
+                "{base}
+[[variant]]
+name = 'overrides'
+
+[[variant.{variant}]]
+name = 'no jobs'
+sql = 'SELECT id FROM job'
+
+[[variant]]
+name = 'inherits'
+"
+            );
+            let expected = [
+                ("", "one owner"),
+                ("overrides", "no jobs"),
+                ("inherits", "one owner"),
+            ];
+            assert_eq!(
+                invariants(text),
+                expected.map(|(variant, name)| (variant.to_owned(), vec![name.to_owned()])),
+                "`{variant}` in a variant, `{top}` at the top level"
+            );
+        }
+    }
 }

@@ -268,7 +268,7 @@ fn a_busy_session_cannot_send() {
     );
     assert_eq!(
         error.expect_err("w-2 waits").to_string(),
-        "event 3: w-2 still waits for the answer to its last statement"
+        "event 3: w-2 is still waiting for the result of its previous statement"
     );
 }
 

@@ -343,7 +343,7 @@ step = [
     }));
     assert_eq!(
         wrong(&changed),
-        "`a.idd` is read, but the step returns nothing: it has no RETURNING"
+        "`a.idd` is read, but the step returns no columns because it has no RETURNING clause"
     );
     let mut state = script.start();
     let failed = script.complete(&mut state, &error("40001"), &|| 0);
@@ -373,7 +373,7 @@ fn monitors_count_per_value_and_saturate() {
     };
     assert_eq!(observe(&mut state, 7), MonitorResult::Ok);
     assert_eq!(observe(&mut state, 8), MonitorResult::Ok);
-    let twice = "happened twice for `7`, at most once expected";
+    let twice = "happened twice for `7`, expected at most once";
     assert_eq!(
         observe(&mut state, 7),
         MonitorResult::Violated(twice.into())
@@ -433,7 +433,7 @@ fn monitors_track_the_critical_section() {
         monitor.observe(&mut state, 1, &enter, None),
         MonitorResult::Ok
     );
-    let both = "w-2 and w-3 are inside at once, at most 1 may be";
+    let both = "w-2 and w-3 are in the critical section at the same time, but the limit is 1";
     assert_eq!(
         monitor.observe(&mut state.clone(), 2, &enter, None),
         MonitorResult::Violated(both.into())
@@ -456,10 +456,10 @@ fn monitors_check_at_end_and_sometimes() {
         property: end.property(),
         ..property_event(None, false)
     };
-    let never = "never happened, at least 2 times expected";
+    let never = "never happened, expected at least 2 times";
     assert_eq!(end.at_end(&state), MonitorResult::Violated(never.into()));
     end.observe(&mut state, 0, &lock, None);
-    let few = "happened once, at least 2 times expected";
+    let few = "happened once, expected at least 2 times";
     assert_eq!(end.at_end(&state), MonitorResult::Violated(few.into()));
     end.observe(&mut state, 1, &lock, None);
     assert_eq!(end.at_end(&state), MonitorResult::Ok);

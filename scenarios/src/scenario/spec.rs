@@ -409,11 +409,11 @@ mod tests {
         .expect_err("names that schedules cannot use should be rejected");
         assert_eq!(
             error.to_string(),
-            "a.spec:1:9: `1` is not a process name\n    \
-             help: letters, digits, `_` and `-`, beginning with a letter\n\
-             a.spec:2:18: `a b` cannot name a step: letters, digits and `_` only\n\
-             a.spec:3:9: two sessions are named `two`\n\
-             a.spec:3:18: `deadlock` has a meaning of its own and cannot name a step"
+            "a.spec:1:9: `1` is not a valid process name\n    \
+             help: start with a letter and use only letters, digits, `_` and `-`\n\
+             a.spec:2:18: `a b` is not a valid name for a step: use only letters, digits and `_`\n\
+             a.spec:3:9: duplicate session name `two`\n\
+             a.spec:3:18: `deadlock` is a reserved word and cannot name a step"
         );
     }
 }
