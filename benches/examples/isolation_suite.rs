@@ -84,10 +84,10 @@ impl SpecResults {
             (PermutationStatus::Complete, Some(difference)) => {
                 Some(format!("differs in line {}", difference.line))
             }
-            (PermutationStatus::Unsupported(what), _) => {
-                Some(what.trim_start_matches("not modeled: ").to_owned())
+            (PermutationStatus::Unsupported(reason), _) => {
+                Some(reason.trim_start_matches("not modeled: ").to_owned())
             }
-            (PermutationStatus::Stuck(why), _) => Some(why.clone()),
+            (PermutationStatus::Stuck(message), _) => Some(message.clone()),
         }
     }
 }
@@ -104,9 +104,9 @@ fn run(directory: &Path, name: &str, level: Isolation, numbers: &[usize]) -> Spe
     };
     let start = Instant::now();
     let mut runs = Vec::new();
-    let mut bench = SimSpecHarness::new(Some(level));
-    let wanted = |number: usize| numbers.is_empty() || numbers.contains(&number);
-    let ended = spec::run(&spec, name, &mut bench, wanted, |run| runs.push(run));
+    let mut harness = SimSpecHarness::new(Some(level));
+    let is_selected = |number: usize| numbers.is_empty() || numbers.contains(&number);
+    let ended = spec::run(&spec, name, &mut harness, is_selected, |run| runs.push(run));
     let elapsed = start.elapsed();
     if let Err(error) = ended {
         eprintln!("{name}: {error}");
@@ -132,9 +132,9 @@ fn count(equal: &[bool]) -> usize {
 
 fn show(directory: &Path, name: &str, verbose: bool) {
     let found = run(directory, name, Isolation::ReadCommitted, &[]);
-    let mut shown = BTreeMap::new();
+    let mut printed = BTreeMap::new();
     for (run, difference) in found.runs.iter().zip(&found.differences) {
-        let what = match (&run.status, difference) {
+        let reason = match (&run.status, difference) {
             (PermutationStatus::Complete, None) => continue,
             (PermutationStatus::Complete, Some(d)) => {
                 format!(
@@ -142,12 +142,12 @@ fn show(directory: &Path, name: &str, verbose: bool) {
                     d.line, d.expected, d.actual
                 )
             }
-            (PermutationStatus::Unsupported(what) | PermutationStatus::Stuck(what), _) => {
-                what.clone()
+            (PermutationStatus::Unsupported(reason) | PermutationStatus::Stuck(reason), _) => {
+                reason.clone()
             }
         };
-        if verbose || shown.insert(what.clone(), ()).is_none() && shown.len() < 4 {
-            println!("  {name} {}: {what}", run.number);
+        if verbose || printed.insert(reason.clone(), ()).is_none() && printed.len() < 4 {
+            println!("  {name} {}: {reason}", run.number);
         }
     }
     let (equal, of) = (count(&found.equal), found.equal.len());
@@ -222,7 +222,10 @@ fn table(directory: &Path) {
                 let Some(reason) = found.reason(at) else {
                     continue;
                 };
-                match reasons.iter_mut().find(|(known, _)| *known == reason) {
+                match reasons
+                    .iter_mut()
+                    .find(|(candidate, _)| *candidate == reason)
+                {
                     Some((_, numbers)) => numbers.push(run.number),
                     None => reasons.push((reason, vec![run.number])),
                 }

@@ -57,26 +57,28 @@ struct Total {
     found: [(u64, u64); COLUMNS.len()],
 }
 
-fn survey(case: &Case, reductions: Reductions) -> Option<OutcomeSet> {
+fn collect_outcomes(case: &Case, reductions: Reductions) -> Option<OutcomeSet> {
     match case.database {
-        Dialect::Postgres => survey_on(case, Postgres::default(), reductions),
-        Dialect::MySql => survey_on(case, MySql::new(Flavor::MYSQL), reductions),
-        Dialect::MariaDb => survey_on(case, MySql::new(Flavor::MARIADB_10_11), reductions),
-        Dialect::Sqlite => survey_on(case, Sqlite::default(), reductions),
+        Dialect::Postgres => collect_outcomes_on(case, Postgres::default(), reductions),
+        Dialect::MySql => collect_outcomes_on(case, MySql::new(Flavor::MYSQL), reductions),
+        Dialect::MariaDb => {
+            collect_outcomes_on(case, MySql::new(Flavor::MARIADB_10_11), reductions)
+        }
+        Dialect::Sqlite => collect_outcomes_on(case, Sqlite::default(), reductions),
     }
 }
 
-fn survey_on(case: &Case, db: impl Engine, reductions: Reductions) -> Option<OutcomeSet> {
+fn collect_outcomes_on(case: &Case, db: impl Engine, reductions: Reductions) -> Option<OutcomeSet> {
     let explorer = explorer(case, Box::new(db), &|_, _, _| None).ok()?;
     let limits = Limits {
         states: STATES_MAX,
         ..Limits::default()
     };
     let explorer = explorer.limits(limits).reductions(reductions);
-    let survey = explorer.outcomes().ok()?;
-    let mut names = survey.violated.keys();
+    let outcomes = explorer.outcomes().ok()?;
+    let mut names = outcomes.violated.keys();
     let limited = names.any(|name| name.starts_with("limit: "));
-    (!limited).then_some(survey)
+    (!limited).then_some(outcomes)
 }
 
 fn main() {
@@ -96,7 +98,7 @@ fn main() {
             .filter(|case| !case.processes.is_empty())
         {
             let total = totals.entry(case.database.to_string()).or_default();
-            let all = COLUMNS.map(|reductions| survey(case, reductions));
+            let all = COLUMNS.map(|reductions| collect_outcomes(case, reductions));
             let all: Option<Vec<OutcomeSet>> = all.into_iter().collect();
             let Some(all) = all else {
                 total.abandoned += 1;
@@ -127,9 +129,9 @@ fn main() {
         let cells = cells(total.found.iter().copied());
         println!("| **{database}: {} cases** | {cells} |", total.cases);
     }
-    let given_up: usize = totals.values().map(|total| total.abandoned).sum();
+    let abandoned: usize = totals.values().map(|total| total.abandoned).sum();
     println!(
-        "\n{given_up} cases have more than {STATES_MAX} states or cannot be explored in this mode."
+        "\n{abandoned} cases have more than {STATES_MAX} states or cannot be explored in this mode."
     );
 }
 

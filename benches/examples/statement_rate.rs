@@ -19,9 +19,9 @@ fn main() {
     let setup = "CREATE TABLE job (id BIGINT PRIMARY KEY, state VARCHAR(10) NOT NULL, owner \
         VARCHAR(20)); INSERT INTO job VALUES (1, 'ready', NULL), (2, 'ready', NULL), \
         (3, 'ready', NULL), (4, 'ready', NULL)";
-    let answer = database.submit(session, &Request::Batch(setup.into()));
+    let response = database.submit(session, &Request::Batch(setup.into()));
     assert!(
-        matches!(answer, Progress::Done(Response::Batch(Ok(ref batch))) if batch.error.is_none())
+        matches!(response, Progress::Done(Response::Batch(Ok(ref batch))) if batch.error.is_none())
     );
     let mut exec = |sql: &str, args: Vec<Value>| Request::Exec(database.prepare(sql), args.into());
     let claim = exec(CLAIM, vec![Value::text("worker-1")]);

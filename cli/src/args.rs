@@ -147,7 +147,7 @@ pub(crate) struct Check {
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
-    pub(crate) narrow: CaseFilter,
+    pub(crate) filter: CaseFilter,
     /// Check only this simulated database: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite
     /// (repeatable)
     #[arg(long, value_name = "DATABASE")]
@@ -278,7 +278,7 @@ pub(crate) struct Replay {
     #[command(flatten)]
     pub(crate) target: Target,
     #[command(flatten)]
-    pub(crate) narrow: CaseFilter,
+    pub(crate) filter: CaseFilter,
     /// Run only pinned schedules with this name (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) pinned: Vec<String>,
@@ -403,7 +403,7 @@ pub(crate) struct Show {
     #[arg(required = true, value_name = "FILE")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
-    pub(crate) narrow: CaseFilter,
+    pub(crate) filter: CaseFilter,
     /// Show only pinned schedules with this name (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) pinned: Vec<String>,

@@ -51,7 +51,7 @@ fn parse_checkpoint(file: Option<PathBuf>, every: &str) -> Result<Option<Checkpo
 impl Check {
     /// Validates and converts the parsed arguments.
     pub(crate) fn from_args(args: args::Check) -> Result<Check, Failure> {
-        let mut filter = CaseFilter::from_args(&args.narrow)?;
+        let mut filter = CaseFilter::from_args(&args.filter)?;
         filter.databases = args
             .on
             .iter()
@@ -173,7 +173,7 @@ impl Replay {
     /// Validates and converts the parsed arguments.
     pub(crate) fn from_args(args: args::Replay) -> Result<Replay, Failure> {
         let target = Target::from_args(&args.target)?;
-        let mut filter = CaseFilter::from_args(&args.narrow)?;
+        let mut filter = CaseFilter::from_args(&args.filter)?;
         if let Target::Live(live) = &target {
             filter.databases = vec![live.dialect()];
         }

@@ -47,9 +47,9 @@ impl fmt::Display for Dialect {
 
 /// The error returned when parsing an unknown dialect or isolation level.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown {what} `{name}`; expected one of: {expected}")]
+#[error("unknown {kind} `{name}`; expected one of: {expected}")]
 pub struct UnknownName {
-    what: &'static str,
+    kind: &'static str,
     name: String,
     expected: &'static str,
 }
@@ -62,7 +62,7 @@ impl FromStr for Dialect {
             .into_iter()
             .find(|d| d.name() == s)
             .ok_or_else(|| UnknownName {
-                what: "database",
+                kind: "database",
                 name: s.to_owned(),
                 expected: "postgres, mysql, mariadb, sqlite",
             })
@@ -120,7 +120,7 @@ impl FromStr for Isolation {
             .into_iter()
             .find(|l| l.name() == s)
             .ok_or_else(|| UnknownName {
-                what: "isolation level",
+                kind: "isolation level",
                 name: s.to_owned(),
                 expected: "read uncommitted, read committed, repeatable read, serializable",
             })

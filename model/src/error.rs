@@ -179,11 +179,11 @@ impl DbError {
 
     /// Creates an error for a feature that the simulator does not support, found at byte `position`
     /// of the statement.
-    pub fn unsupported(what: impl fmt::Display, position: Option<usize>) -> DbError {
+    pub fn unsupported(feature: impl fmt::Display, position: Option<usize>) -> DbError {
         let mut error = DbError::new(
             ErrorClass::Unsupported,
             "unsupported",
-            format!("not modeled: {what}"),
+            format!("not modeled: {feature}"),
         );
         error.position = position;
         error

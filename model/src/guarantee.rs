@@ -119,10 +119,10 @@ impl FromStr for Guarantee {
 
     fn from_str(text: &str) -> Result<Guarantee, String> {
         let normalize = |name: &str| name.to_ascii_lowercase().replace(' ', "-");
-        let wanted = normalize(text);
+        let normalized = normalize(text);
         let found = Guarantee::ALL
             .into_iter()
-            .find(|g| normalize(g.name()) == wanted);
+            .find(|g| normalize(g.name()) == normalized);
         found.ok_or_else(|| {
             let names = Guarantee::ALL.map(Guarantee::name).join(", ");
             format!(

@@ -34,7 +34,7 @@ impl Outcome {
     /// Converts the result of a statement into an outcome.
     pub fn from_result(result: &Result<QueryResult, DbError>) -> Outcome {
         match result {
-            Ok(reply) => Outcome::Done(reply.clone()),
+            Ok(query_result) => Outcome::Done(query_result.clone()),
             Err(error) => Outcome::Failed(error.clone()),
         }
     }
@@ -48,10 +48,10 @@ fn counts_rows(tag: &str) -> bool {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Outcome::Done(reply) if !reply.columns.is_empty() => {
-                let n = reply.rows.len();
+            Outcome::Done(result) if !result.columns.is_empty() => {
+                let n = result.rows.len();
                 write!(f, "{n} row{}", if n == 1 { "" } else { "s" })?;
-                for row in reply.rows.iter() {
+                for row in result.rows.iter() {
                     f.write_str(" (")?;
                     for (i, value) in row.iter().enumerate() {
                         if i > 0 {
@@ -63,8 +63,8 @@ impl fmt::Display for Outcome {
                 }
                 Ok(())
             }
-            Outcome::Done(reply) if counts_rows(&reply.tag) => {
-                write!(f, "{} affected", reply.affected)
+            Outcome::Done(result) if counts_rows(&result.tag) => {
+                write!(f, "{} affected", result.affected)
             }
             Outcome::Done(_) => f.write_str("ok"),
             Outcome::Failed(error) => write!(f, "error {}", error.code),

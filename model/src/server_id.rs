@@ -32,8 +32,8 @@ pub fn collect_server_ids<'a>(
                 .iter()
                 .for_each(|v| collect(v, &numbered, &mut found));
         }
-        if let Some(Outcome::Done(reply)) = &event.outcome {
-            let values = reply.rows.iter().flat_map(|row| row.iter());
+        if let Some(Outcome::Done(result)) = &event.outcome {
+            let values = result.rows.iter().flat_map(|row| row.iter());
             values.for_each(|value| collect(value, &numbered, &mut found));
         }
     }

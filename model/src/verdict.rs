@@ -169,9 +169,9 @@ impl fmt::Display for Verdict {
         match self {
             Verdict::Holds => f.write_str("holds"),
             Verdict::Violated(v) => write!(f, "violated: {}", v.property),
-            Verdict::Vacuous(why) => write!(f, "vacuous: {why}"),
+            Verdict::Vacuous(reason) => write!(f, "vacuous: {reason}"),
             Verdict::Incomplete(limit) => write!(f, "incomplete: {limit}"),
-            Verdict::Unsupported(what) => write!(f, "unsupported: {what}"),
+            Verdict::Unsupported(unsupported) => write!(f, "unsupported: {unsupported}"),
         }
     }
 }

@@ -82,15 +82,15 @@ mod tests {
     #[test]
     fn incomplete_directory_is_removed() -> io::Result<()> {
         let private = private_directory("watched")?;
-        let (left, kept) = (private.path().join("left"), private.path().join("kept"));
-        for directory in [&left, &kept] {
+        let (left, retained) = (private.path().join("left"), private.path().join("kept"));
+        for directory in [&left, &retained] {
             std::fs::create_dir(directory)?;
             std::fs::write(directory.join("file"), "text")?;
         }
         drop(CleanupGuard::new(&left)?);
-        CleanupGuard::new(&kept)?.keep()?;
+        CleanupGuard::new(&retained)?.keep()?;
         assert!(!left.exists());
-        assert!(kept.join("file").exists());
+        assert!(retained.join("file").exists());
         Ok(())
     }
 }

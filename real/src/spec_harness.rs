@@ -117,7 +117,7 @@ impl LiveSpecHarness {
         let Some(watcher) = &mut self.watcher else {
             return Err(harness_error("the harness is not open"));
         };
-        let reply = self
+        let result = self
             .runtime
             .block_on(crate::session::DriverConnection::execute(
                 watcher,
@@ -125,7 +125,7 @@ impl LiveSpecHarness {
                 &[],
             ))
             .map_err(with_context("cannot query the server for blocked sessions"))?;
-        Ok(reply.scalar().and_then(|v| v.as_bool()).unwrap_or(false))
+        Ok(result.scalar().and_then(|v| v.as_bool()).unwrap_or(false))
     }
 }
 

@@ -251,7 +251,7 @@ impl DriverConnection for SqliteConn {
                 continue;
             }
             match self.run(statement, &[]).await {
-                Ok(reply) => batch.replies.push(reply),
+                Ok(result) => batch.replies.push(result),
                 Err(error) => {
                     batch.error = Some(error);
                     break;

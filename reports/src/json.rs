@@ -98,13 +98,13 @@ pub fn case(result: &CaseResult) -> String {
         Some(Verdict::Violated(violation)) => Some(&**violation),
         _ => None,
     };
-    let (verdict, why) = match exploration.map(|e| &e.verdict) {
+    let (verdict, reason) = match exploration.map(|e| &e.verdict) {
         None => ("unsupported", result.reason.as_deref()),
         Some(Verdict::Holds) => ("holds", None),
         Some(Verdict::Violated(v)) => ("violated", Some(v.detail.as_str())),
-        Some(Verdict::Vacuous(why)) => ("vacuous", Some(why.as_str())),
-        Some(Verdict::Incomplete(why)) => ("incomplete", Some(why.as_str())),
-        Some(Verdict::Unsupported(what)) => ("unsupported", Some(what.what.as_str())),
+        Some(Verdict::Vacuous(reason)) => ("vacuous", Some(reason.as_str())),
+        Some(Verdict::Incomplete(reason)) => ("incomplete", Some(reason.as_str())),
+        Some(Verdict::Unsupported(unsupported)) => ("unsupported", Some(unsupported.what.as_str())),
     };
     line(&CaseObject {
         schema: SCHEMA,
@@ -116,7 +116,7 @@ pub fn case(result: &CaseResult) -> String {
         found: &result.found,
         met: result.as_expected,
         property: violation.map(|v| v.property.as_str()),
-        detail: why,
+        detail: reason,
         notes: &result.notes,
         events: violation.map(|v| v.schedule.events.len()),
         schedule_file: result.schedule_file.as_deref(),

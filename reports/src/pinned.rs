@@ -95,7 +95,7 @@ fn statement(step: &Step) -> Option<Statement> {
     let (sql, batch) = match &step.action {
         StepAction::Sql(bound) => (bound.text.text.clone(), false),
         StepAction::Batch(text) => (text.text.clone(), true),
-        StepAction::App(what) => (format!("({what})").into(), false),
+        StepAction::App(description) => (format!("({description})").into(), false),
         StepAction::Sleep(_) | StepAction::Close => return None,
     };
     Some(Statement {

@@ -227,7 +227,7 @@ pub struct MirrorReport {
 /// Renders a one-line summary with the case and whether the two runs agree.
 pub fn mirror_line(report: &MirrorReport, columns: Columns, options: &RenderOptions) -> String {
     let palette = &options.palette;
-    let (word, style, what) = match &report.mirror.difference {
+    let (word, style, description) = match &report.mirror.difference {
         None if report.mirror.agreement == Agreement::OtherBranch => {
             ("ok", palette.good, "other branch".to_owned())
         }
@@ -248,7 +248,7 @@ pub fn mirror_line(report: &MirrorReport, columns: Columns, options: &RenderOpti
         cost.push_str(&format!(", {} branches", report.mirror.branches));
     }
     format!(
-        "{}{}  {name}{}  {target}{}  {}: {what}  {}",
+        "{}{}  {name}{}  {target}{}  {}: {description}  {}",
         paint(style, word),
         padding(word, 6),
         padding(&name, columns.name),
@@ -265,10 +265,10 @@ pub fn mirror_timeline(report: &MirrorReport, options: &RenderOptions) -> String
         return String::new();
     };
     let steps = &report.mirror.right.steps;
-    let shown = difference
+    let displayed = difference
         .step
         .map_or(steps.len(), |at| (at + 1).min(steps.len()));
-    let events: Vec<Event> = steps[..shown]
+    let events: Vec<Event> = steps[..displayed]
         .iter()
         .flat_map(|s| s.events.iter().cloned())
         .collect();

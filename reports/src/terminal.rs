@@ -227,8 +227,8 @@ fn highlighted_events(violation: &Violation) -> (Vec<usize>, &'static str) {
         return (violation.matters.clone(), "part of the violation");
     }
     let changed = |event: &Event| match &event.outcome {
-        Some(Outcome::Done(reply)) => {
-            matches!(&*reply.tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE") && reply.affected > 0
+        Some(Outcome::Done(result)) => {
+            matches!(&*result.tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE") && result.affected > 0
         }
         _ => false,
     };
@@ -271,8 +271,12 @@ pub struct Tally {
 /// Renders the final summary line of a run.
 pub fn summary(tally: &Tally, elapsed: Duration, options: &RenderOptions) -> String {
     let palette = &options.palette;
-    let all_met = tally.cases == tally.as_expected && tally.pinned == tally.pinned_same;
-    let style: Style = if all_met { palette.good } else { palette.bad };
+    let all_as_expected = tally.cases == tally.as_expected && tally.pinned == tally.pinned_same;
+    let style: Style = if all_as_expected {
+        palette.good
+    } else {
+        palette.bad
+    };
     let head = format!(
         "{}, {} as expected",
         pluralize(tally.cases, "case"),
@@ -328,7 +332,7 @@ mod tests {
         }
     }
 
-    fn result(verdict: Verdict, expected: &str, met: bool) -> CaseResult {
+    fn result(verdict: Verdict, expected: &str, as_expected: bool) -> CaseResult {
         CaseResult {
             case: Case {
                 file: "scenarios/bugs/one.toml".into(),
@@ -340,7 +344,7 @@ mod tests {
             },
             expected: expected.into(),
             found: verdict.to_string(),
-            as_expected: met,
+            as_expected,
             exploration: Some(Exploration {
                 verdict,
                 bounds: Bounds::default(),

@@ -217,8 +217,8 @@ fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
         Err(error) => panic!("the run diverged from the schedule: {error}"),
     };
     let Some((property, detail)) = replayed.violation else {
-        let lanes = terminal::timeline(&replayed.schedule, &[], &render_options());
-        println!("{lanes}\nthe schedule no longer violates any property");
+        let timeline = terminal::timeline(&replayed.schedule, &[], &render_options());
+        println!("{timeline}\nthe schedule no longer violates any property");
         return Exploration {
             verdict: Verdict::Incomplete("only one schedule was run".to_owned()),
             bounds,

@@ -70,14 +70,18 @@ fn no_job_runs_twice() {
     let text = panic_text(|| {
         broken().assert_holds();
     });
-    let shown = README
+    let documented = README
         .split("```text\n")
         .nth(1)
         .and_then(|rest| rest.split("```").next())
         .expect("the README shows a failure");
     // The path of the schedule file depends on the machine.
     let timeline = text.split("replay it:").next().unwrap_or_default().trim();
-    let readme_timeline = shown.split("replay it:").next().unwrap_or_default().trim();
+    let readme_timeline = documented
+        .split("replay it:")
+        .next()
+        .unwrap_or_default()
+        .trim();
     assert_eq!(timeline, readme_timeline, "the failure is:\n{text}");
     let file = text
         .split("ROWLOCK_REPLAY=")

@@ -121,7 +121,7 @@ impl EventMonitor {
             *count += 1;
         }
         let (count, most) = (*count, self.test.at_most.unwrap_or(u32::MAX));
-        if self.when != When::Always || count <= most {
+        if self.when != When::Never || count <= most {
             return MonitorResult::Ok;
         }
         MonitorResult::Violated(match rows.and_then(|rows| rows.first()) {
@@ -207,8 +207,8 @@ impl EventState {
     /// form, since any fixed order is canonical.
     fn count(&mut self, value: &Value) -> &mut u32 {
         let key = |value: &Value| format!("{value:?}");
-        let wanted = key(value);
-        let found = self.counts.binary_search_by(|(v, _)| key(v).cmp(&wanted));
+        let target = key(value);
+        let found = self.counts.binary_search_by(|(v, _)| key(v).cmp(&target));
         let at = found.unwrap_or_else(|at| {
             self.counts.insert(at, (value.clone(), 0));
             at

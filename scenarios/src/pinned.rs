@@ -138,13 +138,13 @@ impl Expected {
         match (self, outcome) {
             (Expected::Any, _) => true,
             (Expected::Waits(None), Outcome::Waits(_)) => true,
-            (Expected::Waits(Some(wanted)), Outcome::Waits(found)) => wanted
+            (Expected::Waits(Some(expected)), Outcome::Waits(found)) => expected
                 .iter()
                 .map(|s| &**s)
                 .eq(found.iter().map(String::as_str)),
-            (Expected::Pauses(wanted), Outcome::Pauses(found)) => {
-                let known = wanted.as_deref().filter(|_| !found.is_empty());
-                known.is_none_or(|wanted| wanted == found)
+            (Expected::Pauses(expected), Outcome::Pauses(found)) => {
+                let comparable = expected.as_deref().filter(|_| !found.is_empty());
+                comparable.is_none_or(|expected| expected == found)
             }
             (Expected::Lost, Outcome::Failed(error)) => {
                 error.class == rowlock_model::ErrorClass::ConnectionLost
@@ -163,7 +163,7 @@ impl Expected {
         let text = lines.join(" ");
         let text = text.trim();
         let count = |words: &str| words.parse::<u64>().is_ok();
-        let known = match text.split_once(' ') {
+        let is_valid = match text.split_once(' ') {
             None => text == "ok",
             Some(("error", code)) => !code.is_empty() && !code.contains(' '),
             Some((n, "affected")) => count(n),
@@ -181,7 +181,7 @@ impl Expected {
             "lost" => Ok(Expected::Lost),
             "waits" => Ok(Expected::Waits(None)),
             "pauses" => Ok(Expected::Pauses(None)),
-            _ if known => Ok(Expected::Text(text.into())),
+            _ if is_valid => Ok(Expected::Text(text.into())),
             _ if text.starts_with("pauses before ") => Ok(Expected::Pauses(Some(
                 text["pauses before ".len()..].into(),
             ))),

@@ -366,8 +366,10 @@ impl Script {
     ) -> Result<(), EvalError> {
         for (slot, (step, attribute)) in self.program.layout.results.iter().enumerate() {
             if *step == index {
-                if let (Attribute::Column(column), Some(reply)) = (attribute, result.reply) {
-                    check_column(&self.program.steps[index], reply, column)?;
+                if let (Attribute::Column(column), Some(query_result)) =
+                    (attribute, result.query_result)
+                {
+                    check_column(&self.program.steps[index], query_result, column)?;
                 }
                 state.results[slot] = result.attribute(attribute, "");
             }
@@ -569,7 +571,7 @@ impl ScriptState {
 
 /// A step's result, as seen by expressions.
 struct StepResult<'a> {
-    reply: Option<&'a QueryResult>,
+    query_result: Option<&'a QueryResult>,
     status: Option<TransactionStatus>,
     error: Option<&'a DbError>,
     cancelled: bool,
@@ -578,15 +580,15 @@ struct StepResult<'a> {
 impl StepResult<'_> {
     fn new(action_result: &ActionResult) -> StepResult<'_> {
         let mut result = StepResult {
-            reply: None,
+            query_result: None,
             status: None,
             error: None,
             cancelled: false,
         };
         match action_result {
-            ActionResult::Exec(Ok(reply)) => result.reply = Some(reply),
+            ActionResult::Exec(Ok(query_result)) => result.query_result = Some(query_result),
             ActionResult::Batch(Ok(batch)) => {
-                result.reply = batch.replies.last();
+                result.query_result = batch.replies.last();
                 result.error = batch.error.as_ref();
                 result.status = Some(batch.status);
             }
@@ -607,7 +609,7 @@ impl StepResult<'_> {
     /// Infers the session state after the step from the transaction status or command tag. After an
     /// error, the transaction remains open until it is rolled back.
     fn status_after(&self, before: SessionStatus, step: &Step) -> SessionStatus {
-        match (self.status, self.reply.map(|reply| &*reply.tag)) {
+        match (self.status, self.query_result.map(|result| &*result.tag)) {
             (Some(TransactionStatus::Idle), _) => SessionStatus::Open,
             (Some(_), _) => SessionStatus::InTransaction,
             (None, Some("BEGIN" | "START TRANSACTION")) => SessionStatus::InTransaction,
@@ -621,11 +623,11 @@ impl StepResult<'_> {
     fn attribute(&self, attribute: &Attribute, step: &str) -> Value {
         match attribute {
             Attribute::Rows => {
-                let rows = self.reply.map_or(0, |reply| reply.rows.len());
+                let rows = self.query_result.map_or(0, |result| result.rows.len());
                 Value::Int(rows as i64)
             }
             Attribute::Affected => {
-                let affected = self.reply.map_or(0, |reply| reply.affected);
+                let affected = self.query_result.map_or(0, |result| result.affected);
                 Value::Int(i64::try_from(affected).unwrap_or(i64::MAX))
             }
             Attribute::Error => self
@@ -639,7 +641,7 @@ impl StepResult<'_> {
             Attribute::Ran => true.into(),
             Attribute::Name => step.into(),
             Attribute::Column(column) => {
-                let value = self.reply.and_then(|reply| reply.first(column));
+                let value = self.query_result.and_then(|result| result.first(column));
                 value.cloned().unwrap_or(Value::Null)
             }
         }
@@ -647,26 +649,31 @@ impl StepResult<'_> {
 }
 
 /// Returns an error if a step's result lacks `column`.
-fn check_column(step: &Step, reply: &QueryResult, column: &str) -> Result<(), EvalError> {
+fn check_column(step: &Step, result: &QueryResult, column: &str) -> Result<(), EvalError> {
     // A live server omits the column names of an empty result. If rows were affected but none were
     // returned, however, the statement never returns any.
-    let returns_nothing = reply.columns.is_empty();
-    let unknown = returns_nothing && reply.affected == 0;
-    if unknown || reply.columns.iter().any(|known| *known.name == *column) {
+    let returns_nothing = result.columns.is_empty();
+    let unknown = returns_nothing && result.affected == 0;
+    if unknown
+        || result
+            .columns
+            .iter()
+            .any(|available| *available.name == *column)
+    {
         return Ok(());
     }
     let (StepAction::Sql(BoundStatement { text, .. }) | StepAction::Batch(text)) = &step.action
     else {
         return Ok(());
     };
-    let known: Vec<String> = reply
+    let available: Vec<String> = result
         .columns
         .iter()
-        .map(|known| format!("`{}`", known.name))
+        .map(|available| format!("`{}`", available.name))
         .collect();
     let instead = match returns_nothing {
         true => "no columns because it has no RETURNING clause".to_owned(),
-        false => format!("only {}", known.join(", ")),
+        false => format!("only {}", available.join(", ")),
     };
     Err(EvalError {
         message: format!(

@@ -153,7 +153,7 @@ fn script_process(script: Script, process: &Process) -> ProcessSpec {
             for (slot, session) in sessions.into_iter().enumerate() {
                 // A session that the step reopened must be available in the next step too.
                 if let Some(session) = session
-                    && !session.is_kept()
+                    && !session.is_harness_owned()
                 {
                     host.keep(slot, session);
                 }
@@ -195,7 +195,7 @@ fn add_properties(mut explorer: Explorer, case: &Case) -> Explorer {
         };
         let (name, sql) = (&*property.name, &*sql.text);
         explorer = match property.when {
-            When::Always => explorer.never(name, sql),
+            When::Never => explorer.never(name, sql),
             When::Sometimes => explorer.sometimes(name, sql),
             When::AtEnd => explorer.at_end(name, sql),
         };

@@ -8,8 +8,8 @@ use rowlock_sim::harness::SimHarness;
 use rowlock_sqlite::Sqlite;
 
 fn read(name: &str) -> String {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/anomalies");
-    std::fs::read_to_string(folder.join(name)).expect("the anomaly file is readable")
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/anomalies");
+    std::fs::read_to_string(directory.join(name)).expect("the anomaly file is readable")
 }
 
 #[test]

@@ -190,7 +190,7 @@ fn evaluate(expression: &str) -> Result<String, DbError> {
 fn compare(file: &str, unsupported: &[&str], run: impl Fn(&str) -> String) {
     let mut subject = "";
     let mut compared = 0;
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     let lines = file
         .lines()
         .filter(|l| !l.is_empty() && !l.starts_with('#') && !l.starts_with("setup "));
@@ -208,17 +208,17 @@ fn compare(file: &str, unsupported: &[&str], run: impl Fn(&str) -> String) {
                     .iter()
                     .any(|r| r.strip_prefix('~') == Some(subject));
         if got != expected && !excused {
-            wrong.push(format!(
+            failures.push(format!(
                 "{subject}\n    server    {expected}\n    simulator {got}"
             ));
         }
     }
     assert!(compared > 150, "only {compared} were compared");
     assert!(
-        wrong.is_empty(),
+        failures.is_empty(),
         "{} of {compared} differ:\n{}",
-        wrong.len(),
-        wrong.join("\n")
+        failures.len(),
+        failures.join("\n")
     );
 }
 

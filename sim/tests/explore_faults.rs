@@ -61,9 +61,9 @@ fn events(violation: &Violation) -> Vec<String> {
 fn error_class(observation: &Observation<'_>) -> Option<ErrorClass> {
     match observation.kind {
         ObservationKind::Statement {
-            response: Some(answer),
+            response: Some(response),
             ..
-        } => answer.error().map(|error| error.class),
+        } => response.error().map(|error| error.class),
         _ => None,
     }
 }
@@ -291,10 +291,10 @@ fn canceled_request_leaves_its_transaction_open() {
             "no transaction in a transaction",
             |observation: &Observation<'_>| match observation.kind {
                 ObservationKind::Statement {
-                    response: Some(Response::Exec(Ok(reply))),
+                    response: Some(Response::Exec(Ok(result))),
                     ..
-                } if reply.notices.iter().any(|n| n.message.contains("already")) => {
-                    MonitorResult::Violated(reply.notices[0].message.to_string())
+                } if result.notices.iter().any(|n| n.message.contains("already")) => {
+                    MonitorResult::Violated(result.notices[0].message.to_string())
                 }
                 _ => MonitorResult::Ok,
             },

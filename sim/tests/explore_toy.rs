@@ -232,14 +232,14 @@ impl Monitor for OneHolder {
             holders.retain(|(holder, _)| *holder != process.0);
         }
         let ObservationKind::Statement {
-            response: Some(Response::Exec(Ok(reply))),
+            response: Some(Response::Exec(Ok(result))),
             ..
         } = seen.kind
         else {
             return MonitorResult::Ok;
         };
-        if &*reply.tag == "SELECT"
-            && let Some(row) = reply.scalar().and_then(rowlock_model::Value::as_int)
+        if &*result.tag == "SELECT"
+            && let Some(row) = result.scalar().and_then(rowlock_model::Value::as_int)
         {
             let other = holders.iter().any(|(_, held)| *held == row);
             holders.push((process.0, row));
@@ -248,7 +248,7 @@ impl Monitor for OneHolder {
                 return MonitorResult::Violated(format!("row {row} has two holders"));
             }
         }
-        if &*reply.tag == "UPDATE" && reply.affected == 1 {
+        if &*result.tag == "UPDATE" && result.affected == 1 {
             // An update is either the mark, after which the row is still held, or the completion,
             // which releases it.
             if matches!(seen.choice, Choice::Step(_, request) if request.0 == 3) {
@@ -447,11 +447,11 @@ fn a_nondeterministic_process_is_reported() {
 fn a_panic_is_a_violation_and_a_foreign_await_an_error() {
     let panics = |mut worker: Worker| async move {
         let mut session = worker.session();
-        let reply = session
+        let result = session
             .execute("claim", &[])
             .await
             .expect("the statement is valid");
-        assert!(reply.scalar().is_some(), "no job left");
+        assert!(result.scalar().is_some(), "no job left");
     };
     let found = Explorer::new(Toy::new(1))
         .process("p", panics)

@@ -77,16 +77,16 @@ struct ScriptRunner {
 
 impl ScriptRunner {
     /// Resumes sessions and lists their results sorted by name, as in the transcripts.
-    fn settle(&mut self, how: &str) {
+    fn settle(&mut self, command: &str) {
         let mut events = Vec::new();
         for (session, result) in self.server.settle() {
             let text = result_text(&result, self.server.db.reported_id(session));
             let name = self.server.name(session);
-            events.push(format!("{name} {how} {text}"));
+            events.push(format!("{name} {command} {text}"));
             self.last.insert(name, text);
         }
         events.sort();
-        if !how.is_empty() {
+        if !command.is_empty() {
             self.events.extend(events);
         }
     }
@@ -166,10 +166,10 @@ impl ScriptRunner {
                 let admin = self.server.session("ADM");
                 // Connection IDs are assigned in connection order.
                 let own = self.server.send(admin, "select connection_id()");
-                let Outcome::Done(Ok(reply)) = own else {
+                let Outcome::Done(Ok(query_result)) = own else {
                     panic!("cannot get the connection ID: {own:?}")
                 };
-                let first = reply.rows[0][0]
+                let first = query_result.rows[0][0]
                     .as_int()
                     .expect("the connection ID is an integer")
                     - i64::from(admin.0);
@@ -180,9 +180,9 @@ impl ScriptRunner {
             }
             "ADM" => {
                 let admin = self.server.session("ADM");
-                if let Outcome::Done(Ok(reply)) = self.server.send(admin, argument) {
+                if let Outcome::Done(Ok(query_result)) = self.server.send(admin, argument) {
                     self.events
-                        .push(format!("ADM {}", crate::innodb::rows_text(&reply)));
+                        .push(format!("ADM {}", crate::innodb::rows_text(&query_result)));
                 }
             }
             name => {
@@ -258,11 +258,11 @@ fn is_repeated(event: &str, before: &[String]) -> bool {
 }
 
 fn expected(events: &[String]) -> Vec<String> {
-    let mut kept: Vec<String> = Vec::new();
+    let mut retained: Vec<String> = Vec::new();
     for event in events {
         // Durations are not compared.
         let event = event.split(" after ~").next().unwrap_or(event).to_owned();
-        if is_repeated(&event, &kept) {
+        if is_repeated(&event, &retained) {
             continue;
         }
         // Remove the client's own wording for a lost connection, and mask connection IDs.
@@ -273,9 +273,9 @@ fn expected(events: &[String]) -> Vec<String> {
             Some((text, _)) => text.to_owned(),
             None => event,
         };
-        kept.push(mask_threads(&event));
+        retained.push(mask_threads(&event));
     }
-    kept
+    retained
 }
 
 fn mask_threads(event: &str) -> String {

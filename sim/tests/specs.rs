@@ -8,13 +8,13 @@ use rowlock_scenarios::Source;
 use rowlock_scenarios::spec::{self, Expected, PermutationStatus, Spec};
 use rowlock_sim::spec_harness::SimSpecHarness;
 
-fn run_directory(folder: &str) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+fn run_directory(directory: &str) {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/specs")
-        .join(folder);
+        .join(directory);
     let mut specs = 0;
     let mut failed = Vec::new();
-    for entry in std::fs::read_dir(folder).expect("the spec directory is readable") {
+    for entry in std::fs::read_dir(directory).expect("the spec directory is readable") {
         let path = entry.expect("the directory entry is readable").path();
         if path.extension().is_some_and(|e| e == "spec") {
             specs += 1;

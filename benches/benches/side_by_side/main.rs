@@ -188,14 +188,14 @@ fn main() -> ExitCode {
             }
         }
     }
-    let wanted = |table| tables.is_empty() || tables.contains(&table);
-    if wanted("states") {
+    let is_selected = |table| tables.is_empty() || tables.contains(&table);
+    if is_selected("states") {
         exhaustive();
     }
-    if wanted("ratios") {
+    if is_selected("ratios") {
         ratios(pairs);
     }
-    if wanted("executions") {
+    if is_selected("executions") {
         run_random(pairs);
         run_loom();
     }

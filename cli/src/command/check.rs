@@ -329,7 +329,7 @@ impl Check<'_> {
         notes: Vec<String>,
         elapsed: Duration,
     ) -> Result<(), Failure> {
-        let met = Self::meets_expectation(&selected.case.expect, &exploration.verdict);
+        let as_expected = Self::meets_expectation(&selected.case.expect, &exploration.verdict);
         match &exploration.verdict {
             Verdict::Holds => self.tally.holds += 1,
             Verdict::Violated(_) => self.tally.violated += 1,
@@ -353,14 +353,14 @@ impl Check<'_> {
             case: selected.named.clone(),
             expected: selected.case.expect.to_string(),
             found: exploration.verdict.to_string(),
-            as_expected: met,
+            as_expected,
             exploration: Some(exploration),
             reason: None,
             notes,
             schedule_file: schedule_file.map(|path| path.display().to_string()),
             elapsed,
         };
-        self.count(met, inconclusive);
+        self.count(as_expected, inconclusive);
         self.report(selected, &result)
     }
 
@@ -383,8 +383,8 @@ impl Check<'_> {
         problem: &Diagnostic,
         elapsed: Duration,
     ) -> Result<(), Failure> {
-        let met = selected.case.expect == Expectation::Unsupported;
-        if !met {
+        let as_expected = selected.case.expect == Expectation::Unsupported;
+        if !as_expected {
             let problem = problem.clone();
             self.output.report_failure(&Failure::Files(vec![problem]));
         }
@@ -392,7 +392,7 @@ impl Check<'_> {
             case: selected.named.clone(),
             expected: selected.case.expect.to_string(),
             found: "unsupported".to_owned(),
-            as_expected: met,
+            as_expected,
             exploration: None,
             reason: Some(problem.title.clone()),
             notes: Vec::new(),
@@ -400,14 +400,14 @@ impl Check<'_> {
             elapsed,
         };
         self.tally.inconclusive += 1;
-        self.count(met, true);
+        self.count(as_expected, true);
         self.report(selected, &result)
     }
 
-    fn count(&mut self, met: bool, inconclusive: bool) {
+    fn count(&mut self, as_expected: bool, inconclusive: bool) {
         self.tally.cases += 1;
-        self.tally.as_expected += u64::from(met);
-        let exit = match (met, inconclusive) {
+        self.tally.as_expected += u64::from(as_expected);
+        let exit = match (as_expected, inconclusive) {
             (true, _) => Exit::Passed,
             (false, true) => Exit::Inconclusive,
             (false, false) => Exit::Failed,

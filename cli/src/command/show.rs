@@ -16,7 +16,7 @@ use crate::output::Output;
 
 /// Prints every selected case.
 pub(crate) fn run(args: &args::Show, output: &Output) -> Result<Exit, Failure> {
-    let filter = CaseFilter::from_args(&args.narrow)?;
+    let filter = CaseFilter::from_args(&args.filter)?;
     for file in input::load_schedules(&args.paths)? {
         match file {
             InputFile::Scenario(scenario) => {
@@ -84,7 +84,7 @@ fn print_case(case: &Case, pinned: &[String], output: &Output) -> Result<(), Fai
     }
     for property in &case.properties {
         let when = match property.when {
-            When::Always => "never",
+            When::Never => "never",
             When::Sometimes => "sometimes",
             When::AtEnd => "at end",
         };
@@ -94,8 +94,9 @@ fn print_case(case: &Case, pinned: &[String], output: &Output) -> Result<(), Fai
         };
         output.line(&format!("  {when}: {} ({test})", property.name))?;
     }
-    let wanted = |p: &&Pinned| pinned.is_empty() || pinned.iter().any(|name| **name == *p.name);
-    for pinned in case.pinned.iter().filter(wanted) {
+    let is_selected =
+        |p: &&Pinned| pinned.is_empty() || pinned.iter().any(|name| **name == *p.name);
+    for pinned in case.pinned.iter().filter(is_selected) {
         output.line(&format!("\n  pinned: {}\n", pinned.name))?;
         output.write(&format_timeline(pinned, output))?;
     }
@@ -109,16 +110,16 @@ fn format_steps(process: &Process) -> String {
         out.push_str(&format!("    actor {}\n", name.text));
     }
     for step in process.steps() {
-        let what = match &step.action {
+        let description = match &step.action {
             StepAction::Sql(bound) => {
                 rowlock::internals::reports::shorten::one_line(&bound.text.text)
             }
             StepAction::Batch(text) => rowlock::internals::reports::shorten::one_line(&text.text),
             StepAction::Sleep(by) => format!("sleeps {by:?}"),
-            StepAction::App(what) => format!("({what})"),
+            StepAction::App(description) => format!("({description})"),
             StepAction::Close => "closes the session".to_owned(),
         };
-        out.push_str(&format!("    {}: {what}\n", step.name));
+        out.push_str(&format!("    {}: {description}\n", step.name));
     }
     out
 }

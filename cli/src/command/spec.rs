@@ -246,8 +246,8 @@ fn json_line(
 ) -> String {
     let (ending, reason) = match &run.status {
         PermutationStatus::Complete => ("complete", None),
-        PermutationStatus::Unsupported(what) => ("unsupported", Some(what.as_str())),
-        PermutationStatus::Stuck(why) => ("stuck", Some(why.as_str())),
+        PermutationStatus::Unsupported(feature) => ("unsupported", Some(feature.as_str())),
+        PermutationStatus::Stuck(message) => ("stuck", Some(message.as_str())),
     };
     let equal = has_reference(config)
         .then_some(run.status == PermutationStatus::Complete && difference.is_none());
@@ -263,10 +263,10 @@ fn print_failure(
 ) -> Result<(), Failure> {
     let location = format!("{name}, permutation {}", run.number);
     match &run.status {
-        PermutationStatus::Unsupported(what) => {
-            output.error_line(&format!("{location}: unsupported: {what}"))
+        PermutationStatus::Unsupported(feature) => {
+            output.error_line(&format!("{location}: unsupported: {feature}"))
         }
-        PermutationStatus::Stuck(why) => output.error_line(&format!("{location}: {why}")),
+        PermutationStatus::Stuck(reason) => output.error_line(&format!("{location}: {reason}")),
         PermutationStatus::Complete => {
             if let Some(difference) = difference {
                 output.line(&format!("{location}, line {}:", difference.line))?;

@@ -269,9 +269,9 @@ impl Session for FakeSession {
 
     /// Treats the whole script as a single statement.
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
-        let reply = self.execute(sql, &[]).await?;
+        let result = self.execute(sql, &[]).await?;
         Ok(BatchResult {
-            replies: vec![reply],
+            replies: vec![result],
             ..BatchResult::default()
         })
     }

@@ -285,11 +285,11 @@ impl Drop for Acquire<'_> {
         };
         let woken = self.semaphore.state.with(|state| {
             state.queue.retain(|(ticket, _)| *ticket != own_ticket);
-            let given = state
+            let granted = state
                 .granted
                 .iter()
                 .position(|ticket| *ticket == own_ticket);
-            given.and_then(|index| {
+            granted.and_then(|index| {
                 state.granted.remove(index);
                 state.release()
             })

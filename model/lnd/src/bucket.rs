@@ -126,12 +126,12 @@ impl CreateBucket {
 
 /// Extracts the bucket from a result. Fails if the row holds a value.
 fn bucket_from_result(
-    reply: &rowlock_model::QueryResult,
+    result: &rowlock_model::QueryResult,
     is_new: bool,
 ) -> Result<Bucket, BodyError<BucketError>> {
-    match reply.first("value") {
+    match result.first("value") {
         Some(Value::Null) | None => Ok(Bucket {
-            id: crate::scalar_int(reply),
+            id: crate::scalar_int(result),
             is_new,
         }),
         Some(_) => Err(BodyError::Application(BucketError::IncompatibleValue)),

@@ -92,8 +92,8 @@ async fn query<S: Session>(
 }
 
 /// Returns the first value of a result as an integer, or 0 if there is none.
-fn scalar_int(reply: &QueryResult) -> i64 {
-    reply.scalar().and_then(Value::as_int).unwrap_or(0)
+fn scalar_int(result: &QueryResult) -> i64 {
+    result.scalar().and_then(Value::as_int).unwrap_or(0)
 }
 
 /// Runs transactions with a given connection pool, retry policy and isolation level.

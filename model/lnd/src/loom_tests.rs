@@ -29,8 +29,8 @@ fn loom_a_published_height_is_not_lost_to_a_reader() {
         stored.lock().unwrap().insert(7);
         cache.publish(KEY, 7);
         reader.join().unwrap();
-        if let Some(known) = cache.get(KEY) {
-            assert_eq!(known, *stored.lock().unwrap());
+        if let Some(cached) = cache.get(KEY) {
+            assert_eq!(cached, *stored.lock().unwrap());
         }
     });
 }

@@ -227,8 +227,8 @@ struct LoadHeights(Key);
 
 async fn read_heights<S: Session>(session: &mut S, key: Key) -> Result<BTreeSet<i64>, DbError> {
     let sql = "SELECT height FROM tower_acked WHERE channel = $1 AND session = $2";
-    let reply = query(session, sql, &[key.0.into(), key.1.into()]).await?;
-    let heights = reply.rows.iter().filter_map(|row| row.first()?.as_int());
+    let result = query(session, sql, &[key.0.into(), key.1.into()]).await?;
+    let heights = result.rows.iter().filter_map(|row| row.first()?.as_int());
     Ok(heights.collect())
 }
 
@@ -343,9 +343,9 @@ impl AckUpdate<'_> {
         let _held = tower.lock(MutexOrder::InsideTransaction).await;
         let key = (ack.channel, ack.session);
         let publishes = tower.options.cache == CacheRule::PublishAfterCommit;
-        let known = match tower.cache.get(key) {
+        let cached = match tower.cache.get(key) {
             // Published entries may be newer than this transaction's snapshot, but never older.
-            Some(known) => known,
+            Some(cached) => cached,
             None => {
                 let token = tower.cache.begin_load();
                 let read = read_heights(session, key).await?;
@@ -355,10 +355,10 @@ impl AckUpdate<'_> {
                 read
             }
         };
-        if known.contains(&ack.height) {
+        if cached.contains(&ack.height) {
             return Ok(());
         }
-        if known.is_empty() {
+        if cached.is_empty() {
             tower
                 .options
                 .touch

@@ -50,7 +50,7 @@ const MATERIALIZING_NODES: [&str; 9] = [
 #[derive(Debug)]
 pub(super) struct Gates {
     plan: PausePlan,
-    keeper: PostgresConn,
+    lock_holder: PostgresConn,
     /// The number of rows that each session's current statement has been allowed to pass.
     passes: Vec<u32>,
 }
@@ -61,7 +61,7 @@ impl Gates {
         target: &PostgresTarget,
         plan: &PausePlan,
     ) -> Result<Gates, HarnessError> {
-        let mut keeper = target
+        let mut lock_holder = target
             .with_application_name("rowlock keeper")
             .connect()
             .await
@@ -71,7 +71,7 @@ impl Gates {
         }
         let mut script = format!("CREATE SCHEMA rowlock_gated;\n{}", gate_function());
         for (number, table) in plan.tables.iter().enumerate() {
-            let (columns, key) = columns_and_key(&mut keeper, table).await?;
+            let (columns, key) = columns_and_key(&mut lock_holder, table).await?;
             let name = quoted(table);
             let _ = write!(
                 script,
@@ -80,7 +80,7 @@ impl Gates {
                  WHERE rowlock_gated.gate({number}, gated.ctid, gated.xmax, ({key})::text);\n"
             );
         }
-        let batch = keeper.batch_execute(&script).await;
+        let batch = lock_holder.batch_execute(&script).await;
         match batch.map(|batch| batch.error) {
             Ok(None) => {}
             Ok(Some(error)) | Err(error) => {
@@ -89,7 +89,7 @@ impl Gates {
         }
         let mut gates = Gates {
             plan: plan.clone(),
-            keeper,
+            lock_holder,
             passes: Vec::new(),
         };
         for statement in &plan.statements {
@@ -135,7 +135,7 @@ impl Gates {
         function: &str,
     ) -> Result<(), HarnessError> {
         let sql = format!("SELECT {function}({GATE}, {})", number as u32 * 2 + odd);
-        self.keeper
+        self.lock_holder
             .execute(&sql, &[])
             .await
             .map_err(with_context("the gate keeper's connection was lost"))?;
@@ -192,11 +192,11 @@ impl Gates {
             return Ok(());
         }
         let explain = format!("EXPLAIN (COSTS OFF) {sql}");
-        let Ok(reply) = self.keeper.execute(&explain, &[]).await else {
+        let Ok(result) = self.lock_holder.execute(&explain, &[]).await else {
             // The statement cannot be planned here, perhaps because it needs a session setting.
             return Ok(());
         };
-        let lines: Vec<&str> = reply
+        let lines: Vec<&str> = result
             .rows
             .iter()
             .filter_map(|row| row[0].as_str())
@@ -249,7 +249,7 @@ fn is_locking_node(node: &str) -> bool {
 
 /// Returns the column list and the primary key of a table as SQL fragments.
 async fn columns_and_key(
-    keeper: &mut PostgresConn,
+    lock_holder: &mut PostgresConn,
     table: &str,
 ) -> Result<(String, String), HarnessError> {
     let sql = "SELECT string_agg('gated.' || quote_ident(a.attname), ', ' ORDER BY a.attnum), \
@@ -259,11 +259,11 @@ async fn columns_and_key(
                FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid \
                WHERE c.relnamespace = 'public'::regnamespace AND c.relkind = 'r' AND c.relname = $1 \
                AND a.attnum > 0 AND NOT a.attisdropped GROUP BY c.oid";
-    let reply = keeper
+    let result = lock_holder
         .execute(sql, &[Value::text(table)])
         .await
         .map_err(with_context("cannot look up the table"))?;
-    let Some(row) = reply.rows.first() else {
+    let Some(row) = result.rows.first() else {
         return Err(harness_error(format!(
             "cannot replay at row granularity: there is no ordinary table `{table}`"
         )));

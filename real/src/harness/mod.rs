@@ -291,13 +291,13 @@ impl LiveHarness {
     /// With a pooler, releases the server connections of finished transactions.
     fn free_connections(&mut self) -> Result<(), HarnessError> {
         let users = self.backends();
-        let answered: Vec<(SessionId, i64)> = users
+        let completed: Vec<(SessionId, i64)> = users
             .into_iter()
             .filter(|(id, _)| self.sessions[usize::from(id.0)].busy.is_none())
             .collect();
         match &mut self.server {
             Server::Postgres(server) if server.pooled.is_some() => {
-                self.runtime.block_on(server.free_connections(&answered))
+                self.runtime.block_on(server.free_connections(&completed))
             }
             _ => Ok(()),
         }
@@ -320,9 +320,9 @@ impl LiveHarness {
             }
             let first = self.runtime.block_on(async {
                 let first = tokio::time::timeout(time, select_all(waiting)).await;
-                first.ok().map(|(answer, _, _)| answer)
+                first.ok().map(|(result, _, _)| result)
             });
-            let Some((i, answer)) = first else {
+            let Some((i, result)) = first else {
                 break;
             };
             let slot = &mut self.sessions[i];
@@ -330,7 +330,7 @@ impl LiveHarness {
             if !slot.disconnected {
                 out.push(Completion {
                     session: session_id(i),
-                    result: answer,
+                    result,
                 });
             } else {
                 // The response is discarded, but the completion still counts as progress.
@@ -413,12 +413,12 @@ impl LiveHarness {
 /// Returns the number of sessions that a response reports as terminated: the count of true values,
 /// or a single integer.
 fn terminated_session_count(completion: &Completion) -> usize {
-    let reply = match &completion.result {
-        StatementResult::Exec(Ok(reply)) => Some(reply),
+    let result = match &completion.result {
+        StatementResult::Exec(Ok(result)) => Some(result),
         StatementResult::Batch(Ok(batch)) => batch.replies.last(),
         _ => None,
     };
-    let rows = reply.map_or(&[][..], |reply| &reply.rows[..]);
+    let rows = result.map_or(&[][..], |result| &result.rows[..]);
     let values = rows.iter().flat_map(|row| row.iter());
     let ended = values.map(|value| match value {
         Value::Bool(true) => 1,

@@ -21,7 +21,7 @@ use crate::session::LiveSession;
 /// A server connection of the pooler.
 #[derive(Debug)]
 struct ServerConnection {
-    keeper: LiveSession,
+    holder: LiveSession,
     /// The process ID of the backend.
     backend: i64,
     /// Whether no session has used the connection yet.
@@ -59,11 +59,11 @@ impl PoolController {
         };
         for _ in 0..size {
             let host = LiveHost::new("rowlock keeper", pooled.target());
-            let keeper = host.connect().await;
-            let mut keeper = keeper.map_err(with_context("cannot connect to the pooler"))?;
-            let backend = occupy_connection(&mut keeper).await?;
+            let holder = host.connect().await;
+            let mut holder = holder.map_err(with_context("cannot connect to the pooler"))?;
+            let backend = occupy_connection(&mut holder).await?;
             pooled.connections.push(ServerConnection {
-                keeper,
+                holder,
                 backend,
                 unused: true,
                 user: None,
@@ -79,8 +79,8 @@ impl PoolController {
 
     /// Returns the backend process ID of a session, if it has a server connection.
     pub(super) fn backend(&self, session: SessionId) -> Option<i64> {
-        let place = self.connections.iter().find(|p| p.user == Some(session))?;
-        Some(place.backend)
+        let slot = self.connections.iter().find(|p| p.user == Some(session))?;
+        Some(slot.backend)
     }
 
     /// Returns whether a session is waiting for a server connection.
@@ -92,11 +92,11 @@ impl PoolController {
     /// unused ones.
     fn free_connections(&self) -> Vec<u8> {
         let mut fresh = false;
-        let places = self.connections.iter().zip(0u8..);
-        places
-            .filter(|(place, _)| {
-                let is_free = place.user.is_none() && (!place.unused || !fresh);
-                fresh |= is_free && place.unused;
+        let slots = self.connections.iter().zip(0u8..);
+        slots
+            .filter(|(slot, _)| {
+                let is_free = slot.user.is_none() && (!slot.unused || !fresh);
+                fresh |= is_free && slot.unused;
                 is_free
             })
             .map(|(_, at)| at)
@@ -126,42 +126,42 @@ impl PoolController {
     pub(super) async fn route(
         &mut self,
         session: SessionId,
-        place: u8,
+        slot: u8,
     ) -> Result<Statement, HarnessError> {
         let is_first = self
             .queue
             .first()
             .is_some_and(|(first, _)| *first == session);
-        if !is_first || !self.free_connections().contains(&place) {
+        if !is_first || !self.free_connections().contains(&slot) {
             return Err(harness_error(format!(
                 "session {} is not first in the queue for a server connection, or \
                  connection {} is not free",
                 session.0,
-                place + 1
+                slot + 1
             )));
         }
         let (_, statement) = self.queue.remove(0);
-        self.assign(session, place).await?;
+        self.assign(session, slot).await?;
         Ok(statement)
     }
 
-    async fn assign(&mut self, session: SessionId, place: u8) -> Result<(), HarnessError> {
-        let place = &mut self.connections[usize::from(place)];
-        let released = place.keeper.execute("ROLLBACK", &[]).await;
+    async fn assign(&mut self, session: SessionId, slot: u8) -> Result<(), HarnessError> {
+        let slot = &mut self.connections[usize::from(slot)];
+        let released = slot.holder.execute("ROLLBACK", &[]).await;
         released.map_err(with_context("a keeper lost its server connection"))?;
-        place.unused = false;
-        place.user = Some(session);
+        slot.unused = false;
+        slot.user = Some(session);
         Ok(())
     }
 
     /// Reclaims the server connections of the sessions in `idle`, whose transactions have ended
     /// according to the server.
     pub(super) async fn reclaim(&mut self, idle: &[SessionId]) -> Result<(), HarnessError> {
-        for place in &mut self.connections {
-            if place.user.is_some_and(|user| idle.contains(&user)) {
-                place.user = None;
-                let backend = occupy_connection(&mut place.keeper).await?;
-                if backend != place.backend {
+        for slot in &mut self.connections {
+            if slot.user.is_some_and(|user| idle.contains(&user)) {
+                slot.user = None;
+                let backend = occupy_connection(&mut slot.holder).await?;
+                if backend != slot.backend {
                     return Err(harness_error(
                         "the pooler gave a keeper a server connection other than the free one",
                     ));
@@ -174,14 +174,14 @@ impl PoolController {
     /// Removes a terminated session. If it had a server connection, the pooler opens a replacement.
     pub(super) async fn remove_session(&mut self, session: SessionId) -> Result<(), HarnessError> {
         self.queue.retain(|(queued, _)| *queued != session);
-        let place = self
+        let slot = self
             .connections
             .iter_mut()
             .find(|p| p.user == Some(session));
-        if let Some(place) = place {
-            place.user = None;
-            place.unused = true;
-            place.backend = occupy_connection(&mut place.keeper).await?;
+        if let Some(slot) = slot {
+            slot.user = None;
+            slot.unused = true;
+            slot.backend = occupy_connection(&mut slot.holder).await?;
         }
         Ok(())
     }
@@ -190,13 +190,13 @@ impl PoolController {
     pub(super) fn users(&self) -> Vec<(SessionId, i64)> {
         let users = self.connections.iter();
         users
-            .filter_map(|place| Some((place.user?, place.backend)))
+            .filter_map(|slot| Some((slot.user?, slot.backend)))
             .collect()
     }
 
     /// Returns the backend process IDs of all server connections.
     pub(super) fn backends(&self) -> impl Iterator<Item = i64> {
-        self.connections.iter().map(|place| place.backend)
+        self.connections.iter().map(|slot| slot.backend)
     }
 
     /// Returns the queued sessions if a server connection is free.
@@ -227,12 +227,12 @@ impl PoolController {
 }
 
 /// Begins a keeper's transaction and returns the process ID of its backend.
-async fn occupy_connection(keeper: &mut LiveSession) -> Result<i64, HarnessError> {
+async fn occupy_connection(holder: &mut LiveSession) -> Result<i64, HarnessError> {
     let context = "a keeper cannot acquire a server connection";
-    let begun = keeper.execute("BEGIN", &[]).await;
+    let begun = holder.execute("BEGIN", &[]).await;
     begun.map_err(with_context(context))?;
-    let reply = keeper.execute("SELECT pg_backend_pid()", &[]).await;
-    let reply = reply.map_err(with_context(context))?;
-    let pid = reply.scalar().and_then(Value::as_int);
+    let result = holder.execute("SELECT pg_backend_pid()", &[]).await;
+    let result = result.map_err(with_context(context))?;
+    let pid = result.scalar().and_then(Value::as_int);
     pid.ok_or_else(|| harness_error(context))
 }

@@ -99,7 +99,7 @@ impl PostgresHarness {
             .connect()
             .await
             .map_err(with_context("cannot connect to the server"))?;
-        let reply = observer
+        let result = observer
             .execute(
                 "SELECT pg_catalog.shobj_description(d.oid, 'pg_database'), r.rolsuper, d.datname \
                  FROM pg_catalog.pg_database d, pg_catalog.pg_roles r \
@@ -108,7 +108,7 @@ impl PostgresHarness {
             )
             .await
             .map_err(with_context("cannot inspect the database"))?;
-        let row = reply
+        let row = result
             .rows
             .first()
             .ok_or_else(|| harness_error("cannot look up the database"))?;
@@ -375,8 +375,8 @@ impl PostgresHarness {
             "SELECT pid FROM pg_stat_activity WHERE state = 'idle' AND pid = ANY ('{}'::int[])",
             pids(completed)
         );
-        let reply = self.observer_query(&sql).await?;
-        let idle: Vec<i64> = reply
+        let result = self.observer_query(&sql).await?;
+        let idle: Vec<i64> = result
             .rows
             .iter()
             .filter_map(|row| row[0].as_int())
@@ -478,11 +478,11 @@ impl PostgresHarness {
         if self.gates.is_none() {
             return Ok(Vec::new());
         }
-        let reply = self.observer_query(&gate::paused_sessions_query()).await?;
+        let result = self.observer_query(&gate::paused_sessions_query()).await?;
         let Some(gates) = &self.gates else {
             return Ok(Vec::new());
         };
-        let rows = reply.rows.iter();
+        let rows = result.rows.iter();
         let mut paused: Vec<Paused> = rows
             .filter_map(|row| gate::parse_paused(row, all, gates))
             .collect();
@@ -514,8 +514,8 @@ impl PostgresHarness {
             pids(busy),
             self.possible_blockers(all)
         );
-        let reply = self.observer_query(&sql).await?;
-        let mut running: Vec<i64> = reply
+        let result = self.observer_query(&sql).await?;
+        let mut running: Vec<i64> = result
             .rows
             .iter()
             .filter_map(|row| row[0].as_int())
@@ -556,10 +556,10 @@ impl PostgresHarness {
             pids(busy),
             self.possible_blockers(all)
         );
-        let reply = self.observer_query(&sql).await?;
+        let result = self.observer_query(&sql).await?;
         let session_of = |pid: i64| all.iter().find(|(_, p)| *p == pid).map(|(s, _)| *s);
         let mut blocked: Vec<Blocked> = Vec::new();
-        for row in reply.rows.iter() {
+        for row in result.rows.iter() {
             let Some(session) = row[0].as_int().and_then(session_of) else {
                 continue;
             };
@@ -658,8 +658,8 @@ impl PostgresHarness {
              WHERE NOT EXISTS (SELECT FROM pg_stat_activity a WHERE a.pid = pid.pid)",
             list.join(",")
         );
-        let reply = self.observer_query(&sql).await?;
-        let pids = reply.rows.iter().filter_map(|row| row[0].as_int());
+        let result = self.observer_query(&sql).await?;
+        let pids = result.rows.iter().filter_map(|row| row[0].as_int());
         Ok(pids.collect())
     }
 
@@ -713,9 +713,9 @@ const DROP_ROLES: &str =
 
 /// Runs a query and returns its first column as strings.
 async fn query_strings(link: &mut PostgresConn, sql: &str) -> Result<Vec<String>, HarnessError> {
-    let reply = link.execute(sql, &[]).await;
-    let reply = reply.map_err(with_context("cannot query the server"))?;
-    let texts = reply.rows.iter().filter_map(|row| row[0].as_str());
+    let result = link.execute(sql, &[]).await;
+    let result = result.map_err(with_context("cannot query the server"))?;
+    let texts = result.rows.iter().filter_map(|row| row[0].as_str());
     Ok(texts.map(str::to_owned).collect())
 }
 

@@ -17,7 +17,7 @@ pub(super) enum Format {
 /// Decodes a text protocol value. Unrecognized forms are returned as text.
 pub(super) fn from_text(column: &ColumnDefinition, bytes: &[u8]) -> Value {
     let text = String::from_utf8_lossy(bytes);
-    let known = match column.kind {
+    let decoded = match column.kind {
         1 | 2 | 3 | 8 | 9 | 13 => match text.parse() {
             Ok(i) => Some(Value::Int(i)),
             // The value exceeds the range of a signed integer.
@@ -31,7 +31,7 @@ pub(super) fn from_text(column: &ColumnDefinition, bytes: &[u8]) -> Value {
         7 | 12 => iso::timestamp(&text).map(Value::Timestamp),
         _ => None,
     };
-    known.unwrap_or_else(|| string_or_bits(column, bytes))
+    decoded.unwrap_or_else(|| string_or_bits(column, bytes))
 }
 
 fn decimal(text: &str) -> Option<Value> {

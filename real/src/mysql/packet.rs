@@ -274,21 +274,21 @@ pub(super) fn batch(
         let inside = tags.peek().is_some_and(|tag| ***tag == *"CALL")
             && !matches!(first.first(), Some(0x00 | 0xff) | None);
         let tag = if inside { None } else { tags.next() };
-        let mut reply = QueryResult {
+        let mut result = QueryResult {
             tag: tag.cloned().unwrap_or_default(),
             ..QueryResult::default()
         };
         let status = match first.first() {
             Some(0x00) => {
                 let (affected, status) = ok(first);
-                reply.affected = affected;
+                result.affected = affected;
                 status
             }
             Some(0xff) | None => {
                 batch.error = Some(error(first));
                 break;
             }
-            Some(_) => match rows(&mut packets, first, deprecate_eof, format, &mut reply) {
+            Some(_) => match rows(&mut packets, first, deprecate_eof, format, &mut result) {
                 Ok(status) => status,
                 Err(error) => {
                     batch.error = Some(error);
@@ -296,7 +296,7 @@ pub(super) fn batch(
                 }
             },
         };
-        batch.replies.push(reply);
+        batch.replies.push(result);
         batch.status = match status & STATUS_IN_TRANSACTION {
             0 => TransactionStatus::Idle,
             _ => TransactionStatus::InTransaction,
@@ -327,20 +327,20 @@ fn ok(body: &[u8]) -> (u64, u16) {
     (affected, reader.uint(2) as u16)
 }
 
-/// Reads a result set into `reply` and returns the status flags that terminate it.
+/// Reads a result set into `result` and returns the status flags that terminate it.
 fn rows<'a>(
     packets: &mut impl Iterator<Item = &'a [u8]>,
     first: &[u8],
     deprecate_eof: bool,
     format: Format,
-    reply: &mut QueryResult,
+    result: &mut QueryResult,
 ) -> Result<u16, DbError> {
     let count = Reader(first).length();
     let columns: Vec<ColumnDefinition> = packets.take(count).map(ColumnDefinition::read).collect();
     if !deprecate_eof {
         packets.next();
     }
-    reply.columns = columns
+    result.columns = columns
         .iter()
         .map(|column| Column {
             name: Arc::clone(&column.name),
@@ -363,7 +363,7 @@ fn rows<'a>(
             _ => rows.push(row(body, &columns, format)),
         }
     }
-    reply.rows = rows.into();
+    result.rows = rows.into();
     Ok(status)
 }
 

@@ -129,7 +129,7 @@ impl TypeNames {
         if let Some(item) = element_type(oid) {
             return Some(format!("{}[]", self.name(item)?).into());
         }
-        if let Some((_, name)) = BUILT_IN.iter().find(|(known, _)| *known == oid) {
+        if let Some((_, name)) = BUILT_IN.iter().find(|(candidate, _)| *candidate == oid) {
             return Some((*name).into());
         }
         let user = self.user_type(oid)?;

@@ -369,14 +369,14 @@ fn full_width_text(frame: &Frame) -> Option<String> {
             format!("{step} → {}", truncate(outcome, OBSERVED_WIDTH))
         }
         EventKind::Lose(loss) => {
-            let how = match loss {
+            let description = match loss {
                 Loss::NotArrived => "before its statement arrives",
                 Loss::ReplyLost => "after its statement took effect",
                 Loss::StillRunning => "before its statement runs on the server",
             };
             match &frame.step {
-                Some(step) => format!("{actor} loses its connection {how}: {step}"),
-                None => format!("{actor} loses its connection {how}"),
+                Some(step) => format!("{actor} loses its connection {description}: {step}"),
+                None => format!("{actor} loses its connection {description}"),
             }
         }
         EventKind::Step

@@ -58,9 +58,11 @@ impl Coverage {
             ..Coverage::default()
         };
         for process in &case.processes {
-            let known = (record.groups.iter()).position(|g| g.process.group == process.group);
-            record.group_of.push(known.unwrap_or(record.groups.len()));
-            if known.is_none() {
+            let position = (record.groups.iter()).position(|g| g.process.group == process.group);
+            record
+                .group_of
+                .push(position.unwrap_or(record.groups.len()));
+            if position.is_none() {
                 record.groups.push(Group {
                     process: process.clone(),
                     steps: process.steps().iter().map(StepCoverage::initial).collect(),
@@ -78,9 +80,9 @@ impl Coverage {
         match observation.kind {
             ObservationKind::Statement {
                 step: Some(step),
-                response: Some(answer),
+                response: Some(response),
                 ..
-            } if answer
+            } if response
                 .error()
                 .is_some_and(|e| e.class == ErrorClass::Deadlock) =>
             {
@@ -93,14 +95,14 @@ impl Coverage {
             _ if self.complete => {}
             ObservationKind::Statement {
                 step: Some(step),
-                response: answer,
+                response,
                 ..
             } => {
                 let group = self.group_of[usize::from(process.0)];
                 let group = &mut self.groups[group];
                 let steps = group.process.steps();
                 if let Some(at) = steps.iter().position(|s| *s.name == *step)
-                    && group.steps[at].record(answer)
+                    && group.steps[at].record(response)
                 {
                     self.complete = self.is_fully_covered();
                 }
@@ -126,14 +128,14 @@ impl Coverage {
     }
 
     /// Returns the notes, one sentence each, to print next to a verdict without a violation.
-    /// `asked` lists the guarantees requested in addition to those in the file.
-    pub(crate) fn notes(&self, case: &Case, asked: &[Guarantee], source: &str) -> Vec<String> {
+    /// `requested` lists the guarantees requested in addition to those in the file.
+    pub(crate) fn notes(&self, case: &Case, requested: &[Guarantee], source: &str) -> Vec<String> {
         let mut notes: Vec<String> = (self.groups.iter())
             .flat_map(|group| group.notes(case, source))
             .collect();
         notes.extend(self.unexercised_event_notes(case));
-        notes.extend(sleeping_poll_note(case, asked));
-        notes.extend(no_property_note(case).filter(|_| asked.is_empty()));
+        notes.extend(sleeping_poll_note(case, requested));
+        notes.extend(no_property_note(case).filter(|_| requested.is_empty()));
         notes
     }
 
@@ -183,16 +185,16 @@ pub(crate) fn vacuous_hint(case: &Case, reason: &str) -> Option<String> {
 
 /// Returns a note if `can finish` is checked on a polling loop that sleeps. The check assumes that
 /// a process still asleep when the clock budget is exhausted would finish.
-fn sleeping_poll_note(case: &Case, asked: &[Guarantee]) -> Option<String> {
+fn sleeping_poll_note(case: &Case, requested: &[Guarantee]) -> Option<String> {
     let sleeps = |step: &Step| matches!(step.action, StepAction::Sleep(_));
     let polls = |process: &&Process| match &process.body {
         Body::Steps(program) => program.repeat && program.steps.iter().any(sleeps),
         Body::Actor { .. } => false,
     };
     let process = case.processes.iter().find(polls)?;
-    let mut wanted = case.guarantees.iter().chain(asked);
-    wanted
-        .any(|wanted| *wanted == Guarantee::CanFinish)
+    let mut guarantees = case.guarantees.iter().chain(requested);
+    guarantees
+        .any(|guarantee| *guarantee == Guarantee::CanFinish)
         .then(|| {
             format!(
                 "`can finish` cannot determine whether `{}` loops forever, because it sleeps; \
@@ -204,10 +206,10 @@ fn sleeping_poll_note(case: &Case, asked: &[Guarantee]) -> Option<String> {
 
 fn no_property_note(case: &Case) -> Option<String> {
     let is_actor = |process: &Process| matches!(process.body, Body::Actor { .. });
-    let asks = !case.properties.is_empty()
+    let has_checks = !case.properties.is_empty()
         || !case.guarantees.is_empty()
         || case.processes.iter().any(is_actor);
-    (!asks).then(|| {
+    (!has_checks).then(|| {
         "no property is defined, so this only shows that no process gets stuck; add a \
          [[never]] or [[at_end]] property, or set `guarantees`"
             .to_owned()
@@ -228,8 +230,8 @@ impl StepCoverage {
 
     /// Records a response, or a lock wait if there is none. Returns whether this is the step's
     /// first success.
-    fn record(&mut self, answer: Option<&Response>) -> bool {
-        match (&*self, answer.map(Response::error)) {
+    fn record(&mut self, response: Option<&Response>) -> bool {
+        match (&*self, response.map(Response::error)) {
             (StepCoverage::Succeeded, _) => false,
             (_, Some(None)) => {
                 *self = StepCoverage::Succeeded;
@@ -380,7 +382,7 @@ fn uncommitted_note(process: &Process, case: &Case) -> Option<String> {
         words.collect()
     };
     let words: Vec<String> = process.steps().iter().flat_map(first_words).collect();
-    let has = |wanted: &[&str]| words.iter().any(|word| wanted.contains(&word.as_str()));
+    let has = |keywords: &[&str]| words.iter().any(|word| keywords.contains(&word.as_str()));
     let open = has(&["BEGIN", "START"]) && !has(&["COMMIT", "END", "ROLLBACK", "ABORT", "CLOSE"]);
     open.then(|| {
         format!(

@@ -216,8 +216,8 @@ fn progress_callback<'a>(
 ) -> impl FnMut(&rowlock_explorer::Progress) -> ControlFlow<String> + 'a {
     let start = Instant::now();
     let time_limit = Duration::from_millis(options.limits.time_ms);
-    move |seen| {
-        on_progress(seen)?;
+    move |progress| {
+        on_progress(progress)?;
         if !time_limit.is_zero() && start.elapsed() > time_limit {
             return ControlFlow::Break(format!("time limit of {time_limit:?}"));
         }
@@ -357,18 +357,21 @@ impl Monitor for InvalidSqlMonitor {
     fn observe(
         &self,
         (): &mut (),
-        seen: &Observation<'_>,
+        progress: &Observation<'_>,
         _: &mut CommittedState<'_>,
     ) -> MonitorResult {
         let ObservationKind::Statement {
             step: Some(step),
             response: Some(response),
             ..
-        } = seen.kind
+        } = progress.kind
         else {
             return MonitorResult::Ok;
         };
-        match seen.process.and_then(|p| self.detect(p, step, response)) {
+        match progress
+            .process
+            .and_then(|p| self.detect(p, step, response))
+        {
             None => MonitorResult::Ok,
             Some(invalid) => {
                 let detail = invalid.error.to_string();
@@ -378,16 +381,18 @@ impl Monitor for InvalidSqlMonitor {
         }
     }
 
-    fn ignores(&self, seen: &Observation<'_>) -> bool {
+    fn ignores(&self, progress: &Observation<'_>) -> bool {
         let ObservationKind::Statement {
             step: Some(step),
             response: Some(response),
             ..
-        } = seen.kind
+        } = progress.kind
         else {
             return true;
         };
-        let invalid = seen.process.and_then(|p| self.detect(p, step, response));
+        let invalid = progress
+            .process
+            .and_then(|p| self.detect(p, step, response));
         invalid.is_none()
     }
 
@@ -421,9 +426,9 @@ impl InvalidStep {
         let StepAction::Sql(bound) = &self.step.action else {
             return None;
         };
-        let wanted = mismatched_type(&self.error.message).filter(|_| !bound.args.is_empty())?;
+        let expected = mismatched_type(&self.error.message).filter(|_| !bound.args.is_empty())?;
         Some(format!(
-            "a binding without a known type is treated as text; add a cast: `:name::{wanted}`"
+            "a binding without a known type is treated as text; add a cast: `:name::{expected}`"
         ))
     }
 }

@@ -42,7 +42,7 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
 fn check_query(case: &Case, property: &str) -> Option<std::sync::Arc<str>> {
     let property = case.properties.iter().find(|p| *p.name == *property)?;
     match (&property.test, property.when) {
-        (Test::Sql(sql), When::Always | When::AtEnd) => Some(sql.text.clone()),
+        (Test::Sql(sql), When::Never | When::AtEnd) => Some(sql.text.clone()),
         _ => None,
     }
 }

@@ -31,10 +31,10 @@ impl ResultFormat {
     }
 
     /// Formats a result set.
-    pub(super) fn rows(&self, reply: &QueryResult) -> String {
-        let names: Vec<&str> = reply.columns.iter().map(|c| &*c.name).collect();
+    pub(super) fn rows(&self, result: &QueryResult) -> String {
+        let names: Vec<&str> = result.columns.iter().map(|c| &*c.name).collect();
         let mut rows: Vec<Vec<String>> = Vec::new();
-        for row in reply.rows.iter() {
+        for row in result.rows.iter() {
             let mut values: Vec<String> = row.iter().map(text).collect();
             for (column, text) in &self.column_replacements {
                 if let Some(value) = column.checked_sub(1).and_then(|i| values.get_mut(i)) {

@@ -179,8 +179,8 @@ impl<'a> Tester<'a> {
             .and_then(|e| e.strip_suffix('`'))
         {
             let query = self.expand_variables(query);
-            let reply = self.internal_query(&query, line)?;
-            let row = reply.rows.first();
+            let result = self.internal_query(&query, line)?;
+            let row = result.rows.first();
             return Ok(row.map_or_else(String::new, |row| {
                 let values: Vec<String> = row.iter().map(text).collect();
                 values.join("\t")
@@ -199,16 +199,16 @@ impl<'a> Tester<'a> {
                     "query_get_value requires three arguments",
                 ));
             };
-            let reply = self.internal_query(query.trim().trim_matches('"'), line)?;
-            let wanted = |name: &str| name.eq_ignore_ascii_case(column.trim());
-            let column = reply.columns.iter().position(|c| wanted(&c.name));
+            let result = self.internal_query(query.trim().trim_matches('"'), line)?;
+            let matches_name = |name: &str| name.eq_ignore_ascii_case(column.trim());
+            let column = result.columns.iter().position(|c| matches_name(&c.name));
             let row = row
                 .trim()
                 .parse::<usize>()
                 .ok()
                 .and_then(|n| n.checked_sub(1));
             let value = row
-                .and_then(|row| reply.rows.get(row))
+                .and_then(|row| result.rows.get(row))
                 .zip(column)
                 .and_then(|(row, column)| row.get(column));
             return Ok(value.map_or_else(|| "No such row".to_owned(), text));
@@ -344,11 +344,11 @@ impl<'a> Tester<'a> {
         let condition = self.expand_variables(&condition.unwrap_or_default());
         for _ in 0..MAX_POLLS {
             self.collect()?;
-            let reply = match self.internal_query(&condition, line) {
+            let result = match self.internal_query(&condition, line) {
                 Err(TestError::Unsupported(_)) => return Ok(()),
-                reply => reply?,
+                result => result?,
             };
-            let value = reply
+            let value = result
                 .rows
                 .first()
                 .map_or_else(String::new, |row| text(&row[0]));
@@ -362,14 +362,14 @@ impl<'a> Tester<'a> {
     }
 
     fn switch_option(&mut self, word: &str) {
-        let (on, what) = match word.split_once('_') {
-            Some(("enable", what)) => (true, what),
-            Some(("disable", what)) => (false, what),
+        let (on, option) = match word.split_once('_') {
+            Some(("enable", option)) => (true, option),
+            Some(("disable", option)) => (false, option),
             // The remaining commands concern optimizer and parser modes that other runners
             // configure.
             _ => return,
         };
-        match what {
+        match option {
             "query_log" => self.logs_queries = on,
             "result_log" => self.logs_results = on,
             "connect_log" => self.logs_connections = on,
@@ -426,8 +426,8 @@ impl<'a> Tester<'a> {
         let user = parts.nth(1).unwrap_or_default();
         let is_created = self.users.iter().any(|created| created == user);
         if !matches!(user, "" | "root") && !is_created {
-            let what = format!("line {line}: connecting as a user other than root");
-            return Err(TestError::Unsupported(what));
+            let feature = format!("line {line}: connecting as a user other than root");
+            return Err(TestError::Unsupported(feature));
         }
         if self.connections.iter().any(|c| c.name == name) {
             return Err(TestError::script(
@@ -513,8 +513,8 @@ impl<'a> Tester<'a> {
                 continue;
             };
             connection.results = Some(match completion.result {
-                StatementResult::Exec(Ok(reply)) => Results {
-                    replies: vec![reply],
+                StatementResult::Exec(Ok(result)) => Results {
+                    replies: vec![result],
                     error: None,
                 },
                 StatementResult::Exec(Err(error)) | StatementResult::Batch(Err(error)) => Results {
@@ -637,16 +637,16 @@ impl<'a> Tester<'a> {
         self.variables
             .insert("mysql_errno".to_owned(), number.to_owned());
         let mut text = String::new();
-        for reply in &results.replies {
-            if !reply.columns.is_empty() {
-                text += &self.format.rows(reply);
+        for result in &results.replies {
+            if !result.columns.is_empty() {
+                text += &self.format.rows(result);
             }
         }
         let expected = std::mem::take(&mut self.expected_errors);
         match &results.error {
             Some(error) if error.class == ErrorClass::Unsupported => {
-                let what = format!("line {line}: {}", error.message);
-                return Err(TestError::Unsupported(what));
+                let feature = format!("line {line}: {}", error.message);
+                return Err(TestError::Unsupported(feature));
             }
             Some(error) if expected.is_empty() && self.aborts_on_error => {
                 return Err(TestError::script(
@@ -691,15 +691,15 @@ impl<'a> Tester<'a> {
         }
         let id = self.connection(line)?.id;
         let Some(info_string) = self.harness.info(id) else {
-            let what = format!("line {line}: the server's info string (`enable_info`)");
-            return Err(TestError::Unsupported(what));
+            let feature = format!("line {line}: the server's info string (`enable_info`)");
+            return Err(TestError::Unsupported(feature));
         };
         let rows = results
             .replies
             .last()
-            .map_or(0, |reply| match reply.columns.is_empty() {
-                true => reply.affected,
-                false => reply.rows.len() as u64,
+            .map_or(0, |result| match result.columns.is_empty() {
+                true => result.affected,
+                false => result.rows.len() as u64,
             });
         let mut text = format!("affected rows: {rows}\n");
         if !info_string.is_empty() {
@@ -712,7 +712,10 @@ impl<'a> Tester<'a> {
     fn warnings(&mut self, line: usize) -> Result<String, TestError> {
         self.send("SHOW WARNINGS", line)?;
         let results = self.wait_for_results(line)?;
-        let rows = results.replies.first().map_or(&[][..], |reply| &reply.rows);
+        let rows = results
+            .replies
+            .first()
+            .map_or(&[][..], |result| &result.rows);
         if rows.is_empty() {
             return Ok(String::new());
         }

@@ -67,13 +67,13 @@ fn values_match(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
 /// Results with more rows than this are described by their differing rows only.
 const MAX_ROWS_SHOWN: usize = 4;
 
-/// Describes the rows of `reply` that `other` lacks. Returns `None` if both have the same rows, in
+/// Describes the rows of `result` that `other` lacks. Returns `None` if both have the same rows, in
 /// any order.
-fn describe_row_difference(reply: &QueryResult, other: &QueryResult) -> Option<String> {
+fn describe_row_difference(result: &QueryResult, other: &QueryResult) -> Option<String> {
     let mut others: Vec<_> = other.rows.iter().collect();
     let mut ids = IdMap::default();
     let mut own = Vec::new();
-    for row in reply.rows.iter() {
+    for row in result.rows.iter() {
         match others.iter().position(|o| rows_match(row, o, &mut ids)) {
             Some(at) => {
                 others.remove(at);
@@ -84,7 +84,7 @@ fn describe_row_difference(reply: &QueryResult, other: &QueryResult) -> Option<S
     if own.is_empty() && others.is_empty() {
         return None;
     }
-    let mut text = format!("{} rows", reply.rows.len());
+    let mut text = format!("{} rows", result.rows.len());
     for row in own {
         let values: Vec<String> = row.iter().map(ToString::to_string).collect();
         text += &format!(", only here ({})", values.join(", "));
@@ -101,24 +101,24 @@ pub(super) fn describe(outcome: &Outcome, other: &Outcome) -> String {
         Outcome::Pauses(row) if !row.is_empty() => format!("pauses before {row}"),
         _ => outcome.to_string(),
     };
-    if let (Outcome::Done(reply), Outcome::Done(against)) = (outcome, other)
-        && reply.rows.len().max(against.rows.len()) > MAX_ROWS_SHOWN
-        && let Some(text) = describe_row_difference(reply, against)
+    if let (Outcome::Done(result), Outcome::Done(against)) = (outcome, other)
+        && result.rows.len().max(against.rows.len()) > MAX_ROWS_SHOWN
+        && let Some(text) = describe_row_difference(result, against)
     {
         return text;
     }
     match (outcome, other) {
         (Outcome::Failed(error), _) => format!("{short} {}", error.message),
-        (Outcome::Done(reply), Outcome::Done(_)) if short == other.to_string() => {
-            let columns = reply.columns.iter();
+        (Outcome::Done(result), Outcome::Done(_)) if short == other.to_string() => {
+            let columns = result.columns.iter();
             let columns: Vec<String> = columns
                 .map(|column| format!("{} {}", column.name, column.type_name))
                 .collect();
             format!(
                 "{short} [{}; {} affected; tag {}]",
                 columns.join(", "),
-                reply.affected,
-                reply.tag
+                result.affected,
+                result.tag
             )
         }
         _ => short,

@@ -184,8 +184,8 @@ pub(super) fn pause_plan(
             plan.tables.push(table.clone());
         }
         match plan.statements.iter_mut().find(|s| s.sql == sql) {
-            Some(known) if known.tables.contains(&table) => {}
-            Some(known) => known.tables.push(table),
+            Some(existing) if existing.tables.contains(&table) => {}
+            Some(existing) => existing.tables.push(table),
             None => plan.statements.push(PausingStatement {
                 sql,
                 tables: vec![table],

@@ -90,7 +90,7 @@ pub(super) fn run_file(
     let mut finals = Vec::new();
     if let Some(check) = &file.check {
         let actual = Outcome::from_result(&run.session_table.query(check)?);
-        let shows = matches!(&actual, Outcome::Done(reply) if !reply.rows.is_empty());
+        let shows = matches!(&actual, Outcome::Done(result) if !result.rows.is_empty());
         finals.push(FinalQuery {
             sql: Arc::clone(check),
             expected: "at least one row (the violation)".into(),

@@ -117,7 +117,7 @@ pub(super) fn first_difference(left: &Replay, right: &Replay) -> Option<Differen
     }
     if left.steps.len() != right.steps.len() || left.ended_early != right.ended_early {
         let text = |run: &Replay| match &run.ended_early {
-            Some(why) => why.clone(),
+            Some(reason) => reason.clone(),
             None => format!("{} steps", run.steps.len()),
         };
         return Some(Difference {

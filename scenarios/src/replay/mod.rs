@@ -39,10 +39,10 @@ pub enum ReplayError {
     #[error("{}", .0.message)]
     Impossible(HarnessError),
     /// The server rejected the setup script or a session's connect script.
-    #[error("{what} failed: {error}")]
+    #[error("{description} failed: {error}")]
     ScriptFailed {
         /// A description of the script.
-        what: String,
+        description: String,
         /// The server's error.
         error: rowlock_model::DbError,
     },

@@ -186,7 +186,7 @@ impl PinnedRun<'_, '_> {
     fn record_response(&mut self, response: &Response) -> Result<(), ReplayError> {
         let process = self.session_table.entries[response.slot].process;
         let now = || now_micros(self.elapsed_micros);
-        let answer = match &response.kind {
+        let statement_result = match &response.kind {
             ResponseKind::Completed(harness::StatementResult::Exec(result)) => {
                 ActionResult::Exec(result.clone())
             }
@@ -196,7 +196,12 @@ impl PinnedRun<'_, '_> {
             ResponseKind::Paused(_) => return Ok(()),
         };
         let state = &mut self.states[process];
-        Ok(self.scripts[process].complete_pinned(response.request.index, state, &answer, &now)?)
+        Ok(self.scripts[process].complete_pinned(
+            response.request.index,
+            state,
+            &statement_result,
+            &now,
+        )?)
     }
 
     fn actor(&self, choice: &Choice, sent: Option<&InFlight>) -> Arc<str> {

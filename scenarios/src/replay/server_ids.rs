@@ -11,7 +11,7 @@ use super::uuid::UuidMap;
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdMap {
     /// The simulator's IDs. All other integers are compared literally.
-    known: Vec<(ServerIdKind, i64)>,
+    ids: Vec<(ServerIdKind, i64)>,
     /// The pairs found so far, as kind, expected ID and actual ID.
     pairs: Vec<(ServerIdKind, i64, i64)>,
     /// The corresponding mapping for generated UUIDs.
@@ -19,17 +19,17 @@ pub(super) struct IdMap {
 }
 
 impl IdMap {
-    pub(super) fn new(known: &[(ServerIdKind, i64)]) -> IdMap {
+    pub(super) fn new(ids: &[(ServerIdKind, i64)]) -> IdMap {
         IdMap {
-            known: known.to_vec(),
+            ids: ids.to_vec(),
             pairs: Vec::new(),
             uuids: UuidMap::default(),
         }
     }
 
     fn kind(&self, number: i64) -> Option<ServerIdKind> {
-        let mut known = self.known.iter();
-        known.find(|(_, n)| *n == number).map(|(kind, _)| *kind)
+        let mut ids = self.ids.iter();
+        ids.find(|(_, n)| *n == number).map(|(kind, _)| *kind)
     }
 
     /// Returns whether two values are equal up to the mapping. Pairs IDs that have not occurred

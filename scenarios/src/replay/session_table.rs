@@ -58,7 +58,7 @@ pub(super) enum ResponseKind {
 impl Response {
     pub(super) fn outcome(&self) -> Outcome {
         match &self.kind {
-            ResponseKind::Completed(answer) => to_outcome(answer),
+            ResponseKind::Completed(result) => to_outcome(result),
             ResponseKind::Paused(row) => Outcome::Pauses(row.clone()),
         }
     }
@@ -156,8 +156,8 @@ impl<'a> SessionTable<'a> {
             self.harness.send(id, &statement)?;
             for completion in self.harness.settle(None)? {
                 if let Outcome::Failed(error) = to_outcome(&completion.result) {
-                    let what = format!("the connect script of {label}");
-                    return Err(ReplayError::ScriptFailed { what, error });
+                    let description = format!("the connect script of {label}");
+                    return Err(ReplayError::ScriptFailed { description, error });
                 }
             }
         }
@@ -201,11 +201,7 @@ impl<'a> SessionTable<'a> {
 
     fn record_completions(&mut self, completions: Vec<Completion>) -> Vec<Response> {
         let mut responses = Vec::new();
-        for Completion {
-            session,
-            result: answer,
-        } in completions
-        {
+        for Completion { session, result } in completions {
             let member = self.entries.iter().position(|m| m.id == Some(session));
             let Some(member) = member else {
                 continue;
@@ -213,7 +209,7 @@ impl<'a> SessionTable<'a> {
             let Some(request) = self.entries[member].in_flight.take() else {
                 continue;
             };
-            let outcome = to_outcome(&answer);
+            let outcome = to_outcome(&result);
             if let Outcome::Failed(error) = &outcome
                 && error.class == rowlock_model::ErrorClass::ConnectionLost
             {
@@ -224,7 +220,7 @@ impl<'a> SessionTable<'a> {
                 responses.push(Response {
                     slot: member,
                     request,
-                    kind: ResponseKind::Completed(answer),
+                    kind: ResponseKind::Completed(result),
                 });
             }
         }
@@ -356,15 +352,15 @@ impl<'a> SessionTable<'a> {
         only: Option<SessionId>,
         first: Option<usize>,
     ) -> Result<Vec<Response>, ReplayError> {
-        let mut kept = Vec::new();
+        let mut retained = Vec::new();
         for (owner, id) in std::mem::take(&mut self.orphans) {
             if owner == process && only.is_none_or(|only| only == id) {
                 self.harness.terminate(id)?;
             } else {
-                kept.push((owner, id));
+                retained.push((owner, id));
             }
         }
-        self.orphans = kept;
+        self.orphans = retained;
         self.settle(first)
     }
 
@@ -463,16 +459,18 @@ impl<'a> SessionTable<'a> {
 
 /// Converts a result to the outcome that files record. For a batch, this is its error or its last
 /// result.
-pub(super) fn to_outcome(answer: &StatementResult) -> Outcome {
-    match answer {
+pub(super) fn to_outcome(statement_result: &StatementResult) -> Outcome {
+    match statement_result {
         StatementResult::Exec(result) => Outcome::from_result(result),
         StatementResult::Batch(Err(error)) => Outcome::Failed(error.clone()),
-        StatementResult::Batch(Ok(BatchResult { replies, error, .. })) => {
-            match (error, replies.last()) {
-                (Some(error), _) => Outcome::Failed(error.clone()),
-                (None, Some(reply)) => Outcome::Done(reply.clone()),
-                (None, None) => Outcome::Done(QueryResult::default()),
-            }
-        }
+        StatementResult::Batch(Ok(BatchResult {
+            replies: results,
+            error,
+            ..
+        })) => match (error, results.last()) {
+            (Some(error), _) => Outcome::Failed(error.clone()),
+            (None, Some(query_result)) => Outcome::Done(query_result.clone()),
+            (None, None) => Outcome::Done(QueryResult::default()),
+        },
     }
 }

@@ -109,7 +109,7 @@ impl UuidMap {
     /// # Errors
     /// Fails if the value contains a UUID that no earlier result has paired.
     pub(super) fn translate(&self, value: &Value) -> Result<Option<Value>, String> {
-        let known = |digits: &str| {
+        let lookup = |digits: &str| {
             let pair = self.0.iter().find(|(e, _)| e == digits);
             pair.map(|(_, g)| g.clone())
                 .ok_or_else(|| digits.to_owned())
@@ -122,7 +122,7 @@ impl UuidMap {
                     out.push_str(&text[from..found.start]);
                     let own = &text[found.start..found.end];
                     let upper = own.chars().any(|c| c.is_ascii_uppercase());
-                    let other = known(&found.digits)?;
+                    let other = lookup(&found.digits)?;
                     let mut other = other.chars();
                     out.extend(own.chars().map(|c| match c {
                         '-' => '-',
@@ -144,7 +144,7 @@ impl UuidMap {
                 Ok(Some(Value::text(out)))
             }
             Value::Bytes(bytes) if bytes.len() == 16 && hex::encode(bytes).ends_with(UUID_NODE) => {
-                let other = known(&hex::encode(bytes))?;
+                let other = lookup(&hex::encode(bytes))?;
                 let bytes = hex::decode(&other).map_err(|_| other)?;
                 Ok(Some(Value::Bytes(bytes.into())))
             }

@@ -32,22 +32,26 @@ pub(super) fn databases(
             .unwrap_or_default()
         {
             for database in parse_database_key(&item, &databases, is_own, reader) {
-                let given = parse_levels(&item, &[database], reader);
-                if levels.insert(database, given).is_some() {
+                let specified = parse_levels(&item, &[database], reader);
+                if levels.insert(database, specified).is_some() {
                     let message = format!("isolation levels for {database} are specified twice");
                     reader.problem(item.key_span.clone(), message);
                 }
             }
         }
-    } else if let Some(given) = parse_list::<Isolation>(table, "isolation", reader) {
-        let given = validate_levels(given, &databases, reader);
-        levels.extend(databases.iter().map(|database| (*database, given.clone())));
+    } else if let Some(specified) = parse_list::<Isolation>(table, "isolation", reader) {
+        let specified = validate_levels(specified, &databases, reader);
+        levels.extend(
+            databases
+                .iter()
+                .map(|database| (*database, specified.clone())),
+        );
     }
     let of_database = |database: Dialect| {
-        let given = levels.remove(&database);
+        let specified = levels.remove(&database);
         (
             database,
-            given.unwrap_or_else(|| vec![default_isolation(database)]),
+            specified.unwrap_or_else(|| vec![default_isolation(database)]),
         )
     };
     databases.into_iter().map(of_database).collect()
@@ -77,22 +81,22 @@ fn parse_database_key(
 fn parse_levels(item: &Item<'_>, databases: &[Dialect], reader: &mut Reader) -> Vec<Isolation> {
     let texts = item.list(reader).unwrap_or_default();
     let texts = texts.iter().filter_map(|item| item.text(reader)).collect();
-    let given = parse_items::<Isolation>(texts, reader);
-    if given.is_empty() {
+    let specified = parse_items::<Isolation>(texts, reader);
+    if specified.is_empty() {
         reader.problem(item.value.span(), "expected at least one isolation level");
     }
-    validate_levels(given, databases, reader)
+    validate_levels(specified, databases, reader)
 }
 
 fn validate_levels(
-    given: Vec<(Isolation, Range<usize>)>,
+    specified: Vec<(Isolation, Range<usize>)>,
     databases: &[Dialect],
     reader: &mut Reader,
 ) -> Vec<Isolation> {
-    for (level, span) in &given {
+    for (level, span) in &specified {
         for database in databases {
             check_isolation(*database, *level, span.clone(), reader);
         }
     }
-    given.into_iter().map(|(level, _)| level).collect()
+    specified.into_iter().map(|(level, _)| level).collect()
 }

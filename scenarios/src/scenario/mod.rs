@@ -243,8 +243,8 @@ pub struct Property {
 /// The point at which a property is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// It must hold after every step.
-    Always,
+    /// It is checked after every step and must never be violated.
+    Never,
     /// It must hold at least once during the exploration.
     Sometimes,
     /// It must hold at the end of every complete run.

@@ -72,9 +72,9 @@ fn parse_file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
         let description = variant.text(reader, "description");
         let merged = top.overridden(&variant, &VARIANT_KEYS, &["pinned", "expect"]);
         // Only check for unknown keys here. The values are read from the merged table.
-        let mut known = variant.clone();
-        known.ignore(&VARIANT_KEYS);
-        known.finish(reader);
+        let mut table_copy = variant.clone();
+        table_copy.ignore(&VARIANT_KEYS);
+        table_copy.finish(reader);
         if let Some(name) = name {
             all.push((Some((name, description)), merged, variant.has("isolation")));
         }
@@ -304,9 +304,9 @@ fn properties(
     let mut groups = Groups::new(processes);
     let mut found: Vec<Property> = Vec::new();
     let kinds = [
-        ("never", "a `never`", When::Always),
+        ("never", "a `never`", When::Never),
         // An accepted alias of `never`.
-        ("always", "an `always`", When::Always),
+        ("always", "an `always`", When::Never),
         ("sometimes", "a `sometimes`", When::Sometimes),
         ("at_end", "an `at_end`", When::AtEnd),
     ];
@@ -316,7 +316,10 @@ fn properties(
             let Some(property) = property(table, when, index, database, &mut groups, reader) else {
                 continue;
             };
-            if found.iter().any(|known| known.name == property.name) {
+            if found
+                .iter()
+                .any(|candidate| candidate.name == property.name)
+            {
                 let message = format!("duplicate property name `{}`", property.name);
                 reader.problem(property.span.clone(), message);
             }
@@ -356,7 +359,7 @@ fn pinned_schedules(
         let Some(pinned) = pinned else {
             continue;
         };
-        if found.iter().any(|known| known.name == pinned.name) {
+        if found.iter().any(|candidate| candidate.name == pinned.name) {
             let message = format!("duplicate pinned schedule name `{}`", pinned.name);
             reader.problem(pinned.span.clone(), message);
         }

@@ -135,7 +135,7 @@ pub(super) fn observers(
                 name.span,
                 format!("`{}` is not a valid observer name", name.text),
             );
-        } else if found.iter().any(|known| known.name == name.text) {
+        } else if found.iter().any(|candidate| candidate.name == name.text) {
             reader.problem(
                 name.span,
                 format!("duplicate observer name `{}`", name.text),
@@ -194,7 +194,7 @@ fn processes_from_steps(
         if step.name.is_empty() {
             step.name = format!("{label}{}", steps.len() + 1).into();
         }
-        if steps.iter().any(|known| known.name == step.name) {
+        if steps.iter().any(|candidate| candidate.name == step.name) {
             reader.problem(span, format!("duplicate step name `{}`", step.name));
         }
         *sessions = (*sessions).max(step.session + 1);

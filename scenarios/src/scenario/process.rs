@@ -249,12 +249,12 @@ impl Scope {
     ) -> Vec<Step> {
         let mut named = Vec::new();
         for (i, mut table) in tables.into_iter().enumerate() {
-            let given = table.text(reader, "name");
-            let span = given
+            let specified = table.text(reader, "name");
+            let span = specified
                 .as_ref()
                 .map_or(table.span.clone(), |n| n.span.clone());
-            let name: Arc<str> = match given {
-                Some(given) => given.text,
+            let name: Arc<str> = match specified {
+                Some(specified) => specified.text,
                 None => format!("step{}", i + 1).into(),
             };
             check_name(&name, &span, "a step", reader);
@@ -356,12 +356,12 @@ impl Scope {
         database: Dialect,
         reader: &mut Reader,
     ) -> Option<StepAction> {
-        let given: Vec<&str> = ["sql", "batch", "sleep", "app", "close"]
+        let present: Vec<&str> = ["sql", "batch", "sleep", "app", "close"]
             .into_iter()
             .filter(|key| table.has(key))
             .collect();
-        if given.len() != 1 {
-            let message = match given[..] {
+        if present.len() != 1 {
+            let message = match present[..] {
                 [] => {
                     "a step must have one of `sql`, `batch`, `sleep`, `app` or `close`".to_owned()
                 }
@@ -484,7 +484,10 @@ pub(super) fn result_slot(
     last_use: usize,
 ) -> usize {
     let key = (step, attribute);
-    let slot = layout.results.iter().position(|known| *known == key);
+    let slot = layout
+        .results
+        .iter()
+        .position(|candidate| *candidate == key);
     let slot = slot.unwrap_or_else(|| {
         layout.results.push(key);
         last_uses.push(0);
@@ -495,21 +498,21 @@ pub(super) fn result_slot(
 }
 
 /// Formats an error for an unknown name, suggesting a similar known name if there is one.
-pub(crate) fn unknown_name(what: &str, name: &str, known: &[Arc<str>]) -> String {
-    let known: Vec<&str> = known.iter().map(|name| &**name).collect();
-    match nearest(name, &known) {
-        Some(near) => format!("unknown {what} `{name}`; did you mean `{near}`?"),
-        None => format!("unknown {what} `{name}`"),
+pub(crate) fn unknown_name(kind: &str, name: &str, candidates: &[Arc<str>]) -> String {
+    let candidates: Vec<&str> = candidates.iter().map(|name| &**name).collect();
+    match nearest(name, &candidates) {
+        Some(near) => format!("unknown {kind} `{name}`; did you mean `{near}`?"),
+        None => format!("unknown {kind} `{name}`"),
     }
 }
 
-pub(super) fn check_name(name: &str, span: &Range<usize>, what: &str, reader: &mut Reader) {
+pub(super) fn check_name(name: &str, span: &Range<usize>, kind: &str, reader: &mut Reader) {
     if !name.starts_with(is_word_start) || !name.chars().all(is_word) {
         let message =
-            format!("`{name}` is not a valid name for {what}: use only letters, digits and `_`");
+            format!("`{name}` is not a valid name for {kind}: use only letters, digits and `_`");
         reader.problem(span.clone(), message);
     } else if RESERVED.contains(&name) {
-        let message = format!("`{name}` is a reserved word and cannot name {what}");
+        let message = format!("`{name}` is a reserved word and cannot name {kind}");
         reader.problem(span.clone(), message);
     }
 }
@@ -532,10 +535,11 @@ fn error_class(text: &Text, reader: &mut Reader) -> Option<ErrorClass> {
         .iter()
         .find(|(name, _)| *name == &*text.text);
     if found.is_none() {
-        let known: Vec<Arc<str>> = ErrorClass::NAMED.iter().map(|(n, _)| (*n).into()).collect();
+        let candidates: Vec<Arc<str>> =
+            ErrorClass::NAMED.iter().map(|(n, _)| (*n).into()).collect();
         reader.problem(
             text.span.clone(),
-            unknown_name("error class", &text.text, &known),
+            unknown_name("error class", &text.text, &candidates),
         );
     }
     found.map(|(_, class)| *class)

@@ -159,7 +159,7 @@ fn event_test(
         per = table.text(reader, "per");
     }
     match when {
-        When::Always => {
+        When::Never => {
             until = table.text(reader, "until");
             at_most = at_most.or(Some(0));
         }

@@ -111,8 +111,8 @@ impl<'a> Table<'a> {
             !(not_inherited.contains(&entry.key)
                 || keys.contains(&entry.key) && is_overridden(entry.key))
         });
-        let given = over.entries.iter().filter(|e| keys.contains(&e.key));
-        merged.entries.extend(given.cloned());
+        let overrides = over.entries.iter().filter(|e| keys.contains(&e.key));
+        merged.entries.extend(overrides.cloned());
         merged.span = over.span.clone();
         merged
     }
@@ -301,12 +301,12 @@ impl<'a> Table<'a> {
                 self.description, entry.key
             );
             let mut problem = Problem::new(entry.key_span.clone(), message);
-            let mut known: Vec<&str> = self.taken.clone();
-            known.sort_unstable();
-            known.dedup();
-            problem.help = Some(match nearest(entry.key, &known) {
+            let mut candidates: Vec<&str> = self.taken.clone();
+            candidates.sort_unstable();
+            candidates.dedup();
+            problem.help = Some(match nearest(entry.key, &candidates) {
                 Some(key) => format!("did you mean `{key}`?"),
-                None => format!("valid keys: {}", known.join(", ")),
+                None => format!("valid keys: {}", candidates.join(", ")),
             });
             reader.problems.push(problem);
         }
@@ -314,7 +314,7 @@ impl<'a> Table<'a> {
 }
 
 impl<'a> Item<'a> {
-    fn type_error<T>(&self, reader: &mut Reader, wanted: &str, found: &DeValue<'_>) -> Option<T> {
+    fn type_error<T>(&self, reader: &mut Reader, expected: &str, found: &DeValue<'_>) -> Option<T> {
         let name = if self.key.is_empty() {
             "this".to_owned()
         } else {
@@ -329,7 +329,7 @@ impl<'a> Item<'a> {
             DeValue::Array(_) => "a list",
             DeValue::Table(_) => "a table",
         };
-        let message = format!("{name} must be {wanted}, not {found}");
+        let message = format!("{name} must be {expected}, not {found}");
         reader.problem(self.value.span(), message);
         None
     }
@@ -424,9 +424,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Returns the known name that is most similar to `name`, if any is close enough.
-pub(crate) fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(name: &str, candidates: &[&'a str]) -> Option<&'a str> {
     let allowed = (name.chars().count() / 3).max(1);
-    known
+    candidates
         .iter()
         .map(|candidate| (strsim::levenshtein(name, candidate), *candidate))
         .filter(|(d, _)| *d <= allowed)

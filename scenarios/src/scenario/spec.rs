@@ -257,7 +257,7 @@ fn error_properties(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
     for (property, (name, condition)) in ERROR_PROPERTIES.into_iter().enumerate() {
         properties.push(Property {
             name: name.into(),
-            when: When::Always,
+            when: When::Never,
             test: Test::Event(EventTest {
                 query: None,
                 has_end: false,

@@ -612,8 +612,8 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessa
     })
 }
 
-fn unknown_actor(actor: &str, what: &str, mark: &str) -> ParseMessage {
-    format!("`{actor}` is not a declared process; specify the {what} number with `{mark}`")
+fn unknown_actor(actor: &str, kind: &str, mark: &str) -> ParseMessage {
+    format!("`{actor}` is not a declared process; specify the {kind} number with `{mark}`")
 }
 
 /// Parses a step name if one comes next.
@@ -669,19 +669,19 @@ fn read_outcome(
     if cursor.take_word("error") {
         return error(cursor).map(Outcome::Failed);
     }
-    let mut reply = QueryResult {
+    let mut result = QueryResult {
         tag: default_tag(statement),
         ..QueryResult::default()
     };
     if cursor.take_word("ok") {
-        return Ok(Outcome::Done(reply));
+        return Ok(Outcome::Done(result));
     }
     let count: u64 = cursor
         .number()
         .map_err(|_| "expected `ok`, a count, `error`, `waits` or `pauses`")?;
     if cursor.take(" affected") {
-        reply.affected = count;
-        return Ok(Outcome::Done(reply));
+        result.affected = count;
+        return Ok(Outcome::Done(result));
     }
     if !cursor.take(" rows") && !cursor.take(" row") {
         return Err("expected `affected` or `rows`".into());
@@ -693,9 +693,9 @@ fn read_outcome(
     if rows.len() as u64 != count {
         return Err(format!("found {} rows, expected {count}", rows.len()));
     }
-    reply.affected = count;
-    reply.rows = rows.into();
-    Ok(Outcome::Done(reply))
+    result.affected = count;
+    result.rows = rows.into();
+    Ok(Outcome::Done(result))
 }
 
 /// Parses an error such as `23505 unique: message`.
@@ -705,7 +705,9 @@ fn error(cursor: &mut Cursor<'_>) -> Result<DbError, ParseMessage> {
     cursor.skip_spaces();
     let at = cursor.at;
     let name = cursor.plain();
-    let class = ErrorClass::NAMED.iter().find(|(known, _)| *known == name);
+    let class = ErrorClass::NAMED
+        .iter()
+        .find(|(candidate, _)| *candidate == name);
     let Some((_, class)) = class else {
         cursor.at = at;
         return Err(format!("unknown error class `{name}`"));
@@ -726,7 +728,7 @@ fn error(cursor: &mut Cursor<'_>) -> Result<DbError, ParseMessage> {
 fn detail(key: &str, cursor: &mut Cursor<'_>, outcome: &mut Outcome) -> Result<(), ParseMessage> {
     cursor.skip_spaces();
     match (key, outcome) {
-        ("columns", Outcome::Done(reply)) => {
+        ("columns", Outcome::Done(result)) => {
             let mut columns = Vec::new();
             while !cursor.is_at_end() {
                 let name = cursor.word()?;
@@ -737,17 +739,17 @@ fn detail(key: &str, cursor: &mut Cursor<'_>, outcome: &mut Outcome) -> Result<(
                     break;
                 }
             }
-            reply.columns = columns.into();
+            result.columns = columns.into();
         }
-        ("affected", Outcome::Done(reply)) => reply.affected = cursor.number()?,
-        ("tag", Outcome::Done(reply)) => reply.tag = cursor.quoted()?.into(),
-        ("notice", Outcome::Done(reply)) => {
+        ("affected", Outcome::Done(result)) => result.affected = cursor.number()?,
+        ("tag", Outcome::Done(result)) => result.tag = cursor.quoted()?.into(),
+        ("notice", Outcome::Done(result)) => {
             let severity = cursor.word()?;
             cursor.skip_spaces();
             let message = cursor.quoted()?.into();
-            let mut notices = reply.notices.to_vec();
+            let mut notices = result.notices.to_vec();
             notices.push(Notice { severity, message });
-            reply.notices = notices.into();
+            result.notices = notices.into();
         }
         ("detail", Outcome::Failed(error)) => error.detail = Some(cursor.quoted()?.into()),
         ("constraint", Outcome::Failed(error)) => error.constraint = Some(cursor.word()?),

@@ -216,9 +216,9 @@ fn bounds(bounds: &Bounds) -> String {
         ("cancels", bounds.cancels),
         ("rounds", bounds.rounds),
     ];
-    let given = all.iter().filter(|(_, n)| *n != 0);
-    let given: Vec<String> = given.map(|(key, n)| format!("{key} {n}")).collect();
-    given.join(", ")
+    let nonzero = all.iter().filter(|(_, n)| *n != 0);
+    let nonzero: Vec<String> = nonzero.map(|(key, n)| format!("{key} {n}")).collect();
+    nonzero.join(", ")
 }
 
 fn values(values: &[Value]) -> String {
@@ -247,7 +247,7 @@ fn write_outcome(
         Outcome::Pauses(row) if row.is_empty() => writeln!(f, "  -> pauses"),
         Outcome::Pauses(row) => writeln!(f, "  -> pauses before {}", word(row)),
         Outcome::Failed(error) => write_error(f, error),
-        Outcome::Done(reply) => write_reply(f, reply, statement),
+        Outcome::Done(result) => write_result(f, result, statement),
     }
 }
 
@@ -271,36 +271,36 @@ fn write_error(f: &mut fmt::Formatter<'_>, error: &DbError) -> fmt::Result {
     }
 }
 
-fn write_reply(
+fn write_result(
     f: &mut fmt::Formatter<'_>,
-    reply: &QueryResult,
+    result: &QueryResult,
     statement: Option<&Statement>,
 ) -> fmt::Result {
     f.write_str("  -> ")?;
-    if !reply.columns.is_empty() || !reply.rows.is_empty() {
-        let n = reply.rows.len();
+    if !result.columns.is_empty() || !result.rows.is_empty() {
+        let n = result.rows.len();
         write!(f, "{n} row{}", if n == 1 { "" } else { "s" })?;
-        for row in reply.rows.iter() {
+        for row in result.rows.iter() {
             write!(f, " ({})", values(row))?;
         }
         writeln!(f)?;
-        let columns = reply.columns.iter();
+        let columns = result.columns.iter();
         let columns: Vec<String> = columns
             .map(|column| format!("{} {}", word(&column.name), word(&column.type_name)))
             .collect();
         writeln!(f, "  columns {}", columns.join(", "))?;
-        if reply.affected != n as u64 {
-            writeln!(f, "  affected {}", reply.affected)?;
+        if result.affected != n as u64 {
+            writeln!(f, "  affected {}", result.affected)?;
         }
-    } else if reply.affected != 0 || reports_affected_rows(&reply.tag) {
-        writeln!(f, "{} affected", reply.affected)?;
+    } else if result.affected != 0 || reports_affected_rows(&result.tag) {
+        writeln!(f, "{} affected", result.affected)?;
     } else {
         writeln!(f, "ok")?;
     }
-    if *reply.tag != *default_tag(statement) {
-        writeln!(f, "  tag {}", quote(&reply.tag))?;
+    if *result.tag != *default_tag(statement) {
+        writeln!(f, "  tag {}", quote(&result.tag))?;
     }
-    for notice in reply.notices.iter() {
+    for notice in result.notices.iter() {
         let message = quote(&notice.message);
         writeln!(f, "  notice {} {message}", word(&notice.severity))?;
     }

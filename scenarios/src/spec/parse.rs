@@ -170,8 +170,11 @@ impl Parser<'_> {
         Ok(std::mem::replace(&mut self.token, token))
     }
 
-    fn expected<T>(&self, what: &str) -> Result<T, Problem> {
-        Err(Problem::new(self.span.clone(), format!("expected {what}")))
+    fn expected<T>(&self, expected: &str) -> Result<T, Problem> {
+        Err(Problem::new(
+            self.span.clone(),
+            format!("expected {expected}"),
+        ))
     }
 
     fn eat_keyword(&mut self, keyword: &'static str) -> Result<bool, Problem> {

@@ -314,7 +314,7 @@ pub trait Audit {
 
     /// Makes the next request of an idle session use the volatile inputs recorded in the trace of
     /// another run. No other session may have an open transaction.
-    fn replay_inputs(&mut self, session: SessionId, chance: VolatileInputs);
+    fn replay_inputs(&mut self, session: SessionId, inputs: VolatileInputs);
 
     /// Runs a query on the current committed state, outside all sessions. Used to evaluate
     /// invariants.

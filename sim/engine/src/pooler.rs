@@ -158,8 +158,8 @@ impl<D: Poolable> Pooler<D> {
             )
         };
         let mut fresh = false;
-        let places = self.pool.backends.iter().zip(0u8..);
-        places
+        let slots = self.pool.backends.iter().zip(0u8..);
+        slots
             .filter(|(backend, index)| {
                 let is_free = !bound(*index) && (!backend.unused || !fresh);
                 fresh |= is_free && backend.unused;
@@ -270,7 +270,7 @@ fn changes_tracked_setting(text: &str) -> bool {
         let is = |name: &str| {
             TRACKED_SETTINGS
                 .iter()
-                .any(|known| name.eq_ignore_ascii_case(known))
+                .any(|candidate| name.eq_ignore_ascii_case(candidate))
         };
         is_set && name.is_some_and(|name| is(name) || name.eq_ignore_ascii_case("time"))
     })

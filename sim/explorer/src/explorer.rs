@@ -381,11 +381,11 @@ impl Explorer {
         let sampler = Sampler::new(&mut run.global, &mut run.checks, random, &limits);
         let sampled = sampler.run(random.executions, progress)?;
         let mut counts = run.counts();
-        counts.states = sampled.coverage.map_or(0, |seen| seen.distinct);
+        counts.states = sampled.coverage.map_or(0, |coverage| coverage.distinct);
         counts.transitions = sampled.transitions;
         counts.executions = sampled.executions;
-        if let Some(what) = sampled.unsupported {
-            return Ok(run.exploration(Verdict::Unsupported(Box::new(what)), counts));
+        if let Some(unsupported) = sampled.unsupported {
+            return Ok(run.exploration(Verdict::Unsupported(Box::new(unsupported)), counts));
         }
         let verdict = match (sampled.violation, sampled.stopped) {
             (Some(path), _) => run.shrunk_verdict(path)?,
@@ -393,10 +393,10 @@ impl Explorer {
             (None, None) => match run.vacuity_reason(sampled.ends) {
                 Some(reason) => Verdict::Vacuous(reason),
                 None => {
-                    let what = format!("{} {FOUND_NOTHING}", sampled.executions);
+                    let unsupported = format!("{} {FOUND_NOTHING}", sampled.executions);
                     Verdict::Incomplete(match sampled.coverage {
-                        Some(seen) => format!("{what}: {seen}"),
-                        None => what,
+                        Some(coverage) => format!("{unsupported}: {coverage}"),
+                        None => unsupported,
                     })
                 }
             },
@@ -418,7 +418,9 @@ impl Explorer {
                     violation: Some((violation.property, violation.detail)),
                     ..ReplayResult::default()
                 },
-                Verdict::Unsupported(what) => return Err(ExploreError::Unsupported(*what)),
+                Verdict::Unsupported(unsupported) => {
+                    return Err(ExploreError::Unsupported(*unsupported));
+                }
                 _ => ReplayResult::default(),
             }),
         }
@@ -430,7 +432,7 @@ impl Explorer {
         let conclude = |abort, bounds| {
             let verdict = match abort {
                 PathAbort::Error(error) => return Err(error),
-                PathAbort::Unsupported(what) => Verdict::Unsupported(Box::new(what)),
+                PathAbort::Unsupported(unsupported) => Verdict::Unsupported(Box::new(unsupported)),
                 PathAbort::Violation { property, detail } => {
                     Verdict::Violated(Box::new(Violation {
                         property,
@@ -697,8 +699,8 @@ impl ActiveExploration {
                 global.actors.len(),
             );
             Verdict::Violated(Box::new(self.counterexample(&path)?))
-        } else if let Some(what) = found.unsupported {
-            Verdict::Unsupported(Box::new(what))
+        } else if let Some(unsupported) = found.unsupported {
+            Verdict::Unsupported(Box::new(unsupported))
         } else if let Some(limit) = found.stopped {
             Verdict::Incomplete(limit)
         } else {
@@ -752,7 +754,7 @@ impl ActiveExploration {
                 return Some(format!("`{}` never happened", monitor.name()));
             }
         }
-        let asks_about_ends = self
+        let checks_terminal_states = self
             .checks
             .properties
             .iter()
@@ -764,7 +766,7 @@ impl ActiveExploration {
                 .any(|monitor| monitor.checks_end())
             || self.global.serial.is_some()
             || (self.global.no_leak && self.global.db.pool_size() > 0);
-        if ends == 0 && asks_about_ends {
+        if ends == 0 && checks_terminal_states {
             return Some(NO_END.to_owned());
         }
         if self.contention_expected && !self.global.contention.found {

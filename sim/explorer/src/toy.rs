@@ -223,12 +223,12 @@ impl Toy {
 
     fn claim(&mut self, me: u8) -> SubmitResult {
         let free = |job: &Job| job.state == JobState::Pending;
-        let wanted = match self.mutant {
+        let required = match self.mutant {
             Mutant::ClaimIgnoresLocks | Mutant::ClaimWaits => self.jobs.iter().position(free),
             _ => self.jobs.iter().position(|job| free(job) && job.lock == 0),
         };
-        self.read |= (2 << wanted.unwrap_or(self.jobs.len() - 1)) - 1;
-        let Some(at) = wanted else {
+        self.read |= (2 << required.unwrap_or(self.jobs.len() - 1)) - 1;
+        let Some(at) = required else {
             return SubmitResult::Interned(NONE);
         };
         let at = self.wait_or_lock(at, me);
@@ -366,8 +366,8 @@ impl Database for Toy {
     }
 
     fn prepare(&mut self, sql: &str) -> StatementId {
-        let known = self.texts.iter().position(|text| &**text == sql);
-        let at = known.unwrap_or_else(|| {
+        let position = self.texts.iter().position(|text| &**text == sql);
+        let at = position.unwrap_or_else(|| {
             self.texts.push(sql.into());
             self.texts.len() - 1
         });
@@ -573,7 +573,7 @@ impl Audit for Toy {
         None
     }
 
-    fn replay_inputs(&mut self, _session: SessionId, _chance: VolatileInputs) {}
+    fn replay_inputs(&mut self, _session: SessionId, _inputs: VolatileInputs) {}
 
     /// `running` returns the running rows with their owners. `pending` and `done` return the rows
     /// in those states.

@@ -284,28 +284,28 @@ impl MySql {
         active: &mut ActiveRequest,
     ) -> Result<Response, WaitReason> {
         let script = Rc::clone(&self.prepared[id.0 as usize]);
-        let result = match &script[..] {
-            [] => Err(errors::mysql(1065, "42000", "Query was empty")),
-            [Err(error)] => Err(error.clone()),
-            [Ok(statement)] => {
-                match self.run_statement(session, statement, args, &mut active.journal) {
-                    Ok(reply) => {
-                        Ok(reply.merge_preceding(std::mem::take(&mut active.journal.results)))
+        let result =
+            match &script[..] {
+                [] => Err(errors::mysql(1065, "42000", "Query was empty")),
+                [Err(error)] => Err(error.clone()),
+                [Ok(statement)] => {
+                    match self.run_statement(session, statement, args, &mut active.journal) {
+                        Ok(query_result) => Ok(query_result
+                            .merge_preceding(std::mem::take(&mut active.journal.results))),
+                        Err(Interrupt::Wait(waiting)) => return Err(waiting),
+                        Err(Interrupt::Error(error)) => Err(*error),
                     }
-                    Err(Interrupt::Wait(waiting)) => return Err(waiting),
-                    Err(Interrupt::Error(error)) => Err(*error),
                 }
-            }
-            [_, second, ..] => {
-                // Only one statement is allowed, as on a connection without multi-statement
-                // support.
-                let at = second.as_ref().map_or(0, |s| s.tree.offset);
-                Err(DbError::unsupported(
-                    "multiple statements in one request",
-                    Some(at),
-                ))
-            }
-        };
+                [_, second, ..] => {
+                    // Only one statement is allowed, as on a connection without multi-statement
+                    // support.
+                    let at = second.as_ref().map_or(0, |s| s.tree.offset);
+                    Err(DbError::unsupported(
+                        "multiple statements in one request",
+                        Some(at),
+                    ))
+                }
+            };
         Ok(Response::Exec(self.record_outcome(
             session,
             &active.journal,
@@ -375,7 +375,7 @@ impl MySql {
                 Err(error) => Err(error.clone()),
                 Ok(statement) => {
                     match self.run_statement(session, statement, &[], &mut active.journal) {
-                        Ok(reply) => Ok(reply),
+                        Ok(query_result) => Ok(query_result),
                         Err(Interrupt::Wait(waiting)) => return Err(waiting),
                         Err(Interrupt::Error(error)) => Err(*error),
                     }
@@ -383,27 +383,27 @@ impl MySql {
             };
             active.results.append(&mut active.journal.results);
             match self.record_outcome(session, &active.journal, result) {
-                Ok(reply) => active.results.push(reply),
+                Ok(query_result) => active.results.push(query_result),
                 Err(error) => {
-                    let replies = std::mem::take(&mut active.results);
-                    return Ok(self.batch_response(session, replies, Some(error)));
+                    let results = std::mem::take(&mut active.results);
+                    return Ok(self.batch_response(session, results, Some(error)));
                 }
             }
             active.statement += 1;
             active.journal = StatementJournal::new(self.store.now_unrecorded());
         }
-        let replies = std::mem::take(&mut active.results);
-        Ok(self.batch_response(session, replies, None))
+        let results = std::mem::take(&mut active.results);
+        Ok(self.batch_response(session, results, None))
     }
 
     fn batch_response(
         &self,
         session: SessionId,
-        replies: Vec<QueryResult>,
+        results: Vec<QueryResult>,
         error: Option<DbError>,
     ) -> Response {
         Response::Batch(Ok(BatchResult {
-            replies,
+            replies: results,
             error,
             status: self.store.session(session).status(),
         }))

@@ -163,9 +163,9 @@ pub fn table_changed() -> DbError {
 }
 
 /// Error 3057: invalid user-level lock name.
-pub fn wrong_lock_name(shown: &str) -> DbError {
+pub fn wrong_lock_name(name: &str) -> DbError {
     let message = format!(
-        "Incorrect user-level lock name '{shown}'. The name is empty, NULL, or can not be expressed in the \
+        "Incorrect user-level lock name '{name}'. The name is empty, NULL, or can not be expressed in the \
          current character-set."
     );
     mysql(3057, "42000", message)

@@ -55,11 +55,11 @@ impl Postgres {
                 && !t.schema.starts_with(TEMPORARY)
         });
         let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
-        let shown = |table: &Arc<Table>| match &*table.schema {
+        let display_name = |table: &Arc<Table>| match &*table.schema {
             PUBLIC => format!("ONLY {}", quoted(&table.name)),
             schema => format!("ONLY {}.{}", quoted(schema), quoted(&table.name)),
         };
-        stored.map(shown).collect()
+        stored.map(display_name).collect()
     }
 }
 

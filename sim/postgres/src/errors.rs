@@ -32,9 +32,9 @@ fn rw_dependency_failure(reason: String) -> DbError {
 }
 
 /// 40001 at SERIALIZABLE: the transaction was identified as the pivot during the named operation.
-pub(crate) fn serialization_pivot(what: &str) -> DbError {
+pub(crate) fn serialization_pivot(reason: &str) -> DbError {
     rw_dependency_failure(format!(
-        "Canceled on identification as a pivot, during {what}."
+        "Canceled on identification as a pivot, during {reason}."
     ))
 }
 
@@ -129,18 +129,18 @@ pub(crate) fn read_only_transaction(command: &str) -> DbError {
 }
 
 /// 25P01: a command such as `SAVEPOINT` or `LOCK TABLE` was used outside a transaction block.
-pub(crate) fn only_in_transaction_block(what: &str) -> DbError {
+pub(crate) fn only_in_transaction_block(command: &str) -> DbError {
     DbError::postgres(
         "25P01",
-        format!("{what} can only be used in transaction blocks"),
+        format!("{command} can only be used in transaction blocks"),
     )
 }
 
 /// 25001: the command cannot run inside a transaction block.
-pub(crate) fn not_in_transaction_block(what: &str) -> DbError {
+pub(crate) fn not_in_transaction_block(command: &str) -> DbError {
     DbError::postgres(
         "25001",
-        format!("{what} cannot run inside a transaction block"),
+        format!("{command} cannot run inside a transaction block"),
     )
 }
 
@@ -205,8 +205,8 @@ pub(crate) fn check(table: &str, constraint: &str, row: &str) -> DbError {
 
 /// XX000: a catalog row was updated or deleted while the statement waited for it.
 pub(crate) fn concurrent_change(still_exists: bool) -> DbError {
-    let what = if still_exists { "updated" } else { "deleted" };
-    DbError::postgres("XX000", format!("tuple concurrently {what}"))
+    let action = if still_exists { "updated" } else { "deleted" };
+    DbError::postgres("XX000", format!("tuple concurrently {action}"))
 }
 
 /// 23505: a unique violation without the DETAIL that shows the key.
@@ -403,10 +403,10 @@ pub(crate) fn foreign_key_mixed_nulls(table: &str, constraint: &str) -> DbError 
 }
 
 /// 2201W or 2201X: `LIMIT` or `OFFSET` is negative.
-pub(crate) fn negative_count(what: &str) -> DbError {
+pub(crate) fn negative_count(clause: &str) -> DbError {
     DbError::postgres(
-        if what == "LIMIT" { "2201W" } else { "2201X" },
-        format!("{what} must not be negative"),
+        if clause == "LIMIT" { "2201W" } else { "2201X" },
+        format!("{clause} must not be negative"),
     )
 }
 

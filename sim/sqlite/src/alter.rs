@@ -148,8 +148,8 @@ impl Exec<'_> {
             };
             let Some(changed) = change(entry, text) else {
                 let (kind, name) = (entry.kind, &entry.name);
-                let what = format!("renaming an object that the {kind} {name} may reference");
-                return Err(DbError::unsupported(what, None).into());
+                let feature = format!("renaming an object that the {kind} {name} may reference");
+                return Err(DbError::unsupported(feature, None).into());
             };
             entry.sql = Some(changed.into());
         }
@@ -193,12 +193,12 @@ impl Exec<'_> {
                 default => default.is_some(),
             };
             if refers && has_default && self.settings.foreign_keys {
-                let what = "Cannot add a REFERENCES column with non-NULL default value";
-                return Err(sql_error(what));
+                let message = "Cannot add a REFERENCES column with non-NULL default value";
+                return Err(sql_error(message));
             }
             if column.not_null.is_some() && !has_default {
-                let what = "Cannot add a NOT NULL column with default value NULL";
-                return Err(sql_error(what));
+                let message = "Cannot add a NOT NULL column with default value NULL";
+                return Err(sql_error(message));
             }
             if column.default.as_ref().is_some_and(|d| !is_literal(d)) {
                 return Err(sql_error("Cannot add a column with non-constant default"));
@@ -299,8 +299,8 @@ impl Exec<'_> {
         let schema = &self.image.schema;
         if self.name_conflict(to, table.temporary).is_some() || schema.table_of_index(to).is_some()
         {
-            let what = "there is already another table or index with this name";
-            return Err(sql_error(format!("{what}: {to}")));
+            let message = "there is already another table or index with this name";
+            return Err(sql_error(format!("{message}: {to}")));
         }
         self.check_views("")?;
         self.edit_definitions(|_, text| rewrite::rename_table(text, &table.name, to))?;

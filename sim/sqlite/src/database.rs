@@ -26,7 +26,7 @@ use crate::transaction::closed_error;
 /// The progress of a request that is being executed.
 struct RequestState {
     request: Request,
-    replies: Vec<QueryResult>,
+    results: Vec<QueryResult>,
     finished: Option<QueryResult>,
     since_micros: Option<i64>,
 }
@@ -52,7 +52,7 @@ impl Sqlite {
                 let now = self.now();
                 let pending = PendingRequest {
                     request: request_state.request,
-                    replies: request_state.replies,
+                    results: request_state.results,
                     finished: request_state.finished,
                     lock_request: need,
                     since_micros: request_state.since_micros.unwrap_or(now),
@@ -86,14 +86,14 @@ impl Sqlite {
             Request::Batch(text) => {
                 let script = self.script(&text);
                 let mut error = None;
-                while request_state.replies.len() < script.len() {
-                    let result = match &script[request_state.replies.len()] {
+                while request_state.results.len() < script.len() {
+                    let result = match &script[request_state.results.len()] {
                         Ok(statement) => self.run_one(session, statement, &[], request_state)?,
                         Err(error) => Err(error.clone()),
                     };
                     request_state.since_micros = None;
                     match result {
-                        Ok(reply) => request_state.replies.push(reply),
+                        Ok(query_result) => request_state.results.push(query_result),
                         Err(failed) => {
                             error = Some(failed);
                             break;
@@ -101,7 +101,7 @@ impl Sqlite {
                     }
                 }
                 Ok(Response::Batch(Ok(BatchResult {
-                    replies: std::mem::take(&mut request_state.replies),
+                    replies: std::mem::take(&mut request_state.results),
                     error,
                     status: self.session(session).status(),
                 })))
@@ -118,15 +118,17 @@ impl Sqlite {
         request_state: &mut RequestState,
     ) -> Result<Result<QueryResult, DbError>, LockRequest> {
         let result = match request_state.finished.take() {
-            Some(reply) => self.autocommit(session, reply.clone()).map(|()| reply),
+            Some(query_result) => self
+                .autocommit(session, query_result.clone())
+                .map(|()| query_result),
             None => self.run_statement(session, statement, args),
         };
         match result {
-            Ok(reply) => Ok(Ok(reply)),
+            Ok(query_result) => Ok(Ok(query_result)),
             Err(Interrupt::Error(error)) => Ok(Err(*error)),
             Err(Interrupt::Wait(need)) => Err(need),
-            Err(Interrupt::WaitCommit(reply)) => {
-                request_state.finished = Some(*reply);
+            Err(Interrupt::WaitCommit(query_result)) => {
+                request_state.finished = Some(*query_result);
                 Err(LockRequest::Exclusive)
             }
         }
@@ -139,7 +141,7 @@ impl Sqlite {
         let pending = Rc::unwrap_or_clone(pending);
         let request_state = RequestState {
             request: pending.request,
-            replies: pending.replies,
+            results: pending.results,
             finished: pending.finished,
             since_micros: Some(pending.since_micros),
         };
@@ -166,7 +168,7 @@ impl Sqlite {
         Progress::Done(match pending.request {
             Request::Exec(..) => Response::Exec(Err(busy())),
             Request::Batch(_) => Response::Batch(Ok(BatchResult {
-                replies: pending.replies,
+                replies: pending.results,
                 error: Some(busy()),
                 status: self.session(session).status(),
             })),
@@ -264,7 +266,7 @@ impl Database for Sqlite {
             session,
             RequestState {
                 request: request.clone(),
-                replies: Vec::new(),
+                results: Vec::new(),
                 finished: None,
                 since_micros: None,
             },

@@ -265,8 +265,8 @@ impl Exec<'_> {
         }
         if table.autoincrement {
             if table.temporary {
-                let what = "AUTOINCREMENT in a temporary table";
-                return Err(DbError::unsupported(what, None).into());
+                let feature = "AUTOINCREMENT in a temporary table";
+                return Err(DbError::unsupported(feature, None).into());
             }
             self.create_sequence()?;
         }

@@ -327,11 +327,11 @@ pub(super) fn duplicate_error(table: &Table, index: Option<&Index>) -> DbError {
             let code = if index.primary { 1555 } else { 2067 };
             let columns: Option<Vec<String>> =
                 index.keys.iter().map(|k| k.column().map(column)).collect();
-            let what = match columns {
+            let description = match columns {
                 Some(columns) => columns.join(", "),
                 None => format!("index '{}'", index.name),
             };
-            errors::sqlite(code, format!("UNIQUE constraint failed: {what}"))
+            errors::sqlite(code, format!("UNIQUE constraint failed: {description}"))
         }
     }
 }

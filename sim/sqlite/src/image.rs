@@ -366,6 +366,6 @@ pub(super) fn master_rows(schema: &Schema, table: &str) -> Option<Vec<Row>> {
         TEMP_MASTER => true,
         _ => return None,
     };
-    let shown = schema.entries.iter().filter(|e| e.temporary == temporary);
-    Some(shown.map(row).collect())
+    let visible = schema.entries.iter().filter(|e| e.temporary == temporary);
+    Some(visible.map(row).collect())
 }

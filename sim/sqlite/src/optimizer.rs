@@ -183,8 +183,8 @@ fn best_path(
         paths.extend(builder.rowid_path());
     }
     for index in 0..table.indexes.len() {
-        let wanted = forced.is_none_or(|hint| hint.indexes.contains(&index));
-        if wanted && !ignored(index) {
+        let required = forced.is_none_or(|hint| hint.indexes.contains(&index));
+        if required && !ignored(index) {
             paths.extend(builder.index_path(index));
         }
     }
@@ -192,7 +192,7 @@ fn best_path(
         let total = path.cost + builder.sort_cost(&path);
         let better = best
             .as_ref()
-            .is_none_or(|known| total < known.cost + builder.sort_cost(known));
+            .is_none_or(|existing| total < existing.cost + builder.sort_cost(existing));
         if better {
             best = Some(path);
         }
@@ -332,9 +332,9 @@ impl PathBuilder<'_> {
         })
     }
 
-    fn is_column(&self, expr: &Expr, wanted: usize) -> bool {
+    fn is_column(&self, expr: &Expr, required: usize) -> bool {
         matches!(expr, Expr::Column { level: 0, entry, column }
-            if *entry as usize == self.number && *column as usize == wanted)
+            if *entry as usize == self.number && *column as usize == required)
     }
 
     fn is_key(&self, index: &Index, key: usize, expr: &Expr) -> bool {
@@ -349,8 +349,8 @@ impl PathBuilder<'_> {
         let Some(filter) = &index.filter else {
             return true;
         };
-        let wanted = rebase_to_entry(filter, self.number as u32);
-        let parts = match &wanted {
+        let required = rebase_to_entry(filter, self.number as u32);
+        let parts = match &required {
             Expr::And(items) => items.clone(),
             other => vec![other.clone()],
         };
@@ -440,8 +440,8 @@ impl PathBuilder<'_> {
                 rows = 1.0;
             }
         }
-        let wanted_order = !self.order.is_empty() && self.satisfies_order(index, 0).0;
-        let scan = clustered || wanted_order || (covers && self.is_narrower(index));
+        let provides_order = !self.order.is_empty() && self.satisfies_order(index, 0).0;
+        let scan = clustered || provides_order || (covers && self.is_narrower(index));
         if equal == 0 && !range && !scan {
             return None;
         }
@@ -473,8 +473,8 @@ impl PathBuilder<'_> {
     fn satisfies_order(&self, index: &Index, equal: usize) -> (bool, bool) {
         let mut at = 0;
         let mut reverse = None;
-        for wanted in self.order {
-            let SortBy::Expr(expr) = &wanted.by else {
+        for required in self.order {
+            let SortBy::Expr(expr) = &required.by else {
                 return (false, false);
             };
             if (0..equal).any(|key| self.is_key(index, key, expr)) {
@@ -489,11 +489,11 @@ impl PathBuilder<'_> {
                     .rowid_alias
                     .is_some_and(|c| self.is_column(expr, c));
             let backwards = match index.keys.get(at) {
-                Some(key) if self.is_key(index, at, expr) => wanted.descending != key.descending,
-                None if is_rowid => wanted.descending,
+                Some(key) if self.is_key(index, at, expr) => required.descending != key.descending,
+                None if is_rowid => required.descending,
                 _ => return (false, false),
             };
-            if wanted.nulls_flipped || reverse.is_some_and(|known| known != backwards) {
+            if required.nulls_flipped || reverse.is_some_and(|existing| existing != backwards) {
                 return (false, false);
             }
             reverse = Some(backwards);

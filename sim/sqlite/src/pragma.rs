@@ -46,7 +46,7 @@ const INERT_PRAGMAS: [InertPragma; INERT_COUNT] = [
 ];
 
 /// Builds a result with one value, or with no rows.
-fn reply(name: &str, value: Option<Value>) -> QueryResult {
+fn pragma_result(name: &str, value: Option<Value>) -> QueryResult {
     let columns: Vec<Column> = value
         .iter()
         .map(|_| Column {
@@ -99,43 +99,45 @@ impl Sqlite {
                 };
                 self.set_journal_mode(session, wal)?;
                 let mode = if wal { "wal" } else { "delete" };
-                Ok(reply("journal_mode", Some(Value::text(mode))))
+                Ok(pragma_result("journal_mode", Some(Value::text(mode))))
             }
-            ("busy_timeout", None) => Ok(reply("timeout", int(settings.busy_timeout_ms))),
+            ("busy_timeout", None) => Ok(pragma_result("timeout", int(settings.busy_timeout_ms))),
             ("busy_timeout", Some(ms)) => {
                 let ms = ms.parse().unwrap_or(0).max(0);
                 self.session_mut(session).settings.busy_timeout_ms = ms;
-                Ok(reply("timeout", int(ms)))
+                Ok(pragma_result("timeout", int(ms)))
             }
-            ("foreign_keys", None) => {
-                Ok(reply("foreign_keys", int(i64::from(settings.foreign_keys))))
-            }
+            ("foreign_keys", None) => Ok(pragma_result(
+                "foreign_keys",
+                int(i64::from(settings.foreign_keys)),
+            )),
             ("foreign_keys", Some(on)) => {
                 // This pragma has no effect inside a transaction.
                 if !self.session(session).in_transaction {
                     self.session_mut(session).settings.foreign_keys = parse_boolean(on);
                 }
-                Ok(reply("", None))
+                Ok(pragma_result("", None))
             }
             ("defer_foreign_keys", None) => {
                 let on = i64::from(settings.defer_foreign_keys);
-                Ok(reply("defer_foreign_keys", int(on)))
+                Ok(pragma_result("defer_foreign_keys", int(on)))
             }
             ("defer_foreign_keys", Some(on)) => {
                 self.session_mut(session).settings.defer_foreign_keys = parse_boolean(on);
-                Ok(reply("", None))
+                Ok(pragma_result("", None))
             }
             ("read_uncommitted", None) => {
                 let on = i64::from(settings.read_uncommitted);
-                Ok(reply("read_uncommitted", int(on)))
+                Ok(pragma_result("read_uncommitted", int(on)))
             }
             ("read_uncommitted", Some(on)) => {
                 self.session_mut(session).settings.read_uncommitted = parse_boolean(on);
-                Ok(reply("", None))
+                Ok(pragma_result("", None))
             }
-            ("synchronous", None) => {
-                Ok(reply("synchronous", int(i64::from(settings.synchronous.0))))
-            }
+            ("synchronous", None) => Ok(pragma_result(
+                "synchronous",
+                int(i64::from(settings.synchronous.0)),
+            )),
             ("synchronous", Some(level)) => {
                 let level = match level.to_ascii_lowercase().as_str() {
                     "off" | "0" => 0,
@@ -145,15 +147,18 @@ impl Sqlite {
                     other => return Err(unsupported(format!("synchronous = {other}"), name)),
                 };
                 self.session_mut(session).settings.synchronous = Synchronous(level);
-                Ok(reply("", None))
+                Ok(pragma_result("", None))
             }
-            ("query_only", None) => Ok(reply("query_only", int(i64::from(settings.query_only)))),
+            ("query_only", None) => Ok(pragma_result(
+                "query_only",
+                int(i64::from(settings.query_only)),
+            )),
             ("query_only", Some(on)) => {
                 self.session_mut(session).settings.query_only = parse_boolean(on);
-                Ok(reply("", None))
+                Ok(pragma_result("", None))
             }
-            ("temp_store", Some(place)) if place.parse::<i64>().is_err() => {
-                let number = match place.to_ascii_lowercase().as_str() {
+            ("temp_store", Some(index)) if index.parse::<i64>().is_err() => {
+                let number = match index.to_ascii_lowercase().as_str() {
                     "file" => "1",
                     "memory" => "2",
                     _ => "0",
@@ -163,34 +168,34 @@ impl Sqlite {
             ("user_version" | "application_id", None) => {
                 let numbers = self.read_file(session)?;
                 let number = numbers[usize::from(word == "application_id")];
-                Ok(reply(&word, int(number.into())))
+                Ok(pragma_result(&word, int(number.into())))
             }
             ("user_version" | "application_id", Some(number)) => {
                 let number = number.parse().unwrap_or(0);
                 self.set_header_field(session, usize::from(word == "application_id"), number)?;
-                Ok(reply("", None))
+                Ok(pragma_result("", None))
             }
             ("integrity_check" | "quick_check", None) => {
                 self.read_file(session)?;
-                Ok(reply(&word, Some(Value::text("ok"))))
+                Ok(pragma_result(&word, Some(Value::text("ok"))))
             }
-            ("wal_checkpoint", how) => {
-                let how = CheckpointMode::from_name(how.unwrap_or(""));
-                self.checkpoint(session, how)
+            ("wal_checkpoint", mode) => {
+                let mode = CheckpointMode::from_name(mode.unwrap_or(""));
+                self.checkpoint(session, mode)
             }
             ("data_version", None) => {
                 self.read_file(session)?;
                 let (changes, _) = self.session(session).data_version;
-                Ok(reply("data_version", int(1 + changes)))
+                Ok(pragma_result("data_version", int(1 + changes)))
             }
-            ("encoding", None) => Ok(reply("encoding", Some(Value::text("UTF-8")))),
+            ("encoding", None) => Ok(pragma_result("encoding", Some(Value::text("UTF-8")))),
             ("locking_mode", mode) => {
                 self.locking_mode_pragma(session, name, mode, settings.exclusive_mode)
             }
-            ("page_size", None) => Ok(reply("page_size", int(4_096))),
-            ("page_size", Some("4096")) => Ok(reply("", None)),
-            ("auto_vacuum", None) => Ok(reply("auto_vacuum", int(0))),
-            ("auto_vacuum", Some("0" | "none" | "NONE")) => Ok(reply("", None)),
+            ("page_size", None) => Ok(pragma_result("page_size", int(4_096))),
+            ("page_size", Some("4096")) => Ok(pragma_result("", None)),
+            ("auto_vacuum", None) => Ok(pragma_result("auto_vacuum", int(0))),
+            ("auto_vacuum", Some("0" | "none" | "NONE")) => Ok(pragma_result("", None)),
             (other, value) => self.inert_pragma(session, name, other, value),
         }
     }
@@ -209,7 +214,7 @@ impl Sqlite {
             }
         };
         let mode = if seen { "wal" } else { "delete" };
-        Ok(reply("journal_mode", Some(Value::text(mode))))
+        Ok(pragma_result("journal_mode", Some(Value::text(mode))))
     }
 
     /// Executes `PRAGMA locking_mode`. A missing or unknown mode keeps the current one.
@@ -233,8 +238,8 @@ impl Sqlite {
         }
         // A retained lock is released by the next transaction.
         self.session_mut(session).settings.exclusive_mode = keeps_locks;
-        let shown = if keeps_locks { "exclusive" } else { "normal" };
-        Ok(reply("locking_mode", Some(Value::text(shown))))
+        let mode_name = if keeps_locks { "exclusive" } else { "normal" };
+        Ok(pragma_result("locking_mode", Some(Value::text(mode_name))))
     }
 
     /// Reads or sets one of the [`INERT_PRAGMAS`]. `word` is `name` in lowercase.
@@ -245,25 +250,25 @@ impl Sqlite {
         word: &str,
         value: Option<&str>,
     ) -> Result<QueryResult, Interrupt> {
-        let Some(place) = INERT_PRAGMAS
+        let Some(index) = INERT_PRAGMAS
             .iter()
             .position(|setting| setting.name == word)
         else {
             return Err(unsupported(format!("PRAGMA {word}"), name));
         };
-        let setting = &INERT_PRAGMAS[place];
+        let setting = &INERT_PRAGMAS[index];
         let set = value.map(|value| match value.parse() {
             Ok(number) => number,
             Err(_) => i64::from(parse_boolean(value)),
         });
         if set.is_some() {
-            self.session_mut(session).settings.inert[place] = set;
+            self.session_mut(session).settings.inert[index] = set;
             if !setting.returns_value {
-                return Ok(reply("", None));
+                return Ok(pragma_result("", None));
             }
         }
-        let number = self.session(session).settings.inert[place];
-        Ok(reply(
+        let number = self.session(session).settings.inert[index];
+        Ok(pragma_result(
             setting.name,
             Some(Value::Int(number.unwrap_or(setting.default))),
         ))
@@ -295,7 +300,7 @@ impl Sqlite {
     fn set_header_field(
         &mut self,
         session: SessionId,
-        place: usize,
+        index: usize,
         number: i32,
     ) -> Result<(), Interrupt> {
         let uses_busy_handler = self.session(session).lock == Lock::None;
@@ -305,12 +310,12 @@ impl Sqlite {
         let committed = self.file().image.clone();
         let state = self.session_mut(session);
         let mut image = state.image(&committed).clone();
-        image.header_fields[place] = number;
+        image.header_fields[index] = number;
         state.private_image = Some(image);
         state.dirty = true;
         match state.in_transaction {
             true => Ok(()),
-            false => self.autocommit(session, reply("", None)),
+            false => self.autocommit(session, pragma_result("", None)),
         }
     }
 

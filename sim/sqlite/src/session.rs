@@ -91,7 +91,7 @@ pub(super) enum LockRequest {
 pub(super) struct PendingRequest {
     pub(super) request: Request,
     /// For a script, the results of the statements before the waiting one.
-    pub(super) replies: Vec<QueryResult>,
+    pub(super) results: Vec<QueryResult>,
     /// The result of the statement, if it has finished and is waiting to commit.
     pub(super) finished: Option<QueryResult>,
     pub(super) lock_request: LockRequest,
@@ -234,7 +234,7 @@ impl SessionState {
         }
         if let Some(pending) = &self.pending {
             pending.request.hash(digest);
-            pending.replies.hash(digest);
+            pending.results.hash(digest);
             pending.finished.hash(digest);
             pending.lock_request.hash(digest);
             digest.write_i64(pending.since_micros);

@@ -81,11 +81,11 @@ impl Sqlite {
         let exec_result = self.execute_plan(session, &plan, args);
         let autocommit = !self.session(session).in_transaction;
         match exec_result {
-            ExecResult::Done(reply) => {
+            ExecResult::Done(result) => {
                 if autocommit {
-                    self.autocommit(session, reply.clone())?;
+                    self.autocommit(session, result.clone())?;
                 }
-                Ok(reply)
+                Ok(result)
             }
             ExecResult::Failed(error, action) => {
                 if action == ConflictAction::Fail && autocommit {
@@ -94,8 +94,8 @@ impl Sqlite {
                         Ok(()) => {}
                         Err(Interrupt::Wait(_)) => {
                             self.rollback(session);
-                            let what = "OR FAIL in a statement whose commit has to wait";
-                            return Err(Interrupt::error(DbError::unsupported(what, None)));
+                            let feature = "OR FAIL in a statement whose commit has to wait";
+                            return Err(Interrupt::error(DbError::unsupported(feature, None)));
                         }
                         Err(busy) => {
                             self.rollback(session);
@@ -115,11 +115,11 @@ impl Sqlite {
     pub(super) fn autocommit(
         &mut self,
         session: SessionId,
-        reply: QueryResult,
+        result: QueryResult,
     ) -> Result<(), Interrupt> {
         match self.commit(session) {
             Ok(()) => Ok(()),
-            Err(Interrupt::Wait(_)) => Err(Interrupt::WaitCommit(Box::new(reply))),
+            Err(Interrupt::Wait(_)) => Err(Interrupt::WaitCommit(Box::new(result))),
             Err(other) => {
                 self.rollback(session);
                 Err(other)
@@ -167,10 +167,10 @@ impl Sqlite {
             )?));
         }
         let key = Rc::as_ptr(parsed) as usize;
-        if let Some(known) = self.plans.get(&key)
-            && Rc::ptr_eq(&known.schema, &image.schema)
+        if let Some(existing) = self.plans.get(&key)
+            && Rc::ptr_eq(&existing.schema, &image.schema)
         {
-            return Ok(Rc::clone(&known.plan));
+            return Ok(Rc::clone(&existing.plan));
         }
         let schema = Rc::clone(&image.schema);
         let plan = Rc::new(rowlock_sql_mysql_sqlite::bind(parsed, image, &[])?);
@@ -205,14 +205,14 @@ impl Sqlite {
             });
         }
         let (result, rows_changed) = run(&mut exec, plan);
-        let result = result.and_then(|reply| {
+        let result = result.and_then(|query_result| {
             let rejected = settings.foreign_keys
                 && !exec.writes.is_empty()
                 && foreign_key::count_violations(&exec.image, CheckTiming::Immediate, settings)
                     > foreign_key::count_violations(&image, CheckTiming::Immediate, settings);
             match rejected {
                 true => Err(foreign_key::violation_error()),
-                false => Ok(reply),
+                false => Ok(query_result),
             }
         });
         let (mut reads, mut writes) = (exec.reads, exec.writes);
@@ -231,12 +231,12 @@ impl Sqlite {
         let (_, drawn) = exec.drawn;
         let tracing = exec.tracing.take();
         let (keep, exec_result) = match result {
-            Ok(reply) => {
+            Ok(query_result) => {
                 if let Some(changed) = rows_changed {
                     counts.changes = changed;
                     counts.total_changes += changed;
                 }
-                (true, ExecResult::Done(reply))
+                (true, ExecResult::Done(query_result))
             }
             Err(error) => {
                 let action = exec.conflict_action.unwrap_or_default();
@@ -266,9 +266,11 @@ impl Sqlite {
                 .push(session, TraceEvent::RandomDraw(before));
         }
         if let PlanKind::Ddl(ddl) = &plan.kind
-            && let Some(what) = ddl.rewrites_rows().filter(|_| keep)
+            && let Some(feature) = ddl.rewrites_rows().filter(|_| keep)
         {
-            self.world.trace.push(session, TraceEvent::Untraced(what));
+            self.world
+                .trace
+                .push(session, TraceEvent::Untraced(feature));
         }
         let (after, temporary) = exec.image.split_temp_tables(&file);
         let schema_changed = !Rc::ptr_eq(&after.schema, &file);
@@ -359,14 +361,14 @@ fn run(exec: &mut Exec<'_>, plan: &Plan) -> (Result<QueryResult, DbError>, Optio
         name: column.name.clone(),
         type_name: type_name(column.ty.declared.as_ref()),
     });
-    let reply = QueryResult {
+    let result = QueryResult {
         columns: columns.collect(),
         rows: outcome.rows.into(),
         affected: if counts { outcome.changed } else { 0 },
         ..QueryResult::tag(plan.tag)
     };
     let changed = i64::try_from(outcome.changed).unwrap_or(i64::MAX);
-    (Ok(reply), counts.then_some(changed))
+    (Ok(result), counts.then_some(changed))
 }
 
 /// Returns the type name that the driver of the live sessions reports for a declared type. It is

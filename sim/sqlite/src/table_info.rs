@@ -48,9 +48,9 @@ fn columns(schema: &Schema, table: &Table) -> Vec<Row> {
         let declared = match &column.ty {
             DeclaredType::Sqlite { name, .. } => {
                 // SQLite stores the standard type names as codes, so they come back in upper case.
-                let same = |known: &&&str| known.eq_ignore_ascii_case(name);
+                let same = |existing: &&&str| existing.eq_ignore_ascii_case(name);
                 match STANDARD_TYPES.iter().find(same) {
-                    Some(known) => Value::text(*known),
+                    Some(existing) => Value::text(*existing),
                     None => Value::Text(name.clone()),
                 }
             }

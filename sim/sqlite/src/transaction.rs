@@ -49,8 +49,9 @@ impl Sqlite {
                 && let Err(lock_error) = self.lock_exclusive(session)
             {
                 if is_nested {
-                    let what = "BEGIN EXCLUSIVE inside a transaction while other connections read";
-                    return Err(Interrupt::error(DbError::unsupported(what, None)));
+                    let feature =
+                        "BEGIN EXCLUSIVE inside a transaction while other connections read";
+                    return Err(Interrupt::error(DbError::unsupported(feature, None)));
                 }
                 let interrupt =
                     self.handle_lock_error(session, lock_error, true, LockRequest::Exclusive);

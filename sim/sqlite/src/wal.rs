@@ -221,8 +221,8 @@ impl Sqlite {
         let oldest = marks.map(|state| state.read_mark).min();
         let log = &mut self.file_mut().log;
         if log.is_inexact {
-            let what = "the WAL frame count after writing large tables or dropping tables";
-            return Err(Interrupt::error(DbError::unsupported(what, None)));
+            let feature = "the WAL frame count after writing large tables or dropping tables";
+            return Err(Interrupt::error(DbError::unsupported(feature, None)));
         }
         log.checkpointed = log
             .checkpointed

@@ -211,7 +211,11 @@ pub struct Deliveries {
 
 impl Deliveries {
     fn increment(&mut self, id: &Value) {
-        match self.counts.iter_mut().find(|(known, _)| known == id) {
+        match self
+            .counts
+            .iter_mut()
+            .find(|(candidate, _)| candidate == id)
+        {
             Some((_, count)) => *count += 1,
             None => self.counts.push((id.clone(), 1)),
         }

@@ -12,21 +12,21 @@ use super::ActorError;
 
 /// The given parameters, and the names that the actor has looked up.
 pub(super) struct Params<'a> {
-    given: &'a BTreeMap<Arc<str>, Value>,
-    known: BTreeSet<&'static str>,
+    values: &'a BTreeMap<Arc<str>, Value>,
+    valid_names: BTreeSet<&'static str>,
 }
 
 impl<'a> Params<'a> {
-    pub(super) fn new(given: &'a BTreeMap<Arc<str>, Value>) -> Params<'a> {
+    pub(super) fn new(values: &'a BTreeMap<Arc<str>, Value>) -> Params<'a> {
         Params {
-            given,
-            known: BTreeSet::new(),
+            values,
+            valid_names: BTreeSet::new(),
         }
     }
 
     fn get(&mut self, name: &'static str) -> Option<&'a Value> {
-        self.known.insert(name);
-        self.given.get(name)
+        self.valid_names.insert(name);
+        self.values.get(name)
     }
 
     /// Returns a string parameter.
@@ -70,7 +70,7 @@ impl<'a> Params<'a> {
         };
         match rowlock_scenarios::scenario::parse_duration(text) {
             Ok(duration) => Ok(Some(duration)),
-            Err(why) => Err(invalid_param(name, &format!("a duration: {why}"))),
+            Err(reason) => Err(invalid_param(name, &format!("a duration: {reason}"))),
         }
     }
 
@@ -168,8 +168,8 @@ impl<'a> Params<'a> {
     ) -> Result<(), ActorError> {
         let text = self.text(name)?.unwrap_or_default();
         let all = [&claim::ALL[..], &guarded::ALL, &written::ALL].concat();
-        let known = |word: &str| word.is_empty() || all.contains(&word);
-        match text.split(", ").all(known) {
+        let is_valid = |word: &str| word.is_empty() || all.contains(&word);
+        match text.split(", ").all(is_valid) {
             true => Ok(()),
             false => Err(invalid_param(
                 name,
@@ -180,14 +180,14 @@ impl<'a> Params<'a> {
 
     /// Fails if a parameter was given that the actor never looked up.
     pub(super) fn finish(self) -> Result<(), ActorError> {
-        for name in self.given.keys() {
-            if !self.known.contains(&**name) {
-                let known: Vec<&str> = self.known.into_iter().collect();
+        for name in self.values.keys() {
+            if !self.valid_names.contains(&**name) {
+                let valid_names: Vec<&str> = self.valid_names.into_iter().collect();
                 return Err(ActorError {
                     param: Some(Arc::clone(name)),
                     message: format!(
                         "unknown parameter `{name}`; expected one of: {}",
-                        known.join(", ")
+                        valid_names.join(", ")
                     ),
                 });
             }

@@ -78,17 +78,18 @@ impl SimSpecHarness {
             }
             Progress::Done(response) => {
                 self.waiting.retain(|other| *other != session);
-                if let Some(place) = self.connections.iter_mut().find(|p| p.session == session) {
+                if let Some(connection) = self.connections.iter_mut().find(|p| p.session == session)
+                {
                     // A timer may terminate an idle session. Its next query gets the error.
-                    if std::mem::take(&mut place.running) {
-                        place.response = Some(response);
+                    if std::mem::take(&mut connection.running) {
+                        connection.response = Some(response);
                     }
                 }
             }
         }
         let notices = self.db.take_notices(session);
-        if let Some(place) = self.connections.iter_mut().find(|p| p.session == session) {
-            place.notices.extend(notices);
+        if let Some(connection) = self.connections.iter_mut().find(|p| p.session == session) {
+            connection.notices.extend(notices);
         }
     }
 
@@ -98,12 +99,12 @@ impl SimSpecHarness {
         loop {
             let mut pending = Vec::new();
             self.db.pending(&mut pending);
-            let place = |s: SessionId| self.waiting.iter().position(|other| *other == s);
+            let wait_position = |s: SessionId| self.waiting.iter().position(|other| *other == s);
             let next = pending
                 .into_iter()
                 .filter_map(|internal| match internal {
                     ServerEvent::Expire(s) => Some((0, None, s, internal)),
-                    ServerEvent::Resume(s) => Some((1, place(s), s, internal)),
+                    ServerEvent::Resume(s) => Some((1, wait_position(s), s, internal)),
                     ServerEvent::Deadlock(_)
                     | ServerEvent::Continue(_)
                     | ServerEvent::Route(..) => None,
@@ -191,10 +192,10 @@ impl SpecHarness for SimSpecHarness {
         if self.replay_cached(seat, sql) {
             return Ok(());
         }
-        let place = &mut self.connections[seat];
-        place.running = true;
-        let before = place.notices.len();
-        let session = place.session;
+        let connection = &mut self.connections[seat];
+        connection.running = true;
+        let before = connection.notices.len();
+        let session = connection.session;
         let progress = self.db.submit(session, &Request::Batch(sql.into()));
         self.handle_progress(session, progress);
         self.run_until_idle();
@@ -254,8 +255,8 @@ fn results(batch: BatchResult) -> Results {
         .error
         .as_ref()
         .map(|error| error_report(error, "ERROR"));
-    for reply in batch.replies.iter().filter(|r| !r.columns.is_empty()) {
-        match table(reply) {
+    for result in batch.replies.iter().filter(|r| !r.columns.is_empty()) {
+        match table(result) {
             Ok(table) => tables.push(table),
             Err(unsupported) => error = Some(error_report(&unsupported, "ERROR")),
         }
@@ -271,10 +272,10 @@ fn error_report(error: &DbError, severity: &str) -> ErrorReport {
     }
 }
 
-fn table(reply: &QueryResult) -> Result<Table, DbError> {
-    let columns = reply.columns.iter().map(|c| c.name.to_string()).collect();
+fn table(result: &QueryResult) -> Result<Table, DbError> {
+    let columns = result.columns.iter().map(|c| c.name.to_string()).collect();
     let mut rows = Vec::new();
-    for row in reply.rows.iter() {
+    for row in result.rows.iter() {
         let cells: Result<Vec<_>, DbError> = row.iter().map(format_value).collect();
         rows.push(cells?);
     }

@@ -50,12 +50,12 @@ impl SimSpecHarness {
     pub(super) fn begin_permutation(&mut self, more: bool) {
         self.cache.replayed = None;
         self.cache.is_recording = false;
-        let known = self.cache.prefix.as_ref();
-        if known.is_none() && !more {
+        let cached = self.cache.prefix.as_ref();
+        if cached.is_none() && !more {
             return;
         }
         let fingerprint = self.db.fingerprint();
-        if known.is_some_and(|known| known.fingerprint == fingerprint) {
+        if cached.is_some_and(|cached| cached.fingerprint == fingerprint) {
             self.cache.replayed = Some(0);
             return;
         }
@@ -172,28 +172,28 @@ mod tests {
         }
     }
 
-    fn outputs(text: &str, bench: &mut dyn SpecHarness) -> Vec<String> {
+    fn outputs(text: &str, harness: &mut dyn SpecHarness) -> Vec<String> {
         let spec = Spec::parse(&Source::new("test.spec", text)).expect("a spec");
         let mut outputs = Vec::new();
         let each = |run: rowlock_scenarios::spec::PermutationResult| outputs.push(run.output);
-        run(&spec, "test", bench, |_| true, each).expect("the spec should run");
+        run(&spec, "test", harness, |_| true, each).expect("the spec should run");
         outputs
     }
 
     /// Asserts that a spec gives the same output with and without the cache. Returns the number of
     /// exchanges cached at the end.
     fn assert_cache_is_transparent(text: &str) -> usize {
-        let mut bench = SimSpecHarness::new(None);
-        let cached = outputs(text, &mut bench);
+        let mut harness = SimSpecHarness::new(None);
+        let cached = outputs(text, &mut harness);
         let uncached = outputs(text, &mut Uncached(SimSpecHarness::new(None)));
         assert_eq!(cached, uncached);
-        let prefix = bench.cache.prefix;
+        let prefix = harness.cache.prefix;
         prefix.map_or(0, |prefix| prefix.exchanges.len())
     }
 
     #[test]
     fn cache_preserves_output_for_all_wait_orders() {
-        let kept = assert_cache_is_transparent(
+        let cached = assert_cache_is_transparent(
             "setup { CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0); }
              teardown { DROP TABLE t; }
              session a
@@ -206,7 +206,7 @@ mod tests {
              step b2 { SELECT * FROM t; }
              step b3 { COMMIT; }",
         );
-        assert!(kept >= 3, "{kept}");
+        assert!(cached >= 3, "{cached}");
     }
 
     #[test]

@@ -189,7 +189,7 @@ impl Server {
             self.db.pending(&mut pending);
             // A paused session continues only on an explicit command.
             pending.retain(|event| !matches!(event, ServerEvent::Continue(_)));
-            let place = |event: &ServerEvent| {
+            let position = |event: &ServerEvent| {
                 let (ServerEvent::Resume(s)
                 | ServerEvent::Continue(s)
                 | ServerEvent::Route(s, _)
@@ -197,7 +197,7 @@ impl Server {
                 | ServerEvent::Deadlock(s)) = event;
                 self.waiting.iter().position(|w| w == s)
             };
-            pending.sort_by_key(place);
+            pending.sort_by_key(position);
             if pending.is_empty() {
                 return completed;
             }
@@ -256,12 +256,12 @@ fn value_text(value: &Value) -> String {
 }
 
 /// Formats rows in the notation of the golden files.
-pub(crate) fn rows_text(reply: &QueryResult) -> String {
+pub(crate) fn rows_text(result: &QueryResult) -> String {
     let row = |row: &rowlock_model::Row| {
         let values: Vec<String> = row.iter().map(value_text).collect();
         format!("[{}]", values.join(", "))
     };
-    let rows: Vec<String> = reply.rows.iter().map(row).collect();
+    let rows: Vec<String> = result.rows.iter().map(row).collect();
     format!("[{}]", rows.join(", "))
 }
 
@@ -282,14 +282,16 @@ pub(crate) fn response_text(
 pub(crate) fn result_text(result: &Result<QueryResult, DbError>, id: i64) -> String {
     match result {
         Err(error) => format!("ERROR {} {}", error.code, error.message),
-        Ok(reply) if !reply.columns.is_empty() => format!("rows {}", rows_text(reply)),
-        Ok(reply) => {
-            let mut text = format!("ok {}", reply.affected);
+        Ok(query_result) if !query_result.columns.is_empty() => {
+            format!("rows {}", rows_text(query_result))
+        }
+        Ok(query_result) => {
+            let mut text = format!("ok {}", query_result.affected);
             if id != 0 {
                 let _ = write!(text, " last_id={id}");
             }
-            if !reply.notices.is_empty() {
-                let _ = write!(text, " warn={}", reply.notices.len());
+            if !query_result.notices.is_empty() {
+                let _ = write!(text, " warn={}", query_result.notices.len());
             }
             text
         }
@@ -309,8 +311,8 @@ fn parse_known_differences(text: &str) -> Vec<KnownDifference> {
     let mut all: Vec<KnownDifference> = Vec::new();
     let mut reason = "";
     for line in text.lines().filter(|line| !line.starts_with('#')) {
-        if let Some(why) = line.strip_prefix("because ") {
-            reason = why;
+        if let Some(message) = line.strip_prefix("because ") {
+            reason = message;
         } else if let Some(name) = line.strip_prefix("--- ") {
             all.push(KnownDifference {
                 reason: reason.to_owned(),

@@ -26,8 +26,8 @@ fn insert_and_read_outcomes(
     };
     let reads = move |mut worker: Worker| async move {
         let mut session = worker.session();
-        let reply = session.execute(query, &[]).await?;
-        let ids: Vec<Option<i64>> = reply.rows.iter().map(|row| row[0].as_int()).collect();
+        let result = session.execute(query, &[]).await?;
+        let ids: Vec<Option<i64>> = result.rows.iter().map(|row| row[0].as_int()).collect();
         assert_ne!(ids, [Some(2), Some(1)], "the second one was first");
         Ok::<(), rowlock_model::DbError>(())
     };

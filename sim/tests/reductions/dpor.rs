@@ -132,13 +132,13 @@ impl DoneInTime {
 
     fn is_late(observation: &Observation<'_>) -> bool {
         let ObservationKind::Statement {
-            response: Some(Response::Exec(Ok(reply))),
+            response: Some(Response::Exec(Ok(result))),
             ..
         } = observation.kind
         else {
             return false;
         };
-        observation.name == "ends" && reply.affected == 0
+        observation.name == "ends" && result.affected == 0
     }
 }
 

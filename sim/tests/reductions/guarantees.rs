@@ -140,14 +140,14 @@ fn violated<D: Engine + Clone>(
             .process(format!("p{at}"), run)
             .isolation(program.level);
     }
-    let survey = explorer.outcomes().map_err(|error| error.to_string())?;
-    match survey
+    let outcomes = explorer.outcomes().map_err(|error| error.to_string())?;
+    match outcomes
         .violated
         .keys()
         .find(|name| name.starts_with(LIMIT_PREFIX))
     {
         Some(limit) => Err(limit.clone()),
-        None => Ok(survey.violated.into_keys().collect()),
+        None => Ok(outcomes.violated.into_keys().collect()),
     }
 }
 

@@ -230,8 +230,10 @@ fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
         compare_exactly(&all, &memoized, "repeated statements")?;
         let size = |outcomes: &OutcomeSet| (outcomes.states, outcomes.transitions);
         if size(&memoized) != size(&all) {
-            let (known, all) = (size(&memoized), size(&all));
-            return Err(format!("repeated statements: {known:?} instead of {all:?}"));
+            let (memoized_size, all) = (size(&memoized), size(&all));
+            return Err(format!(
+                "repeated statements: {memoized_size:?} instead of {all:?}"
+            ));
         }
         let verified = subject.explorer().verify_memoization().outcomes();
         compare(
@@ -281,20 +283,20 @@ fn check<S: Strategy>(
     };
     let mut runner = TestRunner::new_with_rng(config, rng);
     let result = runner.run(strategy, |program| {
-        check(&program).map_err(|why| {
-            match why.starts_with("unsupported: ") || why.starts_with(LIMIT_PREFIX) {
+        check(&program).map_err(|reason| {
+            match reason.starts_with("unsupported: ") || reason.starts_with(LIMIT_PREFIX) {
                 // Skip a program that needs an unsupported feature in some order, or has too many
                 // states to explore.
-                true => TestCaseError::reject(why),
-                false => TestCaseError::fail(why),
+                true => TestCaseError::reject(reason),
+                false => TestCaseError::fail(reason),
             }
         })
     });
     match result {
         // With `--nocapture`, this shows how many programs were discarded and why.
         Ok(()) => println!("{runner}"),
-        Err(TestError::Fail(why, program)) => panic!("{why}\n{program:#?}"),
-        Err(TestError::Abort(why)) => panic!("{why}"),
+        Err(TestError::Fail(reason, program)) => panic!("{reason}\n{program:#?}"),
+        Err(TestError::Abort(reason)) => panic!("{reason}"),
     }
 }
 
@@ -492,12 +494,12 @@ fn workers_that_claim_lose_nothing() {
 /// A search that stops at an unsupported statement must not look like one that found no violation.
 #[test]
 fn outcomes_reports_unsupported_statements() {
-    const REFUSED: &str = "CREATE PUBLICATION p";
-    let asks = |mut worker: Worker| async move {
-        let _ = worker.session().execute(REFUSED, &[]).await;
+    const UNSUPPORTED_SQL: &str = "CREATE PUBLICATION p";
+    let actor = |mut worker: Worker| async move {
+        let _ = worker.session().execute(UNSUPPORTED_SQL, &[]).await;
     };
     let new = || Explorer::new(Postgres::default());
-    for explorer in [new().process("a", asks), new().setup(REFUSED)] {
+    for explorer in [new().process("a", actor), new().setup(UNSUPPORTED_SQL)] {
         let outcomes = explorer.outcomes();
         assert!(
             matches!(outcomes, Err(ExploreError::Unsupported(_))),

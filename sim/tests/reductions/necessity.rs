@@ -28,7 +28,7 @@ fn outcomes_with_bug(
 ) -> Option<OutcomeSet> {
     let outcomes = std::panic::AssertUnwindSafe(|| program.outcomes(reductions, bug));
     let outcomes = std::panic::catch_unwind(outcomes).ok()?;
-    Some(outcomes.unwrap_or_else(|why| panic!("cannot explore the program: {why}")))
+    Some(outcomes.unwrap_or_else(|reason| panic!("cannot explore the program: {reason}")))
 }
 
 /// Returns whether an injected bug loses an outcome in any of `cases` random programs.
@@ -273,25 +273,25 @@ struct FailsLate;
 impl FailsLate {
     fn finds_nothing(observation: &Observation<'_>) -> bool {
         let ObservationKind::Statement {
-            response: Some(Response::Exec(Ok(reply))),
+            response: Some(Response::Exec(Ok(result))),
             ..
         } = observation.kind
         else {
             return false;
         };
-        observation.name == "claims" && &*reply.tag == "SELECT" && reply.rows.is_empty()
+        observation.name == "claims" && &*result.tag == "SELECT" && result.rows.is_empty()
     }
 
     fn fails(observation: &Observation<'_>) -> bool {
         let ObservationKind::Statement {
-            response: Some(Response::Exec(answer)),
+            response: Some(Response::Exec(response)),
             ..
         } = observation.kind
         else {
             return false;
         };
         let second = matches!(observation.choice, Choice::Step(_, request) if request.0 == 1);
-        observation.name == "marks" && answer.is_err() && second
+        observation.name == "marks" && response.is_err() && second
     }
 }
 

@@ -178,11 +178,11 @@ fn possible_results<D: Engine + Clone>(
             }
         });
     }
-    let survey = match reductions {
+    let outcomes = match reductions {
         Some(reductions) => explorer.reductions(reductions).outcomes().map(Some),
         None => explorer.enumerate(u64::MAX),
     };
-    survey.map_err(|error| error.to_string())?;
+    outcomes.map_err(|error| error.to_string())?;
     Ok(all.take())
 }
 

@@ -67,8 +67,8 @@ impl Database for Registers {
     }
 
     fn prepare(&mut self, sql: &str) -> StatementId {
-        let known = self.texts.iter().position(|text| &**text == sql);
-        StatementId(known.unwrap_or_else(|| {
+        let position = self.texts.iter().position(|text| &**text == sql);
+        StatementId(position.unwrap_or_else(|| {
             self.texts.push(sql.into());
             self.texts.len() - 1
         }) as u32)
@@ -183,7 +183,7 @@ impl Audit for Registers {
         None
     }
 
-    fn replay_inputs(&mut self, _session: SessionId, _chance: VolatileInputs) {}
+    fn replay_inputs(&mut self, _session: SessionId, _inputs: VolatileInputs) {}
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         query_committed(self, query, args)
@@ -327,14 +327,14 @@ async fn work(mut worker: Worker, code: Rc<[Instruction]>, at: usize) -> Control
     };
     let mut session = worker.session();
     let register = Value::Int(register as i64);
-    let reply: Result<QueryResult, DbError> = match writes {
+    let result: Result<QueryResult, DbError> = match writes {
         Some(bit) => {
             let bit = Value::Int(i64::from(bit));
             session.execute("write", &[register, bit]).await
         }
         None => session.execute("read", &[register]).await,
     };
-    let read = reply.expect("a register").scalar().and_then(Value::as_int);
+    let read = result.expect("a register").scalar().and_then(Value::as_int);
     let jumps = read.map_or(writes == Some(true), |bit| bit != 0);
     Control::Again(if jumps { jump } else { at + 1 })
 }

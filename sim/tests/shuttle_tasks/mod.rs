@@ -179,17 +179,17 @@ fn tower(rules: TowerOptions, connections: usize, attempts: u32) {
             let (tower, store) = (Arc::clone(&tower), store.clone());
             host.spawn(async move { tower.mark_channel_closed(&store, 1, 100).await })
         };
-        let asks = {
+        let requester = {
             let (tower, store) = (Arc::clone(&tower), store.clone());
             host.spawn(async move { tower.is_acked(&store, (1, 1), 7).await })
         };
         let acked = acks.join().await.expect("the task is not aborted");
         let _ = closes.join().await;
-        let asked = asks.join().await.expect("the task is not aborted");
+        let result = requester.join().await.expect("the task is not aborted");
         let stored = host.query_int("SELECT count(*) FROM tower_acked WHERE height = 7") == 1;
         assert!(acked.is_err() || stored, "acknowledged, and not stored");
         assert!(
-            !matches!(asked, Ok(true)) || stored,
+            !matches!(result, Ok(true)) || stored,
             "told of what is not stored"
         );
         if rules.cache != CacheRule::PublishAfterCommit {

@@ -214,7 +214,7 @@ pub(super) fn table(cases: &[Value]) -> Result<String, Box<dyn Error>> {
     );
     for mutant in &MUTANTS {
         let mut links: Vec<String> = Vec::new();
-        for (file, wrong, right) in mutant.examples {
+        for (file, buggy, right) in mutant.examples {
             let is = |variant: &str, verdict: &str| {
                 cases.iter().any(|case| {
                     text(case, "file").trim_start_matches("scenarios/") == *file
@@ -222,9 +222,9 @@ pub(super) fn table(cases: &[Value]) -> Result<String, Box<dyn Error>> {
                         && text(case, "verdict") == verdict
                 })
             };
-            if !is(wrong, "violated") || !is(right, "holds") {
-                let why = "expected the mutant to be violated and the correct variant to hold";
-                return Err(format!("{file}: `{wrong}`, `{right}`: {why}").into());
+            if !is(buggy, "violated") || !is(right, "holds") {
+                let reason = "expected the mutant to be violated and the correct variant to hold";
+                return Err(format!("{file}: `{buggy}`, `{right}`: {reason}").into());
             }
             let name = file.rsplit('/').next().unwrap_or(file);
             let link = format!("[{}]({file})", name.trim_end_matches(".toml"));

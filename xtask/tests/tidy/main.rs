@@ -17,8 +17,8 @@ fn root() -> PathBuf {
 
 /// Returns the sorted paths of all project files, relative to the root.
 fn files() -> Vec<PathBuf> {
-    fn walk(root: &Path, folder: &Path, out: &mut Vec<PathBuf>) {
-        let mut entries: Vec<_> = fs::read_dir(folder)
+    fn walk(root: &Path, directory: &Path, out: &mut Vec<PathBuf>) {
+        let mut entries: Vec<_> = fs::read_dir(directory)
             .unwrap()
             .map(|e| e.unwrap().path())
             .collect();
@@ -43,8 +43,8 @@ fn files() -> Vec<PathBuf> {
 }
 
 fn with_extension(extension: &str) -> Vec<PathBuf> {
-    let wanted = |f: &PathBuf| f.extension().is_some_and(|e| e == extension);
-    files().into_iter().filter(wanted).collect()
+    let is_selected = |f: &PathBuf| f.extension().is_some_and(|e| e == extension);
+    files().into_iter().filter(is_selected).collect()
 }
 
 /// Returns the contents of a file, or an empty string if it is not UTF-8.
@@ -103,7 +103,7 @@ fn paths_in_documents_exist() {
     let mut problems = Vec::new();
     for file in with_extension("md") {
         let text = read(&file);
-        let folder = root().join(file.parent().unwrap());
+        let directory = root().join(file.parent().unwrap());
         for span in code_spans(&text) {
             let first = span.split('/').next().unwrap_or_default();
             let is_path = span.contains('/')
@@ -120,7 +120,7 @@ fn paths_in_documents_exist() {
             }
         }
         for link in links(&text) {
-            if !folder.join(&link).exists() {
+            if !directory.join(&link).exists() {
                 problems.push(format!("{}: broken link to {link}", file.display()));
             }
         }
@@ -191,13 +191,13 @@ fn every_module_file_is_part_of_a_crate() {
         if !inside || ["lib", "main", "mod"].contains(&name.as_str()) {
             continue;
         }
-        let folder = file.parent().unwrap();
-        let sibling = |n: &str| folder.join(n);
+        let directory = file.parent().unwrap();
+        let sibling = |n: &str| directory.join(n);
         let parents = [
             sibling("lib.rs"),
             sibling("main.rs"),
             sibling("mod.rs"),
-            folder.with_extension("rs"),
+            directory.with_extension("rs"),
         ];
         let declared = parents
             .iter()
@@ -206,7 +206,7 @@ fn every_module_file_is_part_of_a_crate() {
         let path = format!("#[path = \"{name}.rs\"]");
         let siblings = with_extension("rs")
             .into_iter()
-            .filter(|f| f.parent() == Some(folder));
+            .filter(|f| f.parent() == Some(directory));
         let declared = declared || siblings.into_iter().any(|f| read(&f).contains(&path));
         if !declared {
             problems.push(format!(

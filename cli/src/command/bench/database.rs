@@ -74,8 +74,8 @@ impl BenchDatabase {
             Dialect::MariaDb => ("SELECT VERSION()", "MariaDB"),
             Dialect::Sqlite => ("SELECT sqlite_version()", "SQLite"),
         };
-        let reply = run(&mut admin, sql).await?;
-        let version = reply.scalar().and_then(Value::as_str).unwrap_or_default();
+        let result = run(&mut admin, sql).await?;
+        let version = result.scalar().and_then(Value::as_str).unwrap_or_default();
         let version = version.split([' ', '-']).next().unwrap_or_default();
         database.version = format!("{product} {version}");
         Ok(database)
@@ -88,8 +88,8 @@ impl BenchDatabase {
             Dialect::MySql | Dialect::MariaDb => ("SELECT @@innodb_flush_log_at_trx_commit", "1"),
             Dialect::Sqlite => ("PRAGMA synchronous", "2"),
         };
-        let reply = run(admin, sql).await?;
-        match reply.scalar() {
+        let result = run(admin, sql).await?;
+        match result.scalar() {
             Some(value) if value.to_string() == durable => Ok(()),
             other => Err(format!(
                 "{sql} returned {other:?}, expected {durable}: commits would not be durable"
@@ -147,8 +147,8 @@ impl BenchDatabase {
     /// Returns the number of rows remaining in `job`.
     pub(super) async fn remaining_rows(&self) -> Result<i64, String> {
         let mut admin = connect(&self.host("bench")).await?;
-        let reply = run(&mut admin, "SELECT count(*) FROM job").await?;
-        Ok(reply.scalar().and_then(Value::as_int).unwrap_or(-1))
+        let result = run(&mut admin, "SELECT count(*) FROM job").await?;
+        Ok(result.scalar().and_then(Value::as_int).unwrap_or(-1))
     }
 }
 
@@ -159,6 +159,6 @@ pub(super) async fn connect(host: &LiveHost) -> Result<LiveSession, String> {
 
 /// Executes a statement, and includes its SQL in the error message if it fails.
 pub(super) async fn run(session: &mut LiveSession, sql: &str) -> Result<QueryResult, String> {
-    let reply = session.execute(sql, &[]).await;
-    reply.map_err(|error| format!("{sql}: {error}"))
+    let result = session.execute(sql, &[]).await;
+    result.map_err(|error| format!("{sql}: {error}"))
 }

@@ -55,7 +55,8 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
     let mut handlers = Vec::new();
     for text in &args.handler {
         let pause = rowlock::internals::scenarios::scenario::parse_duration(text);
-        handlers.push(pause.map_err(|why| Failure::Usage(format!("--handler {text}: {why}")))?);
+        handlers
+            .push(pause.map_err(|reason| Failure::Usage(format!("--handler {text}: {reason}")))?);
     }
     let counts = [args.rows, args.repeat];
     if counts.contains(&0) || args.workers.contains(&0) || args.batch.contains(&0) {
@@ -79,7 +80,7 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
     let runtime = tokio::runtime::Runtime::new()?;
     let mut results = Vec::new();
     for dialect in databases(&args.on)? {
-        let environment = |why: String| Failure::Environment(format!("{dialect}: {why}"));
+        let environment = |reason: String| Failure::Environment(format!("{dialect}: {reason}"));
         let server = runtime
             .block_on(BenchDatabase::open(dialect))
             .map_err(environment)?;

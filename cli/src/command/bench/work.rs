@@ -142,17 +142,17 @@ struct WorkerStats {
 
 /// Fills the table and measures how long the workload takes to drain it.
 pub(super) async fn measure(
-    place: &BenchDatabase,
+    database: &BenchDatabase,
     workload: Workload,
     load: Load,
 ) -> Result<Measurement, String> {
-    place.fill(load.rows).await?;
+    database.fill(load.rows).await?;
     let keys = KeyTable::new();
     let mut tasks = Vec::new();
     let begun = Instant::now();
     for worker in 0..load.workers {
-        let host = place.host(&format!("bench-{worker}"));
-        let (dialect, keys) = (place.dialect, keys.clone());
+        let host = database.host(&format!("bench-{worker}"));
+        let (dialect, keys) = (database.dialect, keys.clone());
         tasks.push(tokio::spawn(async move {
             match workload {
                 Workload::RowLock | Workload::Lease | Workload::Advisory => {
@@ -179,7 +179,7 @@ pub(super) async fn measure(
         measurement.elapsed = measurement.elapsed.max(elapsed.unwrap_or_default());
     }
     measurement.claim_latencies.sort();
-    match place.remaining_rows().await? {
+    match database.remaining_rows().await? {
         0 => Ok(measurement),
         left => Err(format!(
             "{}: {left} rows were not processed",
@@ -354,8 +354,8 @@ async fn begin(session: &mut LiveSession) -> Result<(), String> {
 /// Executes a statement with integer arguments.
 async fn exec(session: &mut LiveSession, sql: &str, args: &[i64]) -> Result<(), String> {
     let args: Vec<Value> = args.iter().map(|n| Value::Int(*n)).collect();
-    let reply = session.execute(sql, &args).await;
-    reply.map(drop).map_err(|error| format!("{sql}: {error}"))
+    let result = session.execute(sql, &args).await;
+    result.map(drop).map_err(|error| format!("{sql}: {error}"))
 }
 
 /// Runs a baseline worker, which accesses rows as the claim strategies do but knows its rows in
@@ -367,14 +367,14 @@ async fn run_baseline(
     load: Load,
     worker: u32,
 ) -> Result<WorkerStats, String> {
-    let place = |n: usize| match dialect {
+    let placeholder = |n: usize| match dialect {
         Dialect::Postgres => format!("${n}"),
         _ => "?".to_owned(),
     };
-    let range = format!("id BETWEEN {} AND {}", place(1), place(2));
+    let range = format!("id BETWEEN {} AND {}", placeholder(1), placeholder(2));
     let select = format!("SELECT id, attempt, body FROM job WHERE {range} ORDER BY id FOR UPDATE");
     let stamp = format!("UPDATE job SET attempt = attempt + 1 WHERE {range}");
-    let delete = format!("DELETE FROM job WHERE id = {}", place(1));
+    let delete = format!("DELETE FROM job WHERE id = {}", placeholder(1));
     // Use the same number of round trips as the claim strategies.
     let stamps_in_transaction = matches!(dialect, Dialect::MySql | Dialect::MariaDb);
     let mut session = connect(&host).await?;
@@ -456,9 +456,9 @@ async fn pop_with_returning(
              DELETE FROM job USING taken WHERE job.id = taken.id RETURNING job.id, job.body"
         }
     };
-    let reply = session.execute(sql, &[Value::Int(i64::from(batch))]).await;
-    reply
-        .map(|reply| reply.rows.len())
+    let result = session.execute(sql, &[Value::Int(i64::from(batch))]).await;
+    result
+        .map(|result| result.rows.len())
         .map_err(|error| error.to_string())
 }
 

@@ -123,8 +123,8 @@ impl<H: Host> Shared<H> {
                     key: Some(Arc::clone(&held.key)),
                     ..Params::default()
                 };
-                let reply = exec(self, &mut held.session, "unlock", statement, &values).await;
-                reply.is_ok_and(|reply| is_true(&reply))
+                let result = exec(self, &mut held.session, "unlock", statement, &values).await;
+                result.is_ok_and(|result| is_true(&result))
             }
         };
         let HeldLock { session, local, .. } = held;
@@ -142,8 +142,8 @@ impl<H: Host> Shared<H> {
 }
 
 /// Returns whether a result is a single true value. `NULL` counts as false.
-pub(super) fn is_true(reply: &QueryResult) -> bool {
-    match reply.scalar() {
+pub(super) fn is_true(result: &QueryResult) -> bool {
+    match result.scalar() {
         Some(Value::Bool(yes)) => *yes,
         Some(value) => value.as_int() == Some(1),
         None => false,
@@ -260,11 +260,11 @@ impl<H: Host> Advisory<H> {
         }
         let statement = &shared.statements.candidates;
         shared.pool.host().name_step("choose");
-        let reply = connection
+        let result = connection
             .execute(&statement.text(&values), &statement.bind(&values))
             .await;
-        let reply = match reply {
-            Ok(reply) => reply,
+        let result = match result {
+            Ok(result) => result,
             Err(error) => {
                 if let Some(connection) = session.take()
                     && error.class != ErrorClass::ConnectionLost
@@ -284,7 +284,7 @@ impl<H: Host> Advisory<H> {
                 )),
             }
         };
-        reply.rows.iter().map(candidate).collect()
+        result.rows.iter().map(candidate).collect()
     }
 
     /// Tries to lock a candidate's key without blocking, then claims the row if it is still
@@ -306,9 +306,9 @@ impl<H: Host> Advisory<H> {
             Some(statement) => {
                 let mut values = shared.values();
                 values.key = Some(Arc::clone(key));
-                let reply = exec(shared, &mut session, "lock", statement, &values).await;
-                match reply {
-                    Ok(reply) if is_true(&reply) => {}
+                let result = exec(shared, &mut session, "lock", statement, &values).await;
+                match result {
+                    Ok(result) if is_true(&result) => {}
                     Ok(_) => return Ok(TakeOutcome::Skipped(Some(session))),
                     Err(error) => return Err(ClaimError::Database(error)),
                 }
@@ -326,7 +326,7 @@ impl<H: Host> Advisory<H> {
             None => Ok(true),
             Some(count) => exec(shared, &mut held.session, "take", count, &values)
                 .await
-                .map(|reply| reply.affected > 0),
+                .map(|result| result.affected > 0),
         };
         let row = match counted {
             Ok(false) => Ok(None),
@@ -337,7 +337,7 @@ impl<H: Host> Advisory<H> {
         };
         let jobs = match row {
             Ok(None) => Vec::new(),
-            Ok(Some(reply)) => Job::from_result(&reply, &shared.table, None)?,
+            Ok(Some(result)) => Job::from_result(&result, &shared.table, None)?,
             Err(error) => {
                 let error = ClaimError::from_db_error(Phase::Claim, error);
                 if !matches!(error, ClaimError::Ambiguous { .. }) {

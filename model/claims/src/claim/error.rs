@@ -52,7 +52,9 @@ pub enum ClaimError {
         error: DbError,
     },
     /// The server version is too old for the claim strategy; see [`super::check_server`].
-    #[error("{product} {found} is too old for the {form} strategy: {floor} or newer is required")]
+    #[error(
+        "{product} {found} is too old for the {strategy} strategy: {floor} or newer is required"
+    )]
     ServerTooOld {
         /// The database product.
         product: Dialect,
@@ -61,7 +63,7 @@ pub enum ClaimError {
         /// The minimum supported version.
         floor: Version,
         /// The name of the requested claim strategy.
-        form: &'static str,
+        strategy: &'static str,
     },
     /// The queue is closed.
     #[error("the queue is closed")]

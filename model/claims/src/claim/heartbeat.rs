@@ -54,8 +54,8 @@ async fn renew_leases<H: Host>(shared: &Shared<H>) {
             .exec(&mut session, "extend", statement, &values)
             .await
         {
-            Ok(reply)
-                if reply.affected == 0 && !is_still_held(shared, &mut session, &values).await =>
+            Ok(result)
+                if result.affected == 0 && !is_still_held(shared, &mut session, &values).await =>
             {
                 host.emit("lost", &[extension.id.clone(), "extend".into()]);
                 extension.lost();
@@ -88,7 +88,7 @@ async fn is_still_held<H: Host>(
     }
     let prove = &shared.statements.verify;
     match shared.exec(session, "prove", prove, values).await {
-        Ok(reply) => !reply.rows.is_empty(),
+        Ok(result) => !result.rows.is_empty(),
         // Unknown: keep the token, and check again in the next round.
         Err(_) => true,
     }

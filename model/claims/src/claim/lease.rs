@@ -224,9 +224,9 @@ impl<H: Host> Lease<H> {
         if let (true, LeaseClaim::Single(claim)) =
             (self.is_single_statement(), &shared.statements.claim)
         {
-            let reply = shared.exec(session, "claim", claim, values).await;
-            let reply = reply.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
-            let jobs = Job::from_result(&reply, &shared.table, shared.fence.as_ref())?;
+            let result = shared.exec(session, "claim", claim, values).await;
+            let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
+            let jobs = Job::from_result(&result, &shared.table, shared.fence.as_ref())?;
             return Ok(match shared.dialect {
                 Dialect::Sqlite => sort_in_claim_order(jobs, &shared.table),
                 _ => jobs,
@@ -242,7 +242,7 @@ impl<H: Host> Lease<H> {
         };
         let jobs = jobs.map_or_else(
             || Ok(Vec::new()),
-            |reply| Job::from_result(&reply, &shared.table, shared.fence.as_ref()),
+            |result| Job::from_result(&result, &shared.table, shared.fence.as_ref()),
         )?;
         let jobs = match &shared.statements.claim {
             LeaseClaim::Single(_) => jobs,
@@ -288,8 +288,8 @@ impl<H: Host> Lease<H> {
     ) -> Result<u64, ClaimError> {
         self.shared.pool.host().name_step("stamp");
         let args = stamp.bind(values, jobs.iter().map(|job| job.id().clone()));
-        let reply = session.execute(&stamp.sql(jobs.len()), &args).await;
-        let affected = reply.map_err(ClaimError::Database)?.affected;
+        let result = session.execute(&stamp.sql(jobs.len()), &args).await;
+        let affected = result.map_err(ClaimError::Database)?.affected;
         let rows = jobs.len() as u64;
         if affected == 0 || affected == rows {
             return Ok(affected);
@@ -307,10 +307,10 @@ impl<H: Host> Lease<H> {
     ) -> Result<Option<QueryResult>, DbError> {
         let shared = &self.shared;
         if let Some(guard) = &shared.statements.guard {
-            let reply = shared
+            let result = shared
                 .exec(session, "guard", &guard.acquire, values)
                 .await?;
-            if !is_true(&reply) {
+            if !is_true(&result) {
                 return Ok(None);
             }
         }
@@ -459,7 +459,7 @@ impl<H: Host> LeaseDelivery<H> {
             .execute(&statement.text(&values), &statement.bind(&values))
             .await
         {
-            Ok(reply) if reply.rows.is_empty() => {
+            Ok(result) if result.rows.is_empty() => {
                 settling.lost();
                 Err(ClaimError::LeaseLost)
             }
@@ -590,10 +590,10 @@ async fn release<H: Host>(shared: Arc<Shared<H>>, slot: SlotKey) {
         values.id = Some(settling.id.clone());
         values.token = Some(settling.token);
         shared.pool.host().name_step("release");
-        let reply = session
+        let result = session
             .execute(&statement.text(&values), &statement.bind(&values))
             .await;
-        if !matches!(reply, Err(error) if error.class == ErrorClass::ConnectionLost) {
+        if !matches!(result, Err(error) if error.class == ErrorClass::ConnectionLost) {
             session.put_back();
         }
     }

@@ -256,9 +256,9 @@ fn loom_locked_cache_is_never_ahead_of_the_store() {
                 }
             })
         };
-        let seen = *block_on(cache.lock());
+        let observed = *block_on(cache.lock());
         assert!(
-            seen <= *stored.lock().unwrap(),
+            observed <= *stored.lock().unwrap(),
             "the cache shows a value that was not stored"
         );
         writer.join().unwrap();

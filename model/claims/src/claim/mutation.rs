@@ -85,7 +85,7 @@ impl FromStr for Mutation {
     fn from_str(name: &str) -> Result<Mutation, UnknownMutation> {
         Self::NAMED
             .iter()
-            .find(|(known, _)| *known == name)
+            .find(|(candidate, _)| *candidate == name)
             .map(|(_, mutation)| *mutation)
             .ok_or_else(|| UnknownMutation(name.to_owned()))
     }

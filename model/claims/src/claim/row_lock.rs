@@ -197,7 +197,7 @@ impl<H: Host> RowLock<H> {
                 .clone()
                 .map(|release| (release, values.clone()));
             let take = &guard.acquire;
-            let reply = open
+            let result = open
                 .exec(
                     Phase::Claim,
                     "guard",
@@ -205,13 +205,13 @@ impl<H: Host> RowLock<H> {
                     &take.bind(&values),
                 )
                 .await?;
-            if !is_true(&reply) {
+            if !is_true(&result) {
                 open.release = None;
                 return Ok(Vec::new());
             }
         }
         let claim = &shared.statements.claim;
-        let reply = open
+        let result = open
             .exec(
                 Phase::Claim,
                 "claim",
@@ -219,7 +219,7 @@ impl<H: Host> RowLock<H> {
                 &claim.bind(&values),
             )
             .await?;
-        let jobs = Job::from_result(&reply, &shared.table, None)?;
+        let jobs = Job::from_result(&result, &shared.table, None)?;
         for job in &jobs {
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
             let now = values.now_micros.into();
@@ -287,11 +287,11 @@ impl<H: Host> OpenTransaction<H> {
     async fn put_back(mut self) {
         if let Some((release, values)) = self.release.take() {
             self.session.host().name_step("unguard");
-            let reply = self
+            let result = self
                 .session
                 .execute(&release.text(&values), &release.bind(&values))
                 .await;
-            if !reply.is_ok_and(|reply| is_true(&reply)) {
+            if !result.is_ok_and(|result| is_true(&result)) {
                 return;
             }
         }
@@ -403,12 +403,12 @@ impl<H: Host> RowLockBatch<H> {
             return Ok(());
         }
         match open.exec(Phase::Commit, "commit", "COMMIT", &[]).await {
-            Ok(reply) => {
+            Ok(result) => {
                 open.put_back().await;
                 // In a failed transaction, the server reports success for COMMIT but returns the
                 // tag ROLLBACK.
                 let ignore = self.shared.options.mutation == Some(Mutation::IgnoreCommitTag);
-                if &*reply.tag == "COMMIT" || ignore {
+                if &*result.tag == "COMMIT" || ignore {
                     self.emit_settled();
                     Ok(())
                 } else {

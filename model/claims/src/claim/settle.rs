@@ -77,11 +77,11 @@ impl Job {
 
     /// Builds one job per row of a query result, preserving the order.
     pub(super) fn from_result(
-        reply: &QueryResult,
+        result: &QueryResult,
         table: &Table,
         fence: Option<&Arc<str>>,
     ) -> Result<Vec<Job>, ClaimError> {
-        let index = |name: &str| reply.columns.iter().position(|c| &*c.name == name);
+        let index = |name: &str| result.columns.iter().position(|c| &*c.name == name);
         let missing =
             |name: &str| ClaimError::InvalidData(format!("column `{name}` is missing").into());
         let id = index(&table.id).ok_or_else(|| missing(&table.id))?;
@@ -100,11 +100,11 @@ impl Job {
                 id: row.get(id).cloned().ok_or_else(|| missing(&table.id))?,
                 attempt: number(row, table.attempt.as_ref())?,
                 fence: number(row, fence)?,
-                columns: Arc::clone(&reply.columns),
+                columns: Arc::clone(&result.columns),
                 row: Arc::clone(row),
             })
         };
-        reply.rows.iter().map(job).collect()
+        result.rows.iter().map(job).collect()
     }
 }
 
@@ -152,10 +152,10 @@ pub(super) async fn run_settlement<H: Host, S: Session>(
     let mut rows = None;
     for statement in statements {
         host.name_step(settlement.name());
-        let reply = session
+        let result = session
             .execute(&statement.text(values), &statement.bind(values))
             .await?;
-        rows = Some(reply.affected);
+        rows = Some(result.affected);
     }
     Ok(rows)
 }
@@ -220,7 +220,7 @@ pub(super) async fn commit<H: Host, S: Session>(
 ) -> Result<(), ClaimError> {
     host.name_step("commit");
     match session.execute("COMMIT", &[]).await {
-        Ok(reply) if &*reply.tag == "ROLLBACK" => Err(ClaimError::RolledBack),
+        Ok(result) if &*result.tag == "ROLLBACK" => Err(ClaimError::RolledBack),
         Ok(_) => Ok(()),
         Err(error) => {
             let lost = error.class == ErrorClass::ConnectionLost;

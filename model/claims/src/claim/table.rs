@@ -110,14 +110,14 @@ pub(super) enum DeadLetter {
 #[non_exhaustive]
 pub enum DeclarationError {
     /// An identifier is empty, is too long for the database, or contains a NUL character.
-    #[error("`{name}` is not a valid {dialect} identifier: {why}")]
+    #[error("`{name}` is not a valid {dialect} identifier: {reason}")]
     Identifier {
         /// The invalid identifier.
         name: Arc<str>,
         /// The database that would reject it.
         dialect: Dialect,
         /// The reason that it is invalid.
-        why: &'static str,
+        reason: &'static str,
     },
     /// The same column was assigned two roles.
     #[error("column `{column}` is declared as both {first} and {second}")]
@@ -229,8 +229,8 @@ impl Table {
     /// Sets the type of the timestamp columns. The default is `timestamptz` on PostgreSQL,
     /// `DATETIME` on MySQL and MariaDB, and [`TimestampType::Microseconds`] on SQLite.
     #[must_use]
-    pub fn timestamp_type(mut self, instants: TimestampType) -> Table {
-        self.timestamp_type = Some(instants);
+    pub fn timestamp_type(mut self, timestamp_type: TimestampType) -> Table {
+        self.timestamp_type = Some(timestamp_type);
         self
     }
 
@@ -266,8 +266,9 @@ impl Table {
                 role: "advisory_lock",
             });
         };
-        let malformed =
-            |why: &str| DeclarationError::Invalid(format!("the advisory key `{key}` {why}").into());
+        let malformed = |reason: &str| {
+            DeclarationError::Invalid(format!("the advisory key `{key}` {reason}").into())
+        };
         let mut parts = Vec::new();
         let mut rest = &**key;
         while let Some(start) = rest.find(['{', '}']) {
@@ -352,7 +353,7 @@ impl Table {
 
     /// Checks that the database supports the timestamp type.
     fn validate_timestamp_type(&self, dialect: Dialect) -> Result<(), DeclarationError> {
-        let why = match (dialect, self.timestamp_type_on(dialect)) {
+        let reason = match (dialect, self.timestamp_type_on(dialect)) {
             (Dialect::Postgres, _)
             | (_, TimestampType::Microseconds)
             | (Dialect::MySql | Dialect::MariaDb, TimestampType::WithoutTimeZone) => return Ok(()),
@@ -363,7 +364,9 @@ impl Table {
             // Text timestamps of different precision do not compare chronologically.
             (Dialect::Sqlite, _) => "has no timestamp type; use Microseconds",
         };
-        Err(DeclarationError::Invalid(format!("{dialect} {why}").into()))
+        Err(DeclarationError::Invalid(
+            format!("{dialect} {reason}").into(),
+        ))
     }
 
     /// Returns each declared column with its role.
@@ -413,7 +416,7 @@ impl Table {
 
 /// Checks that `name` is valid as a quoted identifier.
 fn validate_identifier(name: &Arc<str>, dialect: Dialect) -> Result<(), DeclarationError> {
-    let why = match dialect {
+    let reason = match dialect {
         _ if name.is_empty() => "it is empty",
         _ if name.contains('\0') => "it contains a NUL character",
         // The server would truncate a longer name, which could then refer to another table.
@@ -426,7 +429,7 @@ fn validate_identifier(name: &Arc<str>, dialect: Dialect) -> Result<(), Declarat
     Err(DeclarationError::Identifier {
         name: Arc::clone(name),
         dialect,
-        why,
+        reason,
     })
 }
 

@@ -30,8 +30,8 @@ impl Version {
     }
 
     /// Returns the oldest server version that supports a strategy.
-    fn minimum(dialect: Dialect, form: ClaimStrategy) -> Version {
-        match (dialect, form) {
+    fn minimum(dialect: Dialect, strategy: ClaimStrategy) -> Version {
+        match (dialect, strategy) {
             // Needs hashtextextended, which is newer than SKIP LOCKED.
             (Dialect::Postgres, ClaimStrategy::Advisory) => Version::new(11, 0, 0),
             (Dialect::Postgres, _) => Version::new(9, 5, 0),
@@ -86,7 +86,7 @@ impl FromStr for Version {
 pub async fn check_server<H: Host>(
     pool: &Pool<H>,
     dialect: Dialect,
-    form: ClaimStrategy,
+    strategy: ClaimStrategy,
 ) -> Result<Version, ClaimError> {
     let mut session = pool.acquire().await.map_err(ClaimError::Connect)?;
     let sql = match dialect {
@@ -94,21 +94,21 @@ pub async fn check_server<H: Host>(
         Dialect::MySql | Dialect::MariaDb => "SELECT VERSION() AS version",
         Dialect::Sqlite => "SELECT sqlite_version() AS version",
     };
-    let reply = session.execute(sql, &[]).await;
-    let reply = reply.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
+    let result = session.execute(sql, &[]).await;
+    let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
     session.put_back();
-    let text = reply.scalar().and_then(Value::as_str).unwrap_or_default();
+    let text = result.scalar().and_then(Value::as_str).unwrap_or_default();
     let found: Version = text.parse().map_err(|_| {
         ClaimError::InvalidData(format!("`{text}` is not a valid server version").into())
     })?;
-    let floor = Version::minimum(dialect, form);
+    let floor = Version::minimum(dialect, strategy);
     match found >= floor {
         true => Ok(found),
         false => Err(ClaimError::ServerTooOld {
             product: dialect,
             found,
             floor,
-            form: form.name(),
+            strategy: strategy.name(),
         }),
     }
 }

@@ -132,7 +132,7 @@ impl<S: Session> Guard<S> {
         host.name_step("prove");
         let result = session.execute(&self.check_sql, &self.check_args()).await;
         let cause = match result {
-            Ok(reply) => match parse_ownership_check(&reply) {
+            Ok(query_result) => match parse_ownership_check(&query_result) {
                 Some((pid, true)) if self.is_same_backend(pid) => {
                     self.session = Some(session);
                     self.state = State::Held;
@@ -168,7 +168,7 @@ impl<S: Session> Guard<S> {
             .execute(UNLOCK, &[Value::Int(self.key.value())])
             .await;
         let failure = match result {
-            Ok(reply) => match (reply.first("unlocked"), reply.first("pid")) {
+            Ok(query_result) => match (query_result.first("unlocked"), query_result.first("pid")) {
                 (Some(Value::Bool(true)), Some(pid)) if *pid == self.pid => None,
                 (Some(Value::Bool(true)), Some(_)) => {
                     Some(Cause::fixed("the session's backend process has changed"))
@@ -246,9 +246,9 @@ fn ownership_check_args(key: Key, mutation: Option<Mutation>) -> Vec<Value> {
 }
 
 /// Extracts the backend PID and whether the lock is held from the result of an ownership check.
-fn parse_ownership_check(reply: &QueryResult) -> Option<(&Value, bool)> {
-    let held = reply.first("held").and_then(Value::as_bool)?;
-    Some((reply.first("pid")?, held))
+fn parse_ownership_check(result: &QueryResult) -> Option<(&Value, bool)> {
+    let held = result.first("held").and_then(Value::as_bool)?;
+    Some((result.first("pid")?, held))
 }
 
 /// Sets the timeout, acquires the lock and verifies it. Returns the session's backend PID.
@@ -285,11 +285,11 @@ async fn acquire_lock<H: Host, S: Session>(
     })?;
     host.name_step("prove");
     let text = ownership_check_sql(options.mutation);
-    let reply = session
+    let result = session
         .execute(&text, &ownership_check_args(key, options.mutation))
         .await;
-    let reply = reply.map_err(unavailable)?;
-    match parse_ownership_check(&reply) {
+    let result = result.map_err(unavailable)?;
+    match parse_ownership_check(&result) {
         Some((pid, true)) => Ok(pid.clone()),
         // Behind a pooler, the lock may be on a different backend.
         _ => Err(GuardError::Unavailable(Cause::fixed(

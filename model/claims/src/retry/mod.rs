@@ -391,7 +391,7 @@ async fn commit<S: Session, R>(
 ) -> Result<(), AttemptError<R>> {
     let ignore_tag = policy.mutation == Some(Mutation::IgnoreCommitTag);
     match session.execute("COMMIT", &[]).await {
-        Ok(reply) if &*reply.tag == "ROLLBACK" && !ignore_tag => {
+        Ok(result) if &*result.tag == "ROLLBACK" && !ignore_tag => {
             Err(AttemptError::RolledBack(cause.unwrap_or_else(|| {
                 DbError::postgres("25P02", "COMMIT returned the command tag ROLLBACK")
             })))

@@ -30,13 +30,13 @@ impl TransactionBody<FakeSession> for Deposit {
         &mut self,
         session: &mut TrackedSession<'_, FakeSession>,
     ) -> Result<Vec<i64>, BodyError<&'static str>> {
-        let reply = session.execute("UPDATE account", &[]).await;
+        let result = session.execute("UPDATE account", &[]).await;
         if !self.swallow {
-            reply?;
+            result?;
         }
         self.in_memory.push(1);
         match session.execute("INSERT entry", &[]).await {
-            Ok(reply) if reply.affected == 9 => return Err(BodyError::Application("not today")),
+            Ok(result) if result.affected == 9 => return Err(BodyError::Application("not today")),
             Err(error) if !self.swallow => return Err(error.into()),
             _ => {}
         }

@@ -125,7 +125,7 @@ impl MySqlHarness {
             .observer_query(&format!("SHOW CREATE DATABASE {name}"))
             .await
         {
-            Ok(reply) => reply.rows[0][1].to_string(),
+            Ok(result) => result.rows[0][1].to_string(),
             Err(_) => format!("CREATE DATABASE {name}"),
         };
         for sql in [&format!("DROP DATABASE IF EXISTS {name}"), &create] {
@@ -168,8 +168,8 @@ impl MySqlHarness {
             self.wait_tracker.processlist_table(),
             quote_text(&self.database)
         );
-        let reply = self.observer_query(&sql).await?;
-        for id in reply.rows.iter().filter_map(|row| row[0].as_int()) {
+        let result = self.observer_query(&sql).await?;
+        for id in result.rows.iter().filter_map(|row| row[0].as_int()) {
             self.terminate(id).await?;
         }
         Ok(())
@@ -329,8 +329,8 @@ async fn is_disposable(observer: &mut MySqlConn, database: &str) -> Result<bool,
         "SELECT schema_comment FROM information_schema.schemata WHERE schema_name = {}",
         quote_text(database)
     );
-    let reply = observer_query(observer, &sql).await?;
-    let comment = reply.scalar().and_then(Value::as_str).unwrap_or("");
+    let result = observer_query(observer, &sql).await?;
+    let comment = result.scalar().and_then(Value::as_str).unwrap_or("");
     Ok(comment.contains(Target::DISPOSABLE))
 }
 

@@ -68,13 +68,13 @@ struct MetadataLock {
 
 impl WaitTracker {
     pub(super) async fn new(observer: &mut MySqlConn) -> Result<WaitTracker, HarnessError> {
-        let reply = observer_query(observer, "SELECT @@performance_schema").await?;
+        let result = observer_query(observer, "SELECT @@performance_schema").await?;
         Ok(WaitTracker {
             processlist_table: match observer.dialect() {
                 Dialect::MariaDb => "information_schema.processlist",
                 _ => "performance_schema.processlist",
             },
-            has_metadata_locks: reply.scalar() == Some(&Value::Int(1)),
+            has_metadata_locks: result.scalar() == Some(&Value::Int(1)),
             order: Vec::new(),
             last_read: None,
         })
@@ -101,8 +101,8 @@ impl WaitTracker {
         );
         let mut blocked = ints(&observer_query(observer, &sql).await?);
         if observer.dialect() == Dialect::MariaDb {
-            let reply = observer_query(observer, "SHOW ENGINE INNODB STATUS").await?;
-            let status = reply.rows.first().and_then(|row| row[2].as_str());
+            let result = observer_query(observer, "SHOW ENGINE INNODB STATUS").await?;
+            let status = result.rows.first().and_then(|row| row[2].as_str());
             blocked.extend(parse_status_lock_waits(status.unwrap_or("")));
         } else {
             let sql = "SELECT DISTINCT t.processlist_id FROM performance_schema.data_lock_waits w \
@@ -113,7 +113,7 @@ impl WaitTracker {
         }
         self.order.retain(|(id, _)| blocked.contains(id));
         for id in &blocked {
-            if !self.order.iter().any(|(known, _)| known == id) {
+            if !self.order.iter().any(|(candidate, _)| candidate == id) {
                 self.order.push((*id, None));
             }
         }
@@ -137,8 +137,8 @@ impl WaitTracker {
     /// Records the lock that `waiter` requests. A connection that resumed and now waits for a
     /// different lock moves to the end of the order.
     fn record_wait(&mut self, waiter: i64, object: &str) {
-        let known = self.order.iter().position(|(id, _)| *id == waiter);
-        match known.map(|at| (at, &self.order[at].1)) {
+        let position = self.order.iter().position(|(id, _)| *id == waiter);
+        match position.map(|at| (at, &self.order[at].1)) {
             Some((_, Some(noted))) if noted == object => return,
             Some((at, None)) => {
                 self.order[at].1 = Some(object.to_owned());
@@ -172,15 +172,15 @@ impl WaitTracker {
              JOIN information_schema.innodb_trx b ON b.trx_id = w.blocking_trx_id \
              JOIN information_schema.innodb_locks l ON l.lock_id = w.requested_lock_id \
              ORDER BY r.trx_wait_started, r.trx_id";
-        let reply = observer_query(observer, sql).await?;
+        let result = observer_query(observer, sql).await?;
         self.last_read = Some(Instant::now());
-        for row in reply.rows.iter() {
+        for row in result.rows.iter() {
             if let Some(waiter) = row[0].as_int() {
                 self.record_wait(waiter, &row[2].to_string());
             }
         }
         let mut waits: Vec<Wait> = Vec::new();
-        for row in reply.rows.iter() {
+        for row in result.rows.iter() {
             let (Some(waiter), Some(blocker)) = (row[0].as_int(), row[1].as_int()) else {
                 continue;
             };
@@ -203,7 +203,7 @@ impl WaitTracker {
                 "SELECT id, state FROM {} WHERE {WAITING_STATE}",
                 self.processlist_table
             );
-            let reply = observer_query(observer, &sql).await?;
+            let result = observer_query(observer, &sql).await?;
             let wait = |row: &Row| {
                 Some(Wait {
                     waiter: row[0].as_int()?,
@@ -211,7 +211,7 @@ impl WaitTracker {
                     object: row[1].to_string(),
                 })
             };
-            return Ok(reply.rows.iter().filter_map(wait).collect());
+            return Ok(result.rows.iter().filter_map(wait).collect());
         }
         let sql = "SELECT CONCAT_WS(' ', LOWER(m.object_type), NULLIF(CONCAT_WS('.', \
              m.object_schema, m.object_name), '')), m.lock_type, m.lock_status = 'GRANTED', \
@@ -220,8 +220,8 @@ impl WaitTracker {
              FROM performance_schema.metadata_locks m \
              JOIN performance_schema.threads t ON t.thread_id = m.owner_thread_id \
              WHERE t.processlist_id <> CONNECTION_ID() ORDER BY m.owner_event_id";
-        let reply = observer_query(observer, sql).await?;
-        let locks: Vec<MetadataLock> = reply.rows.iter().filter_map(parse_metadata_lock).collect();
+        let result = observer_query(observer, sql).await?;
+        let locks: Vec<MetadataLock> = result.rows.iter().filter_map(parse_metadata_lock).collect();
         let requested: Vec<&MetadataLock> = locks
             .iter()
             .filter(|lock| !lock.is_granted && lock.is_waiting)
@@ -263,7 +263,7 @@ async fn mysql_row_waits(observer: &mut MySqlConn) -> Result<Vec<Wait>, HarnessE
         let row = owners.rows.iter().find(|row| row[0] == *transaction);
         row.and_then(|row| row[1].as_int())
     };
-    let reply = observer_query(
+    let result = observer_query(
         observer,
         "SELECT w.requesting_engine_transaction_id, w.blocking_engine_transaction_id, \
          CONCAT(l.object_schema, '.', l.object_name), l.index_name, l.lock_mode, l.lock_data \
@@ -272,7 +272,7 @@ async fn mysql_row_waits(observer: &mut MySqlConn) -> Result<Vec<Wait>, HarnessE
     )
     .await?;
     let mut waits = Vec::new();
-    for row in reply.rows.iter() {
+    for row in result.rows.iter() {
         if let Some(waiter) = owner_of(&row[0]) {
             let blockers = owner_of(&row[1]).into_iter().collect();
             add_blockers(&mut waits, waiter, blockers, || describe_row(&row[2..]));
@@ -397,8 +397,8 @@ fn parse_status_lock_waits(status: &str) -> Vec<i64> {
     waits
 }
 
-fn ints(reply: &QueryResult) -> Vec<i64> {
-    reply
+fn ints(result: &QueryResult) -> Vec<i64> {
+    result
         .rows
         .iter()
         .filter_map(|row| row[0].as_int())

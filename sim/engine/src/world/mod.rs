@@ -275,11 +275,11 @@ impl<O: Object> World<O> {
     /// Panics if the slot is empty.
     #[inline(always)]
     pub fn write(&mut self, slot: Slot) -> &mut O {
-        let place = &mut self.entries[slot.0 as usize];
-        if place.logged != self.epoch.get() || !place.dirty {
-            place.touch(slot, self.epoch.get(), &mut self.log, &mut self.dirty);
+        let entry = &mut self.entries[slot.0 as usize];
+        if entry.logged != self.epoch.get() || !entry.dirty {
+            entry.touch(slot, self.epoch.get(), &mut self.log, &mut self.dirty);
         }
-        let Some(object) = &mut place.object else {
+        let Some(object) = &mut entry.object else {
             used_after_removal(slot)
         };
         if Rc::strong_count(object) != 1 {
@@ -294,9 +294,9 @@ impl<O: Object> World<O> {
     /// Panics if the slot is empty.
     #[inline(always)]
     pub fn touch(&mut self, slot: Slot) {
-        let place = &mut self.entries[slot.0 as usize];
-        if place.logged != self.epoch.get() || !place.dirty {
-            place.touch(slot, self.epoch.get(), &mut self.log, &mut self.dirty);
+        let entry = &mut self.entries[slot.0 as usize];
+        if entry.logged != self.epoch.get() || !entry.dirty {
+            entry.touch(slot, self.epoch.get(), &mut self.log, &mut self.dirty);
         }
     }
 
@@ -326,13 +326,13 @@ impl<O: Object> World<O> {
             });
             Slot(u32::try_from(self.entries.len() - 1).expect("fewer than 2^32 objects"))
         });
-        let place = &mut self.entries[slot.0 as usize];
-        place.object = Some(self.recycled.allocate(|| object));
-        place.key = key;
-        place.logged = self.epoch.get();
-        debug_assert_eq!(place.digest, 0);
-        if !place.dirty {
-            place.dirty = true;
+        let entry = &mut self.entries[slot.0 as usize];
+        entry.object = Some(self.recycled.allocate(|| object));
+        entry.key = key;
+        entry.logged = self.epoch.get();
+        debug_assert_eq!(entry.digest, 0);
+        if !entry.dirty {
+            entry.dirty = true;
             self.dirty.push(slot);
         }
         if let Some(key) = key {
@@ -348,17 +348,17 @@ impl<O: Object> World<O> {
     /// # Panics
     /// Panics if the slot is empty.
     pub fn remove(&mut self, slot: Slot) {
-        let place = &mut self.entries[slot.0 as usize];
-        let Some(object) = place.object.take() else {
+        let entry = &mut self.entries[slot.0 as usize];
+        let Some(object) = entry.object.take() else {
             panic!("{slot:?} is removed twice")
         };
-        let key = place.key.take();
+        let key = entry.key.take();
         self.log
-            .push(Undo::Remove(slot, object, key, place.digest, place.dirty));
-        self.sum = self.sum.wrapping_sub(place.digest);
-        place.digest = 0;
-        place.dirty = false;
-        place.logged = 0;
+            .push(Undo::Remove(slot, object, key, entry.digest, entry.dirty));
+        self.sum = self.sum.wrapping_sub(entry.digest);
+        entry.digest = 0;
+        entry.dirty = false;
+        entry.logged = 0;
         if let Some(key) = key {
             self.set_index_entry(key, None);
         }
@@ -425,7 +425,7 @@ impl<O: Object> World<O> {
         }
         // Only computing a fingerprint drains this list, and random runs may never compute one.
         if self.dirty.len() > 8 * self.entries.len() {
-            let dirty = (0..).zip(&self.entries).filter(|(_, place)| place.dirty);
+            let dirty = (0..).zip(&self.entries).filter(|(_, entry)| entry.dirty);
             self.dirty = dirty.map(|(at, _)| Slot(at)).collect();
         }
         // Start a new epoch, so that slots logged in the undone one are logged again.
@@ -443,25 +443,25 @@ impl<O: Object> World<O> {
 
     #[inline]
     fn restore(&mut self, slot: Slot, object: Rc<O>, digest: u128, dirty: bool) {
-        let place = &mut self.entries[slot.0 as usize];
-        self.sum = self.sum.wrapping_sub(place.digest).wrapping_add(digest);
-        self.recycled.recycle(place.object.replace(object));
-        place.digest = digest;
-        place.logged = 0;
-        if dirty && !place.dirty {
+        let entry = &mut self.entries[slot.0 as usize];
+        self.sum = self.sum.wrapping_sub(entry.digest).wrapping_add(digest);
+        self.recycled.recycle(entry.object.replace(object));
+        entry.digest = digest;
+        entry.logged = 0;
+        if dirty && !entry.dirty {
             self.dirty.push(slot);
         }
-        place.dirty = dirty;
+        entry.dirty = dirty;
     }
 
     fn undo_create(&mut self, slot: Slot) {
-        let place = &mut self.entries[slot.0 as usize];
-        self.sum = self.sum.wrapping_sub(place.digest);
-        self.recycled.recycle(place.object.take());
-        place.digest = 0;
-        place.dirty = false;
-        place.logged = 0;
-        if let Some(key) = place.key.take() {
+        let entry = &mut self.entries[slot.0 as usize];
+        self.sum = self.sum.wrapping_sub(entry.digest);
+        self.recycled.recycle(entry.object.take());
+        entry.digest = 0;
+        entry.dirty = false;
+        entry.logged = 0;
+        if let Some(key) = entry.key.take() {
             self.set_index_entry(key, None);
         }
         self.free.push(slot);
@@ -586,8 +586,8 @@ impl<O: Object> World<O> {
                 *dirty = true;
             }
         }
-        for (at, place) in self.entries.iter_mut().enumerate() {
-            if place.object.is_some() && !std::mem::replace(&mut place.dirty, true) {
+        for (at, slot_entry) in self.entries.iter_mut().enumerate() {
+            if slot_entry.object.is_some() && !std::mem::replace(&mut slot_entry.dirty, true) {
                 self.dirty.push(Slot(at as u32));
             }
         }
@@ -603,18 +603,18 @@ impl<O: Object> World<O> {
     pub fn fingerprint(&mut self) -> u128 {
         let _relative = self.relative_time_guard();
         while let Some(slot) = self.dirty.pop() {
-            let place = &self.entries[slot.0 as usize];
-            if !place.dirty {
+            let entry = &self.entries[slot.0 as usize];
+            if !entry.dirty {
                 continue;
             }
-            let digest = match &place.object {
+            let digest = match &entry.object {
                 Some(object) => object.digest(self).unwrap_or(0),
                 None => 0,
             };
-            let place = &mut self.entries[slot.0 as usize];
-            self.sum = self.sum.wrapping_sub(place.digest).wrapping_add(digest);
-            place.digest = digest;
-            place.dirty = false;
+            let entry = &mut self.entries[slot.0 as usize];
+            self.sum = self.sum.wrapping_sub(entry.digest).wrapping_add(digest);
+            entry.digest = digest;
+            entry.dirty = false;
         }
         debug_assert!(
             self.find_stale().is_none(),
@@ -628,10 +628,10 @@ impl<O: Object> World<O> {
     pub fn fingerprint_renamed(&mut self, renaming: &Renaming) -> u128 {
         let mut sum = self.fingerprint();
         for at in 0..self.entries.len() {
-            let place = &self.entries[at];
-            let digest = place.digest;
+            let entry = &self.entries[at];
+            let digest = entry.digest;
             if digest != 0
-                && place
+                && entry
                     .object
                     .as_deref()
                     .is_some_and(|o| o.references_sessions(self))
@@ -653,14 +653,14 @@ impl<O: Object> World<O> {
         let _relative = self.relative_time_guard();
         let key = (self.entries[slot.0 as usize].digest, renaming.number);
         if renaming.number != 0
-            && let Some(known) = self.renamed.get(&key)
+            && let Some(cached) = self.renamed.get(&key)
         {
             debug_assert_eq!(
-                *known,
+                *cached,
                 renaming.apply(|| self.read(slot).digest(self).unwrap_or(0)),
                 "the cached renamed digest is stale"
             );
-            return *known;
+            return *cached;
         }
         let renamed = renaming.apply(|| self.read(slot).digest(self).unwrap_or(0));
         if renaming.number != 0 {
@@ -674,9 +674,10 @@ impl<O: Object> World<O> {
 
     /// Returns an object whose stored digest is wrong, which indicates a missing call to `touch`.
     fn find_stale(&self) -> Option<&O> {
-        let places = self.entries.iter().filter(|place| !place.dirty);
-        let mut objects = places.filter_map(|place| Some((place.object.as_deref()?, place.digest)));
-        let stale = objects.find(|(object, kept)| object.digest(self).unwrap_or(0) != *kept);
+        let entries = self.entries.iter().filter(|entry| !entry.dirty);
+        let mut objects =
+            entries.filter_map(|entry| Some((entry.object.as_deref()?, entry.digest)));
+        let stale = objects.find(|(object, cached)| object.digest(self).unwrap_or(0) != *cached);
         stale.map(|(object, _)| object)
     }
 
@@ -700,8 +701,8 @@ impl<O: Object> World<O> {
 
     /// Iterates over all objects in slot order, which is deterministic but not canonical.
     pub fn objects(&self) -> impl Iterator<Item = (Slot, &O)> {
-        self.entries.iter().enumerate().filter_map(|(i, place)| {
-            let object = place.object.as_deref()?;
+        self.entries.iter().enumerate().filter_map(|(i, entry)| {
+            let object = entry.object.as_deref()?;
             Some((Slot(i as u32), object))
         })
     }
@@ -723,11 +724,11 @@ mod tests {
     #[test]
     fn dirty_list_is_bounded_without_fingerprints() {
         let mut world = World::<u32>::new();
-        let kept = world.create(None, 7);
+        let object = world.create(None, 7);
         let start = world.mark();
         for _ in 0..1_000 {
             world.create(None, 1);
-            *world.write(kept) += 1;
+            *world.write(object) += 1;
             world.undo_to(start);
         }
         assert!(world.dirty.len() < 100, "{}", world.dirty.len());

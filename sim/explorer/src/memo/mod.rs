@@ -359,8 +359,8 @@ impl Reduce for Memoized {
             return server.catch_up().fingerprint_renamed(renaming);
         }
         let key = (server.state_id(), renaming.number);
-        if let Some(known) = server.table.renamed.get(&key) {
-            return *known;
+        if let Some(cached) = server.table.renamed.get(&key) {
+            return *cached;
         }
         let renamed = server.catch_up().fingerprint_renamed(renaming);
         server.table.renamed.insert(key, renamed);
@@ -373,8 +373,8 @@ impl Reduce for Memoized {
             return server.catch_up().session_color(session, single);
         }
         let key = (server.state_id(), session, single.number);
-        if let Some(known) = server.table.colors.get(&key) {
-            return *known;
+        if let Some(cached) = server.table.colors.get(&key) {
+            return *cached;
         }
         let db = server.catch_up();
         // Colors are computed from digests, so bring those up to date first.

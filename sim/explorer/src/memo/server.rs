@@ -240,7 +240,7 @@ impl LazyServer {
             _ => (fingerprint, now_micros, self.db.next_object_ids()),
         };
         let state = match self.table.state_ids.entry(key) {
-            Entry::Occupied(known) => *known.get(),
+            Entry::Occupied(cached) => *cached.get(),
             Entry::Vacant(new) => {
                 let number = self.table.states.len() as u32;
                 let mut pending = Vec::new();
@@ -532,12 +532,12 @@ fn execute(db: &mut BoxedEngine, act: &Operation) -> Outcome {
 }
 
 /// Returns whether an executed outcome matches the memoized one.
-fn outcomes_match(done: &Outcome, known: &Outcome, responses: &[Response]) -> bool {
-    match (done, known) {
+fn outcomes_match(done: &Outcome, cached: &Outcome, responses: &[Response]) -> bool {
+    match (done, cached) {
         (Outcome::Other(Progress::Done(response)), Outcome::Interned(number)) => {
             *response == responses[*number as usize]
         }
-        _ => done == known,
+        _ => done == cached,
     }
 }
 

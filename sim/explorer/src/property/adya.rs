@@ -94,20 +94,20 @@ impl HistoryState {
         dirty: &mut Vec<Anomaly>,
     ) {
         let versions = &self.chains[chain].versions;
-        let Some(seen) = versions.get(version) else {
+        let Some(observed) = versions.get(version) else {
             return;
         };
-        if let Some(by) = seen.writer.filter(|by| *by != at) {
+        if let Some(by) = observed.writer.filter(|by| *by != at) {
             let edge = Edge {
                 from: by,
                 to: at,
                 kind: DependencyKind::Wr,
-                events: (seen.event, event),
+                events: (observed.event, event),
             };
             let later = versions[version + 1..]
                 .iter()
                 .find(|v| v.writer == Some(by));
-            let status = match seen.undone {
+            let status = match observed.undone {
                 true => TransactionStatus::RolledBack,
                 false => self.transactions[by].status,
             };
@@ -130,13 +130,13 @@ impl HistoryState {
                 }),
                 _ => {}
             }
-            if self.is_installed(seen) {
+            if self.is_installed(observed) {
                 edges.push(edge);
             }
         }
         let mut later = versions[version + 1..].iter();
-        let next = later.find(|v| self.is_installed(v) && v.writer != seen.writer);
-        if let Some(next) = next.filter(|_| self.is_installed(seen)) {
+        let next = later.find(|v| self.is_installed(v) && v.writer != observed.writer);
+        if let Some(next) = next.filter(|_| self.is_installed(observed)) {
             let events = (event, next.event);
             add_edge(edges, Some(at), next.writer, DependencyKind::RwItem, events);
         }
@@ -149,7 +149,7 @@ impl HistoryState {
             let commits = scan
                 .overrides
                 .get(&number)
-                .map_or(Some(scan.visible_commits), |seen| *seen);
+                .map_or(Some(scan.visible_commits), |observed| *observed);
             let Some(commits) = commits.filter(|_| chain.table == scan.table) else {
                 continue;
             };
@@ -180,11 +180,11 @@ impl HistoryState {
                 let TransactionStatus::Committed(Some(order)) = self.transactions[by].status else {
                     continue;
                 };
-                let seen = match scan.sees_uncommitted {
+                let observed = match scan.sees_uncommitted {
                     true => version.event < scan.event,
                     false => order < commits,
                 };
-                edges.push(match seen {
+                edges.push(match observed {
                     true => Edge {
                         from: by,
                         to: at,

@@ -138,17 +138,17 @@ impl PropertyChecker {
 }
 
 fn describe_rows(rows: &[Row]) -> String {
-    const SHOWN_MAX: usize = 5;
+    const MAX_ROWS_SHOWN: usize = 5;
     let mut text = format!(
         "{} row{}:",
         rows.len(),
         if rows.len() == 1 { "" } else { "s" }
     );
-    for row in rows.iter().take(SHOWN_MAX) {
+    for row in rows.iter().take(MAX_ROWS_SHOWN) {
         let values: Vec<String> = row.iter().map(Value::to_string).collect();
         text.push_str(&format!(" ({})", values.join(", ")));
     }
-    if rows.len() > SHOWN_MAX {
+    if rows.len() > MAX_ROWS_SHOWN {
         text.push_str(" ...");
     }
     text

@@ -284,10 +284,10 @@ impl HistoryState {
         match trace {
             TraceEvent::Scan(search) => self.add_scan(conn, search, context),
             TraceEvent::Read { table, row } => {
-                let place = self.find(table, &row, context);
+                let position = self.find(table, &row, context);
                 let at = self.open(conn);
                 let reads = &mut self.transactions[at].reads;
-                reads.entry(place).or_insert(event);
+                reads.entry(position).or_insert(event);
             }
             TraceEvent::Skipped { table, row } => {
                 let (chain, _) = self.find(table, &row, context);
@@ -494,12 +494,12 @@ impl GlobalState {
             return Ok(());
         };
         let lost = self.traces.iter().find_map(|(_, trace)| match trace {
-            TraceEvent::Untraced(what) => Some(*what),
+            TraceEvent::Untraced(feature) => Some(*feature),
             _ => None,
         });
-        if let Some(what) = lost.or(self.db.tracer().is_none().then_some("this database")) {
+        if let Some(feature) = lost.or(self.db.tracer().is_none().then_some("this database")) {
             return Err(PathAbort::unsupported(format!(
-                "anomaly detection for {what}"
+                "anomaly detection for {feature}"
             )));
         }
         if !history.add(&self.traces, self.first_session) {

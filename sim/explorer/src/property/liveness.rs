@@ -119,7 +119,9 @@ impl<'a> LivenessChecker<'a> {
             Ok(None) => {}
             Ok(Some(limit)) => return Ok(LivenessResult::Stopped(limit)),
             Err(PathAbort::Error(error)) => return Err(error),
-            Err(PathAbort::Unsupported(what)) => return Ok(LivenessResult::Unsupported(what)),
+            Err(PathAbort::Unsupported(unsupported)) => {
+                return Ok(LivenessResult::Unsupported(unsupported));
+            }
             Err(PathAbort::Violation { property, .. }) => {
                 unreachable!("the preceding search missed a violation of `{property}`")
             }
@@ -170,7 +172,7 @@ impl<'a> LivenessChecker<'a> {
                 )
             });
             let ends_block = response.is_some_and(|response| match response {
-                Response::Exec(Ok(reply)) => &*reply.tag == "COMMIT",
+                Response::Exec(Ok(result)) => &*result.tag == "COMMIT",
                 Response::Batch(Ok(batch)) => batch.replies.iter().any(|r| &*r.tag == "COMMIT"),
                 _ => false,
             });
@@ -178,8 +180,8 @@ impl<'a> LivenessChecker<'a> {
             let (finds, skipped) = skip_locked_outcome(&self.global.traces);
             let process = self.global.process_of(choice);
             let key = StateKey::from(self.global.fingerprint());
-            let known = self.ids.get(&key).copied();
-            let to = match known {
+            let existing = self.ids.get(&key).copied();
+            let to = match existing {
                 Some(to) => to,
                 None => self.enter(key)?,
             };
@@ -193,7 +195,7 @@ impl<'a> LivenessChecker<'a> {
                 progresses: changes || finds,
             });
             self.transitions += 1;
-            match known {
+            match existing {
                 Some(_) => self.global.undo_to(mark),
                 None => {
                     let choices = self.choices();
@@ -215,8 +217,8 @@ impl<'a> LivenessChecker<'a> {
                     executions: 0,
                     memory_bytes: bytes,
                 };
-                if let Some(why) = report.report(self.memory_max, progress) {
-                    return Ok(Some(why));
+                if let Some(reason) = report.report(self.memory_max, progress) {
+                    return Ok(Some(reason));
                 }
             }
         }

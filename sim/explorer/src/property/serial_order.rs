@@ -40,11 +40,11 @@ fn sorted(rows: &[Row]) -> Vec<String> {
 
 /// Returns whether two responses are equivalent, ignoring row order.
 fn is_equivalent(a: &Response, b: &Response) -> bool {
-    let same_reply = |a: &QueryResult, b: &QueryResult| {
+    let same_result = |a: &QueryResult, b: &QueryResult| {
         a.tag == b.tag && a.affected == b.affected && sorted(&a.rows) == sorted(&b.rows)
     };
     match (a, b) {
-        (Response::Exec(Ok(a)), Response::Exec(Ok(b))) => same_reply(a, b),
+        (Response::Exec(Ok(a)), Response::Exec(Ok(b))) => same_result(a, b),
         (Response::Exec(Err(a)), Response::Exec(Err(b))) => a.code == b.code,
         (Response::Batch(Ok(a)), Response::Batch(Ok(b))) => {
             let code =
@@ -54,7 +54,7 @@ fn is_equivalent(a: &Response, b: &Response) -> bool {
                 && a.replies
                     .iter()
                     .zip(&b.replies)
-                    .all(|(a, b)| same_reply(a, b))
+                    .all(|(a, b)| same_result(a, b))
         }
         _ => false,
     }
@@ -119,11 +119,11 @@ impl SerialOrderSearch<'_> {
             return Ok(false);
         }
         if self.visited.len() > TRIED_MAX {
-            let what = format!(
+            let feature = format!(
                 "the guarantee `{NAME}` for an execution with more than {TRIED_MAX} \
                  candidate orders"
             );
-            return Err(PathAbort::unsupported(what));
+            return Err(PathAbort::unsupported(feature));
         }
         for process in 0..self.logs.len() {
             let Some(transaction) = self.logs[process].get(done[process]) else {

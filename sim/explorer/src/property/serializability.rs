@@ -115,8 +115,8 @@ impl<T: Clone + Eq + Hash> Interner<T> {
     }
 
     fn intern(&mut self, value: T) -> u32 {
-        if let Some(known) = self.ids.get(&value) {
-            return *known;
+        if let Some(existing) = self.ids.get(&value) {
+            return *existing;
         }
         let number = self.list.len() as u32;
         self.list.push(value.clone());
@@ -150,13 +150,13 @@ const PROCESS: u64 = 0x7365_7232;
 
 impl SessionLog {
     fn hash(self, at: usize) -> u128 {
-        let known =
+        let key_of =
             |open: SessionLog| (open.log, open.volatile_inputs, open.ends, open.keeps_locks);
-        if known(self) == known(SessionLog::default()) {
+        if key_of(self) == key_of(SessionLog::default()) {
             return 0;
         }
         let mut digest = Digest::new(SESSION);
-        (at, known(self)).hash(&mut digest);
+        (at, key_of(self)).hash(&mut digest);
         digest.finish128()
     }
 }
@@ -274,8 +274,8 @@ impl SerializabilityChecker {
 
 /// Returns whether a request failed because of concurrency, so that it would not fail when run
 /// alone.
-fn is_concurrency_error(answer: &Response) -> bool {
-    answer.error().is_some_and(|error| {
+fn is_concurrency_error(response: &Response) -> bool {
+    response.error().is_some_and(|error| {
         matches!(
             error.class,
             ErrorClass::Serialization
@@ -288,8 +288,8 @@ fn is_concurrency_error(answer: &Response) -> bool {
     })
 }
 
-fn unsupported(what: &str) -> PathAbort {
-    PathAbort::unsupported(format!("the guarantee `{NAME}` with {what}"))
+fn unsupported(feature: &str) -> PathAbort {
+    PathAbort::unsupported(format!("the guarantee `{NAME}` with {feature}"))
 }
 
 const INEXACT: &str = "a script or a chain of transactions, in an execution that has no serial order if they \
@@ -308,8 +308,8 @@ impl GlobalState {
 
     /// Records the response if the server has completed a session's request.
     pub(crate) fn record_progress(&mut self, conn: usize, progress: &Progress) {
-        if let (Some(serial), Progress::Done(answer)) = (&mut self.serial, progress) {
-            serial.last_response = Some((conn, answer.clone()));
+        if let (Some(serial), Progress::Done(response)) = (&mut self.serial, progress) {
+            serial.last_response = Some((conn, response.clone()));
         }
     }
 
@@ -319,12 +319,12 @@ impl GlobalState {
         let Some(mut serial) = self.serial.take() else {
             return Ok(());
         };
-        let mut answered = serial.last_response.take();
+        let mut last_response = serial.last_response.take();
         let extended = (0..self.connections.len()).try_for_each(|at| {
             let mut open = serial.session(at);
             self.log_traces(&mut serial, at, &mut open)?;
-            if let Some((_, answer)) = answered.take_if(|(conn, _)| *conn == at) {
-                self.log_response(&mut serial, at, &mut open, answer);
+            if let Some((_, response)) = last_response.take_if(|(conn, _)| *conn == at) {
+                self.log_response(&mut serial, at, &mut open, response);
             }
             if self.db.is_terminated(self.server_id(at)) {
                 self.log_end(&mut serial, at, std::mem::take(&mut open))?;
@@ -375,7 +375,7 @@ impl GlobalState {
         serial: &mut SerializabilityChecker,
         at: usize,
         open: &mut SessionLog,
-        answer: Response,
+        response: Response,
     ) {
         let Some(request) = std::mem::take(&mut open.pending_request).checked_sub(1) else {
             return;
@@ -383,13 +383,14 @@ impl GlobalState {
         let server = self.server_id(at);
         let is_connected = !self.db.is_terminated(server);
         let volatile_inputs = std::mem::take(&mut open.volatile_inputs);
-        let is_undone = open.ends.rolled_back || answer.error().is_some();
-        let is_partial = matches!(&answer, Response::Batch(Ok(batch)) if !batch.replies.is_empty());
-        open.ends.is_inexact |= is_concurrency_error(&answer) && is_partial;
-        if !is_concurrency_error(&answer) || is_partial {
+        let is_undone = open.ends.rolled_back || response.error().is_some();
+        let is_partial =
+            matches!(&response, Response::Batch(Ok(batch)) if !batch.replies.is_empty());
+        open.ends.is_inexact |= is_concurrency_error(&response) && is_partial;
+        if !is_concurrency_error(&response) || is_partial {
             let step = LoggedStatement {
                 request,
-                response: serial.responses.intern(answer),
+                response: serial.responses.intern(response),
                 start_micros: open.start_micros,
                 end_micros: self.db.now_micros(),
                 volatile_inputs,
@@ -478,8 +479,8 @@ impl GlobalState {
         let mut digest = Digest::new(SESSION);
         rows.hash(&mut digest);
         let key = (serial.processes.clone(), digest.finish128());
-        if let Some(known) = serial.cache.get(&key) {
-            return Ok(known.clone());
+        if let Some(existing) = serial.cache.get(&key) {
+            return Ok(existing.clone());
         }
         let logs = serial.processes.iter().map(|log| {
             let transactions =
@@ -521,12 +522,12 @@ impl GlobalState {
             UndoEntry::Session(..) => None,
         });
         let found = orders.try_order(commits)? || orders.search(&mut vec![0; logs.len()])?;
-        let (answered, last) = (orders.row_mismatch.take(), orders.response_mismatch.take());
+        let (row_mismatch, last) = (orders.row_mismatch.take(), orders.response_mismatch.take());
         serial.initial_db.undo_to(mark);
         if !found && logs.iter().flatten().any(|(t, _)| t.is_inexact) {
             return Err(unsupported(INEXACT));
         }
-        let detail = (!found).then(|| self.describe_serial_violation(count, answered, last));
+        let detail = (!found).then(|| self.describe_serial_violation(count, row_mismatch, last));
         serial.cache.insert(key, detail.clone());
         Ok(detail)
     }
@@ -534,7 +535,7 @@ impl GlobalState {
     fn describe_serial_violation(
         &self,
         count: usize,
-        answered: Option<(Vec<usize>, String)>,
+        row_mismatch: Option<(Vec<usize>, String)>,
         last: Option<(Vec<usize>, String)>,
     ) -> String {
         let names = |order: &[usize]| {
@@ -542,15 +543,15 @@ impl GlobalState {
             names.collect::<Vec<_>>().join(", ")
         };
         let mut text = format!("no serial order of the {count} committed transactions ");
-        let _ = match (answered, last) {
+        let _ = match (row_mismatch, last) {
             (Some((order, rows)), _) => write!(
                 text,
                 "leaves the same rows; the order {} gives the same results, but leaves {rows}",
                 names(&order)
             ),
-            (None, Some((order, answer))) => write!(
+            (None, Some((order, response))) => write!(
                 text,
-                "gives the same results; in the order {} {answer}",
+                "gives the same results; in the order {} {response}",
                 names(&order)
             ),
             (None, None) => write!(text, "gives the same results"),

@@ -97,8 +97,8 @@ impl FootprintInterner {
 
     /// Interns a footprint and returns its id.
     pub(crate) fn intern(&mut self, footprint: &Footprint) -> FootprintId {
-        if let Some(known) = self.ids.get(footprint) {
-            return *known;
+        if let Some(cached) = self.ids.get(footprint) {
+            return *cached;
         }
         let id = FootprintId(self.list.len() as u32);
         let footprint = Rc::new(footprint.clone());
@@ -118,8 +118,8 @@ impl FootprintInterner {
             return true;
         }
         let pair = (a.min(b), a.max(b));
-        if let Some(known) = self.conflicts.get(&pair) {
-            return *known;
+        if let Some(cached) = self.conflicts.get(&pair) {
+            return *cached;
         }
         let conflict = self.get(a).conflicts(self.get(b));
         self.conflicts.insert(pair, conflict);
@@ -159,8 +159,8 @@ impl SleepSets {
 
     /// Interns a set, which must be sorted in ascending order, and returns its id.
     pub(crate) fn intern(&mut self, set: &[PackedChoice]) -> SleepSetId {
-        if let Some(known) = self.ids.get(set) {
-            return *known;
+        if let Some(cached) = self.ids.get(set) {
+            return *cached;
         }
         let id = SleepSetId(self.list.len() as u32);
         let set: Rc<[PackedChoice]> = set.into();

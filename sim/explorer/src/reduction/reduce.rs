@@ -398,8 +398,8 @@ impl Reducer {
                 || !self.footprints.conflict(entry.footprint, footprint_id)
             {
                 self.sleep_stack.push(entry);
-                let known = self.canonicalize(entry.choice);
-                self.set.push(known);
+                let canonical = self.canonicalize(entry.choice);
+                self.set.push(canonical);
             }
         }
         if self.set.is_empty() {
@@ -438,15 +438,15 @@ impl Reducer {
             .copied()
             .filter(|choice| now.binary_search(choice).is_ok())
             .collect();
-        let mut kept = from;
+        let mut write_index = from;
         for at in from..self.sleep_stack.len() {
-            let known = self.canonicalize(self.sleep_stack[at].choice);
-            if both.binary_search(&known).is_ok() {
-                self.sleep_stack[kept] = self.sleep_stack[at];
-                kept += 1;
+            let canonical = self.canonicalize(self.sleep_stack[at].choice);
+            if both.binary_search(&canonical).is_ok() {
+                self.sleep_stack[write_index] = self.sleep_stack[at];
+                write_index += 1;
             }
         }
-        self.sleep_stack.truncate(kept);
+        self.sleep_stack.truncate(write_index);
         Some((awake, self.sets.intern(&both)))
     }
 

@@ -232,7 +232,7 @@ impl RunningProcess {
             .map(|local| SimSession {
                 dialect,
                 local,
-                kept: true,
+                harness_owned: true,
             })
             .collect();
         let start = Rc::clone(&self.program.start);

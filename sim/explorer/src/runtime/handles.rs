@@ -20,7 +20,7 @@ pub struct SimSession {
     pub(super) dialect: Dialect,
     pub(super) local: u16,
     /// Whether the harness owns the session, in which case dropping the handle does not close it.
-    pub(super) kept: bool,
+    pub(super) harness_owned: bool,
 }
 
 /// The runtime environment of a simulated process. It is valid only inside that process.
@@ -113,21 +113,21 @@ impl SimHost {
     /// Replaces the harness's session at index `slot` with `session`, which is then passed to the
     /// next round of the step function.
     pub fn keep(&self, slot: usize, mut session: SimSession) {
-        session.kept = true;
+        session.harness_owned = true;
         mailbox::with_current(|mailbox| mailbox.session_slots[slot] = session.local);
     }
 }
 
 impl SimSession {
     /// Returns whether the harness keeps the session open and passes it to the next round.
-    pub fn is_kept(&self) -> bool {
-        self.kept
+    pub fn is_harness_owned(&self) -> bool {
+        self.harness_owned
     }
 }
 
 impl Drop for SimSession {
     fn drop(&mut self) {
-        if !self.kept {
+        if !self.harness_owned {
             mailbox::with(|mailbox| mailbox.close(self.local));
         }
     }
@@ -142,7 +142,7 @@ impl Host for SimHost {
             HostResponse::Connected(Ok(())) => Ok(mailbox::with_current(|mailbox| SimSession {
                 dialect: mailbox.dialect,
                 local: (mailbox.queues.len() - 1) as u16,
-                kept: false,
+                harness_owned: false,
             })),
             HostResponse::Connected(Err(error)) => Err(error),
             other => unreachable!("unexpected response to a connect request: {other:?}"),

@@ -227,9 +227,9 @@ impl Mailbox {
 
     /// Returns whether no request is outstanding and only the harness's sessions are open.
     pub(super) fn is_quiet(&self) -> bool {
-        let kept = |at: usize| self.session_slots.contains(&(at as u16));
+        let is_retained = |at: usize| self.session_slots.contains(&(at as u16));
         let mut queues = self.queues.iter().enumerate();
-        self.slots.is_empty() && queues.all(|(at, queue)| queue.closed || kept(at))
+        self.slots.is_empty() && queues.all(|(at, queue)| queue.closed || is_retained(at))
     }
 }
 

@@ -156,7 +156,7 @@ impl<'a> CheckpointedSearch<'a> {
         match result {
             Ok(()) => {}
             Err(PathAbort::Error(error)) => return Err(error),
-            Err(PathAbort::Unsupported(what)) => self.result.unsupported = Some(what),
+            Err(PathAbort::Unsupported(unsupported)) => self.result.unsupported = Some(unsupported),
             Err(PathAbort::Violation { .. }) => {
                 unreachable!("violations are recorded, not propagated")
             }

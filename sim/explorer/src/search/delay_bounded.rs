@@ -122,8 +122,8 @@ impl<'a> DelayBoundedSearch<'a> {
             let violated = match self.global.apply(choice) {
                 Ok(()) => {
                     let key = (self.global.fingerprint(), last);
-                    let known = self.best_budget.get(&key).copied();
-                    if known.is_some_and(|known| known >= remaining) {
+                    let best = self.best_budget.get(&key).copied();
+                    if best.is_some_and(|best| best >= remaining) {
                         self.global.undo_to(mark);
                         continue;
                     }

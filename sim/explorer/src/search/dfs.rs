@@ -204,7 +204,7 @@ impl<'a> Search<'a> {
         match result {
             Ok(()) => {}
             Err(PathAbort::Error(error)) => return Err(error),
-            Err(PathAbort::Unsupported(what)) => self.result.unsupported = Some(what),
+            Err(PathAbort::Unsupported(unsupported)) => self.result.unsupported = Some(unsupported),
             Err(PathAbort::Violation { .. }) => {
                 unreachable!("violations are recorded, not propagated")
             }
@@ -310,10 +310,10 @@ impl<'a> Search<'a> {
         let key = self.state_key()?;
         let frame = self.stack.last_mut().expect("a choice is taken in a state");
         let committed = frame.committed;
-        let known = self.visited.find(key);
+        let existing = self.visited.find(key);
         let (mut asleep, mut from) = (SleepSetId::EMPTY, 0);
         if let (Some(reducer), Some(footprint)) = (&mut self.reducer, footprint) {
-            let closes_cycle = known.is_some_and(|state| self.on_stack[state as usize]);
+            let closes_cycle = existing.is_some_and(|state| self.on_stack[state as usize]);
             if (!closes_cycle || reducer.may_close_cycles())
                 && reducer.is_invisible(self.global, choice, footprint)
             {
@@ -330,7 +330,7 @@ impl<'a> Search<'a> {
                 });
             }
         }
-        match known {
+        match existing {
             None => {
                 let state = self.visit(key, asleep);
                 self.record_edge(state, choice);
@@ -399,8 +399,8 @@ impl<'a> Search<'a> {
         }
         if let Some(outcomes) = &mut self.result.outcomes {
             let path = path_of(&self.stack);
-            let known = outcomes.violated.entry(property.to_owned());
-            known.or_insert_with(|| self.global.describe_path(&path));
+            let entry = outcomes.violated.entry(property.to_owned());
+            entry.or_insert_with(|| self.global.describe_path(&path));
         }
         self.result.violations.push(state);
     }
@@ -425,18 +425,18 @@ impl<'a> Search<'a> {
         }
         if let Some(reducer) = &self.reducer {
             let all = self.choices.len() - choices;
-            let mut kept = choices;
+            let mut write_index = choices;
             for at in choices..self.choices.len() {
                 let choice = self.choices[at];
                 if !reducer.is_asleep(asleep, choice) {
-                    self.choices[kept] = choice;
-                    kept += 1;
+                    self.choices[write_index] = choice;
+                    write_index += 1;
                 }
             }
-            self.choices.truncate(kept);
+            self.choices.truncate(write_index);
             let sleeping = reducer.sleep_stack.len() - asleep;
             debug_assert!(
-                all == 0 || kept - choices + sleeping == all,
+                all == 0 || write_index - choices + sleeping == all,
                 "a step in the sleep set is disabled: some footprint is too small"
             );
             reducer.order_choices(self.global, &mut self.choices[choices..]);
@@ -486,8 +486,8 @@ impl<'a> Search<'a> {
                 // When collecting all outcomes, continue past the violation.
                 (Err(PathAbort::Violation { property, .. }), Some(outcomes)) => {
                     let path = path_of(&self.stack);
-                    let known = outcomes.violated.entry(property);
-                    known.or_insert_with(|| self.global.describe_path(&path));
+                    let entry = outcomes.violated.entry(property);
+                    entry.or_insert_with(|| self.global.describe_path(&path));
                 }
                 (checked, _) => checked?,
             }
@@ -501,8 +501,8 @@ impl<'a> Search<'a> {
                 let exact = self.global.outcome_hash();
                 outcomes.exact.insert(exact);
                 let path = path_of(&self.stack);
-                let known = outcomes.terminal.entry(hash);
-                known.or_insert_with(|| self.global.describe_path(&path));
+                let entry = outcomes.terminal.entry(hash);
+                entry.or_insert_with(|| self.global.describe_path(&path));
             }
             if self.checks.check_terminal(self.global)? == TerminalKind::Finished {
                 self.result.ends += 1;
@@ -567,14 +567,14 @@ fn retain_process(
     choices: &mut Vec<Choice>,
     next: usize,
 ) {
-    let mut kept = next;
+    let mut write_index = next;
     for at in next..choices.len() {
         if global.process_of(choices[at]) == process {
-            choices[kept] = choices[at];
-            kept += 1;
+            choices[write_index] = choices[at];
+            write_index += 1;
         }
     }
-    choices.truncate(kept);
+    choices.truncate(write_index);
 }
 
 /// Returns the choices that led to the current state.

@@ -176,7 +176,7 @@ impl<'a> DporSearch<'a> {
             Ok(SearchStatus::Stopped(limit)) => runs.stopped = Some(limit),
             Ok(_) => {}
             Err(PathAbort::Error(error)) => return Err(error),
-            Err(PathAbort::Unsupported(what)) => runs.unsupported = Some(what),
+            Err(PathAbort::Unsupported(unsupported)) => runs.unsupported = Some(unsupported),
             Err(PathAbort::Violation { .. }) => {
                 unreachable!("violations are recorded, not propagated")
             }
@@ -514,8 +514,8 @@ impl<'a> DporSearch<'a> {
             let (hash, exact) = self.hasher.hashes(self.global);
             self.outcomes.exact.insert(exact);
             let path = self.path();
-            let known = self.outcomes.terminal.entry(hash);
-            known.or_insert_with(|| self.global.describe_path(&path));
+            let entry = self.outcomes.terminal.entry(hash);
+            entry.or_insert_with(|| self.global.describe_path(&path));
         }
         self.record_violation(|this| {
             let end = this.checks.check_terminal(this.global)?;
@@ -535,8 +535,8 @@ impl<'a> DporSearch<'a> {
             Ok(()) => Ok(true),
             Err(PathAbort::Violation { property, .. }) => {
                 let path = self.path();
-                let known = self.outcomes.violated.entry(property);
-                known.or_insert_with(|| self.global.describe_path(&path));
+                let entry = self.outcomes.violated.entry(property);
+                entry.or_insert_with(|| self.global.describe_path(&path));
                 self.violation.get_or_insert(path);
                 Ok(false)
             }

@@ -46,7 +46,9 @@ impl Explorer {
                 }
                 Ok(BoundedResult::Violated(path)) => run.shrunk_verdict(path)?,
                 Err(PathAbort::Error(error)) => return Err(error),
-                Err(PathAbort::Unsupported(what)) => Verdict::Unsupported(Box::new(what)),
+                Err(PathAbort::Unsupported(unsupported)) => {
+                    Verdict::Unsupported(Box::new(unsupported))
+                }
                 Err(PathAbort::Violation { .. }) => {
                     unreachable!("violations are recorded, not propagated")
                 }
@@ -85,8 +87,8 @@ impl Explorer {
         counts.terminal_states = found.terminal_states;
         let verdict = if let Some(path) = found.violation {
             run.shrunk_verdict(path)?
-        } else if let Some(what) = found.unsupported {
-            Verdict::Unsupported(Box::new(what))
+        } else if let Some(unsupported) = found.unsupported {
+            Verdict::Unsupported(Box::new(unsupported))
         } else if let Some(limit) = found.stopped {
             Verdict::Incomplete(limit)
         } else if let Some(verdict) = run.check_liveness(&limits, progress)? {
@@ -135,8 +137,8 @@ impl Explorer {
         counts.terminal_states = runs.outcomes.exact.len() as u64;
         let verdict = if let Some(path) = runs.violation {
             run.shrunk_verdict(path)?
-        } else if let Some(what) = runs.unsupported {
-            Verdict::Unsupported(Box::new(what))
+        } else if let Some(unsupported) = runs.unsupported {
+            Verdict::Unsupported(Box::new(unsupported))
         } else if let Some(limit) = runs.stopped {
             Verdict::Incomplete(limit)
         } else if let Some(verdict) = run.check_liveness(&limits, progress)? {
@@ -169,7 +171,7 @@ impl ActiveExploration {
         property: &str,
     ) -> Result<Vec<Choice>, ExploreError> {
         let used = |kind: fn(&Choice) -> bool| path.iter().filter(|c| kind(c)).count() as u32;
-        let narrow = Budget {
+        let narrow_budget = Budget {
             crashes: used(|c| matches!(c, Choice::Crash(_))),
             kills: used(|c| matches!(c, Choice::Kill(_))),
             losses: used(|c| matches!(c, Choice::Lose(..))),
@@ -181,7 +183,7 @@ impl ActiveExploration {
         let faults = used(|c| is_fault(*c));
         let all = self.global.budget;
         let wide = match faults {
-            0 => narrow,
+            0 => narrow_budget,
             _ => Budget {
                 crashes: all.crashes.min(faults),
                 kills: all.kills.min(faults),
@@ -194,8 +196,8 @@ impl ActiveExploration {
         if let Some((other, true)) = found {
             return Ok(other);
         }
-        if wide != narrow {
-            found = self.smallest_within(narrow)?;
+        if wide != narrow_budget {
+            found = self.smallest_within(narrow_budget)?;
         }
         let Some((other, complete)) = found else {
             return Ok(path);
@@ -261,7 +263,9 @@ impl ActiveExploration {
         Ok(match graph.run(&requested, progress)? {
             LivenessResult::Holds => None,
             LivenessResult::Truncated => Some(Verdict::Vacuous(NO_END.to_owned())),
-            LivenessResult::Unsupported(what) => Some(Verdict::Unsupported(Box::new(what))),
+            LivenessResult::Unsupported(unsupported) => {
+                Some(Verdict::Unsupported(Box::new(unsupported)))
+            }
             LivenessResult::Stopped(limit) => Some(Verdict::Incomplete(limit)),
             LivenessResult::Violated(guarantee, detail, path, matters) => {
                 let replayed = self.global.replay(&mut self.checks, &path)?;

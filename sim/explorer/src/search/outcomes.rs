@@ -78,7 +78,7 @@ impl OutcomeHasher {
     /// [`OutcomeSet::exact`].
     pub(crate) fn hashes(&mut self, global: &mut GlobalState) -> (u128, u128) {
         let state = (global.fingerprint(), global.db.rules_version());
-        let known = self.cache.entry(state);
-        *known.or_insert_with(|| (Symmetry::canonical_outcome(global), global.outcome_hash()))
+        let entry = self.cache.entry(state);
+        *entry.or_insert_with(|| (Symmetry::canonical_outcome(global), global.outcome_hash()))
     }
 }

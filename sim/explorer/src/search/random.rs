@@ -140,8 +140,8 @@ impl<'a> Sampler<'a> {
             match abort {
                 None => {}
                 Some(PathAbort::Error(error)) => return Err(error),
-                Some(PathAbort::Unsupported(what)) => {
-                    self.result.unsupported = Some(what);
+                Some(PathAbort::Unsupported(unsupported)) => {
+                    self.result.unsupported = Some(unsupported);
                     break;
                 }
                 Some(PathAbort::Violation { .. }) => {

@@ -37,9 +37,9 @@ impl GlobalState {
         match result {
             Ok(replayed) => Ok(replayed),
             Err(PathAbort::Error(error)) => Err(error),
-            Err(PathAbort::Unsupported(what)) => Err(ExploreError::Actor {
+            Err(PathAbort::Unsupported(unsupported)) => Err(ExploreError::Actor {
                 process: String::new(),
-                detail: what.to_string(),
+                detail: unsupported.to_string(),
             }),
             Err(PathAbort::Violation { .. }) => {
                 unreachable!("violations are recorded, not propagated")
@@ -77,7 +77,7 @@ impl GlobalState {
                 abort = checks.check_after_step(self, Some(committed)).err();
             }
         }
-        let seen = abort.is_some();
+        let was_aborted = abort.is_some();
         if abort.is_none() {
             enabled.clear();
             let work = self.choices(&mut enabled);
@@ -91,7 +91,7 @@ impl GlobalState {
         match abort {
             None => {}
             Some(PathAbort::Violation { property, detail }) => {
-                replayed.relevant_events = self.relevant_events(&property, &histories, seen);
+                replayed.relevant_events = self.relevant_events(&property, &histories, was_aborted);
                 replayed.violation = Some((property, detail));
             }
             Some(abort) => return Err(abort),
@@ -100,8 +100,13 @@ impl GlobalState {
     }
 
     /// Returns the events that changed the state of the monitor of `property`, plus the last event
-    /// if it triggered the violation (`seen`).
-    fn relevant_events(&self, property: &str, histories: &[Vec<u32>], seen: bool) -> Vec<usize> {
+    /// if it triggered the violation (`was_aborted`).
+    fn relevant_events(
+        &self,
+        property: &str,
+        histories: &[Vec<u32>],
+        was_aborted: bool,
+    ) -> Vec<usize> {
         let is_anomaly = |g: &rowlock_model::Guarantee| g.name() == property;
         if let Some(history) = &self.history
             && rowlock_model::Guarantee::ANOMALIES.iter().any(is_anomaly)
@@ -114,7 +119,8 @@ impl GlobalState {
         let events = histories.len() - 1;
         (0..events)
             .filter(|at| {
-                histories[*at][monitor] != histories[at + 1][monitor] || (seen && at + 1 == events)
+                histories[*at][monitor] != histories[at + 1][monitor]
+                    || (was_aborted && at + 1 == events)
             })
             .collect()
     }
@@ -249,7 +255,7 @@ pub(crate) fn response_outcome(response: &Response) -> Outcome {
         Response::Batch(Err(error)) => Outcome::Failed(error.clone()),
         Response::Batch(Ok(batch)) => match (&batch.error, batch.replies.last()) {
             (Some(error), _) => Outcome::Failed(error.clone()),
-            (None, Some(reply)) => Outcome::Done(reply.clone()),
+            (None, Some(query_result)) => Outcome::Done(query_result.clone()),
             (None, None) => Outcome::Done(QueryResult::default()),
         },
     }

@@ -22,8 +22,8 @@ impl OutcomeSet {
             .iter()
             .find(|(hash, _)| !other.terminal.contains_key(*hash))
             .map(|(hash, path)| (format!("the terminal state {hash:032x}"), path));
-        let (what, path) = violation.or(terminal)?;
-        Some(format!("{what} is lost:\n  {}", path.join("\n  ")))
+        let (description, path) = violation.or(terminal)?;
+        Some(format!("{description} is lost:\n  {}", path.join("\n  ")))
     }
 }
 
@@ -65,7 +65,7 @@ impl Enumeration<'_> {
             Ok(true) => Ok(Some(self.outcomes)),
             Ok(false) => Ok(None),
             Err(PathAbort::Error(error)) => Err(error),
-            Err(PathAbort::Unsupported(what)) => Err(ExploreError::Unsupported(what)),
+            Err(PathAbort::Unsupported(unsupported)) => Err(ExploreError::Unsupported(unsupported)),
             Err(PathAbort::Violation { .. }) => {
                 unreachable!("violations are recorded, not propagated")
             }
@@ -73,19 +73,19 @@ impl Enumeration<'_> {
     }
 
     /// Counts the transitions of all executions from the current state, or returns `None` if there
-    /// are too many to run. `known` caches the count of each state, and holds `None` while the
+    /// are too many to run. `cache` caches the count of each state, and holds `None` while the
     /// state is on the path.
     fn count_transitions(
         &mut self,
         depth: usize,
-        known: &mut FxHashMap<u128, Option<u64>>,
+        cache: &mut FxHashMap<u128, Option<u64>>,
     ) -> Result<Option<u64>, PathAbort> {
         if depth > DEPTH_MAX {
             return Ok(None);
         }
         let state = self.global.fingerprint();
-        if let Some(steps) = known.insert(state, None) {
-            known.insert(state, steps);
+        if let Some(steps) = cache.insert(state, None) {
+            cache.insert(state, steps);
             return Ok(steps);
         }
         let mut choices = Vec::new();
@@ -94,7 +94,7 @@ impl Enumeration<'_> {
         for choice in choices {
             let mark = self.global.mark();
             let subtree = match self.global.apply(choice) {
-                Ok(()) => self.count_transitions(depth + 1, known)?,
+                Ok(()) => self.count_transitions(depth + 1, cache)?,
                 Err(PathAbort::Violation { .. }) => Some(0),
                 Err(abort) => return Err(abort),
             };
@@ -104,7 +104,7 @@ impl Enumeration<'_> {
                 return Ok(None);
             }
         }
-        known.insert(state, Some(sum));
+        cache.insert(state, Some(sum));
         Ok(Some(sum))
     }
 
@@ -118,8 +118,8 @@ impl Enumeration<'_> {
             let (hash, exact) = self.hasher.hashes(self.global);
             self.outcomes.exact.insert(exact);
             let (global, path) = (&*self.global, &self.path);
-            let known = self.outcomes.terminal.entry(hash);
-            known.or_insert_with(|| global.describe_path(path));
+            let entry = self.outcomes.terminal.entry(hash);
+            entry.or_insert_with(|| global.describe_path(path));
             self.record_violation(|this| {
                 this.checks
                     .check_terminal(this.global)
@@ -155,8 +155,8 @@ impl Enumeration<'_> {
             Ok(()) => Ok(true),
             Err(PathAbort::Violation { property, .. }) => {
                 let (global, path) = (&*self.global, &self.path);
-                let known = self.outcomes.violated.entry(property);
-                known.or_insert_with(|| global.describe_path(path));
+                let entry = self.outcomes.violated.entry(property);
+                entry.or_insert_with(|| global.describe_path(path));
                 Ok(false)
             }
             Err(abort) => Err(abort),

@@ -123,13 +123,13 @@ impl IndependenceChecker<'_> {
         for (at, a) in alone.iter().enumerate() {
             for b in &alone[at + 1..] {
                 if !a.footprint.conflicts(&b.footprint)
-                    && let Some(what) = self.compare(a, b)?
+                    && let Some(difference) = self.compare(a, b)?
                 {
                     return Ok(Some(Dependence {
                         path: Vec::new(),
                         steps: [a.choice, b.choice]
                             .map(|choice| self.global.describe_with_sql(choice)),
-                        reason: what,
+                        reason: difference,
                     }));
                 }
             }
@@ -165,7 +165,7 @@ impl IndependenceChecker<'_> {
             self.with_pair_applied(second, first, |this, footprint| this.outcome(footprint))?;
         let (ab, ba) = match (ab, ba) {
             (Ok(ab), Ok(ba)) => (ab, ba),
-            (Err(why), _) | (_, Err(why)) => return Ok(Some(why)),
+            (Err(reason), _) | (_, Err(reason)) => return Ok(Some(reason)),
         };
         if self.compares_states && ab.fingerprint != ba.fingerprint {
             let ab = self.with_pair_applied(first, second, |this, _| this.global.parts())?;
@@ -217,7 +217,7 @@ impl IndependenceChecker<'_> {
         self.apply(first)?;
         let mut enabled = Vec::new();
         self.global.choices(&mut enabled);
-        let seen = match enabled.contains(&second) {
+        let outcome = match enabled.contains(&second) {
             false => Err("is not enabled"),
             true => match self.apply(second)? {
                 None => Err("violates a property"),
@@ -225,9 +225,9 @@ impl IndependenceChecker<'_> {
             },
         };
         self.global.undo_to(mark);
-        Ok(seen.map_err(|what| {
+        Ok(outcome.map_err(|difference| {
             format!(
-                "after the other step, {} {what}",
+                "after the other step, {} {difference}",
                 self.global.describe(second)
             )
         }))

@@ -58,7 +58,7 @@ impl Explorer {
     /// becomes an error, so that exploring nothing cannot be mistaken for finding nothing.
     fn start_without_verdict(self) -> Result<ActiveExploration, ExploreError> {
         self.start()?.map_err(|over| match over.verdict {
-            Verdict::Unsupported(what) => ExploreError::Unsupported(*what),
+            Verdict::Unsupported(unsupported) => ExploreError::Unsupported(*unsupported),
             other => ExploreError::Start(other.to_string()),
         })
     }
@@ -81,8 +81,8 @@ impl Explorer {
         let until = StopCondition::Exhausted;
         let search = Search::new(&mut run.global, &mut run.checks, &limits, until, reducer);
         let found = search.run(&mut |_| ControlFlow::Continue(()))?;
-        if let Some(what) = found.unsupported {
-            return Err(ExploreError::Unsupported(what));
+        if let Some(unsupported) = found.unsupported {
+            return Err(ExploreError::Unsupported(unsupported));
         }
         let mut outcomes = found.outcomes.unwrap_or_default();
         outcomes.states = found.states;
@@ -155,8 +155,8 @@ impl Explorer {
         };
         let dpor_search = DporSearch::new(&mut run.global, &mut run.checks, until, test_options);
         let runs = dpor_search.run(&mut |_| ControlFlow::Continue(()))?;
-        if let Some(what) = runs.unsupported {
-            return Err(ExploreError::Unsupported(what));
+        if let Some(unsupported) = runs.unsupported {
+            return Err(ExploreError::Unsupported(unsupported));
         }
         Ok(runs.stopped.is_none().then_some(runs.outcomes))
     }

@@ -648,8 +648,8 @@ impl GlobalState {
 
     /// Interns a delayed request and returns its index. Equal requests get the same index.
     fn intern_late_request(&mut self, request: Request) -> u32 {
-        let known = self.late_requests.iter().position(|late| *late == request);
-        known.unwrap_or_else(|| {
+        let position = self.late_requests.iter().position(|late| *late == request);
+        position.unwrap_or_else(|| {
             self.late_requests.push(request);
             self.late_requests.len() - 1
         }) as u32

@@ -221,14 +221,14 @@ impl GlobalState {
         let mut timers = self.timers.clone();
         timers.retain(|timer| usize::from(timer.process) != process);
         for (request, micros) in self.node(process).pending.iter().filter_map(sleeps) {
-            let known = self
+            let existing = self
                 .timers
                 .iter()
                 .find(|timer| usize::from(timer.process) == process && timer.request == request);
             timers.push(Timer {
                 process: process as u8,
                 request,
-                due: known.map_or(now.saturating_add(micros), |timer| timer.due),
+                due: existing.map_or(now.saturating_add(micros), |timer| timer.due),
             });
         }
         timers.sort_unstable_by_key(|timer| (timer.process, timer.request));

@@ -132,9 +132,9 @@ pub(crate) enum PathAbort {
 
 impl PathAbort {
     /// Creates an abort for an unsupported feature that is not tied to a statement.
-    pub(crate) fn unsupported(what: String) -> PathAbort {
+    pub(crate) fn unsupported(feature: String) -> PathAbort {
         PathAbort::Unsupported(Unsupported {
-            what,
+            what: feature,
             sql: None,
             position: None,
         })
@@ -146,15 +146,15 @@ impl PathAbort {
     }
 
     /// Creates an abort for failed SQL that belongs to no process.
-    pub(crate) fn from_sql_error(what: String, error: DbError) -> PathAbort {
+    pub(crate) fn from_sql_error(feature: String, error: DbError) -> PathAbort {
         match error.class {
             ErrorClass::Unsupported => PathAbort::Unsupported(Unsupported {
-                what: format!("{what}: {}", error.message),
+                what: format!("{feature}: {}", error.message),
                 sql: None,
                 position: error.position,
             }),
             _ => PathAbort::Error(ExploreError::Sql {
-                context: what,
+                context: feature,
                 error,
             }),
         }
@@ -832,7 +832,7 @@ pub(crate) fn open_session(
     let Some(script) = &actor.connect else {
         return Ok(session);
     };
-    let what = || format!("the connect script of `{}`", actor.name);
+    let description = || format!("the connect script of `{}`", actor.name);
     let error = match db.submit(session, &Request::Batch(Arc::clone(script))) {
         Progress::Done(Response::Batch(Ok(batch))) => batch.error,
         Progress::Done(Response::Batch(Err(error)) | Response::Exec(Err(error))) => Some(error),
@@ -843,7 +843,7 @@ pub(crate) fn open_session(
     };
     match error {
         None => Ok(session),
-        Some(error) => Err(PathAbort::from_sql_error(what(), error)),
+        Some(error) => Err(PathAbort::from_sql_error(description(), error)),
     }
 }
 

@@ -101,12 +101,12 @@ impl StateGraph {
             self.spans.resize(at + 1, (0, 0));
         }
         let (start, len) = self.spans[at];
-        let known = start as usize..start as usize + len as usize;
+        let existing = start as usize..start as usize + len as usize;
         self.spans[at] = (self.to.len() as u64, len + edges.len() as u32);
         if len > 0 {
             // The state was expanded before. Move its edges to the end to keep them contiguous.
-            self.to.extend_from_within(known.clone());
-            self.choices.extend_from_within(known);
+            self.to.extend_from_within(existing.clone());
+            self.choices.extend_from_within(existing);
         }
         for (to, choice) in edges {
             self.to.push(*to);
@@ -150,11 +150,11 @@ impl StateGraph {
             paths[at] = OPEN;
             stack.push((state, true));
             for (to, _) in self.edges(state) {
-                let known = paths[to as usize];
-                if known == OPEN {
+                let current = paths[to as usize];
+                if current == OPEN {
                     return None;
                 }
-                if known == NEW {
+                if current == NEW {
                     stack.push((to, false));
                 }
             }
@@ -288,9 +288,9 @@ impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
                 };
                 for before in predecessors {
                     let sum = cost + self.cost(from, before, choice);
-                    let known = &mut best[node_index(from, before)];
-                    if sum < *known {
-                        *known = sum;
+                    let current = &mut best[node_index(from, before)];
+                    if sum < *current {
+                        *current = sum;
                         heap.push(Reverse((sum, from, before)));
                     }
                 }

@@ -257,8 +257,8 @@ impl Trie {
     /// context.
     #[inline(always)]
     pub(crate) fn memoized_child(&self, node: NodeId, request: u32, number: u32) -> Option<NodeId> {
-        let known = self.node(node).memo_edges.iter();
-        let mut found = known.filter(|(r, n, _)| *r == request && *n == number);
+        let edges = self.node(node).memo_edges.iter();
+        let mut found = edges.filter(|(r, n, _)| *r == request && *n == number);
         found.next().map(|(.., next)| *next)
     }
 
@@ -272,8 +272,8 @@ impl Trie {
     ) {
         if let Some(Edge::To(next)) = self.node(node).edges.get(event) {
             let next = *next;
-            let known = &mut self.nodes[node.0 as usize].memo_edges;
-            known.push((request, number, next));
+            let edges = &mut self.nodes[node.0 as usize].memo_edges;
+            edges.push((request, number, next));
         }
     }
 
@@ -375,11 +375,11 @@ impl Trie {
             true => Edge::To(id),
             false => Edge::ByContext(observed, vec![(time, process, id)]),
         };
-        let known = match &origin.parent {
+        let slot = match &origin.parent {
             Parent::Start(local) => self.roots.slot(local),
             Parent::After(parent, event) => self.nodes[parent.0 as usize].edges.slot(event),
         };
-        match known {
+        match slot {
             Some(Edge::ByContext(before, list)) if *before == observed => {
                 list.push((time, process, id))
             }
@@ -527,7 +527,7 @@ pub(crate) fn describe_request(request: &HostRequest) -> String {
 }
 
 fn describe_event(before: &Node, event: &ProcessInput) -> String {
-    let (id, what) = match event {
+    let (id, kind) = match event {
         ProcessInput::Cancel(id) => (*id, "cancelled".to_owned()),
         ProcessInput::Response(id, response) => (*id, describe_response(response)),
     };
@@ -537,8 +537,8 @@ fn describe_event(before: &Node, event: &ProcessInput) -> String {
         .iter()
         .find(|request| request.id == id)
     {
-        Some(pending) => format!("{}: {what}", describe_request(&pending.request)),
-        None => what,
+        Some(pending) => format!("{}: {kind}", describe_request(&pending.request)),
+        None => kind,
     }
 }
 

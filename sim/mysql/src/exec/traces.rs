@@ -112,7 +112,7 @@ impl Handler<'_> {
             return;
         }
         let trx = self.store.trx(self.session);
-        let sees = match (plan.lock, trx.view) {
+        let visibility = match (plan.lock, trx.view) {
             (None, _) if trx.level == Isolation::ReadUncommitted => ScanVisibility::Uncommitted,
             (None, Some(view)) => ScanVisibility::UpTo(view),
             _ => ScanVisibility::Committed,
@@ -124,7 +124,7 @@ impl Handler<'_> {
                 predicate: condition.restrict(&format!("{stretch:?}"), move |row| {
                     from.as_ref().is_none_or(|from| from.has_ahead(row)) && !to.has_ahead(row)
                 }),
-                visibility: sees,
+                visibility,
                 skips_locked: plan.wait_policy == LockWaitPolicy::Skip,
                 found_row: !read.is_empty(),
                 rechecked: Vec::new(),

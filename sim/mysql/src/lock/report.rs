@@ -121,7 +121,7 @@ impl Store {
             return (String::new(), false);
         };
         let row = &record.newest.row;
-        let shown = if layout.is_clustered(index) {
+        let displayed = if layout.is_clustered(index) {
             layout.index_values(index, row)
         } else {
             row.to_vec()
@@ -133,7 +133,7 @@ impl Store {
             .iter()
             .map(Some)
             .chain(std::iter::repeat(None));
-        let fields: Vec<String> = shown
+        let fields: Vec<String> = displayed
             .iter()
             .zip(columns)
             .map(|(value, column)| {

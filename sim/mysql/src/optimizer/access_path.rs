@@ -205,8 +205,9 @@ fn access_type(store: &Store, plan: &SourcePlan<'_>, entry: usize, bound: u64) -
         .cloned()
         .collect();
     let reads = plan.purposes[entry] == Purpose::Read;
-    let known = candidates(store, layout, &plan.source.range[entry], &constants, reads);
-    if known.iter().any(|c| c.unique) && reads {
+    let constant_candidates =
+        candidates(store, layout, &plan.source.range[entry], &constants, reads);
+    if constant_candidates.iter().any(|c| c.unique) && reads {
         return AccessType::Constant;
     }
     let all = candidates(store, layout, &plan.source.range[entry], &bounds, reads);
@@ -229,16 +230,16 @@ fn allowed_indexes(layout: &TableLayout, entry: &RangeEntry) -> (Vec<usize>, boo
     };
     let mut left: Vec<usize> = (0..layout.indexes.len()).collect();
     let mut forced = false;
-    let wanted = |kind: HintKind| entry.hints.iter().filter(move |h| h.kind == kind);
+    let hints_of = |kind: HintKind| entry.hints.iter().filter(move |h| h.kind == kind);
     let mut only: Vec<usize> = Vec::new();
-    for hint in wanted(HintKind::Use).chain(wanted(HintKind::Force)) {
+    for hint in hints_of(HintKind::Use).chain(hints_of(HintKind::Force)) {
         forced |= hint.kind == HintKind::Force;
         only.extend(hint.indexes.iter().filter_map(position));
     }
     if !only.is_empty() {
         left.retain(|i| only.contains(i));
     }
-    for hint in wanted(HintKind::Ignore) {
+    for hint in hints_of(HintKind::Ignore) {
         let ignored: Vec<usize> = hint.indexes.iter().filter_map(position).collect();
         left.retain(|i| !ignored.contains(i));
     }
@@ -298,19 +299,19 @@ pub(crate) fn candidates(
             .filter(|b| conditions.contains(&b.condition))
             .cloned()
             .collect();
-        let known = chosen.iter().all(|b| b.values.is_some());
+        let all_known = chosen.iter().all(|b| b.values.is_some());
         let by_equality = reads
             && chosen
                 .iter()
                 .all(|b| b.op != KeyOp::In && !is_range_bound(b));
         let rows = if unique {
             1
-        } else if known {
+        } else if all_known {
             estimate_rows(store, layout, of, &chosen).0
         } else {
             1 + live_record_count(store, of.id) / 4
         };
-        let cost = known.then(|| {
+        let cost = all_known.then(|| {
             let (rows, ranges) = estimate_rows(store, layout, of, &chosen);
             let path = cost::IndexPath {
                 clustered: index == 0,

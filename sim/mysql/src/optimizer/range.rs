@@ -322,9 +322,9 @@ fn column_ranges(
         .partition(|b| matches!(b.op, KeyOp::Or | KeyOp::Ne));
     let mut choices: Vec<Vec<ColumnPredicate>> = vec![plain.into_iter().cloned().collect()];
     for union in unions {
-        let with = |known: &Vec<ColumnPredicate>| {
+        let with = |existing: &Vec<ColumnPredicate>| {
             let arms = union.alternatives().into_iter();
-            let longer = arms.map(|arm| known.iter().cloned().chain(arm).collect());
+            let longer = arms.map(|arm| existing.iter().cloned().chain(arm).collect());
             longer.collect::<Vec<Vec<ColumnPredicate>>>()
         };
         choices = choices.iter().flat_map(with).collect();

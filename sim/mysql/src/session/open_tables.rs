@@ -62,13 +62,13 @@ pub(crate) fn new_parents(ddl: &Ddl) -> Vec<Arc<str>> {
 
 /// Returns the new names that a DDL statement gives to non-temporary tables.
 fn new_names(ddl: &Ddl) -> Vec<Arc<str>> {
-    let given = |action: &Alter| match action {
+    let specified = |action: &Alter| match action {
         Alter::Rename(name) => Some(Arc::clone(name)),
         _ => None,
     };
     match ddl {
         Ddl::AlterTable { table, actions } if !table.temporary => {
-            actions.iter().filter_map(given).collect()
+            actions.iter().filter_map(specified).collect()
         }
         Ddl::Rename(pairs) => pairs.iter().map(|(_, name)| Arc::clone(name)).collect(),
         _ => Vec::new(),

@@ -184,7 +184,7 @@ fn unmodeled_variable_error(flavor: Flavor, name: &str) -> DbError {
         Server::MariaDb118 => '8',
     };
     let exists = NAMES.lines().any(|line| match line.split_once(' ') {
-        Some((known, of)) => known == name && of.contains(mark),
+        Some((variable, of)) => variable == name && of.contains(mark),
         None => line == name,
     });
     match exists {
@@ -194,9 +194,9 @@ fn unmodeled_variable_error(flavor: Flavor, name: &str) -> DbError {
 }
 
 fn find(flavor: Flavor, name: &str) -> Option<&'static VariableDef> {
-    let known = VARIABLES.iter().find(|known| known.name == name)?;
-    let exists = known.usual(flavor).is_some() && flavor.has_variable(name);
-    exists.then_some(known)
+    let variable = VARIABLES.iter().find(|variable| variable.name == name)?;
+    let exists = variable.usual(flavor).is_some() && flavor.has_variable(name);
+    exists.then_some(variable)
 }
 
 impl VariableDef {
@@ -226,8 +226,8 @@ impl VariableDef {
 /// Returns the result type of a variable. Numbers are unsigned, except those that represent named
 /// values.
 pub(crate) fn kind(name: &str) -> query::Kind {
-    let known = VARIABLES.iter().find(|known| known.name == name);
-    match known.map(|known| (known.kind, name)) {
+    let variable = VARIABLES.iter().find(|variable| variable.name == name);
+    match variable.map(|variable| (variable.kind, name)) {
         Some((Kind::Text, _)) => query::Kind::Text,
         Some((_, "in_transaction")) => query::Kind::Unsigned,
         Some((Kind::Bool, _) | (_, "innodb_autoinc_lock_mode")) | None => query::Kind::Int,
@@ -255,17 +255,17 @@ pub(crate) fn get(
     name: &str,
     global: bool,
 ) -> Result<Value, DbError> {
-    let known =
+    let variable =
         find(store.flavor, name).ok_or_else(|| unmodeled_variable_error(store.flavor, name))?;
-    if global && known.scope == VariableScope::Session {
+    if global && variable.scope == VariableScope::Session {
         return Err(errors::only_session_variable(name));
     }
-    Ok(value(store, session, known, global))
+    Ok(value(store, session, variable, global))
 }
 
-fn value(store: &Store, session: SessionId, known: &VariableDef, global: bool) -> Value {
+fn value(store: &Store, session: SessionId, variable: &VariableDef, global: bool) -> Value {
     let state = store.session(session);
-    match known.name {
+    match variable.name {
         "version" => return Value::text(store.flavor.version()),
         "in_transaction" => return Value::Int(i64::from(state.in_transaction)),
         "last_insert_id" | "identity" => return Value::Int(state.last_insert_id),
@@ -277,16 +277,16 @@ fn value(store: &Store, session: SessionId, known: &VariableDef, global: bool) -
         }
         _ => {}
     }
-    let settings = match global || known.scope == VariableScope::Global {
+    let settings = match global || variable.scope == VariableScope::Global {
         true => store.globals(),
         false => &state.settings,
     };
-    value_from_settings(settings, known, store.flavor)
+    value_from_settings(settings, variable, store.flavor)
 }
 
-fn value_from_settings(settings: &Settings, known: &VariableDef, flavor: Flavor) -> Value {
+fn value_from_settings(settings: &Settings, variable: &VariableDef, flavor: Flavor) -> Value {
     let bool = |b: bool| Value::Int(i64::from(b));
-    match known.name {
+    match variable.name {
         "autocommit" => bool(settings.autocommit),
         "tx_isolation" | "transaction_isolation" => Value::text(level_name(settings.isolation)),
         "tx_read_only" | "transaction_read_only" => bool(settings.read_only),
@@ -306,20 +306,20 @@ fn value_from_settings(settings: &Settings, known: &VariableDef, flavor: Flavor)
         "innodb_snapshot_isolation" => bool(settings.snapshot_isolation),
         name => match settings.others.get(name) {
             Some(value) => value.clone(),
-            None => known.value(known.usual(flavor).unwrap_or_default()),
+            None => variable.value(variable.usual(flavor).unwrap_or_default()),
         },
     }
 }
 
 /// Returns the name and value of all variables, as `SHOW VARIABLES` lists them.
 pub(crate) fn list(store: &Store, session: SessionId, global: bool) -> Vec<(&'static str, String)> {
-    let exists = |known: &&VariableDef| {
-        find(store.flavor, known.name).is_some()
-            && !(global && known.scope == VariableScope::Session)
+    let exists = |variable: &&VariableDef| {
+        find(store.flavor, variable.name).is_some()
+            && !(global && variable.scope == VariableScope::Session)
     };
-    let known = VARIABLES.iter().filter(exists);
+    let variable = VARIABLES.iter().filter(exists);
     let row = |k: &VariableDef| (k.name, k.format_value(&value(store, session, k, global)));
-    known.map(row).collect()
+    variable.map(row).collect()
 }
 
 fn wrong_type(name: &str) -> DbError {
@@ -360,10 +360,10 @@ fn clamp_with_warning(
     max: i64,
     warnings: &mut Vec<(u16, String)>,
 ) -> Result<i64, DbError> {
-    let asked = number(name, value)?;
-    let clamped = asked.clamp(min, max);
-    if clamped != asked {
-        let message = format!("Truncated incorrect {name} value: '{asked}'");
+    let requested = number(name, value)?;
+    let clamped = requested.clamp(min, max);
+    if clamped != requested {
+        let message = format!("Truncated incorrect {name} value: '{requested}'");
         warnings.push((1292, message));
     }
     Ok(clamped)
@@ -397,9 +397,9 @@ pub(crate) fn set(
     value: Option<&Value>,
 ) -> Result<Vec<(u16, String)>, DbError> {
     let flavor = store.flavor;
-    let known = find(flavor, name).ok_or_else(|| unmodeled_variable_error(flavor, name))?;
+    let variable = find(flavor, name).ok_or_else(|| unmodeled_variable_error(flavor, name))?;
     let global = scope == Scope::Global;
-    match (known.effect, known.scope, global) {
+    match (variable.effect, variable.scope, global) {
         (Effect::ReadOnly, ..) => return Err(errors::read_only_variable(name)),
         (_, VariableScope::Global, false) => return Err(errors::only_global_variable(name)),
         (_, VariableScope::Session, true) => return Err(errors::only_session_variable(name)),
@@ -409,13 +409,13 @@ pub(crate) fn set(
         (Some(value), _) => value.clone(),
         (None, true) => {
             let fresh = Settings::new(flavor, Isolation::RepeatableRead);
-            value_from_settings(&fresh, known, flavor)
+            value_from_settings(&fresh, variable, flavor)
         }
-        (None, false) => value_from_settings(store.globals(), known, flavor),
+        (None, false) => value_from_settings(store.globals(), variable, flavor),
     };
-    if known.effect == Effect::DefaultOnly {
-        let usual = known.usual(flavor).unwrap_or_default();
-        if known.format_value(&value).eq_ignore_ascii_case(usual) {
+    if variable.effect == Effect::DefaultOnly {
+        let usual = variable.usual(flavor).unwrap_or_default();
+        if variable.format_value(&value).eq_ignore_ascii_case(usual) {
             return Ok(Vec::new());
         }
         return Err(DbError::unsupported(format!("setting {name}"), None));
@@ -429,7 +429,7 @@ pub(crate) fn set(
         true => store.globals_mut(),
         false => &mut store.session_mut(session).settings,
     };
-    apply_setting(settings, flavor, known, &value, &mut warnings)?;
+    apply_setting(settings, flavor, variable, &value, &mut warnings)?;
     Ok(warnings)
 }
 
@@ -448,29 +448,35 @@ pub(crate) fn apply_startup_option(store: &mut Store, option: &str) -> Result<()
         return Ok(());
     }
     let flavor = store.flavor;
-    let known = find(flavor, &name).ok_or_else(unsupported)?;
-    let value = match known.kind {
+    let variable = find(flavor, &name).ok_or_else(unsupported)?;
+    let value = match variable.kind {
         Kind::Text => Value::text(value),
         _ => value
             .parse()
             .map_or_else(|_| Value::text(value), Value::Int),
     };
-    match known.effect {
+    match variable.effect {
         Effect::DefaultOnly => return Err(unsupported()),
         Effect::ReadOnly if name != "innodb_rollback_on_timeout" => return Err(unsupported()),
         _ => {}
     }
-    apply_setting(store.globals_mut(), flavor, known, &value, &mut Vec::new())
+    apply_setting(
+        store.globals_mut(),
+        flavor,
+        variable,
+        &value,
+        &mut Vec::new(),
+    )
 }
 
 fn apply_setting(
     settings: &mut Settings,
     flavor: Flavor,
-    known: &VariableDef,
+    variable: &VariableDef,
     value: &Value,
     warnings: &mut Vec<(u16, String)>,
 ) -> Result<(), DbError> {
-    let name = known.name;
+    let name = variable.name;
     match name {
         "autocommit" => settings.autocommit = parse_bool(name, value)?,
         "tx_isolation" | "transaction_isolation" => {
@@ -513,7 +519,7 @@ fn apply_setting(
         }
         "innodb_snapshot_isolation" => settings.snapshot_isolation = parse_bool(name, value)?,
         _ => {
-            let value = match known.kind {
+            let value = match variable.kind {
                 Kind::Bool => Value::Int(i64::from(parse_bool(name, value)?)),
                 Kind::Number => Value::Int(number(name, value)?),
                 Kind::Text => Value::text(errors::display_value(value)),

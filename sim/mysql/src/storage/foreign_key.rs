@@ -253,13 +253,14 @@ impl Store {
         if !self.session(session).settings.foreign_key_checks {
             return Ok(());
         }
-        let kept = new.or(by.filter(|_| self.flavor.keeps_children_of_replaced()));
+        let surviving = new.or(by.filter(|_| self.flavor.keeps_children_of_replaced()));
         let children = self.schema().child_tables(&layout.table.name);
         for (child, at) in children {
             let key = child.table.foreign_keys[at].clone();
             let columns = parent_columns(layout, &key);
             let values: Vec<Value> = columns.iter().map(|c| old[*c].clone()).collect();
-            let key_changes = kept.is_none_or(|new| columns.iter().any(|c| new[*c] != old[*c]));
+            let key_changes =
+                surviving.is_none_or(|new| columns.iter().any(|c| new[*c] != old[*c]));
             if !key_changes {
                 continue;
             }

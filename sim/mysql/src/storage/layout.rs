@@ -100,9 +100,9 @@ impl TableLayout {
                     && i.prefixes == index.prefixes
             };
             match old.and_then(|old| old.indexes.iter().find(same)) {
-                Some(kept) => {
-                    index.id = kept.id;
-                    index.created = kept.created;
+                Some(retained) => {
+                    index.id = retained.id;
+                    index.created = retained.created;
                 }
                 None => {
                     index.id = id();

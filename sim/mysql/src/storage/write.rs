@@ -570,8 +570,8 @@ impl Store {
     /// Formats a key for a duplicate key error: its declared fields, joined by `-`.
     pub fn key_text(&self, layout: &TableLayout, at: usize, row: &[Value]) -> String {
         let index = &layout.indexes[at];
-        let shown = layout.index_values(index, row);
-        let fields = shown[..index.declared_columns].iter();
+        let key_values = layout.index_values(index, row);
+        let fields = key_values[..index.declared_columns].iter();
         let fields: Vec<String> = fields.map(crate::errors::display_value).collect();
         fields.join("-")
     }

@@ -308,18 +308,20 @@ impl Store {
             Writer::Committed(number) => oldest.is_none_or(|oldest| number <= oldest),
         };
         // The newest version that is visible to all read views hides all older ones.
-        let kept = record.versions().position(old);
-        let surplus = kept.is_some_and(|kept| kept < record.older.len());
-        let is_purgeable = kept == Some(0) && record.newest.deleted;
+        let position = record.versions().position(old);
+        let surplus = position.is_some_and(|position| position < record.older.len());
+        let is_purgeable = position == Some(0) && record.newest.deleted;
         let committed = |v: &Version| matches!(v.writer, Writer::Committed(_));
         // Ignore uncommitted versions: their writer will queue the record again.
         let mut committed_versions = record.versions().filter(|v| committed(v));
         let clean = committed_versions.next().is_none_or(|v| !v.deleted)
             && committed_versions.next().is_none();
         drop(committed_versions);
-        let current = kept.is_some() && kept == record.versions().position(committed);
-        if let Some(kept) = kept.filter(|_| surplus) {
-            self.record_mut(index.id, key, false).older.truncate(kept);
+        let current = position.is_some() && position == record.versions().position(committed);
+        if let Some(position) = position.filter(|_| surplus) {
+            self.record_mut(index.id, key, false)
+                .older
+                .truncate(position);
         }
         if is_purgeable && self.has_no_waiters(index.id, key) {
             self.remove_from_index(layout, index, key, None);

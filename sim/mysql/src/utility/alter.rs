@@ -53,7 +53,7 @@ fn is_inert_option(name: &str) -> bool {
         "comment",
     ]
     .iter()
-    .any(|known| name.eq_ignore_ascii_case(known))
+    .any(|candidate| name.eq_ignore_ascii_case(candidate))
 }
 
 /// Removes the old row IDs from the rows of a rebuilt table, and numbers the rows from 1 if the

@@ -262,10 +262,10 @@ impl MySql {
                 row("status", "Operation failed".to_owned());
             }
         }
-        let mut reply = super::show::text_result(&["Table", "Op", "Msg_type", "Msg_text"], rows);
-        reply.tag = "ANALYZE".into();
-        Arc::make_mut(&mut reply.columns)[3].type_name = "mediumtext".into();
-        reply
+        let mut result = super::show::text_result(&["Table", "Op", "Msg_type", "Msg_text"], rows);
+        result.tag = "ANALYZE".into();
+        Arc::make_mut(&mut result.columns)[3].type_name = "mediumtext".into();
+        result
     }
 
     /// Executes `USE`. Only one database has tables; the others contain system views.
@@ -275,11 +275,11 @@ impl MySql {
         name: &str,
     ) -> Result<QueryResult, Interrupt> {
         let views = ["information_schema", "performance_schema"];
-        let known = name == &*self.store.database || views.contains(&name);
-        if !known && matches!(name, "mysql" | "sys") {
+        let exists = name == &*self.store.database || views.contains(&name);
+        if !exists && matches!(name, "mysql" | "sys") {
             return Err(DbError::unsupported(format!("the database {name}"), None).into());
         }
-        if !known {
+        if !exists {
             let message = format!("Unknown database '{name}'");
             return Err(errors::mysql(1049, "42000", message).into());
         }
@@ -417,10 +417,10 @@ impl MySql {
         journal.warnings.extend(warnings);
         if let Some(before) = before {
             let state = self.store.session_mut(session);
-            let asked = std::mem::replace(&mut state.settings, before);
+            let session_settings = std::mem::replace(&mut state.settings, before);
             match characteristic {
-                Some(true) => state.next.isolation = Some(asked.isolation),
-                _ => state.next.read_only = Some(asked.read_only),
+                Some(true) => state.next.isolation = Some(session_settings.isolation),
+                _ => state.next.read_only = Some(session_settings.read_only),
             }
         }
         if !was_autocommit && self.store.session(session).settings.autocommit {
@@ -502,12 +502,12 @@ impl MySql {
             locals: journal.locals.as_deref(),
             ..self.name_resolver(session)
         };
-        let asked = if journal.locals.is_some() { &[] } else { args };
+        let requested = if journal.locals.is_some() { &[] } else { args };
         let BoundScalar {
             expr,
             tables,
             functions,
-        } = bind_scalar(node, &parsed.tree, &names, asked)?;
+        } = bind_scalar(node, &parsed.tree, &names, requested)?;
         let uses = !tables.is_empty() || !functions.is_empty();
         journal.uses_tables |= uses;
         if !journal.resumed && uses && journal.caller_context.is_none() {
@@ -587,7 +587,7 @@ impl MySql {
         let others: Vec<_> = others
             .map(|(name, mode)| (Arc::clone(name), *mode))
             .collect();
-        let asked = |name: &Arc<str>, write: bool| {
+        let is_requested = |name: &Arc<str>, write: bool| {
             let mode = match write {
                 true => MdlMode::SharedNoReadWrite,
                 false => MdlMode::SharedReadOnly,
@@ -601,7 +601,7 @@ impl MySql {
             .map(|lock| &lock.name.name.name)
             .filter(|name| !requested[*name]);
         let written = requested.iter().filter(|(_, write)| **write);
-        let mut locks: Vec<_> = written.map(|(name, _)| asked(name, true)).collect();
+        let mut locks: Vec<_> = written.map(|(name, _)| is_requested(name, true)).collect();
         if is_mariadb {
             // MariaDB opens the tables for reading before it blocks writers.
             locks.extend(
@@ -609,7 +609,7 @@ impl MySql {
                     .map(|name| (Arc::clone(name), MdlMode::SharedRead)),
             );
         }
-        locks.extend(read.map(|name| asked(name, false)));
+        locks.extend(read.map(|name| is_requested(name, false)));
         if !is_mariadb {
             locks.sort();
         }
@@ -617,7 +617,7 @@ impl MySql {
             let write = mode > MdlMode::SharedRead;
             locks.push(match is_mariadb {
                 true => (Arc::clone(&name), mode),
-                false => asked(&name, write),
+                false => is_requested(&name, write),
             });
             requested.insert(name, write);
         }

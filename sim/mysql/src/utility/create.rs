@@ -187,8 +187,8 @@ impl MySql {
             .map(|(at, _)| at)
             .collect();
         if !removed.is_empty() {
-            let kept = |change: &crate::txn::trx::Undo| change.record_ref().0 != id;
-            self.store.trx_mut(session).undo.retain(kept);
+            let should_retain = |change: &crate::txn::trx::Undo| change.record_ref().0 != id;
+            self.store.trx_mut(session).undo.retain(should_retain);
             for savepoint in &mut self.store.session_mut(session).savepoints {
                 let changes = savepoint.undo_len.iter_mut();
                 changes.for_each(|n| *n -= removed.iter().filter(|at| **at < *n).count());

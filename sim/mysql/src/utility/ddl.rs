@@ -124,12 +124,12 @@ impl MySql {
             return Ok(());
         };
         Err(if self.store.flavor.is_mariadb() {
-            let why = "errno: 150 \"Foreign key constraint is incorrectly formed\"";
+            let reason = "errno: 150 \"Foreign key constraint is incorrectly formed\"";
             errors::mysql(
                 1005,
                 "HY000",
                 format!(
-                    "Can't create table `{}`.`{child}` ({why})",
+                    "Can't create table `{}`.`{child}` ({reason})",
                     self.store.database
                 ),
             )

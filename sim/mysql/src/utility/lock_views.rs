@@ -538,15 +538,15 @@ fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
                 continue;
             }
             listed.push(listing_key);
-            let shown = crate::lock::mode_name(lock, wait.pos.is_supremum());
+            let mode_text = crate::lock::mode_name(lock, wait.pos.is_supremum());
             let data = store
                 .listed_locks(owner)
                 .into_iter()
-                .find(|l| l.index.as_deref() == Some(&*index.name) && l.mode == shown);
+                .find(|l| l.index.as_deref() == Some(&*index.name) && l.mode == mode_text);
             rows.push(vec![
                 text(format!("{}:{}", owner.0 as u32 + 1_000, index.name)),
                 trx_id(owner),
-                text(shown),
+                text(mode_text),
                 text("RECORD"),
                 text(format!("`{}`.`{}`", store.database, layout.table.name)),
                 text(index.name.to_string()),

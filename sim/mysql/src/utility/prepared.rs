@@ -90,8 +90,8 @@ impl MySql {
         name: &ast::Ident,
     ) -> Result<QueryResult, DbError> {
         let state = self.store.session_mut(session);
-        let known = Rc::make_mut(&mut state.prepared).remove(&*name.name.to_lowercase());
-        match known {
+        let removed = Rc::make_mut(&mut state.prepared).remove(&*name.name.to_lowercase());
+        match removed {
             Some(_) => Ok(QueryResult::tag("DEALLOCATE")),
             None => Err(unknown_statement_error(&name.name, "DEALLOCATE PREPARE")),
         }
@@ -144,8 +144,8 @@ impl MySql {
         };
         if may_observe_sessions(&text.to_ascii_lowercase()) && !self.store.views_observed {
             // This must be known before the first statement runs.
-            let what = "dynamic SQL that reads system views or refers to other sessions";
-            return Err(DbError::unsupported(what, Some(from.at)).into());
+            let feature = "dynamic SQL that reads system views or refers to other sessions";
+            return Err(DbError::unsupported(feature, Some(from.at)).into());
         }
         self.record_observed_state(&text);
         Ok(text.into())
@@ -209,8 +209,8 @@ fn without_position(error: &DbError) -> DbError {
     }
 }
 
-fn unknown_statement_error(name: &str, what: &str) -> DbError {
-    let message = format!("Unknown prepared statement handler ({name}) given to {what}");
+fn unknown_statement_error(name: &str, command: &str) -> DbError {
+    let message = format!("Unknown prepared statement handler ({name}) given to {command}");
     errors::mysql(1243, "HY000", message)
 }
 

@@ -200,10 +200,10 @@ impl MySql {
 
     fn show_warnings(&mut self, session: SessionId, errors_only: bool, count: bool) -> QueryResult {
         let diagnostics = self.store.session(session).diagnostics.clone();
-        let shown = diagnostics
+        let displayed = diagnostics
             .iter()
             .filter(|d| !errors_only || d.level == "Error");
-        let rows: Vec<Vec<Value>> = shown
+        let rows: Vec<Vec<Value>> = displayed
             .map(|d| {
                 vec![
                     Value::text(d.level),
@@ -587,7 +587,7 @@ fn column_text(flavor: Flavor, table: &Table, column: &catalog::Column) -> Resul
         None if column.not_null.is_some() || has_no_default => {}
         None | Some(Expr::Const(Value::Null)) => text += " DEFAULT NULL",
         Some(default) => {
-            let shown = default_text(flavor, column)?.unwrap_or_default();
+            let displayed = default_text(flavor, column)?.unwrap_or_default();
             let is_number = matches!(
                 column.ty,
                 DeclaredType::Int { .. }
@@ -598,8 +598,12 @@ fn column_text(flavor: Flavor, table: &Table, column: &catalog::Column) -> Resul
             let is_bare = !matches!(default, Expr::Const(_))
                 || is_number && flavor.is_mariadb()
                 || matches!(column.ty, DeclaredType::Bit(_));
-            let shown = if is_bare { shown } else { quoted(&shown) };
-            let _ = write!(text, " DEFAULT {shown}");
+            let displayed = if is_bare {
+                displayed
+            } else {
+                quoted(&displayed)
+            };
+            let _ = write!(text, " DEFAULT {displayed}");
         }
     }
     if let Some(expr) = &column.on_update {

@@ -33,8 +33,9 @@ impl Backtrack for Postgres {
     #[inline]
     fn rules_version(&self) -> u64 {
         let world = &self.store.world;
-        let seen = 2 * world.observed_order_count() as u64 + u64::from(world.is_clock_observed());
-        self.store.fingerprint_detail() + 4 * seen
+        let observed =
+            2 * world.observed_order_count() as u64 + u64::from(world.is_clock_observed());
+        self.store.fingerprint_detail() + 4 * observed
     }
 
     fn fingerprint_rules(&self) -> u64 {

@@ -50,7 +50,7 @@ pub struct Postgres {
     exposes_session_ids: bool,
     /// Whether the caller only checks if the statement returns a row.
     pub(crate) existence_only: bool,
-    replies: ResultInterner,
+    result_interner: ResultInterner,
     /// The `Attempt` of the previous request, kept to reuse its allocations.
     spare_attempt: Option<Box<Attempt>>,
 }
@@ -78,7 +78,7 @@ impl Default for Postgres {
 /// A request that is being executed.
 struct ActiveRequest<'a> {
     request: &'a Request,
-    replies: Vec<QueryResult>,
+    results: Vec<QueryResult>,
     attempt: &'a mut Attempt,
 }
 
@@ -97,7 +97,7 @@ impl Postgres {
             keeps_notices: false,
             exposes_session_ids: false,
             existence_only: false,
-            replies: ResultInterner::default(),
+            result_interner: ResultInterner::default(),
             spare_attempt: None,
         }
     }
@@ -410,7 +410,7 @@ impl Database for Postgres {
         attempt.reset(session, now);
         let mut work = ActiveRequest {
             request,
-            replies: Vec::new(),
+            results: Vec::new(),
             attempt: &mut attempt,
         };
         let progress = self.drive_request(session, &mut work);

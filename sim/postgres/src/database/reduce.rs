@@ -63,9 +63,9 @@ impl Reduce for Postgres {
 
     fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
         let progress = self.submit(session, request);
-        if let (Request::Exec(statement, _), Progress::Done(Response::Exec(Ok(reply)))) =
+        if let (Request::Exec(statement, _), Progress::Done(Response::Exec(Ok(result)))) =
             (request, &progress)
-            && let Some(number) = self.replies.intern(*statement, reply)
+            && let Some(number) = self.result_interner.intern(*statement, result)
         {
             return SubmitResult::Interned(number);
         }
@@ -73,6 +73,6 @@ impl Reduce for Postgres {
     }
 
     fn interned_response(&self, number: u32) -> Response {
-        Response::Exec(Ok(self.replies.get(number).clone()))
+        Response::Exec(Ok(self.result_interner.get(number).clone()))
     }
 }

@@ -46,7 +46,7 @@ impl Postgres {
         let attempt = &mut work.attempt;
         let pending = PendingRequest {
             request: work.request.clone(),
-            replies: std::mem::take(&mut work.replies),
+            results: std::mem::take(&mut work.results),
             journal: std::mem::replace(&mut attempt.journal, StatementJournal::new(session)),
             waiting,
             since_micros,
@@ -96,12 +96,12 @@ impl Postgres {
     ) -> Result<Response, WaitReason> {
         let ActiveRequest {
             request,
-            replies,
+            results,
             attempt,
         } = work;
         match request {
             Request::Exec(id, args) => self.run_exec(session, *id, args, attempt),
-            Request::Batch(text) => self.run_batch(session, text, replies, attempt),
+            Request::Batch(text) => self.run_batch(session, text, results, attempt),
         }
     }
 
@@ -118,7 +118,7 @@ impl Postgres {
             Ok(statements) => match &statements[..] {
                 [] => return Ok(Response::Exec(Ok(QueryResult::tag("")))),
                 [statement] => match self.statement(session, statement, args, attempt, true) {
-                    Ok(reply) => Ok(reply),
+                    Ok(query_result) => Ok(query_result),
                     Err(Interrupt::Wait(waiting)) => return Err(waiting),
                     Err(Interrupt::Error(error)) => Err(*error),
                 },
@@ -159,7 +159,7 @@ impl Postgres {
         &mut self,
         session: SessionId,
         text: &str,
-        replies: &mut Vec<QueryResult>,
+        results: &mut Vec<QueryResult>,
         attempt: &mut Attempt,
     ) -> Result<Response, WaitReason> {
         let statements = match self.script(text) {
@@ -170,35 +170,35 @@ impl Postgres {
             }
         };
         let count = statements.len();
-        while replies.len() < count {
-            let at = replies.len();
+        while results.len() < count {
+            let at = results.len();
             let last = at + 1 == count;
             if count > 1 && attempt.fresh && self.store.session(session).block == BlockState::Idle {
                 self.store.session_mut(session).block = BlockState::Implicit;
             }
             let result = self.statement(session, &statements[at], &[], attempt, last);
             let result = match result {
-                Ok(reply) => Ok(reply),
+                Ok(query_result) => Ok(query_result),
                 Err(Interrupt::Wait(waiting)) => return Err(waiting),
                 Err(Interrupt::Error(error)) => Err(*error),
             };
             match self.finish_statement_result(session, result) {
-                Ok(reply) => replies.push(reply),
+                Ok(query_result) => results.push(query_result),
                 Err(error) => {
-                    let replies = std::mem::take(replies);
+                    let results = std::mem::take(results);
                     if self.store.session(session).terminated.is_some() {
                         return Ok(Response::Batch(Err(error)));
                     }
                     self.leave_implicit(session);
-                    return Ok(self.batch_response(session, replies, Some(error)));
+                    return Ok(self.batch_response(session, results, Some(error)));
                 }
             }
             // All statements of a message share one `statement_timestamp()`.
             attempt.reset(session, attempt.start_micros);
         }
         self.leave_implicit(session);
-        let replies = std::mem::take(replies);
-        Ok(self.batch_response(session, replies, None))
+        let results = std::mem::take(results);
+        Ok(self.batch_response(session, results, None))
     }
 
     /// Closes an implicit block that has no transaction at the end of a message.
@@ -211,11 +211,11 @@ impl Postgres {
     fn batch_response(
         &self,
         session: SessionId,
-        replies: Vec<QueryResult>,
+        results: Vec<QueryResult>,
         error: Option<DbError>,
     ) -> Response {
         Response::Batch(Ok(BatchResult {
-            replies,
+            replies: results,
             error,
             status: self.store.session(session).status(),
         }))
@@ -239,9 +239,9 @@ impl Postgres {
         match pending.as_deref() {
             Some(PendingRequest {
                 request: Request::Batch(_),
-                replies,
+                results,
                 ..
-            }) if !fatal => self.batch_response(session, replies.clone(), Some(error)),
+            }) if !fatal => self.batch_response(session, results.clone(), Some(error)),
             Some(PendingRequest {
                 request: Request::Batch(_),
                 ..
@@ -278,7 +278,7 @@ impl Postgres {
         run.rewind();
         let mut work = ActiveRequest {
             request: &pending.request,
-            replies: pending.replies,
+            results: pending.results,
             attempt: &mut Attempt {
                 journal: run,
                 fresh: false,

@@ -62,14 +62,14 @@ impl Store {
     pub(crate) fn choose_access_path(
         &self,
         source: &Source,
-        wanted: &ScanRequirements,
+        requirements: &ScanRequirements,
         order: usize,
     ) -> Option<BestPath> {
         let paths = source.access_paths.as_ref()?;
         let (table, _) = single_table(source)?;
         let pages = self.table_page_count(table.id);
         let index_pages = |at: usize| self.index_page_count(table.indexes[at].id);
-        Some(paths.choose(table, pages, index_pages, wanted, order))
+        Some(paths.choose(table, pages, index_pages, requirements, order))
     }
 
     fn sizes(&self, table: &Table, paths: &AccessPaths) -> Sizes {
@@ -86,12 +86,12 @@ impl Store {
         let (Some(rerun), Some((table, _))) = (&source.rescan, single_table(source)) else {
             return SemiJoinStrategy::Join;
         };
-        let wanted = ScanRequirements::default();
+        let requirements = ScanRequirements::default();
         let outer = rerun
             .outer
-            .estimate(&self.sizes(table, &rerun.outer), &wanted, 0);
+            .estimate(&self.sizes(table, &rerun.outer), &requirements, 0);
         let lookup = &rerun.lookup;
-        let found = lookup.estimate(&self.sizes(table, lookup), &wanted, 0);
+        let found = lookup.estimate(&self.sizes(table, lookup), &requirements, 0);
         let looked_up = match rerun.unique {
             true => 2.0 * found.total - found.startup,
             false => found.total,
@@ -126,7 +126,7 @@ impl Exec<'_> {
         &mut self,
         table: &Table,
         (paths, scan_kind): (&AccessPaths, ScanKind),
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         bound: &mut [BoundRow],
         entry: usize,
         sink: Sink<'_>,
@@ -143,12 +143,12 @@ impl Exec<'_> {
                 if index.method == IndexMethod::BTree {
                     let keys = &path.keys;
                     return self
-                        .ordered_index_scan(index, keys, backward, around, bound, entry, sink);
+                        .ordered_index_scan(index, keys, backward, outer, bound, entry, sink);
                 }
                 Some((path.index, &path.keys[..]))
             }
         };
-        self.table_rows(table, None, keys, around, bound, entry, sink)
+        self.table_rows(table, None, keys, outer, bound, entry, sink)
     }
 
     /// Scans a table and reruns the `IN` subquery for each row. Returns `None` if the planner
@@ -156,7 +156,7 @@ impl Exec<'_> {
     pub(super) fn rerun_rows(
         &mut self,
         source: &Source,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         sink: Sink<'_>,
     ) -> Result<Option<Flow>, Stop> {
         let (SemiJoinStrategy::RerunPerRow(best_path), Some(rerun)) =
@@ -170,25 +170,19 @@ impl Exec<'_> {
         let path = (&rerun.outer, best_path.scan);
         let mut bound = vec![BoundRow::default(); source.range.len()];
         self.trace_search(source, entry, 0, &bound);
-        let flow = self.scan_with_path(
-            table,
-            path,
-            around,
-            &mut bound,
-            entry,
-            &mut |exec, bound| {
+        let flow =
+            self.scan_with_path(table, path, outer, &mut bound, entry, &mut |exec, bound| {
                 for (at, conjunct) in source.filter.iter().enumerate() {
-                    if at != rerun.conjunct && !exec.holds(conjunct, bound, around)? {
+                    if at != rerun.conjunct && !exec.holds(conjunct, bound, outer)? {
                         return Ok(Flow::Continue);
                     }
                 }
                 let conjunct = &source.filter[rerun.conjunct].expr;
-                if !exec.rerun_subquery_contains(conjunct, bound, around)? {
+                if !exec.rerun_subquery_contains(conjunct, bound, outer)? {
                     return Ok(Flow::Continue);
                 }
                 sink(exec, bound)
-            },
-        )?;
+            })?;
         Ok(Some(flow))
     }
 
@@ -198,15 +192,15 @@ impl Exec<'_> {
         &mut self,
         condition: &Expr,
         bound: &[BoundRow],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         let Expr::AnyOfRows { left, plan, .. } = condition else {
             unreachable!("a rerun condition is always an IN subquery")
         };
         let (value, by) = &left[0];
-        let value = self.evaluate(value, bound, around)?;
+        let value = self.evaluate(value, bound, outer)?;
         let mut found = false;
-        around.with_scope(bound, |scope| {
+        outer.with_scope(bound, |scope| {
             self.query(&plan.query, OuterScope::nested_in(scope), &mut |_, row| {
                 found = compare(Compare::Eq, &value, &row[0], by) == Some(true);
                 Ok(if found { Flow::Done } else { Flow::Continue })
@@ -224,7 +218,7 @@ impl Exec<'_> {
         index: &Index,
         keys: &[KeyCondition],
         backward: bool,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         bound: &mut [BoundRow],
         entry: usize,
         sink: Sink<'_>,
@@ -233,7 +227,7 @@ impl Exec<'_> {
         for condition in keys {
             let operand = match condition.op {
                 KeyOp::IsNull => Value::Null,
-                _ => self.evaluate(&condition.operand, bound, around)?,
+                _ => self.evaluate(&condition.operand, bound, outer)?,
             };
             if operand.is_null() && condition.op != KeyOp::IsNull {
                 // Nothing can match, so the server does not read the index.
@@ -341,11 +335,11 @@ impl Exec<'_> {
             let rank = |at: usize| {
                 let keys = walked.entries[at].key.iter().zip(&labels).zip(&index.keys);
                 keys.map(|((key, labels), of)| {
-                    let place = match labels {
+                    let position = match labels {
                         Some(labels) => label_position(labels, key),
                         None => None,
                     };
-                    (place, key.clone(), of.descending, of.nulls_first)
+                    (position, key.clone(), of.descending, of.nulls_first)
                 })
                 .collect::<Vec<_>>()
             };
@@ -405,7 +399,7 @@ fn key_matches(key: &Value, op: KeyOp, operand: &Value, labels: Option<&EnumType
         Some(labels) => label_position(labels, key).cmp(&label_position(labels, operand)),
         None => compare_values(key, operand),
     };
-    let holds = |wanted: fn(Ordering) -> bool| !key.is_null() && wanted(compare());
+    let holds = |expected: fn(Ordering) -> bool| !key.is_null() && expected(compare());
     match op {
         KeyOp::Eq => holds(Ordering::is_eq),
         KeyOp::Lt => holds(Ordering::is_lt),

@@ -50,8 +50,8 @@ impl Exec<'_> {
     fn check_row(&mut self, table: &Table, row: &Row, outer: OuterScope<'_>) -> Result<(), Stop> {
         for (column, value) in table.columns.iter().zip(row.iter()) {
             if column.not_null && value.is_null() && !column.dropped {
-                let shown = failing_row(table, row);
-                return Err(errors::not_null(&table.name, &column.name, &shown).into());
+                let row_text = failing_row(table, row);
+                return Err(errors::not_null(&table.name, &column.name, &row_text).into());
             }
         }
         for check in &table.checks {
@@ -59,8 +59,8 @@ impl Exec<'_> {
             let holds =
                 outer.with_scope(&scope_row, |scope| expr::test(&check.expr, scope, self))?;
             if holds == Some(false) {
-                let shown = failing_row(table, row);
-                return Err(errors::check(&table.name, &check.name, &shown).into());
+                let row_text = failing_row(table, row);
+                return Err(errors::check(&table.name, &check.name, &row_text).into());
             }
         }
         Ok(())
@@ -204,7 +204,7 @@ pub(super) fn changes_index(table: &Table, old: &[Value], new: &[Value]) -> bool
 
 /// Formats a failing row for an error's DETAIL. Values longer than 64 bytes are truncated.
 pub(super) fn failing_row(table: &Table, row: &[Value]) -> String {
-    let mut shown = Vec::with_capacity(row.len());
+    let mut row_text = Vec::with_capacity(row.len());
     for (column, value) in table.columns.iter().zip(row) {
         if column.dropped {
             continue;
@@ -221,9 +221,9 @@ pub(super) fn failing_row(table: &Table, row: &[Value]) -> String {
             text.truncate(end);
             text.push_str("...");
         }
-        shown.push(text);
+        row_text.push(text);
     }
-    shown.join(", ")
+    row_text.join(", ")
 }
 
 /// Formats the columns and values of a key for the DETAIL of 23505.

@@ -48,11 +48,11 @@ pub(crate) enum RowEvent {
 impl RowEvent {
     /// Converts an event on a partition's row to the columns of an ancestor table.
     fn for_ancestor(&self, map: Option<&[usize]>) -> RowEvent {
-        let seen = |row: &Row| to_ancestor_row(map, row);
+        let ancestor_row = |row: &Row| to_ancestor_row(map, row);
         match self {
-            RowEvent::Insert(row) => RowEvent::Insert(seen(row)),
-            RowEvent::Update(old, new) => RowEvent::Update(seen(old), seen(new)),
-            RowEvent::Delete(row) => RowEvent::Delete(seen(row)),
+            RowEvent::Insert(row) => RowEvent::Insert(ancestor_row(row)),
+            RowEvent::Update(old, new) => RowEvent::Update(ancestor_row(old), ancestor_row(new)),
+            RowEvent::Delete(row) => RowEvent::Delete(ancestor_row(row)),
             RowEvent::Key(key) => RowEvent::Key(Rc::clone(key)),
         }
     }
@@ -452,9 +452,9 @@ impl Exec<'_> {
             return Ok(());
         }
         let columns = format_columns(table, &key.columns);
-        let shown = format_values(table, &key.columns, &values);
+        let formatted = format_values(table, &key.columns, &values);
         Err(
-            errors::foreign_key_missing(&table.name, &key.name, &columns, &shown, &parent.name)
+            errors::foreign_key_missing(&table.name, &key.name, &columns, &formatted, &parent.name)
                 .into(),
         )
     }
@@ -618,13 +618,13 @@ impl Exec<'_> {
             Some(other) => panic!("the journal has {other:?} where a statement begins"),
             None => {
                 self.store.advance_command(session);
-                let kept = self
+                let retained = self
                     .store
                     .session(session)
                     .transaction
                     .and_then(|t| t.snapshot);
-                let snapshot = match kept {
-                    Some(kept) if keeps => self.store.renew_snapshot(session, kept),
+                let snapshot = match retained {
+                    Some(retained) if keeps => self.store.renew_snapshot(session, retained),
                     _ => self.store.take_snapshot(session),
                 };
                 self.run.record(Entry::Snapshot(snapshot));

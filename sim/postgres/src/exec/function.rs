@@ -160,8 +160,8 @@ impl Exec<'_> {
     fn regclass(&self, written: &str) -> Option<Value> {
         let (schema, name) = qualified::split(written);
         self.schema.relation(schema.as_deref(), &name)?;
-        let shown = qualified::regclass_name(&*self.schema, schema.as_deref(), &name);
-        Some(Value::text(shown))
+        let display_name = qualified::regclass_name(&*self.schema, schema.as_deref(), &name);
+        Some(Value::text(display_name))
     }
 
     /// Returns the name of the relation with the given OID, or the OID as text if there is none.

@@ -292,9 +292,9 @@ impl Exec<'_> {
             _ => None,
         };
         let arguments: Vec<expr::Expr> = window.function.arguments().into_iter().cloned().collect();
-        let mut given = Vec::with_capacity(rows.len());
+        let mut inputs = Vec::with_capacity(rows.len());
         for row in rows.iter() {
-            given.push(self.eval_on_intermediate(&arguments, &row.2, outer)?);
+            inputs.push(self.eval_on_intermediate(&arguments, &row.2, outer)?);
         }
         let count = rows.len();
         while from < rows.len() {
@@ -330,7 +330,7 @@ impl Exec<'_> {
                     WindowFunction::Rank => Value::Int(from as i64 + 1),
                     WindowFunction::DenseRank => Value::Int(dense),
                     other if !matches!(other, WindowFunction::Aggregate(_)) => {
-                        positional(other, &given, i, from, to, count)?
+                        positional(other, &inputs, i, from, to, count)?
                     }
                     WindowFunction::Aggregate(aggregate) => match &running {
                         Some(running) => running.clone().finish(aggregate)?,
@@ -347,25 +347,25 @@ impl Exec<'_> {
 }
 
 /// Computes a window function that depends on other rows of the partition or on the row's position.
-/// The row is number `i` of `count`, its peers are `from..to`, and `given` holds the arguments of
+/// The row is number `i` of `count`, its peers are `from..to`, and `inputs` holds the arguments of
 /// each row.
 fn positional(
     function: &WindowFunction,
-    given: &[Vec<Value>],
+    inputs: &[Vec<Value>],
     i: usize,
     from: usize,
     to: usize,
     count: usize,
 ) -> Result<Value, DbError> {
-    let of = |row: usize| given[row][0].clone();
+    let of = |row: usize| inputs[row][0].clone();
     Ok(match function {
         WindowFunction::PercentRank if count <= 1 => Value::Float(0.0),
         WindowFunction::PercentRank => Value::Float(from as f64 / (count - 1) as f64),
         WindowFunction::CumeDist => Value::Float(to as f64 / count as f64),
-        WindowFunction::Ntile(_) => ntile(&given[0][0], i, count)?,
+        WindowFunction::Ntile(_) => ntile(&inputs[0][0], i, count)?,
         WindowFunction::FirstValue(_) => of(0),
         WindowFunction::LastValue(_) => of(to - 1),
-        WindowFunction::NthValue(..) => match given[i][1].as_int() {
+        WindowFunction::NthValue(..) => match inputs[i][1].as_int() {
             None => Value::Null,
             Some(n) if n < 1 => {
                 let message = "argument of nth_value must be greater than zero";
@@ -375,14 +375,14 @@ fn positional(
             Some(_) => Value::Null,
         },
         WindowFunction::LeadLag { backward: back, .. } => {
-            let Some(offset) = given[i][1].as_int() else {
+            let Some(offset) = inputs[i][1].as_int() else {
                 return Ok(Value::Null);
             };
             let offset = if *back { -offset } else { offset };
             let there = usize::try_from(i as i64 + offset).ok();
             match there.filter(|row| *row < count) {
                 Some(row) => of(row),
-                None => given[i][2].clone(),
+                None => inputs[i][2].clone(),
             }
         }
         other => panic!("{other:?} is computed elsewhere"),

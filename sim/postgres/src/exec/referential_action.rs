@@ -122,7 +122,7 @@ impl Exec<'_> {
         }
         let parent = self.table(key.parent);
         let columns = format_columns(&parent, &key.parent_columns);
-        let shown = format_values(&parent, &key.parent_columns, values);
+        let formatted = format_values(&parent, &key.parent_columns, values);
         // A foreign key that references a partitioned table has one constraint per partition.
         let parts = descendants(&*self.schema, &parent);
         let (table, name) = match parts.iter().position(|t| t.id == changed) {
@@ -133,7 +133,7 @@ impl Exec<'_> {
             _ => (Arc::clone(&parent.name), Arc::clone(&key.name)),
         };
         Err(
-            errors::foreign_key_still_referenced(&table, &name, &columns, &shown, &child.name)
+            errors::foreign_key_still_referenced(&table, &name, &columns, &formatted, &child.name)
                 .into(),
         )
     }

@@ -66,19 +66,19 @@ impl Host for &CapturedPredicate {
     type Error = DbError;
 
     fn call(&mut self, function: HostFunction, _: &[Value]) -> Result<Value, DbError> {
-        let known = self.calls.iter().find(|(called, _)| *called == function);
-        known
+        let cached = self.calls.iter().find(|(called, _)| *called == function);
+        cached
             .map(|(_, value)| value.clone())
             .ok_or_else(not_evaluable)
     }
 
     fn subquery_rows(&mut self, plan: &SubPlan, _: &Scope<'_>) -> Result<Arc<[Row]>, DbError> {
-        let known = self
+        let cached = self
             .init_plan_results
             .get(plan.id.0 as usize)
             .cloned()
             .flatten();
-        known.ok_or_else(not_evaluable)
+        cached.ok_or_else(not_evaluable)
     }
 
     fn read_system_column(
@@ -204,10 +204,10 @@ impl Exec<'_> {
         outer: OuterScope<'_>,
     ) -> Vec<(u32, ScanPredicate)> {
         let captured = Rc::new(self.capture_predicate(source, search, cutoff, outer));
-        let shown = format!("{captured:?}");
+        let debug_text = format!("{captured:?}");
         let condition = |map: Option<&[usize]>| {
             let (captured, map) = (Rc::clone(&captured), map.map(<[usize]>::to_vec));
-            ScanPredicate::new(&shown, move |row| {
+            ScanPredicate::new(&debug_text, move |row| {
                 captured.observe(&to_ancestor_row(map.as_deref(), row))
             })
         };

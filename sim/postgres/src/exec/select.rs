@@ -61,23 +61,23 @@ impl Exec<'_> {
     pub(super) fn query(
         &mut self,
         query: &Query,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
-        self.open_ctes(&query.with, around);
+        self.open_ctes(&query.with, outer);
         let part = std::mem::take(&mut self.tuple_fraction);
-        let mut limit_state = self.eval_limit(query, around)?;
+        let mut limit_state = self.eval_limit(query, outer)?;
         limit_state.tuple_fraction = part;
         if limit_state.remaining == Some(0) {
             return Ok(Flow::Continue);
         }
         let visible = query.columns.len();
         match &query.body {
-            Body::Select(select) => self.select(query, select, around, &mut limit_state, sink)?,
+            Body::Select(select) => self.select(query, select, outer, &mut limit_state, sink)?,
             Body::Values(rows) if query.sort.is_empty() => {
                 let mut flow = Flow::Continue;
                 for exprs in rows {
-                    let row = self.project(exprs, &[], around)?;
+                    let row = self.project(exprs, &[], outer)?;
                     flow = emit_row(self, &mut limit_state, trim(row, visible), sink)?;
                     if flow == Flow::Done {
                         break;
@@ -88,7 +88,7 @@ impl Exec<'_> {
             Body::Values(rows) => {
                 let mut all = Vec::with_capacity(rows.len());
                 for exprs in rows {
-                    all.push(self.project(exprs, &[], around)?);
+                    all.push(self.project(exprs, &[], outer)?);
                 }
                 self.sort_and_emit(all, query, &mut limit_state, sink)?
             }
@@ -100,13 +100,13 @@ impl Exec<'_> {
             } if query.sort.is_empty() => {
                 let mut flow = self.query(
                     left,
-                    OuterScope::nested_in(&around.scope()),
+                    OuterScope::nested_in(&outer.scope()),
                     &mut |exec, row| emit_row(exec, &mut limit_state, row.to_vec(), sink),
                 )?;
                 if flow == Flow::Continue {
                     flow = self.query(
                         right,
-                        OuterScope::nested_in(&around.scope()),
+                        OuterScope::nested_in(&outer.scope()),
                         &mut |exec, row| emit_row(exec, &mut limit_state, row.to_vec(), sink),
                     )?;
                 }
@@ -118,7 +118,7 @@ impl Exec<'_> {
                 left,
                 right,
             } => {
-                let rows = self.set_operation(*op, *all, left, right, around)?;
+                let rows = self.set_operation(*op, *all, left, right, outer)?;
                 self.sort_and_emit(rows, query, &mut limit_state, sink)?
             }
         };
@@ -134,25 +134,25 @@ impl Exec<'_> {
     pub(super) fn all_rows(
         &mut self,
         query: &Query,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Vec<Row>, Stop> {
         let mut rows = Vec::new();
-        self.query(query, around, &mut |_, row| {
+        self.query(query, outer, &mut |_, row| {
             rows.push(row);
             Ok(Flow::Continue)
         })?;
         Ok(rows)
     }
 
-    fn eval_limit(&mut self, query: &Query, around: OuterScope<'_>) -> Result<LimitState, Stop> {
-        let mut count = |e: &Option<expr::Expr>, what: &str| -> Result<Option<u64>, Stop> {
+    fn eval_limit(&mut self, query: &Query, outer: OuterScope<'_>) -> Result<LimitState, Stop> {
+        let mut count = |e: &Option<expr::Expr>, clause: &str| -> Result<Option<u64>, Stop> {
             let Some(e) = e else { return Ok(None) };
-            match self.evaluate(e, &[], around)? {
+            match self.evaluate(e, &[], outer)? {
                 Value::Null => Ok(None),
                 Value::Int(n) => Ok(Some(
-                    u64::try_from(n).map_err(|_| errors::negative_count(what))?,
+                    u64::try_from(n).map_err(|_| errors::negative_count(clause))?,
                 )),
-                other => unreachable!("{what} is a bigint, not {other:?}"),
+                other => unreachable!("{clause} is a bigint, not {other:?}"),
             }
         };
         let left = count(&query.limit, "LIMIT")?;
@@ -169,7 +169,7 @@ impl Exec<'_> {
         &mut self,
         query: &Query,
         select: &Select,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         limit_state: &mut LimitState,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
@@ -177,15 +177,15 @@ impl Exec<'_> {
             || !select.windows.is_empty()
             || select.distinct != Distinct::No
         {
-            let rows = self.grouped_rows(select, around)?;
-            let rows = self.distinct_rows(rows, select, query, around)?;
+            let rows = self.grouped_rows(select, outer)?;
+            let rows = self.distinct_rows(rows, select, query, outer)?;
             return self.sort_and_emit(rows, query, limit_state, sink);
         }
         if !self.store.is_traced() {
-            return self.select_ungrouped(query, select, around, limit_state, sink);
+            return self.select_ungrouped(query, select, outer, limit_state, sink);
         }
-        self.run_traced(&select.source, Some((query, select)), around, &mut |exec| {
-            exec.select_ungrouped(query, select, around, limit_state, sink)
+        self.run_traced(&select.source, Some((query, select)), outer, &mut |exec| {
+            exec.select_ungrouped(query, select, outer, limit_state, sink)
         })
     }
 
@@ -194,28 +194,28 @@ impl Exec<'_> {
         &mut self,
         query: &Query,
         select: &Select,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         limit_state: &mut LimitState,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
-        let wanted = ScanRequirements {
+        let requirements = ScanRequirements {
             limit: limit_state.remaining.map(|n| n as f64),
             offset: limit_state.skip as f64,
             tuple_fraction: limit_state.tuple_fraction,
             locks_rows: !query.locks.is_empty(),
         };
-        let best_path = self
-            .store
-            .choose_access_path(&select.source, &wanted, query.sort.len());
+        let best_path =
+            self.store
+                .choose_access_path(&select.source, &requirements, query.sort.len());
         let presorted_keys = best_path.map_or(0, |best_path| best_path.sorted_keys);
         if presorted_keys == query.sort.len() && !query.with_ties {
             return self.source_with_path(
                 &select.source,
-                around,
+                outer,
                 None,
                 best_path,
                 &mut |exec, bound| {
-                    exec.lock_and_emit_row(query, select, around, bound, None, limit_state, sink)
+                    exec.lock_and_emit_row(query, select, outer, bound, None, limit_state, sink)
                 },
             );
         }
@@ -233,11 +233,11 @@ impl Exec<'_> {
         // Incremental sort: presorted input is sorted in groups of rows with equal presorted keys.
         let flow = self.source_with_path(
             &select.source,
-            around,
+            outer,
             None,
             best_path,
             &mut |exec, bound| {
-                let row = exec.project_if(&select.targets, bound, around, |i| !late[i])?;
+                let row = exec.project_if(&select.targets, bound, outer, |i| !late[i])?;
                 let mut flow = Flow::Continue;
                 if presorted_keys > 0
                     && !query.with_ties
@@ -249,7 +249,7 @@ impl Exec<'_> {
                     flow = exec.sort_and_lock_rows(
                         query,
                         select,
-                        around,
+                        outer,
                         group,
                         &late,
                         limit_state,
@@ -264,7 +264,7 @@ impl Exec<'_> {
         match flow {
             Flow::Done => Ok(flow),
             Flow::Continue => {
-                self.sort_and_lock_rows(query, select, around, all, &late, limit_state, sink)
+                self.sort_and_lock_rows(query, select, outer, all, &late, limit_state, sink)
             }
         }
     }
@@ -275,7 +275,7 @@ impl Exec<'_> {
         &mut self,
         query: &Query,
         select: &Select,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         mut all: Vec<SortRow>,
         late: &[bool],
         limit_state: &mut LimitState,
@@ -297,7 +297,7 @@ impl Exec<'_> {
             }
             for (i, late) in late.iter().enumerate() {
                 if *late {
-                    row[i] = self.evaluate(&select.targets[i], &bound, around)?;
+                    row[i] = self.evaluate(&select.targets[i], &bound, outer)?;
                 }
             }
             if query.with_ties {
@@ -306,7 +306,7 @@ impl Exec<'_> {
             let flow = self.lock_and_emit_row(
                 query,
                 select,
-                around,
+                outer,
                 &mut bound,
                 Some(row),
                 limit_state,
@@ -326,7 +326,7 @@ impl Exec<'_> {
         &mut self,
         query: &Query,
         select: &Select,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         bound: &mut [BoundRow],
         row: Option<Vec<Value>>,
         limit_state: &mut LimitState,
@@ -339,17 +339,17 @@ impl Exec<'_> {
         let mut row = match row {
             Some(row) => row,
             None if later => Vec::new(),
-            None => self.project(&select.targets, bound, around)?,
+            None => self.project(&select.targets, bound, outer)?,
         };
         self.trace_reached(&select.source, bound);
         if !query.locks.is_empty() {
             match self.lock_rows(&query.locks, &select.source, bound)? {
                 LockRowsResult::Keep if later => {
-                    row = self.project(&select.targets, bound, around)?
+                    row = self.project(&select.targets, bound, outer)?
                 }
                 LockRowsResult::Keep => {}
                 LockRowsResult::Drop => return Ok(Flow::Continue),
-                LockRowsResult::Replaced => match self.recheck(select, bound, around)? {
+                LockRowsResult::Replaced => match self.recheck(select, bound, outer)? {
                     Some(again) => {
                         self.trace_replaced(query, select, bound);
                         row = again;
@@ -420,12 +420,12 @@ impl Exec<'_> {
         &mut self,
         select: &Select,
         bound: &[BoundRow],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Option<Vec<Value>>, Stop> {
         let mut row = None;
         let fixed = bound.to_vec();
-        self.source(&select.source, around, Some(&fixed), &mut |exec, bound| {
-            row = Some(exec.project(&select.targets, bound, around)?);
+        self.source(&select.source, outer, Some(&fixed), &mut |exec, bound| {
+            row = Some(exec.project(&select.targets, bound, outer)?);
             Ok(Flow::Done)
         })?;
         Ok(row)
@@ -436,23 +436,23 @@ impl Exec<'_> {
         &mut self,
         exprs: &[expr::Expr],
         bound: &[BoundRow],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Vec<Value>, Stop> {
-        self.project_if(exprs, bound, around, |_| true)
+        self.project_if(exprs, bound, outer, |_| true)
     }
 
     fn project_if(
         &mut self,
         exprs: &[expr::Expr],
         bound: &[BoundRow],
-        around: OuterScope<'_>,
-        wanted: impl Fn(usize) -> bool,
+        outer: OuterScope<'_>,
+        is_needed: impl Fn(usize) -> bool,
     ) -> Result<Vec<Value>, Stop> {
         self.bind_addresses(bound);
-        around.with_scope(bound, |scope: &Scope<'_>| {
+        outer.with_scope(bound, |scope: &Scope<'_>| {
             let mut row = Vec::with_capacity(exprs.len());
             for (i, e) in exprs.iter().enumerate() {
-                row.push(if wanted(i) {
+                row.push(if is_needed(i) {
                     expr::eval(e, scope, self)?.into_owned()
                 } else {
                     Value::Null
@@ -467,13 +467,13 @@ impl Exec<'_> {
         &mut self,
         e: &expr::Expr,
         bound: &[BoundRow],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Value, Stop> {
         self.bind_addresses(bound);
-        if let Some(value) = around.borrow_value(e, bound) {
+        if let Some(value) = outer.borrow_value(e, bound) {
             return Ok(value.clone());
         }
-        around.with_scope(bound, |scope: &Scope<'_>| {
+        outer.with_scope(bound, |scope: &Scope<'_>| {
             Ok(expr::eval(e, scope, self)?.into_owned())
         })
     }
@@ -519,10 +519,10 @@ impl Exec<'_> {
         all: bool,
         left: &Query,
         right: &Query,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Vec<Vec<Value>>, Stop> {
-        let left = self.set_operand_rows(left, around)?;
-        let right = self.set_operand_rows(right, around)?;
+        let left = self.set_operand_rows(left, outer)?;
+        let right = self.set_operand_rows(right, outer)?;
         Ok(match op {
             SetOp::Union => {
                 let mut rows = left;
@@ -559,10 +559,10 @@ impl Exec<'_> {
     fn set_operand_rows(
         &mut self,
         query: &Query,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Vec<Vec<Value>>, Stop> {
         Ok(self
-            .all_rows(query, OuterScope::nested_in(&around.scope()))?
+            .all_rows(query, OuterScope::nested_in(&outer.scope()))?
             .into_iter()
             .map(|row| row.to_vec())
             .collect())
@@ -573,7 +573,7 @@ impl Exec<'_> {
         rows: Vec<Vec<Value>>,
         select: &Select,
         query: &Query,
-        _around: OuterScope<'_>,
+        _outer: OuterScope<'_>,
     ) -> Result<Vec<Vec<Value>>, Stop> {
         Ok(match &select.distinct {
             Distinct::No => rows,

@@ -34,7 +34,7 @@ pub(super) type Sink<'s> = &'s mut dyn FnMut(&mut Exec<'_>, &mut [BoundRow]) -> 
 #[derive(Clone, Copy)]
 struct ScanContext<'a> {
     source: &'a Source,
-    around: OuterScope<'a>,
+    outer: OuterScope<'a>,
     /// The row of each entry during an EvalPlanQual recheck.
     fixed: Option<&'a [BoundRow]>,
     /// The chosen access path, for a single-table scan.
@@ -57,15 +57,15 @@ impl Exec<'_> {
     pub(super) fn source(
         &mut self,
         source: &Source,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         fixed: Option<&[BoundRow]>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         if !self.store.is_traced() || fixed.is_some() || self.reads_recorded_elsewhere {
-            return self.source_rows(source, around, fixed, sink);
+            return self.source_rows(source, outer, fixed, sink);
         }
-        self.run_traced(source, None, around, &mut |exec| {
-            exec.source_rows(source, around, None, &mut |exec, bound| {
+        self.run_traced(source, None, outer, &mut |exec| {
+            exec.source_rows(source, outer, None, &mut |exec, bound| {
                 exec.trace_reads(source, bound);
                 sink(exec, bound)
             })
@@ -76,13 +76,13 @@ impl Exec<'_> {
     fn source_rows(
         &mut self,
         source: &Source,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         fixed: Option<&[BoundRow]>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         if fixed.is_none()
             && source.rescan.is_some()
-            && let Some(flow) = self.rerun_rows(source, around, sink)?
+            && let Some(flow) = self.rerun_rows(source, outer, sink)?
         {
             return Ok(flow);
         }
@@ -92,21 +92,21 @@ impl Exec<'_> {
                 .choose_access_path(source, &ScanRequirements::default(), 0),
             Some(_) => None,
         };
-        self.source_with_path(source, around, fixed, best_path, sink)
+        self.source_with_path(source, outer, fixed, best_path, sink)
     }
 
     /// Like [`source`](Self::source), but uses the given access path.
     pub(super) fn source_with_path(
         &mut self,
         source: &Source,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         fixed: Option<&[BoundRow]>,
         best_path: Option<BestPath>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         let input = ScanContext {
             source,
-            around,
+            outer,
             fixed,
             best_path,
         };
@@ -116,14 +116,14 @@ impl Exec<'_> {
         };
         // Conjuncts that reference no table are evaluated before any row is read.
         for conjunct in &source.filter {
-            if conjunct.uses == 0 && !conjunct.volatile && !self.holds(conjunct, bound, around)? {
+            if conjunct.uses == 0 && !conjunct.volatile && !self.holds(conjunct, bound, outer)? {
                 return Ok(Flow::Continue);
             }
         }
         match &source.from {
             None => {
                 for conjunct in &source.filter {
-                    if conjunct.volatile && !self.holds(conjunct, bound, around)? {
+                    if conjunct.volatile && !self.holds(conjunct, bound, outer)? {
                         return Ok(Flow::Continue);
                     }
                 }
@@ -140,7 +140,7 @@ impl Exec<'_> {
                 &mut |exec, bound| {
                     for conjunct in &source.filter {
                         if (conjunct.uses != 0 || conjunct.volatile)
-                            && !exec.holds(conjunct, bound, around)?
+                            && !exec.holds(conjunct, bound, outer)?
                         {
                             return Ok(Flow::Continue);
                         }
@@ -165,19 +165,19 @@ impl Exec<'_> {
         bound: &mut [BoundRow],
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        let Some((stage, rest)) = levels.split_first() else {
+        let Some((level, rest)) = levels.split_first() else {
             return sink(self, bound);
         };
-        let have_then = have | stage.node.entries();
+        let have_then = have | level.node.entries();
         // The inner levels share the cache, so the node below must not borrow it at the same time.
         let mut inner: MaterializedRows = std::mem::take(materialized);
         let mut own: MaterializedRows = vec![None; input.source.range.len()];
         std::mem::swap(&mut own, &mut inner);
         let (own, inner) = (&mut own, &mut inner);
         let result =
-            self.scan_join_node(input, stage.node, have, own, bound, &mut |exec, bound| {
-                for conjunct in &stage.checks {
-                    if !exec.holds(conjunct, bound, input.around)? {
+            self.scan_join_node(input, level.node, have, own, bound, &mut |exec, bound| {
+                for conjunct in &level.checks {
+                    if !exec.holds(conjunct, bound, input.outer)? {
                         return Ok(Flow::Continue);
                     }
                 }
@@ -286,7 +286,7 @@ impl Exec<'_> {
                     &mut inner,
                     bound,
                     &mut |exec, bound| {
-                        if exec.all_hold(on, bound, input.around)? {
+                        if exec.all_hold(on, bound, input.outer)? {
                             sink(exec, bound)
                         } else {
                             Ok(Flow::Continue)
@@ -335,7 +335,7 @@ impl Exec<'_> {
                             right_matched.push(false);
                         }
                         nth += 1;
-                        if !exec.all_hold(on, bound, input.around)? {
+                        if !exec.all_hold(on, bound, input.outer)? {
                             return Ok(Flow::Continue);
                         }
                         matched = true;
@@ -391,15 +391,8 @@ impl Exec<'_> {
                     let keys = usable_keys(&member.access, &member.paths, have)
                         .filter(|_| !member.table.is_known_small());
                     let map = member.columns.as_deref();
-                    flow = self.table_rows(
-                        &member.table,
-                        map,
-                        keys,
-                        input.around,
-                        bound,
-                        index,
-                        sink,
-                    )?;
+                    flow =
+                        self.table_rows(&member.table, map, keys, input.outer, bound, index, sink)?;
                     if flow == Flow::Done {
                         break;
                     }
@@ -407,9 +400,9 @@ impl Exec<'_> {
                 bound[index] = BoundRow::default();
                 return Ok(flow);
             }
-            if let (Some(best_path), Some(ways)) = (input.best_path, &input.source.access_paths) {
-                let path = (&**ways, best_path.scan);
-                let flow = self.scan_with_path(table, path, input.around, bound, index, sink)?;
+            if let (Some(best_path), Some(paths)) = (input.best_path, &input.source.access_paths) {
+                let path = (&**paths, best_path.scan);
+                let flow = self.scan_with_path(table, path, input.outer, bound, index, sink)?;
                 bound[index] = BoundRow::default();
                 return Ok(flow);
             }
@@ -425,7 +418,7 @@ impl Exec<'_> {
             {
                 self.visible_rows(versions.into_iter(), None, bound, index, sink)?
             } else {
-                self.table_rows(table, None, keys, input.around, bound, index, sink)?
+                self.table_rows(table, None, keys, input.outer, bound, index, sink)?
             }
         } else if have != 0 && !entry.lateral && !matches!(entry.kind, RangeKind::Cte(_)) {
             // The inner side of a join is materialized once.
@@ -433,7 +426,7 @@ impl Exec<'_> {
                 Some(rows) => Rc::clone(rows),
                 None => {
                     let mut rows = Vec::new();
-                    self.computed_rows(entry, input.around, &[], &mut |_, row| {
+                    self.computed_rows(entry, input.outer, &[], &mut |_, row| {
                         rows.push(row);
                         Ok(Flow::Continue)
                     })?;
@@ -457,7 +450,7 @@ impl Exec<'_> {
             } else {
                 Vec::new()
             };
-            self.computed_rows(entry, input.around, &before, &mut |exec, row| {
+            self.computed_rows(entry, input.outer, &before, &mut |exec, row| {
                 bound[index] = BoundRow::computed(row);
                 sink(exec, bound)
             })?
@@ -471,7 +464,7 @@ impl Exec<'_> {
     fn computed_rows(
         &mut self,
         entry: &RangeEntry,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         before: &[BoundRow],
         sink: &mut dyn FnMut(&mut Exec<'_>, Row) -> Result<Flow, Stop>,
     ) -> Result<Flow, Stop> {
@@ -489,7 +482,7 @@ impl Exec<'_> {
                 let row = self.sequence_row(sequence)?;
                 sink(self, row)
             }
-            RangeKind::Subquery(query) => around.with_scope(before, |scope| {
+            RangeKind::Subquery(query) => outer.with_scope(before, |scope| {
                 self.query(query, OuterScope::nested_in(scope), sink)
             }),
             RangeKind::Function {
@@ -497,7 +490,7 @@ impl Exec<'_> {
                 args,
                 ordinality,
             } => {
-                let rows = around.with_scope(before, |scope| {
+                let rows = outer.with_scope(before, |scope| {
                     self.function_rows(*function, args, *ordinality, scope)
                 })?;
                 for row in rows {
@@ -513,7 +506,7 @@ impl Exec<'_> {
                 args,
                 ordinality,
             } => {
-                let rows = around.with_scope(before, |scope| {
+                let rows = outer.with_scope(before, |scope| {
                     self.routine_rows(routine, types, args, *ordinality, scope)
                 })?;
                 for row in rows {
@@ -523,7 +516,7 @@ impl Exec<'_> {
                 }
                 Ok(Flow::Continue)
             }
-            RangeKind::Cte(id) => self.cte_rows(*id, around, sink),
+            RangeKind::Cte(id) => self.cte_rows(*id, outer, sink),
         }
     }
 
@@ -532,10 +525,10 @@ impl Exec<'_> {
         &mut self,
         conjuncts: &[Conjunct],
         bound: &[BoundRow],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         for conjunct in conjuncts {
-            if !self.holds(conjunct, bound, around)? {
+            if !self.holds(conjunct, bound, outer)? {
                 return Ok(false);
             }
         }
@@ -547,17 +540,17 @@ impl Exec<'_> {
         &mut self,
         conjunct: &Conjunct,
         bound: &[BoundRow],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         self.bind_addresses(bound);
         // Fast path: most predicates compare a column with a value.
         if let Expr::Compare { op, by, sides } = &conjunct.expr
-            && let Some(left) = around.borrow_value(&sides.0, bound)
-            && let Some(right) = around.borrow_value(&sides.1, bound)
+            && let Some(left) = outer.borrow_value(&sides.0, bound)
+            && let Some(right) = outer.borrow_value(&sides.1, bound)
         {
             return Ok(compare(*op, left, right, by) == Some(true));
         }
-        around.with_scope(bound, |scope: &Scope<'_>| {
+        outer.with_scope(bound, |scope: &Scope<'_>| {
             Ok(expr::test(&conjunct.expr, scope, self)? == Some(true))
         })
     }
@@ -730,7 +723,7 @@ impl Exec<'_> {
                     && i.keys[0].column == Some(column)
             });
             let Some(index) = index else { continue };
-            let scope = input.around.scope();
+            let scope = input.outer.scope();
             let rows = self.subquery_rows(plan, &scope)?;
             let mut values: Vec<Value> = rows
                 .iter()

@@ -40,7 +40,7 @@ impl Exec<'_> {
         table: &Table,
         map: Option<&[usize]>,
         keys: Option<(usize, &[KeyCondition])>,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         bound: &mut [BoundRow],
         entry: usize,
         sink: Sink<'_>,
@@ -52,7 +52,7 @@ impl Exec<'_> {
                 self.visible_rows(items.iter().copied(), map, bound, entry, sink)
             }
             Some((index, keys)) => {
-                let found = self.index_rows(table, index, keys, around, bound)?;
+                let found = self.index_rows(table, index, keys, outer, bound)?;
                 self.fetched_rows(&found, map, bound, entry, sink)
             }
         }
@@ -126,12 +126,12 @@ impl Exec<'_> {
         table: &Table,
         index: usize,
         keys: &[KeyCondition],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         bound: &[BoundRow],
     ) -> Result<IndexMatches, Stop> {
         let index = &table.indexes[index];
         if matches!(index.method, IndexMethod::Gin { .. }) {
-            return self.gin_rows(index, keys, around, bound);
+            return self.gin_rows(index, keys, outer, bound);
         }
         let mut prefix: Vec<Value> = Vec::with_capacity(keys.len());
         let mut any_values: Option<Arc<[Value]>> = None;
@@ -141,7 +141,7 @@ impl Exec<'_> {
             }
             match condition.op {
                 KeyOp::Eq => {
-                    let value = self.evaluate(&condition.operand, bound, around)?;
+                    let value = self.evaluate(&condition.operand, bound, outer)?;
                     if value.is_null() {
                         return Ok(IndexMatches::default());
                     }
@@ -149,7 +149,7 @@ impl Exec<'_> {
                 }
                 KeyOp::IsNull => prefix.push(Value::Null),
                 KeyOp::Any => {
-                    match self.evaluate(&condition.operand, bound, around)? {
+                    match self.evaluate(&condition.operand, bound, outer)? {
                         Value::Array(items) => any_values = Some(items),
                         _ => return Ok(IndexMatches::default()),
                     }
@@ -176,7 +176,7 @@ impl Exec<'_> {
         };
         let mut ssi_reads = match index.method {
             IndexMethod::BTree => {
-                self.record_btree_search(index, keys, prefix, &found, around, bound)?
+                self.record_btree_search(index, keys, prefix, &found, outer, bound)?
             }
             _ => {
                 let searched = any_values.map_or(prefix, |items| items.to_vec());
@@ -199,20 +199,20 @@ impl Exec<'_> {
         &mut self,
         index: &Index,
         keys: &[KeyCondition],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         bound: &[BoundRow],
     ) -> Result<IndexMatches, Stop> {
-        let mut wanted: Vec<Value> = Vec::new();
+        let mut target: Vec<Value> = Vec::new();
         for condition in keys {
-            match self.evaluate(&condition.operand, bound, around)? {
-                Value::Array(items) => wanted.extend(items.iter().cloned()),
+            match self.evaluate(&condition.operand, bound, outer)? {
+                Value::Array(items) => target.extend(items.iter().cloned()),
                 _ => return Ok(IndexMatches::default()),
             }
         }
-        if wanted.iter().any(Value::is_null) {
+        if target.iter().any(Value::is_null) {
             return Ok(IndexMatches::default());
         }
-        if wanted.is_empty() && self.is_serializable() {
+        if target.is_empty() && self.is_serializable() {
             let feature = "a full scan of a GIN index at SERIALIZABLE";
             return Err(DbError::unsupported(feature, None).into());
         }
@@ -220,17 +220,17 @@ impl Exec<'_> {
             let Value::Array(items) = key else {
                 return false;
             };
-            let has = |wanted: &Value| {
+            let has = |target: &Value| {
                 let mut items = items.iter().filter(|v| !v.is_null());
-                items.any(|v| compare_values(v, wanted).is_eq())
+                items.any(|v| compare_values(v, target).is_eq())
             };
-            wanted.iter().all(has)
+            target.iter().all(has)
         };
         let entries = self.store.index_scan(index.id, false);
         let found = entries.iter().filter(|entry| has_all(&entry.key[0]));
         let mut found: Vec<VersionId> = found.map(|entry| entry.version).collect();
         self.sort_by_heap_order(&mut found);
-        let ssi_reads = self.record_key_search(index.id, wanted, &found)?;
+        let ssi_reads = self.record_key_search(index.id, target, &found)?;
         Ok(IndexMatches {
             items: found,
             ssi_reads,
@@ -329,7 +329,7 @@ impl Exec<'_> {
         keys: &[KeyCondition],
         prefix: Vec<Value>,
         found: &[VersionId],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         bound: &[BoundRow],
     ) -> Result<Vec<VersionId>, Stop> {
         if !self.is_serializable() {
@@ -340,7 +340,7 @@ impl Exec<'_> {
         let mut narrowed = false;
         for (position, condition) in keys.iter().enumerate() {
             let done = position < prefix.len() && condition.key == position;
-            let wanted: fn(std::cmp::Ordering) -> bool = match condition.op {
+            let target: fn(std::cmp::Ordering) -> bool = match condition.op {
                 KeyOp::Lt => std::cmp::Ordering::is_lt,
                 KeyOp::Le => std::cmp::Ordering::is_le,
                 KeyOp::Gt => std::cmp::Ordering::is_gt,
@@ -348,21 +348,21 @@ impl Exec<'_> {
                 KeyOp::Eq if !done => std::cmp::Ordering::is_eq,
                 KeyOp::Eq | KeyOp::Any | KeyOp::IsNull | KeyOp::Contains => continue,
             };
-            let operand = self.evaluate(&condition.operand, bound, around)?;
+            let operand = self.evaluate(&condition.operand, bound, outer)?;
             if operand.is_null() {
                 // Nothing can match, so the server does not read the index.
                 return Ok(Vec::new());
             }
             narrowed = true;
-            let mut kept = Vec::new();
+            let mut retained = Vec::new();
             for version in found {
                 let row = Row::clone(self.store.row(version));
-                let key = self.eval_on_row(&index.keys[condition.key].expr, &row, around)?;
-                if !key.is_null() && wanted(compare_values(&key, &operand)) {
-                    kept.push(version);
+                let key = self.eval_on_row(&index.keys[condition.key].expr, &row, outer)?;
+                if !key.is_null() && target(compare_values(&key, &operand)) {
+                    retained.push(version);
                 }
             }
-            found = kept;
+            found = retained;
         }
         let ranks = match !narrowed && !prefix.is_empty() {
             true => self.store.span(index.id, &prefix),

@@ -75,7 +75,7 @@ impl Exec<'_> {
         &mut self,
         source: &Source,
         query: Option<(&Query, &Select)>,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         run: &mut dyn FnMut(&mut Exec<'_>) -> Result<Flow, Stop>,
     ) -> Result<Flow, Stop> {
         self.blocks.push(BlockTrace::new(source));
@@ -98,7 +98,7 @@ impl Exec<'_> {
             Cutoff { keys, order, last }
         });
         let locks = query.map_or(&[][..], |(query, _)| &query.locks);
-        self.emit_traces(source, block, locks, cut.as_ref(), around);
+        self.emit_traces(source, block, locks, cut.as_ref(), outer);
         result
     }
 
@@ -108,7 +108,7 @@ impl Exec<'_> {
         source: &Source,
         aggregate: &Aggregate,
         found: BoundRow,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) {
         if !self.store.is_traced() {
             return;
@@ -131,7 +131,7 @@ impl Exec<'_> {
             order: RowComparator::by_first_column(aggregate.function == AggregateFunction::Max),
             last: found.row,
         };
-        self.emit_traces(source, block, &[], Some(&cut), around);
+        self.emit_traces(source, block, &[], Some(&cut), outer);
     }
 
     fn emit_traces(
@@ -140,7 +140,7 @@ impl Exec<'_> {
         block: BlockTrace,
         locks: &[RowLock],
         cut: Option<&Cutoff>,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) {
         let finds = !block.reads.is_empty();
         let read = |TracedRow { table, row, .. }| TraceEvent::Read { table, row };
@@ -151,7 +151,7 @@ impl Exec<'_> {
             let mut locks = locks.iter();
             let skips = locks
                 .any(|lock| lock.entry == search.entry && lock.wait_policy == LockWaitPolicy::Skip);
-            for (table, condition) in self.conditions(source, search, cut, around) {
+            for (table, condition) in self.conditions(source, search, cut, outer) {
                 let is_here =
                     |traced: &&TracedRow| traced.entry == search.entry && traced.table == table;
                 let rechecked = block.rechecked.iter().filter(is_here);

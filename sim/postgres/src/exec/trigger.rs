@@ -118,11 +118,11 @@ impl Exec<'_> {
             None => BoundRow::default(),
         };
         let bound = [bind(firing.old), bind(firing.new)];
-        let around = OuterScope {
+        let outer = OuterScope {
             params: &[],
             outer: None,
         };
-        around.with_scope(&bound, |scope| {
+        outer.with_scope(&bound, |scope| {
             Ok(expr::test(when, scope, self)? == Some(true))
         })
     }

@@ -32,15 +32,15 @@ impl Exec<'_> {
     pub(super) fn write(
         &mut self,
         write: &Write,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
         uncommitted::mark_observed();
         match write {
-            Write::Insert(insert) => self.insert(insert, around, sink),
-            Write::Update(update) => self.update(update, around, sink),
-            Write::Delete(delete) => self.delete(delete, around, sink),
-            Write::Merge(merge) => self.merge(merge, around),
+            Write::Insert(insert) => self.insert(insert, outer, sink),
+            Write::Update(update) => self.update(update, outer, sink),
+            Write::Delete(delete) => self.delete(delete, outer, sink),
+            Write::Merge(merge) => self.merge(merge, outer),
         }
     }
 
@@ -58,10 +58,10 @@ impl Exec<'_> {
     fn insert(
         &mut self,
         insert: &Insert,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
-        self.open_ctes(&insert.with, around);
+        self.open_ctes(&insert.with, outer);
         let updated = match &insert.conflict {
             Some(OnConflict {
                 action: ConflictAction::Update { set, .. },
@@ -75,15 +75,15 @@ impl Exec<'_> {
         }
         let mut affected = 0;
         if let Some(source) = &insert.source {
-            let scope = around.scope();
+            let scope = outer.scope();
             self.query(source, OuterScope::nested_in(&scope), &mut |exec, row| {
                 let bound = [BoundRow::default(), BoundRow::computed(row)];
-                exec.insert_row(insert, &bound, around, &mut affected, sink)?;
+                exec.insert_row(insert, &bound, outer, &mut affected, sink)?;
                 Ok(Flow::Continue)
             })?;
         } else {
             let bound = [BoundRow::default(), BoundRow::computed([].into())];
-            self.insert_row(insert, &bound, around, &mut affected, sink)?;
+            self.insert_row(insert, &bound, outer, &mut affected, sink)?;
         }
         if let Some(columns) = &updated {
             self.after_statement(&insert.table, TriggerOp::Update, columns);
@@ -96,27 +96,27 @@ impl Exec<'_> {
         &mut self,
         insert: &Insert,
         bound: &[BoundRow],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         affected: &mut u64,
         sink: RowSink<'_>,
     ) -> Result<(), Stop> {
-        let row = self.project(&insert.values, bound, around)?;
+        let row = self.project(&insert.values, bound, outer)?;
         let (leaf, row) = self.route(&insert.table, row)?;
         let Some(row) = self.before_row(&leaf.table, TriggerOp::Insert, &[], None, row)? else {
             return Ok(());
         };
-        let row = self.finish_row(&leaf.table, row, around)?;
+        let row = self.finish_row(&leaf.table, row, outer)?;
         self.open_indexes(&leaf.table);
         let written = match &insert.conflict {
-            None => Some(self.store_row(&leaf.table, &row, around)?),
+            None => Some(self.store_row(&leaf.table, &row, outer)?),
             Some(conflict) => {
-                self.insert_on_conflict(&insert.table, &leaf, conflict, &row, around)?
+                self.insert_on_conflict(&insert.table, &leaf, conflict, &row, outer)?
             }
         };
         if let Some(version) = written {
             *affected += 1;
             let bound = [self.bind_for_leaf(&leaf, version)];
-            self.returning(&insert.returning, &bound, around, sink)?;
+            self.returning(&insert.returning, &bound, outer, sink)?;
         }
         Ok(())
     }
@@ -134,14 +134,14 @@ impl Exec<'_> {
         &mut self,
         table: &Table,
         row: &Row,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<VersionId, Stop> {
         self.check_insert_conflict(table)?;
         let version = self
             .store
             .insert(self.run, &self.snapshot, table.id, Row::clone(row));
-        self.insert_index_entries(table, row, version, None, &[], around)?;
-        self.check_exclusions(table, row, version, false, around)?;
+        self.insert_index_entries(table, row, version, None, &[], outer)?;
+        self.check_exclusions(table, row, version, false, outer)?;
         self.wrote = true;
         self.queue(table, RowEvent::Insert(Row::clone(row)), version);
         self.after_row(table, TriggerOp::Insert, &[], None, Some(row))?;
@@ -159,10 +159,10 @@ impl Exec<'_> {
     fn update(
         &mut self,
         update: &Update,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
-        self.open_ctes(&update.with, around);
+        self.open_ctes(&update.with, outer);
         // Only triggers need the list of assigned columns.
         let columns = match update.table.triggers.is_empty() {
             true => SmallVec::new(),
@@ -171,16 +171,16 @@ impl Exec<'_> {
         self.before_statement(&update.table, TriggerOp::Update, &columns)?;
         let target = &update.source.range[0];
         let mut affected = 0;
-        self.source(&update.source, around, None, &mut |exec, bound| {
+        self.source(&update.source, outer, None, &mut |exec, bound| {
             let mut bound = BoundRows::from(&*bound);
             loop {
                 let Some(version) = bound[0].version else {
                     unreachable!("the target of an update is bound")
                 };
                 let leaf = exec.leaf_of(&update.table, target, version);
-                let row = exec.updated_row(update, &leaf, version, &mut bound, around)?;
+                let row = exec.updated_row(update, &leaf, version, &mut bound, outer)?;
                 let (table, set) = (&update.table, &update.set);
-                let outcome = exec.write_updated(table, set, &leaf, version, row, around)?;
+                let outcome = exec.write_updated(table, set, &leaf, version, row, outer)?;
                 exec.trace_target(&update.source, version, &outcome);
                 match outcome {
                     RowWriteResult::Done(new) => {
@@ -189,7 +189,7 @@ impl Exec<'_> {
                             return Ok(Flow::Continue);
                         }
                         bound[0] = exec.bind_written(update, new);
-                        exec.returning(&update.returning, &bound, around, sink)?;
+                        exec.returning(&update.returning, &bound, outer, sink)?;
                         return Ok(Flow::Continue);
                     }
                     RowWriteResult::Skip
@@ -197,7 +197,7 @@ impl Exec<'_> {
                     | RowWriteResult::SelfModified => return Ok(Flow::Continue),
                     RowWriteResult::Newer(newer) => {
                         bound[0] = exec.bind_for_entry(target, newer);
-                        if !exec.recheck_write_predicate(&update.source, &mut bound, around)? {
+                        if !exec.recheck_write_predicate(&update.source, &mut bound, outer)? {
                             return Ok(Flow::Continue);
                         }
                     }
@@ -216,11 +216,11 @@ impl Exec<'_> {
         leaf: &Leaf,
         version: VersionId,
         bound: &mut BoundRows,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Vec<Value>, Stop> {
         bound.truncate(update.source.range.len());
         for plan in &update.rows {
-            let rows = around.with_scope(bound, |scope| self.subquery_rows(plan, scope))?;
+            let rows = outer.with_scope(bound, |scope| self.subquery_rows(plan, scope))?;
             let row = match &rows[..] {
                 [] => vec![Value::Null; plan.query.columns.len()].into(),
                 [row] => Row::clone(row),
@@ -229,7 +229,7 @@ impl Exec<'_> {
             bound.push(BoundRow::computed(row));
         }
         let old = self.store.row(version).to_vec();
-        self.apply_assignments(&leaf.to_leaf_assignments(&update.set), old, bound, around)
+        self.apply_assignments(&leaf.to_leaf_assignments(&update.set), old, bound, outer)
     }
 
     /// Writes an updated row: fires triggers, checks constraints and moves the row to another
@@ -241,7 +241,7 @@ impl Exec<'_> {
         leaf: &Leaf,
         version: VersionId,
         row: Vec<Value>,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<RowWriteResult, Stop> {
         let table = &leaf.table;
         let set = leaf.to_leaf_assignments(set);
@@ -261,14 +261,14 @@ impl Exec<'_> {
             }
         }
         if table.partition.is_some() && root.partitioned.is_some() {
-            self.compute_generated(table, &mut row, around)?;
+            self.compute_generated(table, &mut row, outer)?;
             let whole: Row = row.clone().into();
             if !self.satisfies_partition(table, &whole)? {
-                return self.move_row(root, leaf, version, &whole, around);
+                return self.move_row(root, leaf, version, &whole, outer);
             }
         }
-        let row = self.finish_row(table, row, around)?;
-        self.replace(table, &set, version, row, around)
+        let row = self.finish_row(table, row, outer)?;
+        self.replace(table, &set, version, row, outer)
     }
 
     /// Performs a cross-partition update by deleting the row from its partition and inserting it
@@ -279,7 +279,7 @@ impl Exec<'_> {
         leaf: &Leaf,
         version: VersionId,
         row: &Row,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<RowWriteResult, Stop> {
         let table = &leaf.table;
         if table.has_triggers(Timing::Before, true, TriggerOp::Delete) {
@@ -303,8 +303,8 @@ impl Exec<'_> {
         let Some(row) = row else {
             return Ok(RowWriteResult::Skip);
         };
-        let row = self.finish_row(&dest.table, row, around)?;
-        let written = self.store_row(&dest.table, &row, around)?;
+        let row = self.finish_row(&dest.table, row, outer)?;
+        let written = self.store_row(&dest.table, &row, outer)?;
         // Foreign keys that reference the partitioned table treat the move as an update.
         let old = leaf.to_ancestor_row(&old);
         let new = dest.to_ancestor_row(&row);
@@ -337,10 +337,10 @@ impl Exec<'_> {
         set: &[Assignment],
         mut row: Vec<Value>,
         bound: &[BoundRow],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Vec<Value>, Stop> {
         for assignment in set {
-            row[assignment.column] = self.evaluate(&assignment.value, bound, around)?;
+            row[assignment.column] = self.evaluate(&assignment.value, bound, outer)?;
         }
         Ok(row)
     }
@@ -352,7 +352,7 @@ impl Exec<'_> {
         set: &[Assignment],
         version: VersionId,
         row: Row,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<RowWriteResult, Stop> {
         let old = Row::clone(self.store.row(version));
         let strength = update_strength(table, &old, &row);
@@ -373,12 +373,12 @@ impl Exec<'_> {
                     self.store.link_hot_chain(version, new);
                 }
                 let chain = in_chain.then_some(version);
-                self.insert_index_entries(table, &row, new, chain, &[], around)?;
+                self.insert_index_entries(table, &row, new, chain, &[], outer)?;
                 if in_chain {
                     // The server inserts no index entries for a HOT update, so no key is checked.
                     self.rechecks.clear();
                 } else {
-                    self.check_exclusions(table, &row, new, false, around)?;
+                    self.check_exclusions(table, &row, new, false, outer)?;
                 }
                 if table.triggers.is_empty() {
                     self.queue_update(table, old, row, new, own);
@@ -451,11 +451,11 @@ impl Exec<'_> {
         &mut self,
         source: &Source,
         bound: &mut BoundRows,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         let fixed = bound.clone();
         let mut passed = false;
-        self.source(source, around, Some(&fixed), &mut |_, again| {
+        self.source(source, outer, Some(&fixed), &mut |_, again| {
             bound.clear();
             bound.extend(again.iter().cloned());
             passed = true;
@@ -467,14 +467,14 @@ impl Exec<'_> {
     fn delete(
         &mut self,
         delete: &Delete,
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
-        self.open_ctes(&delete.with, around);
+        self.open_ctes(&delete.with, outer);
         self.before_statement(&delete.table, TriggerOp::Delete, &[])?;
         let target = &delete.source.range[0];
         let mut affected = 0;
-        self.source(&delete.source, around, None, &mut |exec, bound| {
+        self.source(&delete.source, outer, None, &mut |exec, bound| {
             let mut bound = BoundRows::from(&*bound);
             loop {
                 let Some(version) = bound[0].version else {
@@ -503,7 +503,7 @@ impl Exec<'_> {
                 match outcome {
                     RowWriteResult::Done(_) => {
                         affected += 1;
-                        exec.returning(&delete.returning, &bound, around, sink)?;
+                        exec.returning(&delete.returning, &bound, outer, sink)?;
                         return Ok(Flow::Continue);
                     }
                     RowWriteResult::Skip
@@ -511,7 +511,7 @@ impl Exec<'_> {
                     | RowWriteResult::SelfModified => return Ok(Flow::Continue),
                     RowWriteResult::Newer(newer) => {
                         bound[0] = exec.bind_for_entry(target, newer);
-                        if !exec.recheck_write_predicate(&delete.source, &mut bound, around)? {
+                        if !exec.recheck_write_predicate(&delete.source, &mut bound, outer)? {
                             return Ok(Flow::Continue);
                         }
                     }
@@ -559,13 +559,13 @@ impl Exec<'_> {
         &mut self,
         returning: &Returning,
         bound: &[BoundRow],
-        around: OuterScope<'_>,
+        outer: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<(), Stop> {
         if returning.columns.is_empty() {
             return Ok(());
         }
-        let row = self.project(&returning.exprs, bound, around)?;
+        let row = self.project(&returning.exprs, bound, outer)?;
         sink(self, row.into())?;
         Ok(())
     }

@@ -195,11 +195,11 @@ impl Store {
     #[inline]
     pub(crate) fn holds(&self, session: SessionId, tag: Tag, mode: LockMode) -> bool {
         let xact = self.xact(session);
-        let wanted = (tag, mode);
+        let requested = (tag, mode);
         xact.levels
             .iter()
-            .any(|level| level.locks.contains(&wanted))
-            || xact.session_locks.contains(&wanted)
+            .any(|level| level.locks.contains(&requested))
+            || xact.session_locks.contains(&requested)
     }
 
     /// Adds a lock to the session's list of held locks.

@@ -209,10 +209,10 @@ impl Store {
             }
         }
         if !is_dummy_session(session)
-            && let Some(flight) = &self.session(session).pending
+            && let Some(pending) = &self.session(session).pending
         {
             // An INSERT holds its index locks only until the statement ends.
-            for table in &flight.insert_targets {
+            for table in &pending.insert_targets {
                 let indexes = self.indexes_of(*table).into_iter();
                 all.extend(indexes.map(|index| (Tag::Relation(index), LockMode::RowExclusive)));
             }

@@ -156,14 +156,14 @@ impl Store {
         for (at, _) in &mut own.actions {
             *at = (*at).min(level - 1);
         }
-        let mut kept: Vec<(u8, Arc<str>, Arc<str>)> = Vec::new();
+        let mut distinct: Vec<(u8, Arc<str>, Arc<str>)> = Vec::new();
         for (at, channel, payload) in std::mem::take(&mut own.pending_notifications) {
             let pending = (at.min(level - 1), channel, payload);
-            if !kept.contains(&pending) {
-                kept.push(pending);
+            if !distinct.contains(&pending) {
+                distinct.push(pending);
             }
         }
-        own.pending_notifications = kept;
+        own.pending_notifications = distinct;
     }
 
     /// Discards the pending notifications and actions at `level` and deeper.

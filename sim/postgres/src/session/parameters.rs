@@ -316,9 +316,9 @@ const NOT_MODELED: &[&str] = &[
 
 /// Returns the default of a parameter that has no effect in the simulator.
 pub(crate) fn default_of(name: &str) -> Option<&'static str> {
-    let mut known = WITHOUT_EFFECT.iter();
-    known
-        .find(|(known, _)| *known == name)
+    let mut ignored = WITHOUT_EFFECT.iter();
+    ignored
+        .find(|(ignored, _)| *ignored == name)
         .map(|(_, value)| *value)
 }
 

@@ -22,17 +22,17 @@ impl ResultInterner {
     /// Returns the number of a result, or `None` if its statement already has too many interned
     /// results.
     #[inline]
-    pub(crate) fn intern(&mut self, statement: StatementId, reply: &QueryResult) -> Option<u32> {
+    pub(crate) fn intern(&mut self, statement: StatementId, result: &QueryResult) -> Option<u32> {
         let at = statement.0 as usize;
-        let given = self.by_statement.get(at).map_or(&[][..], Vec::as_slice);
-        let known = given
+        let candidates = self.by_statement.get(at).map_or(&[][..], Vec::as_slice);
+        let existing = candidates
             .iter()
-            .find(|number| is_same(self.get(**number), reply));
-        known.copied().or_else(|| self.add(at, reply))
+            .find(|number| is_same(self.get(**number), result));
+        existing.copied().or_else(|| self.add(at, result))
     }
 
     #[cold]
-    fn add(&mut self, at: usize, reply: &QueryResult) -> Option<u32> {
+    fn add(&mut self, at: usize, result: &QueryResult) -> Option<u32> {
         if self.by_statement.len() <= at {
             self.by_statement.resize(at + 1, Vec::new());
         }
@@ -40,7 +40,7 @@ impl ResultInterner {
             return None;
         }
         let number = self.all.len() as u32;
-        self.all.push(reply.clone());
+        self.all.push(result.clone());
         self.by_statement[at].push(number);
         Some(number)
     }
@@ -54,7 +54,7 @@ impl ResultInterner {
 /// Like `==`, but skips the parts that both results share by pointer. Most parts of a result are
 /// shared with its plan.
 #[inline]
-fn is_same(known: &QueryResult, reply: &QueryResult) -> bool {
+fn is_same(existing: &QueryResult, result: &QueryResult) -> bool {
     fn same<T: PartialEq + ?Sized>(a: &Arc<T>, b: &Arc<T>) -> bool {
         Arc::ptr_eq(a, b) || a == b
     }
@@ -64,12 +64,12 @@ fn is_same(known: &QueryResult, reply: &QueryResult) -> bool {
         affected,
         tag,
         notices,
-    } = known;
-    *affected == reply.affected
-        && same(rows, &reply.rows)
-        && same(tag, &reply.tag)
-        && same(columns, &reply.columns)
-        && same(notices, &reply.notices)
+    } = existing;
+    *affected == result.affected
+        && same(rows, &result.rows)
+        && same(tag, &result.tag)
+        && same(columns, &result.columns)
+        && same(notices, &result.notices)
 }
 
 #[cfg(test)]
@@ -80,44 +80,44 @@ mod tests {
 
     /// Returns results that each differ from the first in one field. They share no memory with
     /// those from another call.
-    fn replies() -> [QueryResult; 6] {
-        let mut replies = [(); 6].map(|()| QueryResult::tag("SELECT"));
-        replies[1].tag = "UPDATE".into();
-        replies[2].affected = 1;
-        replies[3].rows = [[Value::Null].into()].into();
-        replies[4].columns = [Column {
+    fn sample_results() -> [QueryResult; 6] {
+        let mut results = [(); 6].map(|()| QueryResult::tag("SELECT"));
+        results[1].tag = "UPDATE".into();
+        results[2].affected = 1;
+        results[3].rows = [[Value::Null].into()].into();
+        results[4].columns = [Column {
             name: "a".into(),
             type_name: "int4".into(),
         }]
         .into();
-        replies[5].notices = [Notice {
+        results[5].notices = [Notice {
             severity: "NOTICE".into(),
             message: "a".into(),
         }]
         .into();
-        replies
+        results
     }
 
     #[test]
     fn only_equal_results_share_a_number() {
-        let mut known = ResultInterner::default();
+        let mut interner = ResultInterner::default();
         for _ in 0..2 {
-            for (number, reply) in (0..).zip(replies()) {
-                assert_eq!(known.intern(StatementId(3), &reply), Some(number));
-                assert_eq!(*known.get(number), reply);
+            for (number, result) in (0..).zip(sample_results()) {
+                assert_eq!(interner.intern(StatementId(3), &result), Some(number));
+                assert_eq!(*interner.get(number), result);
             }
         }
     }
 
     #[test]
     fn result_limit_is_per_statement() {
-        let mut known = ResultInterner::default();
-        let reply = |affected| QueryResult {
+        let mut interner = ResultInterner::default();
+        let result = |affected| QueryResult {
             affected,
             ..QueryResult::default()
         };
-        let numbered = (0..100).filter_map(|n| known.intern(StatementId(0), &reply(n)));
+        let numbered = (0..100).filter_map(|n| interner.intern(StatementId(0), &result(n)));
         assert_eq!(numbered.count(), MAX_RESULTS_PER_STATEMENT);
-        assert!(known.intern(StatementId(1), &reply(99)).is_some());
+        assert!(interner.intern(StatementId(1), &result(99)).is_some());
     }
 }

@@ -138,7 +138,7 @@ fn fixed(name: &str) -> Option<(&'static str, &'static [&'static str])> {
     FIXED
         .iter()
         .find(|(n, ..)| *n == name)
-        .map(|(_, shown, spellings)| (*shown, *spellings))
+        .map(|(_, display_name, spellings)| (*display_name, *spellings))
 }
 
 fn stored(name: &str) -> Option<&'static str> {
@@ -312,8 +312,8 @@ impl Settings {
             _ => {
                 if let Some(value) = self.other.get(name.as_str()) {
                     Arc::clone(value)
-                } else if let Some((shown, _)) = fixed(&name) {
-                    shown.into()
+                } else if let Some((display_name, _)) = fixed(&name) {
+                    display_name.into()
                 } else if let Some(default) = stored(&name) {
                     default.into()
                 } else if planner_switch(&name) {
@@ -663,7 +663,7 @@ mod tests {
     #[test]
     fn times_are_read_and_shown_as_the_server_does() {
         let mut s = Settings::new(Isolation::ReadCommitted);
-        for (set, shown) in [
+        for (set, display_name) in [
             ("1.5s", "1500ms"),
             ("1.6", "2ms"),
             ("100us", "0"),
@@ -673,7 +673,7 @@ mod tests {
             ("2147483647", "2147483647ms"),
         ] {
             s.set("lock_timeout", set).unwrap();
-            assert_eq!(&*s.show("LOCK_TIMEOUT").unwrap(), shown, "{set}");
+            assert_eq!(&*s.show("LOCK_TIMEOUT").unwrap(), display_name, "{set}");
         }
         for (value, message) in [
             (

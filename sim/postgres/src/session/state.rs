@@ -100,7 +100,7 @@ pub(crate) struct PendingRequest {
     /// The original request.
     pub(crate) request: Request,
     /// For a batch, the results of the statements before the suspended one.
-    pub(crate) replies: Vec<QueryResult>,
+    pub(crate) results: Vec<QueryResult>,
     /// The journal of the suspended statement.
     pub(crate) journal: StatementJournal,
     /// The reason for the wait.
@@ -281,8 +281,8 @@ impl SessionState {
         }
         self.digest_rare(digest);
         self.notify.digest(world, digest);
-        if let Some(flight) = &self.pending {
-            flight.digest(world, digest);
+        if let Some(pending) = &self.pending {
+            pending.digest(world, digest);
         }
     }
 
@@ -322,7 +322,7 @@ impl SessionState {
 impl PendingRequest {
     fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         self.request.hash(digest);
-        self.replies.hash(digest);
+        self.results.hash(digest);
         self.journal.digest(world, digest);
         match &self.waiting {
             WaitReason::Lock => digest.write_u8(0),
@@ -333,9 +333,9 @@ impl PendingRequest {
                 digest.write_u8(1);
                 digest.timestamp(*until);
             }
-            WaitReason::Interrupted(answer) => {
+            WaitReason::Interrupted(response) => {
                 digest.write_u8(2);
-                answer.hash(digest);
+                response.hash(digest);
             }
         }
         digest.timestamp(self.since_micros);

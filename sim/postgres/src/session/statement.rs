@@ -110,12 +110,12 @@ impl Attempt {
             slept,
             start_micros,
             stamp,
-            notices_sent: told,
+            notices_sent: sent,
             insert_targets: opened,
         } = self;
         run.reset(session);
         opened.clear();
-        (*fresh, *slept, *start_micros, *stamp, *told) = (true, false, micros, 0, 0);
+        (*fresh, *slept, *start_micros, *stamp, *sent) = (true, false, micros, 0, 0);
     }
 }
 
@@ -205,7 +205,10 @@ impl Parsed {
                 .iter()
                 .zip(values)
                 .all(|(ty, value)| *ty == argument_type(value))
-            && cached.values.as_ref().is_none_or(|known| known == values)
+            && cached
+                .values
+                .as_ref()
+                .is_none_or(|existing| existing == values)
         {
             return cached.planned.clone();
         }
@@ -259,7 +262,7 @@ impl Postgres {
                 return Err(errors::transaction_aborted().into());
             }
         }
-        let reply = match &parsed.statement.kind {
+        let result = match &parsed.statement.kind {
             StatementKind::Control(rowlock_sql_postgres::parse::control::Control::Execute {
                 name,
                 args,
@@ -268,9 +271,9 @@ impl Postgres {
                 if control::takes_snapshot(c) && self.store.session(session).transaction.is_some() {
                     self.first_snapshot(session, self.modes(session))?;
                 }
-                let reply = self.control(session, c, parsed, attempt)?;
-                self.send_notices(session, &reply.notices);
-                reply
+                let result = self.control(session, c, parsed, attempt)?;
+                self.send_notices(session, &result.notices);
+                result
             }
             StatementKind::Data(_) | StatementKind::Do(_) => {
                 self.run_data_statement(session, parsed, args, attempt)?
@@ -285,7 +288,7 @@ impl Postgres {
         if ends && state.transaction.is_some() {
             self.commit(session, attempt)?;
         }
-        Ok(reply)
+        Ok(result)
     }
 
     /// Opens a transaction if none is open.
@@ -568,11 +571,11 @@ impl Postgres {
                 }
             }
         }
-        let kept = match self.store.session(session).transaction {
+        let retained = match self.store.session(session).transaction {
             Some(t) => (t.snapshot, t.queried),
             None => (None, true),
         };
-        let snapshot = match kept.0 {
+        let snapshot = match retained.0 {
             Some(snapshot) => return Ok(self.store.renew_snapshot(session, snapshot)),
             None if keeps => {
                 let snapshot = self.store.take_snapshot(session);
@@ -581,7 +584,7 @@ impl Postgres {
             }
             None => None,
         };
-        if (!kept.1 || snapshot.is_some())
+        if (!retained.1 || snapshot.is_some())
             && let Some(t) = &mut self.store.session_mut(session).transaction
         {
             t.queried = true;
@@ -740,11 +743,11 @@ impl Postgres {
             ..Attempt::first(session, attempt.start_micros)
         };
         let before = self.store.xact(session).snapshots.len();
-        let reply = self.run_data_statement(session, &statement, &[], &mut inner)?;
-        let kept = self.store.session(session).transaction;
-        let kept = usize::from(kept.is_some_and(|t| t.snapshot.is_some()));
-        self.store.keep_snapshots(session, before.max(kept));
-        Ok(reply.scalar().cloned().unwrap_or(Value::Null))
+        let result = self.run_data_statement(session, &statement, &[], &mut inner)?;
+        let retained = self.store.session(session).transaction;
+        let retained = usize::from(retained.is_some_and(|t| t.snapshot.is_some()));
+        self.store.keep_snapshots(session, before.max(retained));
+        Ok(result.scalar().cloned().unwrap_or(Value::Null))
     }
 }
 

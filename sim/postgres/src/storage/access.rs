@@ -96,7 +96,7 @@ impl Store {
                 .session(session)
                 .pending
                 .iter()
-                .flat_map(|flight| flight.journal.entries());
+                .flat_map(|pending| pending.journal.entries());
             self.held_modes(session, Tag::Relation(table))
                 .contains(LockMode::RowExclusive)
                 && entries.any(|entry| matches!(entry, Entry::Insert(_) | Entry::Write(_)))

@@ -257,7 +257,9 @@ impl Schema {
         let indexes = self.tables.values();
         let indexes = indexes.flat_map(|t| t.indexes.iter().map(|index| (index.id, &t.schema)));
         let mut all = tables.chain(sequences).chain(indexes);
-        let schema = all.find(|(known, _)| *known == id).map(|(_, s)| &**s);
+        let schema = all
+            .find(|(candidate, _)| *candidate == id)
+            .map(|(_, s)| &**s);
         Some(rowlock_sql_postgres::plan::qualified::regclass_name(self, schema, &name).into())
     }
 
@@ -338,7 +340,10 @@ impl catalog::Catalog for Schema {
             let routines = self.routines.values();
             let named = routines.filter(|r| &*r.name == name && &*r.schema == schema);
             for routine in named {
-                if found.iter().all(|known| !known.has_same_arg_types(routine)) {
+                if found
+                    .iter()
+                    .all(|existing| !existing.has_same_arg_types(routine))
+                {
                     found.push(Arc::clone(routine));
                 }
             }
@@ -448,10 +453,10 @@ impl Catalog {
         session: SessionId,
     ) -> Option<SessionId> {
         let named = |schema: &Schema| schema.existing_object(name);
-        let known = named(&self.committed);
+        let existing = named(&self.committed);
         let mut others = self.overlays.iter().filter(|(other, overlay)| {
             let made = named(&overlay.view);
-            **other != session && made.is_some() && made != known
+            **other != session && made.is_some() && made != existing
         });
         others.next().map(|(other, _)| *other)
     }
@@ -585,8 +590,8 @@ impl Schema {
             }),
             NewName::Namespace(name) => self.schemas.get(name).copied(),
             NewName::Routine(new) => {
-                let known = self.routines.values().find(|r| r.has_same_signature(new));
-                known.map(|routine| RelationId(routine.id.0))
+                let existing = self.routines.values().find(|r| r.has_same_signature(new));
+                existing.map(|routine| RelationId(routine.id.0))
             }
         }
     }

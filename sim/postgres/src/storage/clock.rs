@@ -64,12 +64,12 @@ impl Store {
         if !self.tracks_clock() {
             return;
         }
-        let has_timestamp = |reply: &QueryResult| {
-            let mut values = reply.rows.iter().flat_map(|row| row.iter());
+        let has_timestamp = |result: &QueryResult| {
+            let mut values = result.rows.iter().flat_map(|row| row.iter());
             !existence_only && values.any(Value::has_finite_timestamp)
         };
         let returned_timestamp = match progress {
-            Progress::Done(Response::Exec(Ok(reply))) => has_timestamp(reply),
+            Progress::Done(Response::Exec(Ok(result))) => has_timestamp(result),
             Progress::Done(Response::Batch(Ok(batch))) => batch.replies.iter().any(has_timestamp),
             _ => false,
         };

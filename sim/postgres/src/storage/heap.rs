@@ -61,9 +61,9 @@ impl Heap {
             _ => 0,
         };
         if !self.items.is_sorted_by_key(root) {
-            let places = self.items.iter().enumerate();
+            let items = self.items.iter().enumerate();
             let mut order: SmallVec<[(u64, usize); 8]> =
-                places.map(|(at, item)| (root(item), at)).collect();
+                items.map(|(at, item)| (root(item), at)).collect();
             order.sort_unstable();
             for (_, at) in order {
                 digest.word(at as u64);
@@ -391,7 +391,7 @@ impl Store {
         let mut rows: Vec<_> = items
             .map(|item| (self.version(*item).ctid, Row::clone(self.row(*item))))
             .collect();
-        rows.sort_by_key(|(place, _)| *place);
+        rows.sort_by_key(|(ctid, _)| *ctid);
         self.heap_mut(rel).filled = PageFill::from_rows(&rows);
     }
 
@@ -426,7 +426,7 @@ impl Store {
             );
         }
         let size = row_size(&row);
-        let place = self.allocate_ctid(rel, size);
+        let ctid = self.allocate_ctid(rel, size);
         let version = Version {
             table: rel,
             heap: self.heap_slot(rel),
@@ -442,7 +442,7 @@ impl Store {
             speculative: false,
             next: None,
             prev,
-            ctid: place,
+            ctid,
             xmax: prev.and_then(|old| self.carried_xmax(old)),
         };
         let id = self.world.create(None, Object::Version(version));

@@ -120,7 +120,7 @@ impl StatementJournal {
     #[inline]
     pub(crate) fn reset(&mut self, session: SessionId) {
         let StatementJournal {
-            session: whose,
+            session: owner,
             entries,
             cursor,
             suspended,
@@ -130,7 +130,7 @@ impl StatementJournal {
             failed,
         } = self;
         entries.clear();
-        (*whose, *cursor, *scans, *scan, *blocks) = (session, 0, 0, 0, 0);
+        (*owner, *cursor, *scans, *scan, *blocks) = (session, 0, 0, 0, 0);
         *suspended = None;
         *failed = None;
     }

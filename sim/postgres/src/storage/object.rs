@@ -99,7 +99,7 @@ pub struct Counters {
     /// The end of the notification queue, in bytes since the server started.
     pub notified: u64,
     /// The logical time of the last prepare or commit of a SERIALIZABLE transaction.
-    pub instant: u64,
+    pub logical_time: u64,
 }
 
 impl world::Object for Object {
@@ -206,9 +206,9 @@ pub(crate) mod name {
 
     use rowlock_engine::world::Digest;
 
-    fn of(kind: u64, what: impl Hash) -> u64 {
+    fn of(kind: u64, key: impl Hash) -> u64 {
         let mut digest = Digest::new(kind);
-        what.hash(&mut digest);
+        key.hash(&mut digest);
         digest.finish()
     }
 

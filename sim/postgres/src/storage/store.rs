@@ -130,7 +130,7 @@ impl Store {
         // The counter holds the last assigned ID.
         world.counters_mut().xid = (server_ids::POSTGRES_TRANSACTION.start - 1) as u32;
         // SSI reserves logical time 0 for events that have not happened.
-        world.counters_mut().instant = 1;
+        world.counters_mut().logical_time = 1;
         let server = Server {
             now_micros,
             elapsed_micros: 0,
@@ -387,12 +387,12 @@ impl Store {
         if matches!(&names[..], [name] if &**name == PUBLIC) {
             return (Rc::clone(schema), stamp);
         }
-        let mut known = self.search_path_cache.borrow_mut();
-        if known.len() >= MAX_CACHE_ENTRIES {
-            known.clear();
+        let mut cache = self.search_path_cache.borrow_mut();
+        if cache.len() >= MAX_CACHE_ENTRIES {
+            cache.clear();
         }
         let key = (stamp, Arc::clone(&names));
-        let (schema, stamp) = known
+        let (schema, stamp) = cache
             .entry(key)
             .or_insert_with(|| (Rc::new(schema.with_search_path(names)), stamp::fresh()));
         (Rc::clone(schema), *stamp)

@@ -511,18 +511,18 @@ impl Store {
     }
 
     /// Completes the wait of a check that restarts after its blocking transaction has ended.
-    /// `place` describes the check in the panic message if a different primitive was suspended.
+    /// `context` describes the check in the panic message if a different primitive was suspended.
     pub(crate) fn resume_check(
         &mut self,
         run: &mut StatementJournal,
-        place: &str,
+        context: &str,
     ) -> Result<(), Stop> {
         match run.take_suspended()? {
             None => {}
             Some(Suspended::Unique(_)) => {
                 self.finish_wait(run.session);
             }
-            Some(other) => panic!("unexpected suspended state {other:?} (operation: {place})"),
+            Some(other) => panic!("unexpected suspended state {other:?} (operation: {context})"),
         }
         Ok(())
     }

@@ -85,12 +85,12 @@ impl Fixture {
         key: i64,
     ) -> Option<VersionId> {
         let versions = self.store.index_lookup(PKEY, &[Value::Int(key)], false);
-        let mut seen = versions
+        let mut visible = versions
             .into_iter()
             .filter(|v| self.store.visible(session, snapshot, *v));
-        let found = seen.next();
+        let found = visible.next();
         assert_eq!(
-            seen.next(),
+            visible.next(),
             None,
             "a snapshot sees two versions of row {key}"
         );

@@ -327,8 +327,8 @@ proptest! {
         let mark = drive.fixture.store.mark();
         for (session, op) in after {
             drive.apply(session, op);
-            let kept = drive.fixture.store.fingerprint();
-            prop_assert_eq!(kept, drive.fixture.store.world.fingerprint_from_scratch());
+            let incremental = drive.fixture.store.fingerprint();
+            prop_assert_eq!(incremental, drive.fixture.store.world.fingerprint_from_scratch());
         }
         drive.fixture.store.undo_to(mark);
         prop_assert_eq!(drive.dump(), dump);
@@ -356,8 +356,8 @@ proptest! {
         drive.fixture.store.undo_to(mark);
         prop_assert_eq!(drive.fixture.store.fingerprint(), fingerprint);
         drive.fixture.store.undo_to(start);
-        let kept = drive.fixture.store.fingerprint();
-        prop_assert_eq!(kept, drive.fixture.store.world.fingerprint_from_scratch());
+        let incremental = drive.fixture.store.fingerprint();
+        prop_assert_eq!(incremental, drive.fixture.store.world.fingerprint_from_scratch());
     }
 
     #[test]

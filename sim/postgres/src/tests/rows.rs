@@ -19,10 +19,10 @@ fn update_is_visible_only_to_snapshots_after_its_commit() {
     assert_eq!(fixture.read(B, 1), Some(10));
     fixture.store.commit(A);
     assert_eq!(fixture.read(B, 1), Some(11));
-    let seen = fixture
+    let visible = fixture
         .find_visible(C, &old, 1)
         .expect("the old version is kept");
-    assert_eq!(fixture.store.row(seen)[1], Value::Int(10));
+    assert_eq!(fixture.store.row(visible)[1], Value::Int(10));
     fixture.store.drop_snapshot(C, old);
     assert_eq!(fixture.read(C, 1), Some(11));
     assert_eq!(
@@ -269,7 +269,7 @@ fn versions_between_two_snapshots_do_not_pile_up() {
     let mut fixture = Fixture::new(2, 1);
     fixture.store.begin(B);
     let old = fixture.store.take_snapshot(B);
-    let mut seen = Vec::new();
+    let mut visible = Vec::new();
     for round in 0..4 {
         fixture.store.begin(A);
         fixture
@@ -277,12 +277,12 @@ fn versions_between_two_snapshots_do_not_pile_up() {
             .expect("no wait");
         fixture.store.commit(A);
         assert_eq!(fixture.store.scan(TABLE).len(), 2, "round {round}");
-        seen.push(fixture.store.fingerprint());
+        visible.push(fixture.store.fingerprint());
     }
-    assert!(seen.iter().all(|f| *f == seen[0]), "{seen:?}");
+    assert!(visible.iter().all(|f| *f == visible[0]), "{visible:?}");
     assert_eq!(fixture.read(A, 1), Some(50));
-    let kept = fixture.find_visible(B, &old, 1).expect("the old version");
-    assert_eq!(fixture.store.row(kept)[1], Value::Int(10));
+    let old_version = fixture.find_visible(B, &old, 1).expect("the old version");
+    assert_eq!(fixture.store.row(old_version)[1], Value::Int(10));
 }
 
 #[test]

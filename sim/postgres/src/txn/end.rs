@@ -154,13 +154,13 @@ impl Store {
         if xact.snapshots.is_empty() && xact.xmin.is_none() {
             return;
         }
-        let kept = usize::from(
+        let retained = usize::from(
             self.session(session)
                 .transaction
                 .is_some_and(|t| t.snapshot.is_some()),
         );
-        if kept > 0 {
-            self.keep_snapshots(session, kept);
+        if retained > 0 {
+            self.keep_snapshots(session, retained);
         } else if self.release_snapshots(session) {
             self.settle_commits();
         }
@@ -211,7 +211,7 @@ impl Store {
                     Request::Exec(..) => Response::Exec(Err(error)),
                     Request::Batch(_) if fatal => Response::Batch(Err(error)),
                     Request::Batch(_) => Response::Batch(Ok(rowlock_model::BatchResult {
-                        replies: pending.replies.clone(),
+                        replies: pending.results.clone(),
                         error: Some(error),
                         status: self.session(session).status(),
                     })),

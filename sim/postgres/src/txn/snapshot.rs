@@ -110,9 +110,9 @@ impl Store {
         if self.world.counters().snapshot_count == 0 {
             return None;
         }
-        let kept = self
+        let retained = self
             .sessions()
             .flat_map(|session| &self.xact(session).snapshots);
-        kept.min().copied()
+        retained.min().copied()
     }
 }

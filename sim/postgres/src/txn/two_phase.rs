@@ -133,12 +133,12 @@ impl Store {
             return Err(errors::prepare_with_notifications());
         }
         let xact = self.xact(session);
-        let mut kept = xact.session_locks.iter();
+        let mut retained = xact.session_locks.iter();
         let both = |tag: &Tag| {
             let mut locks = xact.levels.iter().flat_map(|level| &level.locks);
             locks.any(|(other, _)| other == tag)
         };
-        match kept.any(|(tag, _)| both(tag)) {
+        match retained.any(|(tag, _)| both(tag)) {
             true => Err(errors::prepare_with_both_locks()),
             false => Ok(()),
         }
@@ -275,13 +275,13 @@ impl Store {
         let Some(slot) = self.world.find(Key::Lock(tag)) else {
             return;
         };
-        let (kept, given) = match tag {
+        let (retained, transferred) = match tag {
             Tag::Transaction(_) => (Default::default(), self.queue(slot).held_by(from)),
             _ => (self.held_modes(from, tag), self.held_modes(to, tag)),
         };
         let queue = self.queue_mut(slot);
-        queue.set_held(from, kept);
-        queue.set_held(to, given);
+        queue.set_held(from, retained);
+        queue.set_held(to, transferred);
     }
 
     /// Adds to the footprint every resource through which other sessions can observe the

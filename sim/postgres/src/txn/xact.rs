@@ -699,8 +699,8 @@ impl Store {
         };
         self.sessions().all(|session| {
             let xact = self.xact(session);
-            let sees = |csn: &u64| created_at <= *csn && *csn < deletion.csn;
-            !xact.snapshots.iter().any(sees)
+            let is_visible = |csn: &u64| created_at <= *csn && *csn < deletion.csn;
+            !xact.snapshots.iter().any(is_visible)
                 && xact
                     .wait
                     .is_none_or(|wait| !wait.versions.contains(&Some(id)))

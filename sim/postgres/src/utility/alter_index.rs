@@ -26,7 +26,7 @@ impl Postgres {
     ) -> Result<QueryResult, Interrupt> {
         self.reject_if_not_superuser(session, "ALTER INDEX")?;
         self.begin_utility(session, "ALTER INDEX", attempt)?;
-        let reply = QueryResult::tag("ALTER INDEX");
+        let result = QueryResult::tag("ALTER INDEX");
         let Some((table, _)) = self.find_index(session, name)? else {
             if !if_exists {
                 return Err(errors::undefined_table(&name.name).into());
@@ -38,7 +38,7 @@ impl Postgres {
             };
             return Ok(QueryResult {
                 notices: [notice].into(),
-                ..reply
+                ..result
             });
         };
         let granted = self.store.lock(
@@ -70,7 +70,7 @@ impl Postgres {
         let edit = Edit::Table(Arc::new(table));
         self.store.catalog_mut().edit(session, level, edit);
         self.store.advance_command(session);
-        Ok(reply)
+        Ok(result)
     }
 
     /// Looks up an index by name. Returns its table and its position among that table's indexes.

@@ -84,15 +84,15 @@ pub(crate) fn lock_mode(mode: TableLockMode) -> LockMode {
     }
 }
 
-fn warn(reply: QueryResult, message: &str) -> QueryResult {
-    let mut notices = reply.notices.to_vec();
+fn warn(result: QueryResult, message: &str) -> QueryResult {
+    let mut notices = result.notices.to_vec();
     notices.push(Notice {
         severity: "WARNING".into(),
         message: message.into(),
     });
     QueryResult {
         notices: notices.into(),
-        ..reply
+        ..result
     }
 }
 
@@ -162,7 +162,7 @@ impl Postgres {
                 mode,
                 nowait,
             } => self.lock_table(session, tables, *mode, *nowait, attempt),
-            Control::Discard(what) => self.discard(session, what),
+            Control::Discard(target) => self.discard(session, target),
             Control::Declare {
                 name,
                 scroll,
@@ -250,7 +250,7 @@ impl Postgres {
         start: bool,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
-        let reply = match start {
+        let result = match start {
             true => QueryResult::tag("START TRANSACTION"),
             false => tagged(&BEGIN),
         };
@@ -263,9 +263,9 @@ impl Postgres {
         }
         self.set_modes(session, modes)?;
         Ok(if running {
-            warn(reply, "there is already a transaction in progress")
+            warn(result, "there is already a transaction in progress")
         } else {
-            reply
+            result
         })
     }
 
@@ -277,16 +277,16 @@ impl Postgres {
         modes: Asked,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
-        let reply = QueryResult::tag("SET");
+        let result = QueryResult::tag("SET");
         if block == BlockState::Idle {
             return Ok(warn(
-                reply,
+                result,
                 "SET TRANSACTION can only be used in transaction blocks",
             ));
         }
         self.open_transaction(session, attempt);
         self.set_modes(session, modes)?;
-        Ok(reply)
+        Ok(result)
     }
 
     /// Executes `SET SESSION CHARACTERISTICS AS TRANSACTION`.
@@ -367,11 +367,11 @@ impl Postgres {
                     self.commit(session, attempt)?;
                 }
                 self.chain(session, chain.then_some(modes), attempt);
-                let reply = tagged(&COMMIT);
+                let result = tagged(&COMMIT);
                 Ok(if block == BlockState::Implicit {
-                    warn(reply, NO_TRANSACTION)
+                    warn(result, NO_TRANSACTION)
                 } else {
-                    reply
+                    result
                 })
             }
             BlockState::Failed => {
@@ -389,20 +389,20 @@ impl Postgres {
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
         let (block, modes) = self.block_and_modes(session);
-        let reply = QueryResult::tag("ROLLBACK");
+        let result = QueryResult::tag("ROLLBACK");
         match block {
             BlockState::Idle | BlockState::Implicit if chain => {
                 Err(errors::only_in_transaction_block("ROLLBACK AND CHAIN").into())
             }
-            BlockState::Idle => Ok(warn(reply, NO_TRANSACTION)),
+            BlockState::Idle => Ok(warn(result, NO_TRANSACTION)),
             BlockState::Implicit => {
                 self.store.abort_block(session);
-                Ok(warn(reply, NO_TRANSACTION))
+                Ok(warn(result, NO_TRANSACTION))
             }
             BlockState::Open | BlockState::Failed => {
                 self.store.abort_block(session);
                 self.chain(session, chain.then_some(modes), attempt);
-                Ok(reply)
+                Ok(result)
             }
         }
     }
@@ -423,10 +423,10 @@ impl Postgres {
             BlockState::Implicit | BlockState::Open => {
                 self.open_transaction(session, attempt);
                 self.prepare(session, identifier, attempt)?;
-                let reply = QueryResult::tag("PREPARE TRANSACTION");
+                let result = QueryResult::tag("PREPARE TRANSACTION");
                 Ok(match block {
-                    BlockState::Implicit => warn(reply, NO_TRANSACTION),
-                    _ => reply,
+                    BlockState::Implicit => warn(result, NO_TRANSACTION),
+                    _ => result,
                 })
             }
         }
@@ -587,7 +587,7 @@ impl Postgres {
         value: &Setting,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
-        let reply = QueryResult::tag("SET");
+        let result = QueryResult::tag("SET");
         let idle = self.store.session(session).block == BlockState::Idle;
         self.open_transaction(session, attempt);
         if let Some(modes) = transaction_modes(name, value)? {
@@ -596,7 +596,7 @@ impl Postgres {
             if !idle {
                 self.set_modes(session, modes)?;
             }
-            return Ok(reply);
+            return Ok(result);
         }
         if let ("role", Setting::Values(values)) = (name, value) {
             let schema = self.schema(session);
@@ -631,9 +631,9 @@ impl Postgres {
             }
         }
         Ok(if local && idle {
-            warn(reply, "SET LOCAL can only be used in transaction blocks")
+            warn(result, "SET LOCAL can only be used in transaction blocks")
         } else {
-            reply
+            result
         })
     }
 
@@ -675,7 +675,7 @@ impl Postgres {
         deferred: bool,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
-        let reply = QueryResult::tag("SET CONSTRAINTS");
+        let result = QueryResult::tag("SET CONSTRAINTS");
         self.open_transaction(session, attempt);
         let schema = self.schema(session);
         let names: Vec<Arc<str>> = match constraints {
@@ -709,7 +709,7 @@ impl Postgres {
             BlockState::Idle | BlockState::Implicit
         ) {
             return Ok(warn(
-                reply,
+                result,
                 "SET CONSTRAINTS can only be used in transaction blocks",
             ));
         }
@@ -725,7 +725,7 @@ impl Postgres {
             }
             deferrals.insert(name, deferred);
         }
-        Ok(reply)
+        Ok(result)
     }
 
     /// Resolves a table name in a control statement.
@@ -811,7 +811,7 @@ impl Postgres {
             };
             let own = (table, Arc::clone(&name.name));
             let others = all.iter().skip(1).map(|t| (t.id, Arc::clone(&t.name)));
-            for (table, shown) in std::iter::once(own).chain(others) {
+            for (table, display_name) in std::iter::once(own).chain(others) {
                 let granted = self.store.lock(
                     &mut attempt.journal,
                     Tag::Relation(table),
@@ -821,7 +821,7 @@ impl Postgres {
                 );
                 match granted {
                     Ok(true) => {}
-                    Ok(false) => return Err(errors::table_lock_not_available(&shown).into()),
+                    Ok(false) => return Err(errors::table_lock_not_available(&display_name).into()),
                     Err(Stop::Wait) => {
                         return Err(Interrupt::Wait(crate::session::state::WaitReason::Lock));
                     }
@@ -832,28 +832,28 @@ impl Postgres {
         Ok(())
     }
 
-    fn discard(&mut self, session: SessionId, what: &str) -> Result<QueryResult, Interrupt> {
-        let tag = format!("DISCARD {what}");
-        if what == "ALL" {
+    fn discard(&mut self, session: SessionId, target: &str) -> Result<QueryResult, Interrupt> {
+        let tag = format!("DISCARD {target}");
+        if target == "ALL" {
             if self.store.session(session).block != BlockState::Idle {
                 return Err(errors::not_in_transaction_block("DISCARD ALL").into());
             }
             self.store.unlock_all(session);
             self.store.stop_listening(session);
         }
-        if matches!(what, "ALL" | "TEMP" | "TEMPORARY") {
+        if matches!(target, "ALL" | "TEMP" | "TEMPORARY") {
             if self.store.xact(session).is_open() {
                 return Err(DbError::unsupported("DISCARD TEMP in a transaction", None).into());
             }
             self.store.discard_temporary(session);
         }
         let state = self.store.session_mut(session);
-        if what == "ALL" {
+        if target == "ALL" {
             state.settings.reset_all();
             state.retain_cursors(|_| false);
             state.prepared = Rc::default();
         }
-        if matches!(what, "ALL" | "SEQUENCES") {
+        if matches!(target, "ALL" | "SEQUENCES") {
             state.generated = Rc::default();
         }
         Ok(QueryResult::tag(&tag))
@@ -902,8 +902,8 @@ impl Postgres {
     }
 }
 
-pub(crate) fn unsupported_statement(what: &str, parsed: &Parsed) -> Interrupt {
-    DbError::unsupported(what, Some(parsed.statement.offset)).into()
+pub(crate) fn unsupported_statement(feature: &str, parsed: &Parsed) -> Interrupt {
+    DbError::unsupported(feature, Some(parsed.statement.offset)).into()
 }
 
 /// Translates `SET transaction_isolation` and related settings into the equivalent

@@ -98,11 +98,11 @@ impl Postgres {
             ));
         }
         let scroll = scroll.or_else(|| supports_backward_scan(plan).then_some(true));
-        let reply = self.run_data_statement(session, &statement, &[], attempt)?;
+        let result = self.run_data_statement(session, &statement, &[], attempt)?;
         let level = (self.store.xact(session).levels.len() - 1) as u8;
         let cursor = Cursor {
-            columns: reply.columns,
-            rows: reply.rows.iter().map(Arc::clone).collect(),
+            columns: result.columns,
+            rows: result.rows.iter().map(Arc::clone).collect(),
             tables: planned
                 .plan
                 .locks
@@ -136,13 +136,13 @@ impl Postgres {
         cursor.position = at;
         let word = if moves { "MOVE" } else { "FETCH" };
         let count = rows.len() as u64;
-        let mut reply = QueryResult::tag(word);
+        let mut result = QueryResult::tag(word);
         if !moves {
-            reply.columns = Arc::clone(&cursor.columns);
-            reply.rows = rows.into();
+            result.columns = Arc::clone(&cursor.columns);
+            result.rows = rows.into();
         }
-        reply.affected = count;
-        Ok(reply)
+        result.affected = count;
+        Ok(result)
     }
 
     /// Executes `CLOSE`.

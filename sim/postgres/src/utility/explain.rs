@@ -66,7 +66,7 @@ impl Postgres {
             Some(Expr::Const(Value::Int(n))) => Some(*n as f64),
             _ => None,
         };
-        let wanted = ScanRequirements {
+        let requirements = ScanRequirements {
             limit: number(&query.limit),
             offset: number(&query.offset).unwrap_or(0.0),
             tuple_fraction: 0.0,
@@ -76,10 +76,10 @@ impl Postgres {
         if query.limit.is_some() || query.offset.is_some() {
             nodes.push("Limit".to_owned());
         }
-        if wanted.locks_rows {
+        if requirements.locks_rows {
             nodes.push("LockRows".to_owned());
         }
-        let (scan, presorted_keys) = self.scan_plan_nodes(source, &wanted, &query.sort)?;
+        let (scan, presorted_keys) = self.scan_plan_nodes(source, &requirements, &query.sort)?;
         if presorted_keys < query.sort.len() {
             let kind = if presorted_keys > 0 {
                 "Incremental Sort"
@@ -95,10 +95,12 @@ impl Postgres {
     fn scan_plan_nodes(
         &self,
         source: &Source,
-        wanted: &ScanRequirements,
+        requirements: &ScanRequirements,
         order: &[rowlock_sql_postgres::plan::query::SortKey],
     ) -> Option<(Vec<String>, usize)> {
-        let best_path = self.store.choose_access_path(source, wanted, order.len())?;
+        let best_path = self
+            .store
+            .choose_access_path(source, requirements, order.len())?;
         let paths = source.access_paths.as_ref()?;
         let Some(From::Entry(entry)) = source.from else {
             return None;
@@ -111,8 +113,11 @@ impl Postgres {
         let nodes = match best_path.scan {
             ScanKind::Sequential => vec![format!("Seq Scan on {name}")],
             ScanKind::Index { path, backward } => {
-                let how = if backward { " Backward" } else { "" };
-                vec![format!("Index Scan{how} using {} on {name}", index(path))]
+                let direction = if backward { " Backward" } else { "" };
+                vec![format!(
+                    "Index Scan{direction} using {} on {name}",
+                    index(path)
+                )]
             }
             ScanKind::Bitmap { path } => vec![
                 format!("Bitmap Heap Scan on {name}"),

@@ -101,8 +101,8 @@ impl Postgres {
             ([], false) => Ok(()),
             ([table], false) => Err(errors::permission_denied("table", table)),
             _ => {
-                let what = "a statement for which the role has only some of the privileges";
-                Err(DbError::unsupported(what, None))
+                let feature = "a statement for which the role has only some of the privileges";
+                Err(DbError::unsupported(feature, None))
             }
         }
     }
@@ -112,12 +112,12 @@ impl Postgres {
     pub(crate) fn reject_if_not_superuser(
         &self,
         session: SessionId,
-        what: &str,
+        feature: &str,
     ) -> Result<(), DbError> {
         match self.restricted_role(session) {
             Some(_) => {
-                let what = format!("{what} as a non-superuser role");
-                Err(DbError::unsupported(what, None))
+                let feature = format!("{feature} as a non-superuser role");
+                Err(DbError::unsupported(feature, None))
             }
             None => Ok(()),
         }

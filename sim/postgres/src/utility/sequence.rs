@@ -85,9 +85,9 @@ fn apply_changes(
         new.min = min.unwrap_or(if ascends { 1 } else { least });
     }
     let ty = new.ty.name();
-    for (what, value) in [("MAXVALUE", new.max), ("MINVALUE", new.min)] {
+    for (option, value) in [("MAXVALUE", new.max), ("MINVALUE", new.min)] {
         if value < least || value > greatest {
-            let message = format!("{what} ({value}) is out of range for sequence data type {ty}");
+            let message = format!("{option} ({value}) is out of range for sequence data type {ty}");
             return Err(invalid_parameter(message));
         }
     }
@@ -102,14 +102,14 @@ fn apply_changes(
 }
 
 /// Checks that a value is within the bounds of a sequence.
-fn check_in_bounds(what: &str, value: i64, sequence: &Sequence) -> Result<(), DbError> {
+fn check_in_bounds(option: &str, value: i64, sequence: &Sequence) -> Result<(), DbError> {
     let (min, max) = (sequence.min, sequence.max);
     if value < min {
-        let message = format!("{what} value ({value}) cannot be less than MINVALUE ({min})");
+        let message = format!("{option} value ({value}) cannot be less than MINVALUE ({min})");
         return Err(invalid_parameter(message));
     }
     if value > max {
-        let message = format!("{what} value ({value}) cannot be greater than MAXVALUE ({max})");
+        let message = format!("{option} value ({value}) cannot be greater than MAXVALUE ({max})");
         return Err(invalid_parameter(message));
     }
     Ok(())
@@ -127,7 +127,7 @@ impl Postgres {
     ) -> Result<QueryResult, Interrupt> {
         self.reject_if_not_superuser(session, "ALTER SEQUENCE")?;
         self.begin_utility(session, "ALTER SEQUENCE", attempt)?;
-        let reply = QueryResult::tag("ALTER SEQUENCE");
+        let result = QueryResult::tag("ALTER SEQUENCE");
         let Some(id) = self
             .find_sequence(session, name)?
             .map(|sequence| sequence.id)
@@ -141,7 +141,7 @@ impl Postgres {
             };
             return Ok(QueryResult {
                 notices: [notice].into(),
-                ..reply
+                ..result
             });
         };
         let granted = self.store.lock(
@@ -174,7 +174,7 @@ impl Postgres {
         let edit = Edit::Sequence(Arc::new(new));
         self.store.catalog_mut().edit(session, level, edit);
         self.store.advance_command(session);
-        Ok(reply)
+        Ok(result)
     }
 
     fn find_sequence(

@@ -94,7 +94,7 @@ fn unicode_weight(c: char, old: bool) -> Option<u32> {
         return Some(letter_weight(base.to_ascii_lowercase()));
     }
     let symbols = if old { SYMBOLS_UCA4 } else { SYMBOLS };
-    if let Some(position) = symbols.chars().position(|known| known == c) {
+    if let Some(position) = symbols.chars().position(|candidate| candidate == c) {
         return Some(position as u32 + 1);
     }
     if c.is_ascii_control() {

@@ -37,9 +37,9 @@ pub fn for_dialect(
 }
 
 /// Error 1091: the `INDEX`, `COLUMN` or `FOREIGN KEY` to drop does not exist.
-pub fn cannot_drop(dialect: Dialect, what: &str, name: &str) -> DbError {
+pub fn cannot_drop(dialect: Dialect, kind: &str, name: &str) -> DbError {
     let message = match dialect {
-        Dialect::MariaDb => format!("Can't DROP {what} `{name}`; check that it exists"),
+        Dialect::MariaDb => format!("Can't DROP {kind} `{name}`; check that it exists"),
         _ => format!("Can't DROP '{name}'; check that column/key exists"),
     };
     mysql(1091, "42000", message)
@@ -64,9 +64,9 @@ pub fn syntax(dialect: Dialect, text: &str, at: usize, end: usize) -> DbError {
             sqlite(1, format!("near \"{token}\": syntax error"))
         }
         _ => {
-            let mut shown: String = rest.chars().take(80).collect();
+            let mut excerpt: String = rest.chars().take(80).collect();
             if dialect == Dialect::MariaDb && rest.chars().count() > 80 {
-                shown = rest.chars().take(77).collect::<String>() + "...";
+                excerpt = rest.chars().take(77).collect::<String>() + "...";
             }
             let line = 1 + text[..at].matches('\n').count();
             let product = match dialect {
@@ -78,7 +78,7 @@ pub fn syntax(dialect: Dialect, text: &str, at: usize, end: usize) -> DbError {
                 "42000",
                 format!(
                     "You have an error in your SQL syntax; check the manual that corresponds to \
-                     your {product} server version for the right syntax to use near '{shown}' at \
+                     your {product} server version for the right syntax to use near '{excerpt}' at \
                      line {line}"
                 ),
             )
@@ -120,14 +120,14 @@ pub fn with_period(dialect: Dialect, message: &str) -> String {
 
 /// Error 3105 (1906 on MariaDB): a value was specified for a generated column.
 pub fn generated_column_value(dialect: Dialect, table: &str, column: &str) -> DbError {
-    let what = format!("The value specified for generated column '{column}' in table '{table}'");
+    let message = format!("The value specified for generated column '{column}' in table '{table}'");
     match dialect {
-        Dialect::MariaDb => mysql(1906, "HY000", format!("{what} has been ignored")),
-        _ => mysql(3105, "HY000", format!("{what} is not allowed.")),
+        Dialect::MariaDb => mysql(1906, "HY000", format!("{message} has been ignored")),
+        _ => mysql(3105, "HY000", format!("{message} is not allowed.")),
     }
 }
 
 /// Returns an error for a feature that the simulator does not model.
-pub fn unsupported<T>(what: impl Display, at: usize) -> Result<T, DbError> {
-    Err(DbError::unsupported(what, Some(at)))
+pub fn unsupported<T>(feature: impl Display, at: usize) -> Result<T, DbError> {
+    Err(DbError::unsupported(feature, Some(at)))
 }

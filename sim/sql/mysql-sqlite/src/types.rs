@@ -342,7 +342,7 @@ impl Collation {
             Some(rest) => format!("utf8mb3_{rest}"),
             None => name,
         };
-        let found = NAMES.iter().find(|(_, _, known)| *known == name)?.0;
+        let found = NAMES.iter().find(|(_, _, candidate)| *candidate == name)?.0;
         let only_mysql = found == Collation::Utf8mb40900AiCi;
         (dialect == Dialect::MySql || !only_mysql).then_some(found)
     }

@@ -209,8 +209,8 @@ pub fn sqlite_float_text(x: f64) -> String {
         let sign = if exponent < 0 { '-' } else { '+' };
         return format!("{mantissa}e{sign}{:02}", exponent.abs());
     }
-    let places = usize::try_from(14 - exponent).unwrap_or(0);
-    let fixed = format!("{x:.places$}");
+    let scale = usize::try_from(14 - exponent).unwrap_or(0);
+    let fixed = format!("{x:.scale$}");
     let mut fixed = match fixed.contains('.') {
         true => fixed.trim_end_matches('0').to_owned(),
         false => format!("{fixed}."),

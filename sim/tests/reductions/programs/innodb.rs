@@ -53,7 +53,7 @@ fn read() -> impl Strategy<Value = String> {
     prop_oneof![
         2 => row().prop_map(|(t, id)| format!("SELECT v FROM {t} WHERE id = {id}")),
         1 => table().prop_map(|t| format!("SELECT count(*) FROM {t} WHERE v > 0")),
-        2 => (row(), strength).prop_map(|((t, id), how)| format!("SELECT v FROM {t} WHERE id = {id} {how}")),
+        2 => (row(), strength).prop_map(|((t, id), mode)| format!("SELECT v FROM {t} WHERE id = {id} {mode}")),
         1 => row().prop_map(|(t, k)| format!("SELECT id FROM {t} WHERE v >= {k} FOR UPDATE")),
         1 => row().prop_map(|(t, k)| format!("SELECT id FROM {t} WHERE id <= {k} ORDER BY id DESC FOR UPDATE")),
         2 => table().prop_map(|t| {

@@ -72,8 +72,8 @@ impl RandomStatement for Statement {
             Statement::Read(t, id) => plain(format!("SELECT v FROM {} WHERE id = {id}", t.name())),
             Statement::Count(t) => plain(format!("SELECT count(*) FROM {} WHERE v > 0", t.name())),
             Statement::All(t) => plain(format!("SELECT v FROM {}", t.name())),
-            Statement::Lock(t, id, how) => {
-                plain(format!("SELECT v FROM {} WHERE id = {id} {how}", t.name()))
+            Statement::Lock(t, id, mode) => {
+                plain(format!("SELECT v FROM {} WHERE id = {id} {mode}", t.name()))
             }
             Statement::Claim(t) => plain(format!(
                 "SELECT id FROM {} WHERE v < 2 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED",
@@ -139,7 +139,7 @@ fn statement() -> impl Strategy<Value = Statement> {
     prop_oneof![
         row().prop_map(|(t, id)| Statement::Read(t, id)),
         table().prop_map(Statement::Count),
-        (row(), strengths).prop_map(|((t, id), how)| Statement::Lock(t, id, how)),
+        (row(), strengths).prop_map(|((t, id), mode)| Statement::Lock(t, id, mode)),
         table().prop_map(Statement::Claim),
         row().prop_map(|(t, id)| Statement::Add(t, id)),
         row().prop_map(|(t, id)| Statement::Store(t, id)),
@@ -227,10 +227,10 @@ async fn toy_work(mut worker: Worker, client: Rc<ToyClient>) -> Control<()> {
     let mut claimed = None;
     for (text, row) in &client.statements {
         let row = claimed.clone().unwrap_or(Value::Int(*row));
-        let reply = session.execute(TOY_TEXTS[*text], &[row]).await;
-        let reply = reply.expect("the statement is well-formed");
+        let result = session.execute(TOY_TEXTS[*text], &[row]).await;
+        let result = result.expect("the statement is well-formed");
         if *text == 0 {
-            claimed = reply.scalar().cloned();
+            claimed = result.scalar().cloned();
         }
     }
     match client.repeats && claimed.is_some() {

@@ -73,8 +73,8 @@ impl<S: RandomStatement + Clone + 'static> Script<S> {
         let mut register = 0;
         for statement in &self.statements {
             let (text, args) = statement.text(register);
-            let reply = session.execute(&text, &args).await?;
-            if let Some(read) = reply.scalar().and_then(Value::as_int) {
+            let result = session.execute(&text, &args).await?;
+            if let Some(read) = result.scalar().and_then(Value::as_int) {
                 register = read;
             }
         }

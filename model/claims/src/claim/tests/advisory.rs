@@ -172,8 +172,8 @@ fn every_failure_at_every_call() {
                 assert_eq!(result, expected, "call {number}");
                 // A failed lock may still have locked, and a failed unlock may not have unlocked,
                 // so those connections are never reused.
-                let kept = !gone && !matches!(number, 0 | 2 | 5);
-                assert_eq!(host.open_sessions(), usize::from(kept), "call {number}");
+                let retained = !gone && !matches!(number, 0 | 2 | 5);
+                assert_eq!(host.open_sessions(), usize::from(retained), "call {number}");
             });
         }
     }
@@ -281,8 +281,11 @@ fn mutations_inject_their_bugs() {
     };
     let (early, _) = run(Mutation::UnlockBeforeSettle, false);
     assert_eq!(early[4..], ["1 unlock", "1 ack"]);
-    let (_, kept) = run(Mutation::IgnoreUnlock, true);
-    assert_eq!(kept, 1, "the connection is reused while it holds the lock");
+    let (_, retained) = run(Mutation::IgnoreUnlock, true);
+    assert_eq!(
+        retained, 1,
+        "the connection is reused while it holds the lock"
+    );
 }
 
 #[test]

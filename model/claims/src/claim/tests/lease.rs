@@ -10,7 +10,7 @@ use crate::fake::{Call, FakeResponse};
 fn server(mut fail: impl FnMut(&Call) -> Option<FakeResponse> + Send + 'static) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         fail(call).unwrap_or_else(|| {
-            let reply = match call.sql.split(' ').next() {
+            let result = match call.sql.split(' ').next() {
                 Some("WITH") => rows(
                     &["id", "attempt", "body"],
                     &[&[7.into(), 1.into(), "mail".into()]],
@@ -18,7 +18,7 @@ fn server(mut fail: impl FnMut(&Call) -> Option<FakeResponse> + Send + 'static) 
                 Some(word @ ("UPDATE" | "DELETE")) => affected(word, 1),
                 _ => QueryResult::default(),
             };
-            Ok(reply).into()
+            Ok(result).into()
         })
     })
 }
@@ -229,9 +229,9 @@ fn a_fenced_settlement_is_sent_again_on_a_new_connection() {
         (Ok(affected("DELETE", 0)), Err(Recovery::MaybeRedelivered)),
         (Err(connection_lost()), Err(Recovery::MaybeRedelivered)),
     ] {
-        let mut answers = vec![second, Err(connection_lost())];
+        let mut responses = vec![second, Err(connection_lost())];
         let host = server(move |call| match call.sql.starts_with("DELETE") {
-            true => answers.pop().map(FakeResponse::from),
+            true => responses.pop().map(FakeResponse::from),
             false => None,
         });
         let result = host.run(async {
@@ -377,7 +377,7 @@ fn slow_round_delays_next_tick_without_catching_up() {
             delay: Duration::from_secs(20),
         })
     });
-    let seen = Arc::clone(&ticks);
+    let observed = Arc::clone(&ticks);
     host.run(async {
         let queue = open(&host, expiry_token_options());
         let delivery = queue.claim(1).await.unwrap().pop().unwrap();
@@ -387,7 +387,7 @@ fn slow_round_delays_next_tick_without_catching_up() {
             let extensions = host.take_log().iter().filter(|l| l.contains("SET")).count();
             for _ in 0..extensions {
                 let now = host.now_micros() - NOW;
-                seen.lock().unwrap().push(now / SECOND);
+                observed.lock().unwrap().push(now / SECOND);
             }
         }
         delivery.forget();

@@ -271,11 +271,11 @@ fn the_level_is_chosen_or_left_to_the_database() {
         ..RowLockOptions::default()
     };
     let host = server(|_| None);
-    let refused = RowLock::open(
+    let result = RowLock::open(
         Pool::new(host, 1),
         Dialect::Postgres,
         small_table(),
         options,
     );
-    assert!(matches!(refused, Err(ClaimError::Declaration(_))));
+    assert!(matches!(result, Err(ClaimError::Declaration(_))));
 }

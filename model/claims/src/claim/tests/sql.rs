@@ -86,13 +86,13 @@ fn unsupported_operations_are_reported() {
     let table = Table::new("job", "id");
     let texts = RowLockStatements::new(Dialect::Postgres, &table, locking()).unwrap();
     assert_eq!(texts.settle.statements(Settlement::Retry), Ok(&[][..]));
-    let refused = |settlement| texts.settle.statements(settlement).unwrap_err().to_string();
+    let is_rejected = |settlement| texts.settle.statements(settlement).unwrap_err().to_string();
     assert_eq!(
-        refused(Settlement::RetryAfter(Duration::ZERO)),
+        is_rejected(Settlement::RetryAfter(Duration::ZERO)),
         "a delayed retry requires a column with the role `retry_after`"
     );
     assert_eq!(
-        refused(Settlement::DeadLetter),
+        is_rejected(Settlement::DeadLetter),
         "the table has no dead-letter group or table"
     );
     let error = |table: &Table, options| {
@@ -325,16 +325,16 @@ fn sqlite_claims_leases_in_one_update_and_has_no_row_locks() {
 #[test]
 fn timestamp_types_must_round_trip() {
     let table = small_table().locked_until("until");
-    let refused = |dialect, instants| {
-        let table = table.clone().timestamp_type(instants);
+    let is_rejected = |dialect, timestamp_type| {
+        let table = table.clone().timestamp_type(timestamp_type);
         LeaseStatements::new(dialect, &table, fenced()).is_err()
     };
-    assert!(refused(Dialect::MySql, TimestampType::WithTimeZone));
-    assert!(refused(Dialect::MariaDb, TimestampType::WithTimeZone));
-    assert!(refused(Dialect::Sqlite, TimestampType::WithTimeZone));
-    assert!(refused(Dialect::Sqlite, TimestampType::WithoutTimeZone));
+    assert!(is_rejected(Dialect::MySql, TimestampType::WithTimeZone));
+    assert!(is_rejected(Dialect::MariaDb, TimestampType::WithTimeZone));
+    assert!(is_rejected(Dialect::Sqlite, TimestampType::WithTimeZone));
+    assert!(is_rejected(Dialect::Sqlite, TimestampType::WithoutTimeZone));
     for dialect in Dialect::ALL {
-        assert!(!refused(dialect, TimestampType::Microseconds));
+        assert!(!is_rejected(dialect, TimestampType::Microseconds));
         assert!(LeaseStatements::new(dialect, &table, fenced()).is_ok());
     }
 }
@@ -378,14 +378,15 @@ fn fifo_queue_locks_only_its_head_under_a_guard() {
         "SELECT (SELECT COUNT(*) FROM `work`.`job` WHERE `kind` = ?) = \
          (SELECT COUNT(*) FROM `work`.`job` WHERE `kind` = ? FOR UPDATE SKIP LOCKED) AS free"
     );
-    let refused = |dialect, table: &Table, fifo| new(dialect, table, fifo).unwrap_err().to_string();
+    let is_rejected =
+        |dialect, table: &Table, fifo| new(dialect, table, fifo).unwrap_err().to_string();
     assert!(
-        refused(Dialect::Postgres, &table, FifoGuard::Counts)
+        is_rejected(Dialect::Postgres, &table, FifoGuard::Counts)
             .starts_with("the counts guard is only available on mysql and mariadb")
     );
     let unqualified = Table::new("job", "id");
     assert!(
-        refused(Dialect::Postgres, &unqualified, FifoGuard::Lock)
+        is_rejected(Dialect::Postgres, &unqualified, FifoGuard::Lock)
             .starts_with("a FIFO queue on postgres requires the table's schema")
     );
 }
@@ -505,12 +506,12 @@ fn advisory_keys_are_checked() {
         .unwrap_err()
         .to_string()
     };
-    for (key, why) in [
+    for (key, reason) in [
         ("", "is empty"),
         ("a{b", "has an unmatched opening brace"),
         ("a}b", "has an unmatched closing brace"),
     ] {
-        let expected = format!("the advisory key `{key}` {why}");
+        let expected = format!("the advisory key `{key}` {reason}");
         assert_eq!(error(Dialect::Postgres, key), expected);
     }
     assert!(error(Dialect::Postgres, "{}").starts_with("`` is not a valid postgres identifier"));

@@ -188,8 +188,8 @@ fn ownership_check_requires_same_session_and_backend() {
         rows(&["held", "pid"], &[&[Value::Null, PID.into()]]),
     ];
     for result in results {
-        let given = result.clone();
-        let host = server(move |call| (call.number == 4).then(|| Ok(given.clone())));
+        let returned = result.clone();
+        let host = server(move |call| (call.number == 4).then(|| Ok(returned.clone())));
         host.run(async {
             let mut guard = Guard::acquire(&host, "a", GuardOptions::default())
                 .await

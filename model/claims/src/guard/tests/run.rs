@@ -225,16 +225,16 @@ fn failures_are_ambiguous_only_after_the_first_write() {
             assert!(!env.log().contains(&"succeed".to_owned()) || name == "succeed");
             // Each operation is reported exactly once: completed, uncertain or skipped.
             let uncertain = report.uncertain.iter();
-            let known = report
+            let completed = report
                 .completed
                 .iter()
                 .chain(&report.skipped)
                 .chain(uncertain);
-            let mut known: Vec<&str> = known.map(|name| &**name).collect();
-            known.sort_unstable();
+            let mut completed: Vec<&str> = completed.map(|name| &**name).collect();
+            completed.sort_unstable();
             let sent = index + 1 >= first_write;
             assert_eq!(
-                known,
+                completed,
                 if sent { &["a", "b", "c", "d"][..] } else { &[] },
                 "{name}"
             );

@@ -39,12 +39,12 @@ impl MySql {
             Some("02") => (1643, "Unhandled user-defined not found condition"),
             _ => (1644, "Unhandled user-defined exception condition"),
         };
-        let kept = before.as_ref().filter(|_| signal.state.is_none());
+        let inherited = before.as_ref().filter(|_| signal.state.is_none());
         let mut item = |node: &Option<Node>, default: Value| match node {
             Some(node) => self.eval_scalar(session, node, parsed, args, journal),
             None => Ok(default),
         };
-        let number = kept
+        let number = inherited
             .and_then(|e| e.code.parse().ok())
             .unwrap_or(default_number);
         let number = item(&signal.number, Value::Int(number))?;

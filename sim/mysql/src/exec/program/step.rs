@@ -52,9 +52,9 @@ impl MySql {
             program.journal = self.next_journal(&program.journal);
             program.steps += 1;
             if program.steps > STEPS_MAX {
-                let what =
+                let feature =
                     format!("a stored program that executes more than {STEPS_MAX} instructions");
-                return Err(DbError::unsupported(what, None).into());
+                return Err(DbError::unsupported(feature, None).into());
             }
         }
         if program.kind() == ProgramKind::Function && program.returned.is_none() {
@@ -124,10 +124,10 @@ impl MySql {
                     return Err(errors::mysql(1325, "24000", "Cursor is already open").into());
                 }
                 if let Some(parsed) = parsed {
-                    let reply =
+                    let result =
                         self.run_statement(session, parsed, &program.values, &mut program.journal)?;
                     program.cursors[*cursor] = Some(OpenCursor {
-                        rows: reply.rows,
+                        rows: result.rows,
                         position: 0,
                     });
                 }
@@ -168,26 +168,26 @@ impl MySql {
         program.journal.handled_error = program.active_handlers.last().map(|h| h.error.clone());
         let result = self.run_statement(session, parsed, &program.values, &mut program.journal);
         program.results.append(&mut program.journal.results);
-        let reply = result?;
+        let query_result = result?;
         for (variable, value) in std::mem::take(&mut program.journal.assigned) {
             self.assign_variable(session, program, variable, value)?;
         }
         program.affected = match self.store.flavor.is_mariadb() {
-            true => program.affected + reply.affected + program.journal.affected_by_programs,
-            false => reply.affected,
+            true => program.affected + query_result.affected + program.journal.affected_by_programs,
+            false => query_result.affected,
         };
-        if reply.columns.is_empty() {
+        if query_result.columns.is_empty() {
             return Ok(());
         }
         if let Some(context) = &program.journal.caller_context {
-            let what = context.kind.name().to_lowercase();
-            let message = format!("Not allowed to return a result set from a {what}");
+            let kind = context.kind.name().to_lowercase();
+            let message = format!("Not allowed to return a result set from a {kind}");
             return Err(errors::mysql(1415, "0A000", message).into());
         }
         program.results.push(QueryResult {
             affected: 0,
             tag: "".into(),
-            ..reply
+            ..query_result
         });
         Ok(())
     }

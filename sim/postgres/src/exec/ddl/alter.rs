@@ -353,7 +353,7 @@ impl Exec<'_> {
                     .iter()
                     .map(|c| &*table.columns[*c].name)
                     .collect();
-                let shown: Vec<String> = key
+                let formatted: Vec<String> = key
                     .columns
                     .iter()
                     .map(|c| output_text(&row[*c], table.columns[*c].declared.ty))
@@ -363,7 +363,7 @@ impl Exec<'_> {
                     &table.name,
                     &key.name,
                     &columns.join(", "),
-                    &shown.join(", "),
+                    &formatted.join(", "),
                     &parent.name,
                 )
                 .into());

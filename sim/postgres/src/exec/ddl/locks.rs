@@ -171,8 +171,10 @@ fn default_partition(schema: &Schema, parent: RelId) -> Option<(RelId, LockMode)
 /// Returns the locks on the table that a new foreign key references, and on its partitions.
 fn referenced_table_locks(schema: &Schema, parent: &Arc<Table>) -> Vec<(RelId, LockMode)> {
     let all = descendants(schema, parent);
-    let kept = all
+    let retained = all
         .iter()
         .filter(|t| t.id == parent.id || parent.partitioned.is_some());
-    kept.map(|t| (t.id, LockMode::ShareRowExclusive)).collect()
+    retained
+        .map(|t| (t.id, LockMode::ShareRowExclusive))
+        .collect()
 }

@@ -259,14 +259,14 @@ impl Exec<'_> {
         };
         let state = self.store.session(self.session);
         for table in tables {
-            let why = if state.cursors.values().any(|cursor| cursor.reads(table.id)) {
+            let reason = if state.cursors.values().any(|cursor| cursor.reads(table.id)) {
                 "is being used by active queries in this session"
             } else if state.deferred.iter().any(|check| check.changed == table.id) {
                 "has pending trigger events"
             } else {
                 continue;
             };
-            let message = format!("cannot {command} \"{}\" because it {why}", table.name);
+            let message = format!("cannot {command} \"{}\" because it {reason}", table.name);
             return Err(DbError::postgres("55006", message));
         }
         Ok(())

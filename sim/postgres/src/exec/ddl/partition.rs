@@ -158,7 +158,7 @@ impl Exec<'_> {
                     ))
                     .into());
                 }
-                if all.iter().all(|known| known.id != descendant.id) {
+                if all.iter().all(|existing| existing.id != descendant.id) {
                     all.push(descendant);
                 }
             }

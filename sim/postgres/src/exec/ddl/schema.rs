@@ -24,7 +24,7 @@ struct SchemaContents {
 
 impl SchemaContents {
     fn collect(schema: &Schema, names: &[Arc<str>]) -> SchemaContents {
-        let shown = |of: &str, name: &str| qualified::regclass_name(schema, Some(of), name);
+        let display_name = |of: &str, name: &str| qualified::regclass_name(schema, Some(of), name);
         let mut named: Vec<(u32, String)> = Vec::new();
         let tables = schema.tables.values().filter(|t| names.contains(&t.schema));
         let tables: Vec<Arc<Table>> = tables.map(Arc::clone).collect();
@@ -34,11 +34,11 @@ impl SchemaContents {
             } else {
                 "table"
             };
-            let name = shown(&table.schema, &table.name);
+            let name = display_name(&table.schema, &table.name);
             named.push((table.id.0, format!("{kind} {name}")));
             for (child, key) in schema.references(table.id) {
                 if !names.contains(&child.schema) {
-                    let child = shown(&child.schema, &child.name);
+                    let child = display_name(&child.schema, &child.name);
                     named.push((
                         table.id.0,
                         format!("constraint {} on table {child}", key.name),
@@ -49,7 +49,7 @@ impl SchemaContents {
         let free = schema.sequences.values().filter(|s| s.owner.is_none());
         let free: Vec<_> = free.filter(|s| names.contains(&s.schema)).collect();
         for sequence in &free {
-            let name = shown(&sequence.schema, &sequence.name);
+            let name = display_name(&sequence.schema, &sequence.name);
             named.push((sequence.id.0, format!("sequence {name}")));
         }
         let routines = schema.routines.values();

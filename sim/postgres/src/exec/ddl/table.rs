@@ -89,12 +89,12 @@ impl Exec<'_> {
     }
 
     pub(super) fn create_view(&mut self, new: &Table, replace: bool) -> Result<(), Stop> {
-        let mut known = self.schema.tables.values();
-        let old = known.find(|t| t.name == new.name && t.schema == new.schema);
+        let mut tables = self.schema.tables.values();
+        let old = tables.find(|t| t.name == new.name && t.schema == new.schema);
         if let Some(old) = old.map(Arc::clone).filter(|_| replace) {
-            let kept = old.columns.iter().zip(&new.columns);
+            let column_pairs = old.columns.iter().zip(&new.columns);
             let keeps = old.columns.len() <= new.columns.len()
-                && kept
+                && column_pairs
                     .clone()
                     .all(|(a, b)| a.name == b.name && a.declared.ty == b.declared.ty);
             if old.view.is_none() {
@@ -258,7 +258,7 @@ impl Exec<'_> {
     ) -> Result<(), Stop> {
         let mut tables: Vec<Arc<Table>> = Vec::new();
         for table in named.iter().flat_map(|t| descendants(&*self.schema, t)) {
-            if tables.iter().all(|known| known.id != table.id) {
+            if tables.iter().all(|existing| existing.id != table.id) {
                 tables.push(table);
             }
         }

@@ -10,15 +10,15 @@ use crate::exec::{Exec, Stop};
 use crate::storage::catalog::{CatalogRow, Edit, NewName};
 
 /// Checks that `new` may replace an existing function, and returns that function's ID.
-fn check_replaceable(known: &Routine, new: &Routine, replace: bool) -> Result<Value, Stop> {
+fn check_replaceable(existing: &Routine, new: &Routine, replace: bool) -> Result<Value, Stop> {
     let error = if !replace {
         let name = &new.name;
         let message = format!("function \"{name}\" already exists with same argument types");
         DbError::postgres("42723", message)
-    } else if known.returns != new.returns {
+    } else if existing.returns != new.returns {
         DbError::postgres("42P13", "cannot change return type of existing function")
     } else {
-        return Ok(Value::Int(i64::from(known.id.0)));
+        return Ok(Value::Int(i64::from(existing.id.0)));
     };
     Err(error.into())
 }
@@ -31,14 +31,14 @@ impl Exec<'_> {
         replace: bool,
     ) -> Result<(), Stop> {
         // The lookup is journaled, so it is not repeated after a wait below.
-        let known = self.run.once_value(|| {
+        let existing = self.run.once_value(|| {
             let mut routines = self.schema.routines.values();
-            match routines.find(|known| known.has_same_signature(new)) {
+            match routines.find(|existing| existing.has_same_signature(new)) {
                 None => Ok(Value::Null),
-                Some(known) => check_replaceable(known, new, replace),
+                Some(existing) => check_replaceable(existing, new, replace),
             }
         })?;
-        let id = if let Some(id) = known.as_int().and_then(|id| u32::try_from(id).ok()) {
+        let id = if let Some(id) = existing.as_int().and_then(|id| u32::try_from(id).ok()) {
             let id = RoutineId(id);
             self.store
                 .await_catalog_row(self.run, CatalogRow::Routine(id))?;

@@ -314,7 +314,7 @@ impl Exec<'_> {
             Type::Enum(id) => self.schema.enum_by_id(id),
             _ => None,
         };
-        let how = |from| Conversion {
+        let conversion = |from| Conversion {
             from,
             to: to.ty,
             modifier: to.modifier,
@@ -325,10 +325,10 @@ impl Exec<'_> {
             && from != Type::Record
             && can_coerce(from, to.ty, Context::Assignment)
         {
-            return Ok(convert(value, how(from))?);
+            return Ok(convert(value, conversion(from))?);
         }
         let text = Value::text(output::text(value, from));
-        Ok(convert(&text, how(Type::Unknown))?)
+        Ok(convert(&text, conversion(Type::Unknown))?)
     }
 
     /// Assigns a scalar to a variable or a record field.

@@ -382,12 +382,12 @@ impl Exec<'_> {
             && let Body::Select(select) = &query.body
             && let [Expr::Record(fields)] = &select.targets[..]
         {
-            let around = super::OuterScope {
+            let outer = super::OuterScope {
                 params: &values,
                 outer: None,
             };
             let exprs: Vec<Expr> = fields.iter().map(|(e, _)| e.clone()).collect();
-            let row = self.project(&exprs, &[], around)?;
+            let row = self.project(&exprs, &[], outer)?;
             let columns: Vec<OutputColumn> = fields
                 .iter()
                 .enumerate()
@@ -458,14 +458,16 @@ impl Exec<'_> {
         &mut self,
         frame: &mut Frame<'_>,
         text: &Fragment,
-        what: &str,
+        description: &str,
     ) -> Result<i64, Stop> {
         let TypedValue { value, ty } = self.eval_fragment(frame, text)?;
         match self.coerce_for_assignment(&value, ty, Type::Int4.into())? {
             Value::Int(n) => Ok(n),
-            _ => {
-                Err(DbError::postgres("22004", format!("{what} of FOR loop cannot be null")).into())
-            }
+            _ => Err(DbError::postgres(
+                "22004",
+                format!("{description} of FOR loop cannot be null"),
+            )
+            .into()),
         }
     }
 
@@ -479,7 +481,7 @@ impl Exec<'_> {
     ) -> Result<Control, Stop> {
         let (planned, values) = self.rows_plan(frame, rows)?;
         let columns = shared_columns(&planned.plan.columns);
-        let how = snapshot_mode(frame.routine);
+        let mode = snapshot_mode(frame.routine);
         let mut left = Control::Next;
         let mut any = false;
         let mut fetched: Vec<Row> = Vec::new();
@@ -497,7 +499,7 @@ impl Exec<'_> {
                 }
                 Ok(Flow::Continue)
             };
-        self.run_nested_plan(&planned, &values, how, &mut |exec, row| {
+        self.run_nested_plan(&planned, &values, mode, &mut |exec, row| {
             fetched.push(row);
             if fetched.len() < batch_size {
                 return Ok(Flow::Continue);
@@ -680,9 +682,9 @@ impl Exec<'_> {
                     DbError::postgres("42601", "query has no destination for result data").into(),
                 );
             }
-            let how = snapshot_mode(frame.routine);
+            let mode = snapshot_mode(frame.routine);
             let count =
-                self.run_nested_plan(&planned, &values, how, &mut |_, _| Ok(Flow::Continue))?;
+                self.run_nested_plan(&planned, &values, mode, &mut |_, _| Ok(Flow::Continue))?;
             frame.set_found(count > 0);
             frame.state.row_count = count;
             return Ok(());
@@ -736,9 +738,9 @@ impl Exec<'_> {
     ) -> Result<(), Stop> {
         let (planned, values) = self.plan_dynamic(frame, command, using)?;
         let Some(into) = into else {
-            let how = snapshot_mode(frame.routine);
+            let mode = snapshot_mode(frame.routine);
             let count =
-                self.run_nested_plan(&planned, &values, how, &mut |_, _| Ok(Flow::Continue))?;
+                self.run_nested_plan(&planned, &values, mode, &mut |_, _| Ok(Flow::Continue))?;
             frame.state.row_count = count;
             return Ok(());
         };
@@ -854,19 +856,19 @@ impl Exec<'_> {
             && let Some(expr) = as_simple_expr(query)
             && walk::volatility(expr) == Volatility::Immutable
         {
-            let around = super::OuterScope {
+            let outer = super::OuterScope {
                 params: &values,
                 outer: None,
             };
-            let value = self.evaluate(expr, &[], around)?;
+            let value = self.evaluate(expr, &[], outer)?;
             return Ok(TypedValue { value, ty });
         }
         let rows = self.fetch(frame, &planned, &values, 2)?;
         if rows.len() > 1 {
-            let shown = text.strip_prefix("SELECT ").unwrap_or(text);
+            let display_text = text.strip_prefix("SELECT ").unwrap_or(text);
             return Err(DbError::postgres(
                 "21000",
-                format!("query \"{shown}\" returned more than one row"),
+                format!("query \"{display_text}\" returned more than one row"),
             )
             .into());
         }

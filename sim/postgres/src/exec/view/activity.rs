@@ -79,7 +79,7 @@ fn wait_event(
     state: &SessionState,
     is_reader: bool,
 ) -> (Option<&'static str>, Option<&'static str>) {
-    let event = match state.pending.as_ref().map(|flight| &flight.waiting) {
+    let event = match state.pending.as_ref().map(|pending| &pending.waiting) {
         None if is_reader => return (None, None),
         None | Some(WaitReason::Interrupted(_)) => ("Client", "ClientRead"),
         Some(WaitReason::Pause(_)) => return (None, None),

@@ -47,13 +47,13 @@ fn heavyweight_lock_row(store: &Store, lock: &HeldLock) -> Value {
         }
         Tag::Advisory(key) => {
             row[1] = database;
-            let (class, object, form) = match key {
+            let (class, object, subid) = match key {
                 AdvisoryKey::Big(key) => ((key as u64 >> 32) as u32, key as u32, 1),
                 AdvisoryKey::Pair(a, b) => (a as u32, b as u32, 2),
             };
             row[7] = int(class);
             row[8] = int(object);
-            row[9] = Value::Int(form);
+            row[9] = Value::Int(subid);
             "advisory"
         }
     });
@@ -63,9 +63,9 @@ fn heavyweight_lock_row(store: &Store, lock: &HeldLock) -> Value {
     row[13] = Value::Bool(lock.granted);
     row[14] = Value::Bool(lock.fast_path);
     if !lock.granted
-        && let Some(flight) = &store.session(lock.session).pending
+        && let Some(pending) = &store.session(lock.session).pending
     {
-        row[15] = Value::TimestampTz(flight.since_micros);
+        row[15] = Value::TimestampTz(pending.since_micros);
     }
     Value::Array(row.into())
 }

@@ -295,8 +295,8 @@ impl Exec<'_> {
     /// rows.
     pub(super) fn catalog_rows(&mut self, name: &str) -> Result<Value, Stop> {
         if self.uses_transaction_snapshot() {
-            let what = format!("reading {name} above READ COMMITTED");
-            return Err(DbError::unsupported(what, None).into());
+            let feature = format!("reading {name} above READ COMMITTED");
+            return Err(DbError::unsupported(feature, None).into());
         }
         let schema = std::rc::Rc::clone(&self.schema);
         self.run

@@ -46,7 +46,7 @@ impl Store {
         let counters = self.world.counters_mut();
         counters.sxact += 1;
         let id = SxactId(counters.sxact);
-        let snapshot_at = counters.instant;
+        let snapshot_at = counters.logical_time;
         let xact = Sxact {
             id,
             session,

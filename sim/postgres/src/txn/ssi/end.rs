@@ -39,10 +39,10 @@ impl Store {
             self.ssi_mut().find_mut(victim).doomed = true;
         }
         let counters = self.world.counters_mut();
-        counters.instant += 1;
-        let instant = counters.instant;
+        counters.logical_time += 1;
+        let now = counters.logical_time;
         let own = self.ssi_mut().find_mut(me);
-        own.prepared_at = instant;
+        own.prepared_at = now;
         own.phase = Phase::Prepared;
         Ok(())
     }
@@ -90,15 +90,15 @@ impl Store {
         let next = Xid(self.world.counters().xid + 1);
         let xid = top_xid(&self.world, session);
         let counters = self.world.counters_mut();
-        counters.instant += u64::from(commits);
-        let instant = counters.instant;
+        counters.logical_time += u64::from(commits);
+        let now = counters.logical_time;
         let ssi = self.ssi_mut();
         let own = ssi.find_mut(me);
         let xmin = own.xmin;
         own.finished_before = next;
         if commits {
             own.phase = Phase::Committed;
-            own.committed_at = instant;
+            own.committed_at = now;
             own.commit_csn = committed.filter(|csn| *csn != 0);
             own.xid = xid;
             own.read_only |= !own.wrote;
@@ -106,7 +106,7 @@ impl Store {
             own.doomed = true;
         }
         if commits {
-            ssi.prune_conflicts(me, instant);
+            ssi.prune_conflicts(me, now);
         }
         ssi.update_reader_safety(me, commits);
         if commits {
@@ -139,7 +139,7 @@ impl Ssi {
             .min();
         let dropped_out = |w: &super::Sxact| w.is_committed() || w.snapshot_at >= now;
         let dropped_in = |r: &super::Sxact| r.is_committed() || r.read_only;
-        let kept: Vec<(SxactId, SxactId)> = self
+        let retained: Vec<(SxactId, SxactId)> = self
             .conflicts
             .iter()
             .filter(|(r, w)| {
@@ -148,7 +148,7 @@ impl Ssi {
             })
             .copied()
             .collect();
-        self.conflicts = kept;
+        self.conflicts = retained;
         if let Some(earliest) = earliest.filter(|_| counts) {
             let own = self.find_mut(me);
             own.conflict_out = true;

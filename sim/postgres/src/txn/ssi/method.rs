@@ -84,8 +84,8 @@ fn hash(value: &Value) -> Result<u32, DbError> {
         }
         Value::Text(text) => hash_text(text.as_bytes()),
         _ => {
-            let what = "a hash index on this type at SERIALIZABLE";
-            return Err(DbError::unsupported(what, None));
+            let feature = "a hash index on this type at SERIALIZABLE";
+            return Err(DbError::unsupported(feature, None));
         }
     };
     Ok(hash as u32)
@@ -213,7 +213,7 @@ impl Store {
 
     /// Returns the GIN pages of some elements: the posting tree of an element that has one,
     /// otherwise the leaf where it is or would be stored.
-    fn entry_pages(&self, index: RelId, wanted: &[Value]) -> Vec<u32> {
+    fn entry_pages(&self, index: RelId, values: &[Value]) -> Vec<u32> {
         let mut rows: BTreeMap<Element, usize> = BTreeMap::new();
         for entry in &self.index(index).entries {
             for element in elements(&entry.key[0]) {
@@ -234,7 +234,7 @@ impl Store {
             let rank = rows.range(..element).count();
             FIRST_LEAF + (rank / ENTRIES_AFTER_SPLIT).min(last) as u32
         };
-        let mut pages: Vec<u32> = wanted.iter().map(page).collect();
+        let mut pages: Vec<u32> = values.iter().map(page).collect();
         pages.sort_unstable();
         pages.dedup();
         pages

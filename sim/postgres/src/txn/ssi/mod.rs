@@ -207,21 +207,21 @@ impl Ssi {
             return None;
         }
         let mut digest = Digest::new(8);
-        let place = |id: SxactId| self.xacts.iter().position(|x| x.id == id);
-        let mut instants: Vec<u64> = Vec::new();
+        let xact_index = |id: SxactId| self.xacts.iter().position(|x| x.id == id);
+        let mut times: Vec<u64> = Vec::new();
         for xact in &self.xacts {
-            instants.extend([xact.snapshot_at, xact.prepared_at, xact.committed_at]);
-            instants.push(xact.earliest_out);
+            times.extend([xact.snapshot_at, xact.prepared_at, xact.committed_at]);
+            times.push(xact.earliest_out);
         }
         // Include the current time, because future transactions are compared with the retained
         // ones.
         let counters = world.counters();
-        instants.push(counters.instant);
-        instants.sort_unstable();
-        instants.dedup();
-        instants.retain(|at| *at != 0);
+        times.push(counters.logical_time);
+        times.sort_unstable();
+        times.dedup();
+        times.retain(|at| *at != 0);
         // 0 means that the event has not happened yet.
-        let instant = |at: u64| (at != 0).then(|| instants.partition_point(|i| *i < at));
+        let time_rank = |at: u64| (at != 0).then(|| times.partition_point(|i| *i < at));
         // Only the relative order of transaction IDs matters.
         let mut xids: Vec<Xid> = Vec::new();
         for xact in &self.xacts {
@@ -233,15 +233,15 @@ impl Ssi {
         }
         xids.sort_unstable();
         xids.dedup();
-        let xid_place = |xid: Xid| {
+        let xid_index = |xid: Xid| {
             let less = xids.partition_point(|x| *x < xid);
             (less, xids.get(less) == Some(&xid))
         };
-        instant(counters.instant).hash(&mut digest);
-        xid_place(Xid(counters.xid + 1)).hash(&mut digest);
+        time_rank(counters.logical_time).hash(&mut digest);
+        xid_index(Xid(counters.xid + 1)).hash(&mut digest);
         for xact in &self.xacts {
-            xact.digest(world, instant, &mut digest);
-            xid_place(if xact.is_committed() {
+            xact.digest(world, time_rank, &mut digest);
+            xid_index(if xact.is_committed() {
                 xact.finished_before
             } else {
                 xact.xmin
@@ -249,15 +249,15 @@ impl Ssi {
             .hash(&mut digest);
         }
         for session in Store::sessions_in(world) {
-            top_xid(world, session).map(xid_place).hash(&mut digest);
+            top_xid(world, session).map(xid_index).hash(&mut digest);
         }
         let mut pairs: Vec<_> = self
             .conflicts
             .iter()
-            .map(|(r, w)| (0, place(*r), place(*w)))
+            .map(|(r, w)| (0, xact_index(*r), xact_index(*w)))
             .collect();
         let unsafes = self.possibly_unsafe.iter();
-        pairs.extend(unsafes.map(|(r, w)| (1, place(*r), place(*w))));
+        pairs.extend(unsafes.map(|(r, w)| (1, xact_index(*r), xact_index(*w))));
         pairs.sort_unstable();
         pairs.hash(&mut digest);
         Some(digest.finish128())
@@ -277,20 +277,20 @@ impl Sxact {
     fn digest(
         &self,
         world: &World<Object>,
-        instant: impl Fn(u64) -> Option<usize>,
+        time_rank: impl Fn(u64) -> Option<usize>,
         digest: &mut Digest,
     ) {
         (self.session, self.origin_session).hash(digest);
         (self.phase, self.read_only, self.declared_read_only).hash(digest);
         (self.wrote, self.doomed, self.is_unsafe, self.is_safe).hash(digest);
         (self.waits_for_safe_snapshot, self.conflict_out).hash(digest);
-        let instants = [
-            instant(self.snapshot_at),
-            instant(self.prepared_at),
-            instant(self.committed_at),
-            instant(self.earliest_out),
+        let times = [
+            time_rank(self.snapshot_at),
+            time_rank(self.prepared_at),
+            time_rank(self.committed_at),
+            time_rank(self.earliest_out),
         ];
-        instants.hash(digest);
+        times.hash(digest);
         if let Some(csn) = self.commit_csn {
             let recent = &Store::server_in(world).recent;
             for (_, versions) in recent.iter().filter(|(at, _)| *at == csn) {

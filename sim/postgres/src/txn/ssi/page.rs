@@ -75,9 +75,9 @@ impl Store {
             let capacity = ((PAGE - PAGE_HEADER) / self.version(version).size).max(1);
             return ((rank / capacity) as u32, (rank % capacity) as u32 + 1);
         }
-        let mut places = self.page_layout(heap);
-        let found = places.find(|(id, _)| *id == version);
-        found.map_or((0, 0), |(_, place)| place)
+        let mut positions = self.page_layout(heap);
+        let found = positions.find(|(id, _)| *id == version);
+        found.map_or((0, 0), |(_, position)| position)
     }
 
     /// Lays out the versions of a small table and yields each with its page and item number.
@@ -108,8 +108,8 @@ impl Store {
             // The table has only one page.
             return true;
         }
-        let places = self.page_layout(heap);
-        let mut two = places.filter(|(id, _)| *id == version || *id == new);
+        let positions = self.page_layout(heap);
+        let mut two = positions.filter(|(id, _)| *id == version || *id == new);
         let mut page = || two.next().map(|(_, (page, _))| page);
         page() == page()
     }

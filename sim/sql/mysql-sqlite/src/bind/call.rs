@@ -174,12 +174,12 @@ impl Binder<'_> {
         );
         if takes_name && maria {
             // MariaDB requires lock names to be strings.
-            let given = &args[0].ty;
+            let arg_type = &args[0].ty;
             if !matches!(
-                given.kind,
+                arg_type.kind,
                 Kind::Text | Kind::Bytes | Kind::Json | Kind::Null | Kind::Any
             ) {
-                let kind = given.name(dialect);
+                let kind = arg_type.name(dialect);
                 return Err(errors::illegal_type(&kind, name).at(args[0].at));
             }
         }

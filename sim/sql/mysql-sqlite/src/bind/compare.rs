@@ -25,12 +25,12 @@ impl Binder<'_> {
         }
     }
 
-    fn wrong_column_count(&self, wanted: usize, at: usize) -> DbError {
+    fn wrong_column_count(&self, expected: usize, at: usize) -> DbError {
         errors::for_dialect(
             self.dialect,
             1241,
             "21000",
-            format!("Operand should contain {wanted} column(s)"),
+            format!("Operand should contain {expected} column(s)"),
             "row value misused",
         )
         .at(at)
@@ -199,7 +199,7 @@ impl Binder<'_> {
     pub(super) fn subplan(
         &mut self,
         query: &ast::Query,
-        wanted: SubqueryKind,
+        kind: SubqueryKind,
         width: usize,
     ) -> Result<SubPlan, DbError> {
         let id = self.next_subplan();
@@ -222,7 +222,7 @@ impl Binder<'_> {
         Ok(SubPlan {
             id,
             query: bound,
-            kind: wanted,
+            kind,
             uncorrelated: once,
             in_write: self.in_write,
         })

@@ -410,7 +410,7 @@ fn or_to_in_list(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCo
         };
         match first {
             None => first = Some((&sides.0, *by)),
-            Some((expr, known)) if *expr == sides.0 && known == *by => {}
+            Some((expr, existing)) if *expr == sides.0 && existing == *by => {}
             Some(_) => return None,
         }
         operands.push(sides.1.clone());
@@ -424,7 +424,7 @@ fn or_to_ranges(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCon
     let mut arms = Vec::new();
     let mut operands = Vec::new();
     let mut column: Option<&Expr> = None;
-    let mut how: Option<Comparison> = None;
+    let mut comparison: Option<Comparison> = None;
     for item in items {
         let mut arm = Vec::new();
         let parts = match item {
@@ -446,17 +446,17 @@ fn or_to_ranges(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCon
             }
             for (expr, by, op, value) in comparisons(part)? {
                 let same = column.is_none_or(|column| column == expr);
-                if !same || how.is_some_and(|how| how != by) {
+                if !same || comparison.is_some_and(|comparison| comparison != by) {
                     return None;
                 }
-                (column, how) = (Some(expr), Some(by));
+                (column, comparison) = (Some(expr), Some(by));
                 arm.push((op, operands.len()));
                 operands.push(value.clone());
             }
         }
         arms.push(arm);
     }
-    let mut condition = builder.condition(column?, KeyOp::Or, operands, how?)?;
+    let mut condition = builder.condition(column?, KeyOp::Or, operands, comparison?)?;
     condition.arms = arms;
     Some(condition)
 }

@@ -145,8 +145,8 @@ impl Binder<'_> {
         create: &ast::CreateIndex,
         own_text: Arc<str>,
     ) -> Result<Ddl, DbError> {
-        let known = self.catalog.relation(None, &create.table.name.name);
-        if self.is_sqlite() && known.is_none() {
+        let existing = self.catalog.relation(None, &create.table.name.name);
+        if self.is_sqlite() && existing.is_none() {
             return Err(self.no_such_main_table(&create.table.name));
         }
         let table = self.table(&create.table)?;
@@ -159,8 +159,8 @@ impl Binder<'_> {
         };
         let mut index = self.index(&table, &def, create.unique)?;
         if let Some(filter) = &create.filter {
-            let place = "partial index WHERE clauses";
-            index.filter = Some(self.deterministic_expr(&table, filter, place)?);
+            let context = "partial index WHERE clauses";
+            index.filter = Some(self.deterministic_expr(&table, filter, context)?);
         }
         index.from_constraint = false;
         Ok(Ddl::CreateIndex {
@@ -226,7 +226,7 @@ impl Binder<'_> {
         table: &Table,
         actions: &[AlterAction],
     ) -> Result<Redefinition, DbError> {
-        let known = |name: &ast::Ident| match table.column(&name.name) {
+        let resolve = |name: &ast::Ident| match table.column(&name.name) {
             Some(column) => Ok(table.columns[column].name.clone()),
             None => {
                 let message = format!("no such column: \"{}\"", name.name);
@@ -242,9 +242,9 @@ impl Binder<'_> {
                 let written = self.text[column.name.at..self.end].trim_end();
                 Redefinition::AddColumn(written.into())
             }
-            [AlterAction::DropColumn(name)] => Redefinition::DropColumn(known(name)?),
+            [AlterAction::DropColumn(name)] => Redefinition::DropColumn(resolve(name)?),
             [AlterAction::RenameColumn(name, to)] => Redefinition::RenameColumn {
-                from: known(name)?,
+                from: resolve(name)?,
                 to: to.name.clone(),
                 quoted: self.text[to.at..].starts_with(['"', '`', '[']),
             },
@@ -363,13 +363,13 @@ impl Binder<'_> {
         match table.column(&name.name) {
             Some(position) => Ok(position),
             None => {
-                let shown = &name.name;
+                let display_name = &name.name;
                 Err(errors::for_dialect(
                     self.dialect,
                     1054,
                     "42S22",
-                    format!("Unknown column '{shown}' in '{}'", table.name),
-                    format!("no such column: \"{shown}\""),
+                    format!("Unknown column '{display_name}' in '{}'", table.name),
+                    format!("no such column: \"{display_name}\""),
                 )
                 .at(name.at))
             }
@@ -390,13 +390,13 @@ impl Binder<'_> {
         }
         let column = self.column(def, table.collation)?;
         if table.column(&column.name).is_some() {
-            let shown = &column.name;
+            let display_name = &column.name;
             return Err(errors::for_dialect(
                 self.dialect,
                 1060,
                 "42S21",
-                format!("Duplicate column name '{shown}'"),
-                format!("duplicate column name: {shown}"),
+                format!("Duplicate column name '{display_name}'"),
+                format!("duplicate column name: {display_name}"),
             )
             .at(def.name.at));
         }
@@ -406,10 +406,10 @@ impl Binder<'_> {
             Some(Some(name)) => Some(self.altered_column(table, name)? + 1),
         };
         let mut extended = table.clone();
-        let place = extended.columns.len();
+        let position = extended.columns.len();
         extended.columns.push(column.clone());
         let before = extended.indexes.len();
-        self.column_constraints(&mut extended, place, def)?;
+        self.column_constraints(&mut extended, position, def)?;
         if !self.is_sqlite() {
             name_indexes(&mut extended);
         }
@@ -484,8 +484,8 @@ impl Binder<'_> {
         errors::sqlite(1, format!("no such table: main.{}", name.name)).at(name.at)
     }
 
-    fn cannot_drop(&self, what: &str, name: &str, at: usize) -> DbError {
-        errors::cannot_drop(self.dialect, what, name).at(at)
+    fn cannot_drop(&self, kind: &str, name: &str, at: usize) -> DbError {
+        errors::cannot_drop(self.dialect, kind, name).at(at)
     }
 }
 

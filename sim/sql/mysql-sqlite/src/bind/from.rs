@@ -135,8 +135,8 @@ impl Binder<'_> {
                 let columns = level.range[entry].columns.iter().enumerate();
                 columns.map(move |(column, of)| (entry, column, Arc::clone(&of.name)))
             });
-            let seen = columns.filter(|(e, c, _)| !level.merged.contains(&(*e, *c)));
-            seen.map(|(.., name)| name).collect()
+            let visible = columns.filter(|(e, c, _)| !level.merged.contains(&(*e, *c)));
+            visible.map(|(.., name)| name).collect()
         };
         let right = names(right);
         let is_common = |name: &Arc<str>| right.iter().any(|r| r.eq_ignore_ascii_case(name));
@@ -175,16 +175,16 @@ impl Binder<'_> {
                 });
             }
         }
-        let shown = &column.name;
+        let display_name = &column.name;
         Err(errors::for_dialect(
             self.dialect,
             1054,
             "42S22",
             format!(
-                "Unknown column '{shown}' in '{}'",
+                "Unknown column '{display_name}' in '{}'",
                 self.clause_name(Clause::From)
             ),
-            format!("cannot join using column {shown} - column not present in both tables"),
+            format!("cannot join using column {display_name} - column not present in both tables"),
         )
         .at(column.at))
     }
@@ -198,11 +198,13 @@ impl Binder<'_> {
                 .iter()
                 .any(|other| other.alias == entry.alias);
         if clash {
-            let shown = &entry.alias;
-            return Err(
-                errors::mysql(1066, "42000", format!("Not unique table/alias: '{shown}'"))
-                    .at(entry.position),
-            );
+            let display_name = &entry.alias;
+            return Err(errors::mysql(
+                1066,
+                "42000",
+                format!("Not unique table/alias: '{display_name}'"),
+            )
+            .at(entry.position));
         }
         self.reads_virtual |= matches!(
             entry.kind,
@@ -224,12 +226,12 @@ impl Binder<'_> {
         alias: Option<&Ident>,
         hints: &[Hint],
     ) -> Result<RangeEntry, DbError> {
-        let shown = alias.map_or_else(|| name.name.name.clone(), |a| a.name.clone());
+        let display_name = alias.map_or_else(|| name.name.name.clone(), |a| a.name.clone());
         if name.schema.is_none() {
             let same = |cte: &&VisibleCte| cte.name.eq_ignore_ascii_case(&name.name.name);
             if let Some(cte) = self.ctes.iter().rev().find(same).cloned() {
                 return Ok(entry(
-                    shown,
+                    display_name,
                     RangeKind::Cte(cte.id),
                     cte.columns,
                     name.name.at,
@@ -239,7 +241,7 @@ impl Binder<'_> {
         match self.relation(name)? {
             Relation::Table(table) => {
                 self.record_table_use(&table, TableUse::Read);
-                let mut entry = self.table_entry(&table, shown, name.name.at);
+                let mut entry = self.table_entry(&table, display_name, name.name.at);
                 entry.hints = self.hints(&table, hints)?;
                 Ok(entry)
             }
@@ -250,17 +252,21 @@ impl Binder<'_> {
                 });
                 let columns = columns.collect();
                 Ok(entry(
-                    shown,
+                    display_name,
                     RangeKind::Virtual(table),
                     columns,
                     name.name.at,
                 ))
             }
             Relation::View(view) => {
-                if !self.views.iter().any(|(known, _)| *known == view.name) {
+                if !self
+                    .views
+                    .iter()
+                    .any(|(candidate, _)| *candidate == view.name)
+                {
                     self.views.push((view.name.clone(), self.tables.len()));
                 }
-                self.view(&view, shown, name.name.at)
+                self.view(&view, display_name, name.name.at)
             }
         }
     }
@@ -285,13 +291,16 @@ impl Binder<'_> {
             }
             for name in &hint.names {
                 let Some(index) = table.index(&name.name) else {
-                    let shown = &name.name;
+                    let display_name = &name.name;
                     return Err(errors::for_dialect(
                         self.dialect,
                         1176,
                         "42000",
-                        format!("Key '{shown}' doesn't exist in table '{}'", table.name),
-                        format!("no such index: {shown}"),
+                        format!(
+                            "Key '{display_name}' doesn't exist in table '{}'",
+                            table.name
+                        ),
+                        format!("no such index: {display_name}"),
                     )
                     .at(name.at));
                 };
@@ -384,7 +393,7 @@ impl Binder<'_> {
             name: (*name).into(),
             ty: rules::column_type(&ty, Collation::Binary),
         });
-        let shown = alias.map_or_else(|| name.name.clone(), |a| a.name.clone());
+        let display_name = alias.map_or_else(|| name.name.clone(), |a| a.name.clone());
         let kind = RangeKind::Function {
             function,
             uses: bound
@@ -393,7 +402,7 @@ impl Binder<'_> {
                 .fold(0, |a, b| a | b),
             args: bound,
         };
-        Ok(entry(shown, kind, columns.collect(), name.at))
+        Ok(entry(display_name, kind, columns.collect(), name.at))
     }
 
     fn view(&mut self, view: &View, alias: Arc<str>, at: usize) -> Result<RangeEntry, DbError> {

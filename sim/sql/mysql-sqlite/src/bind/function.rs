@@ -320,14 +320,14 @@ impl Binder<'_> {
         if UNSUPPORTED.contains(&name) && !is_removed {
             return DbError::unsupported(format!("the function {name}"), Some(at));
         }
-        let shown = &call.name.name;
+        let display_name = &call.name.name;
         let database = self.catalog.database();
         errors::for_dialect(
             self.dialect,
             1305,
             "42000",
-            format!("FUNCTION {database}.{shown} does not exist"),
-            format!("no such function: {shown}"),
+            format!("FUNCTION {database}.{display_name} does not exist"),
+            format!("no such function: {display_name}"),
         )
         .at(at)
     }

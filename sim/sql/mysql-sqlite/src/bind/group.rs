@@ -23,7 +23,7 @@ impl Binder<'_> {
         &self,
         expr: &mut Expr,
         regroup: &mut GroupContext<'_>,
-        place: usize,
+        item_number: usize,
         at: usize,
     ) -> Result<(), DbError> {
         let count = regroup.keys.len() as u32;
@@ -68,8 +68,8 @@ impl Binder<'_> {
                         order: Vec::new(),
                         filter: None,
                     };
-                    let known = regroup.aggregates.iter().position(|a| *a == first);
-                    let position = known.unwrap_or_else(|| {
+                    let existing = regroup.aggregates.iter().position(|a| *a == first);
+                    let position = existing.unwrap_or_else(|| {
                         regroup.aggregates.push(first);
                         regroup.aggregates.len() - 1
                     });
@@ -85,7 +85,7 @@ impl Binder<'_> {
         });
         if self.dialect == Dialect::MySql {
             for column in &bare {
-                self.check_functional_dependency(column, regroup, place, at)?;
+                self.check_functional_dependency(column, regroup, item_number, at)?;
             }
         }
         Ok(())
@@ -97,7 +97,7 @@ impl Binder<'_> {
         &self,
         column: &Expr,
         regroup: &GroupContext<'_>,
-        place: usize,
+        position: usize,
         at: usize,
     ) -> Result<(), DbError> {
         let Expr::Column {
@@ -129,7 +129,7 @@ impl Binder<'_> {
                 1055,
                 "42000",
                 format!(
-                    "Expression #{place} of SELECT list is not in GROUP BY clause and contains \
+                    "Expression #{position} of SELECT list is not in GROUP BY clause and contains \
                      nonaggregated column '{full}' which is not functionally dependent on columns \
                      in GROUP BY clause; this is incompatible with sql_mode=only_full_group_by"
                 ),
@@ -138,7 +138,7 @@ impl Binder<'_> {
                 1140,
                 "42000",
                 format!(
-                    "In aggregated query without GROUP BY, expression #{place} of SELECT list \
+                    "In aggregated query without GROUP BY, expression #{position} of SELECT list \
                      contains nonaggregated column '{full}'; this is incompatible with \
                      sql_mode=only_full_group_by"
                 ),

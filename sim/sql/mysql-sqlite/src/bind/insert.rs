@@ -109,8 +109,9 @@ impl Binder<'_> {
             _ => insert.columns.iter().collect(),
         };
         if names.is_empty() {
-            let given = |c: &usize| table.columns[*c].generated.is_none() || !self.is_sqlite();
-            let columns: Vec<usize> = (0..table.columns.len()).filter(given).collect();
+            let is_generated =
+                |c: &usize| table.columns[*c].generated.is_none() || !self.is_sqlite();
+            let columns: Vec<usize> = (0..table.columns.len()).filter(is_generated).collect();
             let width = columns.len();
             return Ok((columns, None, width));
         }
@@ -119,9 +120,9 @@ impl Binder<'_> {
         for (position, name) in names.iter().enumerate() {
             match self.target_column(table, name) {
                 Some(TargetColumn::Column(column)) if columns.contains(&column) => {
-                    let shown = &name.name;
+                    let display_name = &name.name;
                     if !self.is_sqlite() {
-                        let message = format!("Column '{shown}' specified twice");
+                        let message = format!("Column '{display_name}' specified twice");
                         return Err(errors::mysql(1110, "42000", message).at(name.at));
                     }
                     return errors::unsupported("a column specified twice", name.at);
@@ -198,20 +199,20 @@ impl Binder<'_> {
     fn check_width(
         &self,
         got: usize,
-        wanted: usize,
+        expected: usize,
         row: usize,
         insert: &ast::Insert,
         table: &Table,
     ) -> Result<(), DbError> {
-        if got == wanted {
+        if got == expected {
             return Ok(());
         }
         let sqlite = match insert.columns.is_empty() {
             true => format!(
-                "table {} has {wanted} columns but {got} values were supplied",
+                "table {} has {expected} columns but {got} values were supplied",
                 table.name
             ),
-            false => format!("{got} values for {wanted} columns"),
+            false => format!("{got} values for {expected} columns"),
         };
         Err(errors::for_dialect(
             self.dialect,

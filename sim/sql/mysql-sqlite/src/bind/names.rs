@@ -69,8 +69,8 @@ impl Binder<'_> {
                 ) =>
             {
                 let schema = schema.unwrap_or(self.catalog.database());
-                let what = format!("the table {schema}.{}", name.name.name);
-                errors::unsupported(what, name.name.at)
+                let feature = format!("the table {schema}.{}", name.name.name);
+                errors::unsupported(feature, name.name.at)
             }
             None => Err(self.no_such_table(name)),
         }
@@ -81,16 +81,16 @@ impl Binder<'_> {
             .schema
             .as_ref()
             .map_or(self.catalog.database(), |s| &*s.name);
-        let shown = &name.name.name;
+        let display_name = &name.name.name;
         let sqlite = match &name.schema {
-            Some(schema) => format!("no such table: {}.{shown}", schema.name),
-            None => format!("no such table: {shown}"),
+            Some(schema) => format!("no such table: {}.{display_name}", schema.name),
+            None => format!("no such table: {display_name}"),
         };
         errors::for_dialect(
             self.dialect,
             1146,
             "42S02",
-            format!("Table '{schema}.{shown}' doesn't exist"),
+            format!("Table '{schema}.{display_name}' doesn't exist"),
             sqlite,
         )
         .at(name.name.at)
@@ -107,16 +107,16 @@ impl Binder<'_> {
         }
     }
 
-    pub(super) fn no_such_column(&self, shown: &str, at: usize) -> DbError {
+    pub(super) fn no_such_column(&self, display_name: &str, at: usize) -> DbError {
         errors::for_dialect(
             self.dialect,
             1054,
             "42S22",
             format!(
-                "Unknown column '{shown}' in '{}'",
+                "Unknown column '{display_name}' in '{}'",
                 self.clause_name(self.clause)
             ),
-            format!("no such column: {shown}"),
+            format!("no such column: {display_name}"),
         )
         .at(at)
     }
@@ -146,8 +146,8 @@ impl Binder<'_> {
                 at,
             ));
         }
-        let shown: Vec<&str> = parts.iter().map(|part| &*part.name).collect();
-        Err(self.no_such_column(&shown.join("."), at))
+        let display_name: Vec<&str> = parts.iter().map(|part| &*part.name).collect();
+        Err(self.no_such_column(&display_name.join("."), at))
     }
 
     /// Resolves a column of the row that fired a trigger.
@@ -245,22 +245,22 @@ impl Binder<'_> {
                     at,
                 },
                 None if is_unsupported_column(&entry.kind, &column.name) => {
-                    let what = format!("the column {} of this system table", column.name);
-                    return errors::unsupported(what, at);
+                    let feature = format!("the column {} of this system table", column.name);
+                    return errors::unsupported(feature, at);
                 }
                 None => continue,
             };
             if found.is_some() {
-                let shown = &column.name;
+                let display_name = &column.name;
                 return Err(errors::for_dialect(
                     self.dialect,
                     1052,
                     "23000",
                     format!(
-                        "Column '{shown}' in {} is ambiguous",
+                        "Column '{display_name}' in {} is ambiguous",
                         self.clause_name(self.clause)
                     ),
-                    format!("ambiguous column name: {shown}"),
+                    format!("ambiguous column name: {display_name}"),
                 )
                 .at(at));
             }

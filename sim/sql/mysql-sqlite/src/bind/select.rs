@@ -204,13 +204,13 @@ impl Binder<'_> {
     fn apply_locking_clauses(&mut self, locks: &[ast::LockingClause]) -> Result<(), DbError> {
         for lock in locks {
             for name in &lock.of {
-                let known = self.level().range.iter().any(|e| e.alias == name.name);
-                if !known {
-                    let shown = &name.name;
+                let exists = self.level().range.iter().any(|e| e.alias == name.name);
+                if !exists {
+                    let display_name = &name.name;
                     return Err(errors::mysql(
                         3568,
                         "HY000",
-                        format!("Unresolved table name `{shown}` in locking clause."),
+                        format!("Unresolved table name `{display_name}` in locking clause."),
                     )
                     .at(name.at));
                 }
@@ -444,10 +444,10 @@ impl Binder<'_> {
                 if !typed.ty.sorts_as_text() {
                     typed = self.in_numeric_context(typed);
                 }
-                let known = targets.iter().position(|target| {
+                let index = targets.iter().position(|target| {
                     target.expr == typed.expr && target.ty.collation == typed.ty.collation
                 });
-                match known {
+                match index {
                     Some(position) => position,
                     None if distinct => {
                         return errors::unsupported(
@@ -491,8 +491,10 @@ fn check_database_filters(source: &Source) -> Result<(), DbError> {
             let Expr::Const(value) = operand else {
                 return false;
             };
-            let known = ["information_schema", "performance_schema", "mysql", "sys"];
-            value.as_str().is_some_and(|name| known.contains(&name))
+            let system_schemas = ["information_schema", "performance_schema", "mysql", "sys"];
+            value
+                .as_str()
+                .is_some_and(|name| system_schemas.contains(&name))
         };
         let names = |condition: &KeyCondition| {
             condition.column == Some(column)
@@ -500,11 +502,11 @@ fn check_database_filters(source: &Source) -> Result<(), DbError> {
                 && !condition.operands.iter().any(is_system_database)
         };
         if !entry.conditions.iter().any(names) {
-            let what = format!(
+            let feature = format!(
                 "querying {} across all databases (without `{} = ..`)",
                 table.name, table.columns[column].0
             );
-            return errors::unsupported(what, entry.position);
+            return errors::unsupported(feature, entry.position);
         }
     }
     Ok(())

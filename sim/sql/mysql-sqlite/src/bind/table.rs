@@ -75,13 +75,13 @@ impl Binder<'_> {
                 self.check_strict_type(&table, def, &mut column)?;
             }
             if table.column(&column.name).is_some() {
-                let shown = &column.name;
+                let display_name = &column.name;
                 return Err(errors::for_dialect(
                     self.dialect,
                     1060,
                     "42S21",
-                    format!("Duplicate column name '{shown}'"),
-                    format!("duplicate column name: {shown}"),
+                    format!("Duplicate column name '{display_name}'"),
+                    format!("duplicate column name: {display_name}"),
                 )
                 .at(def.name.at));
             }
@@ -321,17 +321,17 @@ impl Binder<'_> {
         }
     }
 
-    /// Binds a schema expression over a row and rejects it if it is nondeterministic. `place` names
-    /// its context in SQLite's error message.
+    /// Binds a schema expression over a row and rejects it if it is nondeterministic. `context`
+    /// names its context in SQLite's error message.
     pub(super) fn deterministic_expr(
         &mut self,
         table: &Table,
         node: &Node,
-        place: &str,
+        context: &str,
     ) -> Result<Expr, DbError> {
         let expr = self.row_expr(table, node)?;
         if crate::plan::walk::calls_random(&expr) {
-            let message = format!("non-deterministic functions prohibited in {place}");
+            let message = format!("non-deterministic functions prohibited in {context}");
             return Err(errors::sqlite(1, message).at(node.at));
         }
         Ok(expr)

@@ -146,13 +146,14 @@ impl Binder<'_> {
                     return errors::unsupported("DISTINCT in a window function", at);
                 }
                 if kind == AggregateKind::GroupConcat && !self.is_sqlite() {
-                    let (product, what) = match self.dialect {
+                    let (product, description) = match self.dialect {
                         Dialect::MariaDb => {
                             ("MariaDB", "GROUP_CONCAT() aggregate as window function")
                         }
                         _ => ("MySQL", "group_concat as window function"),
                     };
-                    let message = format!("This version of {product} doesn't yet support '{what}'");
+                    let message =
+                        format!("This version of {product} doesn't yet support '{description}'");
                     return Err(errors::mysql(1235, "42000", message).at(at));
                 }
                 let (aggregate, ty) = self.aggregate(call, kind)?;
@@ -337,7 +338,7 @@ impl Binder<'_> {
                     "Unacceptable combination of window frame bound specifications",
                 ),
                 _ => {
-                    let (code, what) = match () {
+                    let (code, description) = match () {
                         () if no_start => (3584, "frame start cannot be UNBOUNDED FOLLOWING."),
                         () if no_end => (3585, "frame end cannot be UNBOUNDED PRECEDING."),
                         () => (
@@ -345,7 +346,7 @@ impl Binder<'_> {
                             "frame start or end is negative, NULL or of non-integral type",
                         ),
                     };
-                    errors::mysql(code, "HY000", format!("Window '{UNNAMED}': {what}"))
+                    errors::mysql(code, "HY000", format!("Window '{UNNAMED}': {description}"))
                 }
             }
             .at(over.at));

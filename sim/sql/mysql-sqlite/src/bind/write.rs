@@ -197,11 +197,11 @@ impl Binder<'_> {
         };
         let count = self.level().range.len();
         if count > 1 && (!sort.is_empty() || limit.is_some()) {
-            let wrong = match sort.is_empty() {
+            let invalid = match sort.is_empty() {
                 false => "ORDER BY",
                 true => "LIMIT",
             };
-            let message = format!("Incorrect usage of UPDATE and {wrong}");
+            let message = format!("Incorrect usage of UPDATE and {invalid}");
             return Err(errors::mysql(1221, "HY000", message).at(update.at));
         }
         let mut targets: Vec<usize> = set.iter().map(|a| a.entry).collect();
@@ -338,11 +338,11 @@ impl Binder<'_> {
                     self.record_table_use(&table, TableUse::Write);
                 }
                 _ => {
-                    let shown = &entry.alias;
+                    let display_name = &entry.alias;
                     return Err(errors::mysql(
                         1288,
                         "HY000",
-                        format!("The target table {shown} of the UPDATE is not updatable"),
+                        format!("The target table {display_name} of the UPDATE is not updatable"),
                     )
                     .at(entry.position));
                 }

@@ -47,22 +47,22 @@ pub fn coerce_for_storage(
     let charset = column.collation.charset();
     if matches!(charset, "latin1" | "ascii") && value.as_str().is_some_and(|text| !text.is_ascii())
     {
-        let what = format!("non-ASCII text in a {charset} column");
-        return Err(DbError::unsupported(what, None));
+        let feature = format!("non-ASCII text in a {charset} column");
+        return Err(DbError::unsupported(feature, None));
     }
     if charset == "utf8mb3"
         && value
             .as_str()
             .is_some_and(|text| text.chars().any(|c| c as u32 > 0xFFFF))
     {
-        let what = "a character outside the Basic Multilingual Plane in utf8mb3";
-        return Err(DbError::unsupported(what, None));
+        let feature = "a character outside the Basic Multilingual Plane in utf8mb3";
+        return Err(DbError::unsupported(feature, None));
     }
     match to_type(&column.ty, value, dialect) {
         Ok(value) => Ok(value),
         Err(error) if strict => {
-            let place = format!(" for column '{}' at row {row}", column.name);
-            let message = format!("{}{place}", error.message);
+            let location = format!(" for column '{}' at row {row}", column.name);
+            let message = format!("{}{location}", error.message);
             Err(errors::mysql(error.number, error.sqlstate, message))
         }
         Err(error) => Ok(error.fallback),
@@ -230,12 +230,12 @@ fn too_long(fallback: Value) -> ConversionError {
     }
 }
 
-fn invalid_temporal(what: &str, value: &Value) -> ConversionError {
+fn invalid_temporal(type_name: &str, value: &Value) -> ConversionError {
     ConversionError {
         number: 1292,
         sqlstate: "22007",
-        message: format!("Incorrect {what} value: '{}'", mysql_text(value)),
-        fallback: match what {
+        message: format!("Incorrect {type_name} value: '{}'", mysql_text(value)),
+        fallback: match type_name {
             "date" => Value::text("0000-00-00"),
             "datetime" => Value::text("0000-00-00 00:00:00"),
             _ => Value::Time(0),
@@ -245,7 +245,7 @@ fn invalid_temporal(what: &str, value: &Value) -> ConversionError {
 
 /// Converts a value to a decimal. A string that is not entirely numeric gives error 1265 if it has
 /// a numeric prefix, and 1366 otherwise.
-fn parse_exact(value: &Value, what: &str) -> Result<Decimal, ConversionError> {
+fn parse_exact(value: &Value, type_name: &str) -> Result<Decimal, ConversionError> {
     let Value::Text(text) = value else {
         return Ok(as_decimal(value));
     };
@@ -272,7 +272,7 @@ fn parse_exact(value: &Value, what: &str) -> Result<Decimal, ConversionError> {
         false => ConversionError {
             number: 1366,
             sqlstate: "HY000",
-            message: format!("Incorrect {what} value: '{text}'"),
+            message: format!("Incorrect {type_name} value: '{text}'"),
             fallback,
         },
     })
@@ -335,11 +335,11 @@ fn to_decimal(
     Ok(Value::Decimal(rounded))
 }
 
-fn to_float(value: &Value, what: &str) -> Result<f64, ConversionError> {
+fn to_float(value: &Value, description: &str) -> Result<f64, ConversionError> {
     if let Value::Text(text) = value
         && !parse_numeric_prefix(text).1
     {
-        let mut error = parse_exact(value, what)
+        let mut error = parse_exact(value, description)
             .err()
             .unwrap_or_else(|| out_of_range(Value::Null));
         error.fallback = Value::Float(as_float(value));

@@ -79,10 +79,10 @@ mod tests {
         ];
         for (values, limit, expected) in cases {
             let rows: Vec<(usize, i32)> = (1..).zip(values.iter().copied()).collect();
-            let mut kept = top_n(rows, limit, |a, b| a.1.cmp(&b.1));
-            kept.sort_by_key(|row| row.1);
-            kept.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-            let ids: Vec<usize> = kept.iter().map(|row| row.0).collect();
+            let mut top = top_n(rows, limit, |a, b| a.1.cmp(&b.1));
+            top.sort_by_key(|row| row.1);
+            top.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+            let ids: Vec<usize> = top.iter().map(|row| row.0).collect();
             assert_eq!(ids, expected, "{values:?} limit {limit}");
         }
     }

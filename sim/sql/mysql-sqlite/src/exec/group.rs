@@ -197,17 +197,17 @@ impl<'e, S: Storage> Executor<'e, S> {
         mut inputs: Vec<AggregateInput>,
     ) -> Value {
         if aggregate.distinct {
-            let mut kept: Vec<AggregateInput> = Vec::new();
+            let mut distinct: Vec<AggregateInput> = Vec::new();
             for sample in inputs {
                 let same = |other: &AggregateInput| {
                     let mut pairs = other.args.iter().zip(&sample.args);
                     pairs.all(|(a, b)| compare(aggregate.by, a, b).is_eq())
                 };
-                if !kept.iter().any(same) {
-                    kept.push(sample);
+                if !distinct.iter().any(same) {
+                    distinct.push(sample);
                 }
             }
-            inputs = kept;
+            inputs = distinct;
         }
         if !aggregate.order.is_empty() {
             inputs.sort_by(|a, b| {

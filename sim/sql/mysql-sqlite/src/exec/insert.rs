@@ -138,7 +138,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
         }
         let mut rowid = None;
-        let mut given = vec![false; table.columns.len()];
+        let mut assigned = vec![false; table.columns.len()];
         let mut columns = insert.columns.iter();
         for (position, expr) in source.iter().enumerate() {
             if insert.rowid == Some(position) {
@@ -157,7 +157,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 (Expr::Default, Some(default)) => eval(default, &Frame::empty(None), self)?,
                 (Expr::Default, None) => Value::Null,
                 (expr, _) => {
-                    given[c] = true;
+                    assigned[c] = true;
                     self.insert_value(expr, &insert.with, &values)?
                 }
             };
@@ -185,7 +185,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
         }
         let or = insert.or;
-        match self.check_constraints(table, &mut values, &given, or, strict, number)? {
+        match self.check_constraints(table, &mut values, &assigned, or, strict, number)? {
             true => Ok(Some(NewRow { values, rowid })),
             false => Ok(None),
         }

@@ -203,11 +203,11 @@ impl<'e, S: Storage> Executor<'e, S> {
             self.ctes.remove(&cte.id);
             last = new?;
             if !all {
-                let known = rows.len();
+                let previous_len = rows.len();
                 let mut combined = rows.clone();
                 combined.extend(last);
                 let combined = select::distinct_rows(combined, by);
-                last = combined[known..].to_vec();
+                last = combined[previous_len..].to_vec();
             }
             rows.extend(last.iter().cloned());
         }

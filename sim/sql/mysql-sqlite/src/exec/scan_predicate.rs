@@ -257,8 +257,8 @@ impl Env for &CapturedPredicate {
     }
 
     fn subquery(&mut self, plan: &SubPlan, _: &Frame<'_>) -> Result<Rc<[Row]>, Stop> {
-        let known = self.subquery_results.iter().find(|(id, _)| *id == plan.id);
-        known
+        let cached = self.subquery_results.iter().find(|(id, _)| *id == plan.id);
+        cached
             .map(|(_, rows)| Rc::clone(rows))
             .ok_or_else(undetermined)
     }

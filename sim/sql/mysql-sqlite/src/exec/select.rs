@@ -43,14 +43,14 @@ impl<'e, S: Storage> Executor<'e, S> {
             (Some(limit), Some(max_rows)) => Some(limit.min(max_rows)),
             (limit, max_rows) => limit.or(max_rows),
         };
-        let wanted = limit.map(|limit| limit.saturating_add(offset));
-        let wanted = wanted.filter(|_| !query.calc_found_rows);
+        let row_limit = limit.map(|limit| limit.saturating_add(offset));
+        let row_limit = row_limit.filter(|_| !query.calc_found_rows);
         if !query.calc_found_rows && limit == Some(0) {
             self.found = 0;
             return Ok(Vec::new());
         }
         let mut rows = match &query.body {
-            Body::Select(select) => self.select(select, query, outer, wanted)?,
+            Body::Select(select) => self.select(select, query, outer, row_limit)?,
             Body::Values(rows) => {
                 let mut out = Vec::new();
                 for row in rows {
@@ -191,7 +191,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         select: &Select,
         query: &Query,
         outer: Option<&Frame<'_>>,
-        wanted: Option<u64>,
+        row_limit: Option<u64>,
     ) -> Result<Vec<Targets>, Stop> {
         let plain = select.grouping.is_none() && select.windows.is_empty();
         let streams = plain
@@ -217,7 +217,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             order: &order,
             limit: match min_max_key {
                 Some(_) => Some(1),
-                None => wanted.filter(|_| streams),
+                None => row_limit.filter(|_| streams),
             },
             with: &query.with,
         };
@@ -236,8 +236,8 @@ impl<'e, S: Storage> Executor<'e, S> {
             let rows = self.distinct(rows, select);
             return Ok(self.sort_rows(rows, &query.sort));
         }
-        let stop_at = wanted.filter(|_| sorted && select.distinct.is_none());
-        let queue = match (&select.source.range[..], wanted) {
+        let stop_at = row_limit.filter(|_| sorted && select.distinct.is_none());
+        let queue = match (&select.source.range[..], row_limit) {
             ([entry], Some(limit)) if streams && !sorted => match &entry.kind {
                 RangeKind::Table(table) => {
                     Some((self.storage.tie_order(), Arc::clone(table), limit))
@@ -385,13 +385,13 @@ impl<'e, S: Storage> Executor<'e, S> {
         let Some(by) = &select.distinct else {
             return rows;
         };
-        let mut kept: Vec<Targets> = Vec::new();
+        let mut retained: Vec<Targets> = Vec::new();
         for row in rows {
-            if !kept.iter().any(|other| rows_equal(by, other, &row)) {
-                kept.push(row);
+            if !retained.iter().any(|other| rows_equal(by, other, &row)) {
+                retained.push(row);
             }
         }
-        kept
+        retained
     }
 }
 
@@ -435,13 +435,13 @@ fn rows_equal(by: &[Comparison], a: &[Value], b: &[Value]) -> bool {
 
 /// Removes duplicate rows, keeping the first of each.
 pub(super) fn distinct_rows(rows: Vec<Row>, by: &[Comparison]) -> Vec<Row> {
-    let mut kept: Vec<Row> = Vec::new();
+    let mut retained: Vec<Row> = Vec::new();
     for row in rows {
-        if !kept.iter().any(|other| rows_equal(by, other, &row)) {
-            kept.push(row);
+        if !retained.iter().any(|other| rows_equal(by, other, &row)) {
+            retained.push(row);
         }
     }
-    kept
+    retained
 }
 
 /// Applies a set operation. SQLite sorts the result of every operation except `UNION ALL`.
@@ -460,21 +460,22 @@ fn apply_set_op(
         SetOp::Union => distinct_rows(left.into_iter().chain(right).collect(), by),
         SetOp::Intersect | SetOp::Except if all => {
             let mut others = right;
-            let mut kept = Vec::new();
+            let mut retained = Vec::new();
             for row in left {
                 let found = others.iter().position(|other| rows_equal(by, other, &row));
                 if let Some(found) = found {
                     others.remove(found);
                 }
                 if found.is_some() == (op == SetOp::Intersect) {
-                    kept.push(row);
+                    retained.push(row);
                 }
             }
-            return kept;
+            return retained;
         }
         SetOp::Intersect | SetOp::Except => {
-            let wanted = op == SetOp::Intersect;
-            let has = |row: &Row| right.iter().any(|other| rows_equal(by, other, row)) == wanted;
+            let keep_matches = op == SetOp::Intersect;
+            let has =
+                |row: &Row| right.iter().any(|other| rows_equal(by, other, row)) == keep_matches;
             distinct_rows(left.into_iter().filter(has).collect(), by)
         }
     };

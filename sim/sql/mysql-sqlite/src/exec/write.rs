@@ -48,7 +48,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         &mut self,
         table: &Table,
         values: &mut [Value],
-        given: &[bool],
+        assigned: &[bool],
         or: Option<ConflictAction>,
         strict: bool,
         number: usize,
@@ -65,11 +65,11 @@ impl<'e, S: Storage> Executor<'e, S> {
                 continue;
             }
             if self.dialect != Dialect::Sqlite {
-                if strict && !given[c] && column.default.is_none() {
+                if strict && !assigned[c] && column.default.is_none() {
                     let message = format!("Field '{}' doesn't have a default value", column.name);
                     return Err(errors::mysql(1364, "HY000", message).into());
                 }
-                if strict || (given[c] && number == 1 && or != Some(ConflictAction::Ignore)) {
+                if strict || (assigned[c] && number == 1 && or != Some(ConflictAction::Ignore)) {
                     let message = format!("Column '{}' cannot be null", column.name);
                     return Err(errors::mysql(1048, "23000", message).into());
                 }
@@ -96,12 +96,12 @@ impl<'e, S: Storage> Executor<'e, S> {
             values: (&*values).into(),
             rowid: 0,
         };
-        let is_wrong = |(column, value): &(&crate::catalog::Column, &Value)| {
+        let is_invalid = |(column, value): &(&crate::catalog::Column, &Value)| {
             column.is_json
                 && !value.is_null()
                 && !crate::functions::json::is_valid(&crate::value::mysql_text(value))
         };
-        if let Some((column, _)) = table.columns.iter().zip(&*values).find(is_wrong) {
+        if let Some((column, _)) = table.columns.iter().zip(&*values).find(is_invalid) {
             let name = format!("{}.{}", table.name, column.name);
             let error = self.check_failed(table, &name);
             return self.handle_violation(or, error);
@@ -220,7 +220,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         let mut values = old.values.to_vec();
         let mut rowid = old.rowid;
         let mut changed = Vec::new();
-        let mut given = vec![false; values.len()];
+        let mut assigned = vec![false; values.len()];
         for assignment in change.set {
             let value = {
                 let frame = Frame {
@@ -247,7 +247,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             };
             values[column] =
                 self.coerce_to_column(table, column, value, strict, change.row_number)?;
-            given[column] = true;
+            assigned[column] = true;
             changed.push(column);
             if table.rowid_alias == Some(column) {
                 rowid = new_rowid(&values[column])?;
@@ -264,7 +264,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
         if mysql && values[..] != old.values[..] {
             for (c, column) in table.columns.iter().enumerate() {
-                if !given[c]
+                if !assigned[c]
                     && let Some(now) = &column.on_update
                 {
                     let value = eval(now, &Frame::empty(None), self)?;
@@ -288,7 +288,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         if !self.check_constraints(
             table,
             &mut values,
-            &given,
+            &assigned,
             change.or,
             strict,
             change.row_number,

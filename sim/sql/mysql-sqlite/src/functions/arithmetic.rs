@@ -15,8 +15,8 @@ use crate::value::{
     parse_numeric_prefix, round_decimal, sqlite_text,
 };
 
-fn out_of_range(what: &str) -> Stop {
-    errors::mysql(1690, "22003", format!("{what} value is out of range")).into()
+fn out_of_range(type_name: &str) -> Stop {
+    errors::mysql(1690, "22003", format!("{type_name} value is out of range")).into()
 }
 
 pub(crate) fn unary(op: Unary, arithmetic: Arithmetic, value: &Value) -> Result<Value, Stop> {

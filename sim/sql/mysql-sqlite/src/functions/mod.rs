@@ -546,10 +546,10 @@ fn call_string(function: Function, args: &[Value], dialect: Dialect) -> Value {
         Function::Reverse => Value::text(text(0).chars().rev().collect::<String>()),
         Function::Hex => hex(&args[0], dialect),
         Function::FindInSet => {
-            let wanted = text(0);
+            let target = text(0);
             let found = text(1)
                 .split(',')
-                .position(|item| item.eq_ignore_ascii_case(&wanted));
+                .position(|item| item.eq_ignore_ascii_case(&target));
             Value::Int(found.map_or(0, |i| i as i64 + 1))
         }
         Function::Locate => {

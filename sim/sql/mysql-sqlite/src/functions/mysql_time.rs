@@ -95,8 +95,8 @@ fn format(micros: i64, format: &str) -> Result<Value, Stop> {
             Some('T') => write!(out, "{hour:02}:{minute:02}:{second:02}"),
             Some('r') => write!(out, "{twelve:02}:{minute:02}:{second:02} {half}"),
             Some(c @ ('u' | 'U' | 'v' | 'V' | 'x' | 'X' | 'D')) => {
-                let what = format!("%{c} in DATE_FORMAT");
-                return Err(DbError::unsupported(what, None).into());
+                let feature = format!("%{c} in DATE_FORMAT");
+                return Err(DbError::unsupported(feature, None).into());
             }
             Some(c) => write!(out, "{c}"),
             None => write!(out, "%"),

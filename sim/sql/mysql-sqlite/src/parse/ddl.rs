@@ -39,7 +39,7 @@ impl Parser<'_> {
         if self.eat_word("VIEW") {
             return self.create_view();
         }
-        for what in [
+        for feature in [
             "TRIGGER",
             "VIRTUAL",
             "DATABASE",
@@ -57,8 +57,8 @@ impl Parser<'_> {
             "ALGORITHM",
             "SQL",
         ] {
-            if self.is_word(what) {
-                return self.unsupported(&format!("CREATE {what}"));
+            if self.is_word(feature) {
+                return self.unsupported(&format!("CREATE {feature}"));
             }
         }
         Err(self.error())
@@ -248,11 +248,11 @@ impl Parser<'_> {
                 if_exists,
             });
         }
-        for what in [
+        for feature in [
             "TRIGGER", "DATABASE", "SCHEMA", "EVENT", "USER", "ROLE", "SERVER", "SEQUENCE",
         ] {
-            if self.is_word(what) {
-                return self.unsupported(&format!("DROP {what}"));
+            if self.is_word(feature) {
+                return self.unsupported(&format!("DROP {feature}"));
             }
         }
         Err(self.error())

@@ -65,9 +65,9 @@ impl Parser<'_> {
         let ty = self.type_name()?;
         for (at, name) in names.iter().enumerate() {
             let own = &self.draft().scope.names[outer..];
-            let known = own.iter().any(|(n, _)| n.eq_ignore_ascii_case(&name.name));
+            let is_declared = own.iter().any(|(n, _)| n.eq_ignore_ascii_case(&name.name));
             let twice = |other: &Ident| other.name.eq_ignore_ascii_case(&name.name);
-            if known || names[..at].iter().any(twice) {
+            if is_declared || names[..at].iter().any(twice) {
                 let message = format!("Duplicate variable: {}", name.name);
                 return Err(errors::mysql(1331, "42000", message).at(name.at));
             }
@@ -152,9 +152,9 @@ impl Parser<'_> {
         self.expect_word("FOR")?;
         let at = self.at();
         let conditions = self.list(Self::condition)?;
-        let known = self.draft().handlers[first_of_block..].iter();
-        let known = known.filter(|handler| handler.covers.end == UNPATCHED);
-        let mut all: Vec<&Condition> = known.flat_map(|h| &h.conditions).collect();
+        let handlers = self.draft().handlers[first_of_block..].iter();
+        let handlers = handlers.filter(|handler| handler.covers.end == UNPATCHED);
+        let mut all: Vec<&Condition> = handlers.flat_map(|h| &h.conditions).collect();
         for condition in &conditions {
             if all.contains(&condition) {
                 let message = "Duplicate handler declared in the same block";

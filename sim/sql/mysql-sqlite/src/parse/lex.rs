@@ -258,7 +258,7 @@ impl Lexer<'_> {
         }
         let sqlite_has = |s: &str| !matches!(s, "<=>" | "&&" | ":=" | "^" | "!" | ":");
         let mysql_has = |s: &str| s != "==";
-        let known = SYMBOLS.iter().find(|symbol| {
+        let matched = SYMBOLS.iter().find(|symbol| {
             self.rest().starts_with(**symbol)
                 && if self.is_sqlite() {
                     sqlite_has(symbol)
@@ -266,7 +266,7 @@ impl Lexer<'_> {
                     mysql_has(symbol)
                 }
         });
-        let Some(symbol) = known else {
+        let Some(symbol) = matched else {
             return Err(self.error(at));
         };
         self.at += symbol.len();

@@ -187,8 +187,8 @@ impl Parser<'_> {
         errors::syntax(self.dialect, self.text, token.at, token.end)
     }
 
-    fn unsupported<T>(&self, what: &str) -> Result<T, DbError> {
-        errors::unsupported(what, self.at())
+    fn unsupported<T>(&self, feature: &str) -> Result<T, DbError> {
+        errors::unsupported(feature, self.at())
     }
 
     fn is_symbol(&self, symbol: &str) -> bool {

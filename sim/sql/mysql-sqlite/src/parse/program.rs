@@ -324,7 +324,7 @@ impl Parser<'_> {
             let message = format!("{word} is not allowed in stored procedures");
             return reject(1314, "0A000", message);
         }
-        let what = match draft.kind {
+        let description = match draft.kind {
             ProgramKind::Procedure => return Ok(()),
             ProgramKind::Function => "function",
             ProgramKind::Trigger => "trigger",
@@ -335,7 +335,7 @@ impl Parser<'_> {
             _ => false,
         };
         if returns_rows {
-            let message = format!("Not allowed to return a result set from a {what}");
+            let message = format!("Not allowed to return a result set from a {description}");
             return reject(1415, "0A000", message);
         }
         if let Statement::Control(C::Flush(..)) = statement {

@@ -319,8 +319,8 @@ impl Parser<'_> {
             false => {
                 let operand = self.expr()?;
                 if !is_pure(&operand) {
-                    let what = "a CASE operand with function calls or subqueries";
-                    return errors::unsupported(what, operand.at);
+                    let feature = "a CASE operand with function calls or subqueries";
+                    return errors::unsupported(feature, operand.at);
                 }
                 Some(operand)
             }

@@ -328,8 +328,8 @@ impl Parser<'_> {
             Dialect::MariaDb => &["SQL_CACHE"],
             _ => &[],
         };
-        let known = MODIFIERS.iter().chain(mariadb_modifiers);
-        let Some(word) = known.copied().find(|word| self.is_word(word)) else {
+        let modifiers = MODIFIERS.iter().chain(mariadb_modifiers);
+        let Some(word) = modifiers.copied().find(|word| self.is_word(word)) else {
             return Ok(false);
         };
         if word == "SQL_CALC_FOUND_ROWS" {

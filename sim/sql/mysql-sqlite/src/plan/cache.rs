@@ -55,22 +55,22 @@ impl AccessPathCache {
         choose: impl FnOnce() -> Result<(AccessPlan, Vec<TableId>), E>,
     ) -> Result<(AccessPlan, Vec<TableId>), E> {
         // A panic cannot leave the cache inconsistent, so poisoning is ignored.
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let same = |known: &&CacheEntry| {
-            known.contents == contents
-                && known.limit == plan.limit
-                && known.purposes == plan.purposes
-                && known.constants == plan.constants
-                && known.order == plan.order
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let same = |entries: &&CacheEntry| {
+            entries.contents == contents
+                && entries.limit == plan.limit
+                && entries.purposes == plan.purposes
+                && entries.constants == plan.constants
+                && entries.order == plan.order
         };
-        if let Some(known) = known.iter().find(same) {
-            return Ok((known.choice.clone(), known.counted_tables.clone()));
+        if let Some(entries) = entries.iter().find(same) {
+            return Ok((entries.choice.clone(), entries.counted_tables.clone()));
         }
         let (choice, counted) = choose()?;
-        if known.len() >= MAX_ENTRIES {
-            known.clear();
+        if entries.len() >= MAX_ENTRIES {
+            entries.clear();
         }
-        known.push(CacheEntry {
+        entries.push(CacheEntry {
             contents,
             purposes: plan.purposes.to_vec(),
             constants: plan.constants.to_vec(),

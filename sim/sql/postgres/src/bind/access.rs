@@ -164,8 +164,8 @@ pub(crate) fn is_usable(index: &Index, entry: u32, conditions: &[Conjunct]) -> b
     let Some(predicate) = &index.predicate else {
         return true;
     };
-    let known: Vec<&Expr> = conditions.iter().map(|c| &c.expr).collect();
-    implies(&known, &at_entry(predicate, entry), entry)
+    let premises: Vec<&Expr> = conditions.iter().map(|c| &c.expr).collect();
+    implies(&premises, &at_entry(predicate, entry), entry)
 }
 
 /// Rewrites a catalog expression, which references entry 0, to reference entry `to`.
@@ -271,14 +271,14 @@ static TRUE: Expr = Expr::Const(Value::Bool(true));
 static FALSE: Expr = Expr::Const(Value::Bool(false));
 static NULL: Expr = Expr::Const(Value::Null);
 
-/// Returns whether `known` implies `conclusion`. Recognizes identical conditions, and evaluates the
-/// conclusion for the values allowed by `column = constant` and `column IN (constants)`.
-pub(crate) fn implies(known: &[&Expr], conclusion: &Expr, entry: u32) -> bool {
+/// Returns whether `premises` implies `conclusion`. Recognizes identical conditions, and evaluates
+/// the conclusion for the values allowed by `column = constant` and `column IN (constants)`.
+pub(crate) fn implies(premises: &[&Expr], conclusion: &Expr, entry: u32) -> bool {
     let parts: Vec<&Expr> = match conclusion {
         Expr::And(parts) => parts.iter().collect(),
         one => vec![one],
     };
-    let flat: Vec<&Expr> = known
+    let flat: Vec<&Expr> = premises
         .iter()
         .flat_map(|e| match e {
             Expr::And(parts) => parts.iter().collect::<Vec<_>>(),
@@ -291,7 +291,7 @@ pub(crate) fn implies(known: &[&Expr], conclusion: &Expr, entry: u32) -> bool {
 }
 
 /// Returns whether `part` holds for every value that the known conditions allow for its column.
-fn is_implied(known: &[&Expr], part: &Expr, entry: u32) -> bool {
+fn is_implied(premises: &[&Expr], part: &Expr, entry: u32) -> bool {
     let mut columns: BTreeMap<u32, Vec<Value>> = BTreeMap::new();
     let mut simple = true;
     walk::expr(&mut part.clone(), 0, &mut |e, _| {
@@ -321,7 +321,7 @@ fn is_implied(known: &[&Expr], part: &Expr, entry: u32) -> bool {
         expr,
         negated: true,
     } = part
-        && known.iter().any(|k| {
+        && premises.iter().any(|k| {
             matches!(k, Expr::Compare { sides, .. } if sides.0 == **expr || sides.1 == **expr)
                 || matches!(k, Expr::AnyOfArray { sides, .. } if sides.0 == **expr)
         })
@@ -339,7 +339,7 @@ fn is_implied(known: &[&Expr], part: &Expr, entry: u32) -> bool {
         entry,
         column,
     };
-    let values = known.iter().find_map(|k| allowed_values(k, &target));
+    let values = premises.iter().find_map(|k| allowed_values(k, &target));
     values.is_some_and(|values| {
         values
             .iter()

@@ -164,13 +164,13 @@ impl Binder<'_> {
             return Ok((F::CountRows, args, Type::Int8));
         }
         let undefined_function = |this: &Self| {
-            let shown: Vec<String> = types.iter().map(|t| this.type_name(*t)).collect();
+            let type_names: Vec<String> = types.iter().map(|t| this.type_name(*t)).collect();
             error(
                 "42883",
                 format!(
                     "function {}({}) does not exist",
                     call.name,
-                    shown.join(", ")
+                    type_names.join(", ")
                 ),
                 call.at,
             )
@@ -550,7 +550,7 @@ impl Binder<'_> {
             return Ok(());
         };
         let level = self.level();
-        let shown = level.range.get(entry as usize).map_or(String::new(), |e| {
+        let display_name = level.range.get(entry as usize).map_or(String::new(), |e| {
             format!("{}.{}", e.alias, e.columns[column as usize].name)
         });
         let mention = level
@@ -559,10 +559,11 @@ impl Binder<'_> {
             .find(|(e, c, _)| (*e, *c) == (entry, column))
             .map(|(_, _, at)| *at);
         let message = if depth > 0 {
-            format!("subquery uses ungrouped column \"{shown}\" from outer query")
+            format!("subquery uses ungrouped column \"{display_name}\" from outer query")
         } else {
             format!(
-                "column \"{shown}\" must appear in the GROUP BY clause or be used in an aggregate function"
+                "column \"{display_name}\" must appear in the GROUP BY clause or be used in an \
+                 aggregate function"
             )
         };
         error("42803", message, mention.unwrap_or(self.begin))

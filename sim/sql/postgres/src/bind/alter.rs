@@ -420,14 +420,14 @@ impl Binder<'_> {
             return Err(undefined_column(&name, &new.table));
         };
         let action = self.alter_column(&new.table, column, op, at)?;
-        let known = &mut new.table.columns[column];
+        let definition = &mut new.table.columns[column];
         match &action {
-            AlterTable::SetDefault { default, .. } => known.default = default.clone(),
+            AlterTable::SetDefault { default, .. } => definition.default = default.clone(),
             AlterTable::SetType {
                 declared, default, ..
             } => {
-                known.declared = *declared;
-                known.default = default.clone();
+                definition.declared = *declared;
+                definition.default = default.clone();
             }
             _ => {}
         }

@@ -20,14 +20,14 @@ pub(super) fn has_function(name: &str, types: &[String]) -> bool {
             && types
                 .iter()
                 .zip(declared)
-                .all(|(have, want)| is_implicitly_coercible(have, want))
+                .all(|(have, expected)| is_implicitly_coercible(have, expected))
     })
 }
 
 /// Returns whether the server has an operator for operands of these types. `unknown` matches any
 /// type.
 pub(super) fn has_operator(symbol: &str, left: &str, right: &str) -> bool {
-    let accepts = |have: &str, want: &str| have == want || have == "unknown";
+    let accepts = |have: &str, expected: &str| have == expected || have == "unknown";
     signatures(OPERATORS, symbol)
         .filter_map(|line| line.split_once('\t'))
         .any(|(l, r)| accepts(left, l) && accepts(right, r))
@@ -39,14 +39,14 @@ fn signatures<'a>(list: &'static str, name: &'a str) -> impl Iterator<Item = &'s
         .filter_map(move |line| line.strip_prefix(name)?.strip_prefix('\t'))
 }
 
-/// Returns whether type `have` is implicitly accepted as `want`, through an implicit cast in
+/// Returns whether type `have` is implicitly accepted as `expected`, through an implicit cast in
 /// `pg_cast` or a polymorphic type.
-fn is_implicitly_coercible(have: &str, want: &str) -> bool {
-    if have == want || have == "unknown" {
+fn is_implicitly_coercible(have: &str, expected: &str) -> bool {
+    if have == expected || have == "unknown" {
         return true;
     }
     let is_array = have.ends_with("[]");
-    match want {
+    match expected {
         "any" | "anyelement" | "anycompatible" => return true,
         "anynonarray" | "anycompatiblenonarray" => return !is_array,
         "anyarray" | "anycompatiblearray" => return is_array,
@@ -63,24 +63,24 @@ fn is_implicitly_coercible(have: &str, want: &str) -> bool {
         ];
         numbers.iter().position(|t| *t == ty)
     };
-    if let (Some(from), Some(to)) = (rank(have), rank(want)) {
+    if let (Some(from), Some(to)) = (rank(have), rank(expected)) {
         return from < to;
     }
-    let is_reg = want.starts_with("reg");
+    let is_reg = expected.starts_with("reg");
     match have {
-        "smallint" | "integer" | "bigint" => want == "oid" || is_reg,
+        "smallint" | "integer" | "bigint" => expected == "oid" || is_reg,
         "text" | "character varying" => {
             matches!(
-                want,
+                expected,
                 "text" | "character" | "character varying" | "name" | "regclass"
             )
         }
-        "character" => matches!(want, "text" | "character varying" | "name"),
-        "name" | "\"char\"" => want == "text",
+        "character" => matches!(expected, "text" | "character varying" | "name"),
+        "name" | "\"char\"" => expected == "text",
         "oid" => is_reg,
-        "date" => want.starts_with("timestamp"),
-        "time without time zone" => matches!(want, "interval" | "time with time zone"),
-        "timestamp without time zone" => want == "timestamp with time zone",
-        _ => have.starts_with("reg") && want == "oid",
+        "date" => expected.starts_with("timestamp"),
+        "time without time zone" => matches!(expected, "interval" | "time with time zone"),
+        "timestamp without time zone" => expected == "timestamp with time zone",
+        _ => have.starts_with("reg") && expected == "oid",
     }
 }

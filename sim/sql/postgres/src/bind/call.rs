@@ -240,9 +240,9 @@ impl Binder<'_> {
             call.at,
         )?;
         let names = call.names.iter().cloned();
-        let given: Vec<_> = names.zip(call.args.iter().copied()).collect();
+        let named_args: Vec<_> = names.zip(call.args.iter().copied()).collect();
         let args = if call.names.iter().any(Option::is_some) {
-            self.named_arguments(schema, &call.name, &given, call.at)?
+            self.named_arguments(schema, &call.name, &named_args, call.at)?
         } else {
             let args = call.args.iter().map(|arg| self.expr(arg));
             args.collect::<Result<_, _>>()?
@@ -282,14 +282,14 @@ impl Binder<'_> {
         match resolve_overload(&candidates, &types) {
             Ok(chosen) => self.build_call(&chosen, args, at),
             Err(ambiguous) => {
-                let shown: Vec<String> = types.iter().map(|t| self.type_name(*t)).collect();
+                let type_names: Vec<String> = types.iter().map(|t| self.type_name(*t)).collect();
                 let full = super::from::display_name(schema, name);
-                let signature = format!("{full}({})", shown.join(", "));
+                let signature = format!("{full}({})", type_names.join(", "));
                 if ambiguous {
                     return error("42725", format!("function {signature} is not unique"), at);
                 }
                 if is_plain
-                    && (builtins::has_function(name, &shown)
+                    && (builtins::has_function(name, &type_names)
                         || (candidates.is_empty() && is_unmodeled_builtin(name)))
                     && self.catalog.routines(None, name).is_empty()
                 {
@@ -683,10 +683,10 @@ impl Binder<'_> {
     /// allowed.
     pub(super) fn in_context<T>(
         &mut self,
-        place: ExprContext,
+        context: ExprContext,
         body: impl FnOnce(&mut Self) -> Result<T, DbError>,
     ) -> Result<T, DbError> {
-        let before = std::mem::replace(&mut self.level().context, place);
+        let before = std::mem::replace(&mut self.level().context, context);
         let result = body(self);
         self.level().context = before;
         result

@@ -55,11 +55,14 @@ impl Binder<'_> {
     ) -> Result<Option<Typed>, DbError> {
         let target = target.into();
         if let (Expr::Param(index), Type::Unknown) = (&typed.expr, typed.ty) {
-            let known = self.params.get(*index).copied().unwrap_or(Type::Unknown);
-            if known == Type::Unknown {
+            let param_type = self.params.get(*index).copied().unwrap_or(Type::Unknown);
+            if param_type == Type::Unknown {
                 self.params[*index] = target.ty;
-            } else if known != target.ty {
-                let typed = Typed { ty: known, ..typed };
+            } else if param_type != target.ty {
+                let typed = Typed {
+                    ty: param_type,
+                    ..typed
+                };
                 return self.coerce(typed, target, context);
             }
             let typed = Typed {
@@ -165,8 +168,8 @@ impl Binder<'_> {
         if !found {
             return error("42P01", format!("relation \"{name}\" does not exist"), at);
         }
-        let shown = qualified::regclass_name(self.catalog, schema, &folded);
-        Ok(Expr::Const(Value::text(shown)))
+        let display_name = qualified::regclass_name(self.catalog, schema, &folded);
+        Ok(Expr::Const(Value::text(display_name)))
     }
 
     /// Implicitly coerces an expression to `target`.

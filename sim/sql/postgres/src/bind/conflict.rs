@@ -197,6 +197,6 @@ fn is_arbiter(index: &Index, target_keys: &[Expr], predicate: Option<&Expr>) -> 
     match (&index.predicate, predicate) {
         (None, _) => true,
         (Some(_), None) => false,
-        (Some(needed), Some(given)) => super::access::implies(&[given], needed, 0),
+        (Some(needed), Some(provided)) => super::access::implies(&[provided], needed, 0),
     }
 }

@@ -235,10 +235,10 @@ impl Binder<'_> {
                 || can_coerce(a.declared.ty, b.declared.ty, Context::Implicit)
                 || can_coerce(b.declared.ty, a.declared.ty, Context::Implicit);
             if !comparable {
-                let shown = name.clone().unwrap_or(base);
+                let display_name = name.clone().unwrap_or(base);
                 return Err(DbError::postgres(
                     "42804",
-                    format!("foreign key constraint \"{shown}\" cannot be implemented"),
+                    format!("foreign key constraint \"{display_name}\" cannot be implemented"),
                 )
                 .with_detail(format!(
                     "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",

@@ -49,12 +49,12 @@ pub(super) fn array_of(element: Type) -> Option<Type> {
 /// catalogs, which use the same type IDs.
 fn intern(element: Type) -> &'static Type {
     static KEPT: Mutex<Vec<&'static Type>> = Mutex::new(Vec::new());
-    let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(known) = kept.iter().find(|known| ***known == element) {
-        return known;
+    let mut interned = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(candidate) = interned.iter().find(|candidate| ***candidate == element) {
+        return candidate;
     }
     let new: &'static Type = Box::leak(Box::new(element));
-    kept.push(new);
+    interned.push(new);
     new
 }
 
@@ -201,8 +201,12 @@ impl Binder<'_> {
                     Type::Row(table.row_type())
                 }
                 None => {
-                    let shown = parts.join(".");
-                    return error("42704", format!("type \"{shown}\" does not exist"), at);
+                    let display_name = parts.join(".");
+                    return error(
+                        "42704",
+                        format!("type \"{display_name}\" does not exist"),
+                        at,
+                    );
                 }
             },
         };

@@ -50,13 +50,13 @@ impl Binder<'_> {
                 expr: for_other_row(&key.expr),
                 ..key.clone()
             };
-            let shown: Arc<str> = match &key.expr {
+            let display_name: Arc<str> = match &key.expr {
                 Expr::Column { column, .. } => {
                     Arc::clone(&new.table.columns[*column as usize].name)
                 }
                 _ => "expr".into(),
             };
-            keys.push((shown, key.expr.clone(), key.ty));
+            keys.push((display_name, key.expr.clone(), key.ty));
             conditions.push(self.operator(symbol, key, other, at)?.expr);
         }
         if let Some(tree) = where_clause {
@@ -68,8 +68,8 @@ impl Binder<'_> {
         let name = match name {
             Some(name) => ident(name),
             None => {
-                let shown: Vec<&str> = keys.iter().map(|(name, ..)| &**name).collect();
-                let base = format!("{}_{}_excl", new.table.name, shown.join("_"));
+                let display_name: Vec<&str> = keys.iter().map(|(name, ..)| &**name).collect();
+                let base = format!("{}_{}_excl", new.table.name, display_name.join("_"));
                 self.choose_name(new, &base)
             }
         };

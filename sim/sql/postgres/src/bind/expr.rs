@@ -398,11 +398,11 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<Typed, DbError> {
         let and = *op == BinaryOperator::And;
-        let what = if and { "AND" } else { "OR" };
+        let operator = if and { "AND" } else { "OR" };
         let mut parts = Vec::new();
         for side in [left, right] {
             let typed = self.expr(side)?;
-            match (self.condition(typed, what)?, and) {
+            match (self.condition(typed, operator)?, and) {
                 (Expr::And(inner), true) | (Expr::Or(inner), false) => parts.extend(inner),
                 (expr, _) => parts.push(expr),
             }
@@ -508,7 +508,7 @@ impl Binder<'_> {
     fn trim(
         &mut self,
         side: Option<ast::TrimWhereField>,
-        what: Option<&Tree>,
+        characters: Option<&Tree>,
         value: &Tree,
         at: usize,
     ) -> Result<Typed, DbError> {
@@ -523,7 +523,7 @@ impl Binder<'_> {
             Side::Both => "btrim",
         };
         let mut args = vec![self.expr(value)?];
-        if let Some(tree) = what {
+        if let Some(tree) = characters {
             args.push(self.expr(tree)?);
         }
         self.call(name, args, at)
@@ -533,7 +533,7 @@ impl Binder<'_> {
     pub(super) fn subplan(
         &mut self,
         query: &ast::Query,
-        wanted: SubqueryKind,
+        kind: SubqueryKind,
     ) -> Result<SubPlan, DbError> {
         let id = self.next_subplan();
         let query = self.query(query, &[])?;
@@ -541,7 +541,7 @@ impl Binder<'_> {
         Ok(SubPlan {
             id,
             query,
-            kind: wanted,
+            kind,
             uncorrelated: once,
         })
     }

@@ -295,8 +295,8 @@ impl Binder<'_> {
                     .map_or(self.begin, |a| start_offset(a, self.begin));
                 let mut arrays = Vec::with_capacity(array_exprs.len());
                 for array in array_exprs {
-                    let place = ExprContext::Clause("functions in FROM");
-                    arrays.push(self.in_context(place, |this| this.expr(array))?);
+                    let context = ExprContext::Clause("functions in FROM");
+                    arrays.push(self.in_context(context, |this| this.expr(array))?);
                 }
                 self.unnest(arrays, *with_ordinality, alias, at)
             }
@@ -341,7 +341,7 @@ impl Binder<'_> {
         let Some(relation) = self.catalog.relation(schema.as_deref(), &bare) else {
             return Err(undefined_relation(schema.as_deref(), &bare).at(at));
         };
-        let shown = alias.map_or(bare.clone(), |a| ident(&a.name));
+        let display_name = alias.map_or(bare.clone(), |a| ident(&a.name));
         match relation {
             Relation::Table(table) if table.is_type => {
                 error("42809", format!("\"{bare}\" is a composite type"), at)
@@ -349,8 +349,8 @@ impl Binder<'_> {
             Relation::Table(table) => {
                 self.lock(&table, TableLockMode::AccessShare);
                 match &table.view {
-                    Some(view) => self.view_item(&table, view, &shown, alias, at),
-                    None => self.table_item(&table, &shown, alias, at),
+                    Some(view) => self.view_item(&table, view, &display_name, alias, at),
+                    None => self.table_item(&table, &display_name, alias, at),
                 }
             }
             Relation::Virtual(view) => {
@@ -362,7 +362,7 @@ impl Binder<'_> {
                         ty: *ty,
                     })
                     .collect();
-                self.item(&shown, RangeKind::Virtual(view), columns, alias, at)
+                self.item(&display_name, RangeKind::Virtual(view), columns, alias, at)
             }
             Relation::Sequence(sequence) => {
                 let columns = [
@@ -375,7 +375,7 @@ impl Binder<'_> {
                     ty,
                 });
                 self.item(
-                    &shown,
+                    &display_name,
                     RangeKind::Sequence(sequence),
                     columns.to_vec(),
                     alias,
@@ -390,7 +390,7 @@ impl Binder<'_> {
     pub(super) fn table_item(
         &mut self,
         table: &Arc<Table>,
-        shown: &str,
+        display_name: &str,
         alias: Option<&ast::TableAlias>,
         at: usize,
     ) -> Result<FromItem, DbError> {
@@ -414,15 +414,15 @@ impl Binder<'_> {
             }
             _ => columns,
         };
-        self.check_alias(shown, at)?;
-        let entry = entry(shown, RangeKind::Table(table.clone()), columns, at);
+        self.check_alias(display_name, at)?;
+        let entry = entry(display_name, RangeKind::Table(table.clone()), columns, at);
         Ok(self.add_entry(entry, declared))
     }
 
     /// Adds an entry other than a stored table to the range table.
     pub(super) fn item(
         &mut self,
-        shown: &str,
+        display_name: &str,
         kind: RangeKind,
         columns: Vec<OutputColumn>,
         alias: Option<&ast::TableAlias>,
@@ -432,9 +432,9 @@ impl Binder<'_> {
             Some(alias) => apply_column_aliases(&columns, alias, at)?,
             None => columns,
         };
-        self.check_alias(shown, at)?;
+        self.check_alias(display_name, at)?;
         let declared = columns.iter().map(|c| DeclaredType::from(c.ty)).collect();
-        Ok(self.add_entry(entry(shown, kind, columns, at), declared))
+        Ok(self.add_entry(entry(display_name, kind, columns, at), declared))
     }
 
     fn add_entry(&mut self, entry: RangeEntry, declared: Vec<DeclaredType>) -> FromItem {
@@ -445,14 +445,15 @@ impl Binder<'_> {
     }
 
     /// Returns 42712 if the alias is already in use.
-    fn check_alias(&mut self, shown: &str, at: usize) -> Result<(), DbError> {
+    fn check_alias(&mut self, display_name: &str, at: usize) -> Result<(), DbError> {
         if self.level().range.len() >= 63 {
             return unsupported("more than 63 tables in one query", at);
         }
-        if !shown.is_empty() && self.level().range.iter().any(|e| *e.alias == *shown) {
+        if !display_name.is_empty() && self.level().range.iter().any(|e| *e.alias == *display_name)
+        {
             return Err(DbError::postgres(
                 "42712",
-                format!("table name \"{shown}\" specified more than once"),
+                format!("table name \"{display_name}\" specified more than once"),
             ));
         }
         Ok(())
@@ -467,7 +468,7 @@ impl Binder<'_> {
         let Some(found) = self.ctes.iter().rev().find(|c| *c.name == *name).cloned() else {
             return Ok(None);
         };
-        let shown = alias.map_or(name.to_owned(), |a| ident(&a.name));
+        let display_name = alias.map_or(name.to_owned(), |a| ident(&a.name));
         let kind = match found.source {
             CteSource::Materialized(id) => {
                 if found.columns.is_empty() {
@@ -504,7 +505,8 @@ impl Binder<'_> {
                 RangeKind::Subquery(Box::new(bound))
             }
         };
-        self.item(&shown, kind, found.columns, alias, at).map(Some)
+        self.item(&display_name, kind, found.columns, alias, at)
+            .map(Some)
     }
 
     fn derived(
@@ -532,9 +534,9 @@ impl Binder<'_> {
         }
         let query = query?;
         let columns = query.columns.clone();
-        let shown = ident(&alias.name);
+        let display_name = ident(&alias.name);
         let item = self.item(
-            &shown,
+            &display_name,
             RangeKind::Subquery(Box::new(query)),
             columns,
             Some(alias),

@@ -140,12 +140,12 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<(IndexKey, String), DbError> {
         let class = column.operator_class.as_ref().map(last_ident);
-        let known = match &class {
+        let is_supported = match &class {
             None => true,
             // The simulator never searches a jsonb index, whichever of these classes it uses.
             Some(class) => matches!(class.as_str(), "jsonb_ops" | "jsonb_path_ops") && is_gin,
         };
-        reject_if(!known, "this operator class", at)?;
+        reject_if(!is_supported, "this operator class", at)?;
         let typed = self.row_expr(table, "index expressions", &column.column.expr)?;
         let part = super::column::column_name(&column.column.expr);
         let part = if part == "?column?" {

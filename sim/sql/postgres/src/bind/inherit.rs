@@ -54,7 +54,7 @@ pub fn descendants(catalog: &dyn Catalog, table: &Arc<Table>) -> Vec<Arc<Table>>
     let mut next = 0;
     while next < all.len() {
         for child in catalog.children(all[next].id) {
-            if !all.iter().any(|known| known.id == child.id) {
+            if !all.iter().any(|candidate| candidate.id == child.id) {
                 all.push(child);
             }
         }
@@ -133,11 +133,11 @@ impl Binder<'_> {
             .filter_map(|c| c.partition.as_ref())
             .collect();
         for child in &children {
-            let kept = match &child.partition {
+            let may_contain = match &child.partition {
                 Some(bound) => may_match(bound, &keys, &others),
                 None => true,
             };
-            if kept {
+            if may_contain {
                 all.extend(self.prune_members(child, entry, conditions));
             }
         }
@@ -158,13 +158,13 @@ impl Binder<'_> {
             return Vec::new();
         };
         let found: Vec<KeyCondition> = access::conditions_on(&key.expr, entry, conditions);
-        let mut known = Vec::with_capacity(found.len());
+        let mut translated = Vec::with_capacity(found.len());
         for condition in found {
             if let Some(value) = self.constant_value(&condition.operand) {
-                known.push((condition.op, value));
+                translated.push((condition.op, value));
             }
         }
-        known
+        translated
     }
 
     /// Evaluates an expression over constants and known parameter values. Returns `None` for any

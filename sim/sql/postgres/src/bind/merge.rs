@@ -168,16 +168,16 @@ impl Binder<'_> {
         self.check_width(row.content.len(), columns.len(), !names.is_empty(), at)?;
         let mut exprs = Vec::with_capacity(table.columns.len());
         for (i, column) in table.columns.iter().enumerate() {
-            let given = columns
+            let provided = columns
                 .iter()
                 .position(|c| *c == i)
                 .and_then(|k| row.content.get(k));
-            exprs.push(match given {
+            exprs.push(match provided {
                 Some(tree) if is_default(tree) => self.column_default(column),
                 Some(tree) => {
-                    let place = start_offset(tree, at);
+                    let offset = start_offset(tree, at);
                     if column.generated.is_some() || column.identity == Some(Identity::Always) {
-                        return unsupported("a value for a generated column in MERGE", place);
+                        return unsupported("a value for a generated column in MERGE", offset);
                     }
                     let typed =
                         self.in_context(ExprContext::Clause("VALUES"), |this| this.expr(tree))?;

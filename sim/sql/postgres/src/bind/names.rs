@@ -75,14 +75,14 @@ pub(super) struct Level {
 }
 
 impl Level {
-    pub(super) fn new(place: ExprContext) -> Level {
+    pub(super) fn new(context: ExprContext) -> Level {
         Level {
             range: Vec::new(),
             declared: Vec::new(),
             names: Namespace::default(),
             aggregates: Vec::new(),
             windows: Vec::new(),
-            context: place,
+            context,
             in_aggregate: false,
             target_srf: None,
             inlined: Vec::new(),
@@ -197,8 +197,8 @@ impl Binder<'_> {
         if let Some(row) = self.whole_row(&folded, at)? {
             return Ok(row);
         }
-        let known = self.levels.iter().flat_map(|level| &level.range);
-        if let Some(catalog) = known.filter_map(partial_catalog_name).next() {
+        let entries = self.levels.iter().flat_map(|level| &level.range);
+        if let Some(catalog) = entries.filter_map(partial_catalog_name).next() {
             return unsupported(format!("this column of {catalog}"), at);
         }
         error("42703", format!("column \"{folded}\" does not exist"), at)

@@ -386,7 +386,7 @@ pub(super) fn resolve_overload(
     candidates: &[Candidate],
     types: &[Type],
 ) -> Result<Candidate, bool> {
-    let exact = |wanted: &[Type]| candidates.iter().find(|c| c.args == wanted).cloned();
+    let exact = |required: &[Type]| candidates.iter().find(|c| c.args == required).cloned();
     if let Some(found) = exact(types) {
         return Ok(found);
     }
@@ -406,7 +406,7 @@ pub(super) fn resolve_overload(
                 && c.args
                     .iter()
                     .zip(types)
-                    .all(|(want, have)| can_coerce(*have, *want, Context::Implicit))
+                    .all(|(expected, have)| can_coerce(*have, *expected, Context::Implicit))
         })
         .collect();
     let only = |left: &[&Candidate]| match left {
@@ -420,15 +420,18 @@ pub(super) fn resolve_overload(
         return Ok(found);
     }
     keep_best(&mut left, |c| {
-        count_matches(c, types, |want, have| have != Type::Unknown && want == have)
+        count_matches(c, types, |expected, have| {
+            have != Type::Unknown && expected == have
+        })
     });
     if let Some(found) = only(&left) {
         return Ok(found);
     }
     keep_best(&mut left, |c| {
-        count_matches(c, types, |want, have| {
+        count_matches(c, types, |expected, have| {
             have != Type::Unknown
-                && (want == have || (is_preferred(want) && category(want) == category(have)))
+                && (expected == have
+                    || (is_preferred(expected) && category(expected) == category(have)))
         })
     });
     if let Some(found) = only(&left) {
@@ -446,7 +449,7 @@ pub(super) fn resolve_overload(
         let mut fitting = left.iter().filter(|c| {
             c.args
                 .iter()
-                .all(|want| can_coerce(*first, *want, Context::Implicit))
+                .all(|expected| can_coerce(*first, *expected, Context::Implicit))
         });
         if let (Some(one), None) = (fitting.next(), fitting.next()) {
             return Ok((*one).clone());
@@ -459,7 +462,7 @@ fn count_matches(c: &Candidate, types: &[Type], fits: impl Fn(Type, Type) -> boo
     c.args
         .iter()
         .zip(types)
-        .filter(|(want, have)| fits(**want, **have))
+        .filter(|(expected, have)| fits(**expected, **have))
         .count()
 }
 
@@ -472,10 +475,10 @@ fn keep_best(left: &mut Vec<&Candidate>, score: impl Fn(&Candidate) -> usize) {
 /// accepts it at that position, or else the category on which all candidates agree, and then the
 /// preferred type of that category.
 fn resolve_untyped(left: &mut Vec<&Candidate>, types: &[Type]) {
-    let mut wanted: Vec<Option<(Category, bool)>> = Vec::new();
+    let mut required: Vec<Option<(Category, bool)>> = Vec::new();
     for (i, ty) in types.iter().enumerate() {
         if *ty != Type::Unknown {
-            wanted.push(None);
+            required.push(None);
             continue;
         }
         let categories: Vec<Category> = left.iter().map(|c| category(c.args[i])).collect();
@@ -489,17 +492,20 @@ fn resolve_untyped(left: &mut Vec<&Candidate>, types: &[Type]) {
         let preferred = left
             .iter()
             .any(|c| category(c.args[i]) == chosen && is_preferred(c.args[i]));
-        wanted.push(Some((chosen, preferred)));
+        required.push(Some((chosen, preferred)));
     }
     let fitting: Vec<&Candidate> = left
         .iter()
         .filter(|c| {
-            c.args.iter().zip(&wanted).all(|(arg, want)| match want {
-                None => true,
-                Some((chosen, preferred)) => {
-                    category(*arg) == *chosen && (!preferred || is_preferred(*arg))
-                }
-            })
+            c.args
+                .iter()
+                .zip(&required)
+                .all(|(arg, expected)| match expected {
+                    None => true,
+                    Some((chosen, preferred)) => {
+                        category(*arg) == *chosen && (!preferred || is_preferred(*arg))
+                    }
+                })
         })
         .copied()
         .collect();

@@ -145,11 +145,11 @@ impl Binder<'_> {
         if strategy == Strategy::Hash {
             let several = keys.len() != 1;
             reject_if(several, "PARTITION BY HASH with multiple keys", at)?;
-            let known = matches!(
+            let is_supported = matches!(
                 keys[0].ty,
                 Type::Int2 | Type::Int4 | Type::Int8 | Type::Text | Type::Varchar | Type::Uuid
             );
-            reject_if(!known, "PARTITION BY HASH on this type", at)?;
+            reject_if(!is_supported, "PARTITION BY HASH on this type", at)?;
         }
         Ok(Partitioning { strategy, keys })
     }
@@ -539,7 +539,7 @@ impl Binder<'_> {
         let mut taken: Vec<RelationId> = Vec::new();
         let mut indexes = Vec::new();
         for index in &parent.indexes {
-            let wanted: Vec<Option<usize>> = index
+            let required: Vec<Option<usize>> = index
                 .keys
                 .iter()
                 .map(|k| k.column.map(|c| map[c]))
@@ -551,8 +551,12 @@ impl Binder<'_> {
                     && own.constraint == index.constraint
                     && own.primary == index.primary
                     && own.predicate.is_none() == index.predicate.is_none()
-                    && own.keys.iter().map(|k| k.column).eq(wanted.iter().copied())
-                    && wanted.iter().all(Option::is_some)
+                    && own
+                        .keys
+                        .iter()
+                        .map(|k| k.column)
+                        .eq(required.iter().copied())
+                    && required.iter().all(Option::is_some)
             });
             match same {
                 Some(own) => {

@@ -60,37 +60,37 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<AlterTable, DbError> {
         let declared = self.data_type(ty, at)?;
-        let known = &table.columns[column];
+        let definition = &table.columns[column];
         reject_if(
-            known.generated.is_some(),
+            definition.generated.is_some(),
             "changing the type of a generated column",
             at,
         )?;
-        let same_values = is_same_family(known.declared.ty, declared.ty) && using.is_none();
+        let same_values = is_same_family(definition.declared.ty, declared.ty) && using.is_none();
         reject_if(
             !same_values && has_dependents(table, column) || self.catalog.is_referenced(table.id),
             "changing the type of a column that an index or constraint uses",
             at,
         )?;
-        let cannot_cast = |what: &str, ty: &str| {
-            let message = format!("{what} cannot be cast automatically to type {ty}");
+        let cannot_cast = |subject: &str, ty: &str| {
+            let message = format!("{subject} cannot be cast automatically to type {ty}");
             Err(DbError::postgres("42804", message))
         };
-        let own = ast::Expr::Identifier(ast::Ident::with_quote('"', &*known.name));
+        let own = ast::Expr::Identifier(ast::Ident::with_quote('"', &*definition.name));
         let typed = self.row_expr(table, "transform expressions", using.unwrap_or(&own))?;
         let Some(value) = self.coerce(typed, declared, Context::Assignment)? else {
             return cannot_cast(
-                &format!("column \"{}\"", known.name),
+                &format!("column \"{}\"", definition.name),
                 &self.type_name(declared.ty),
             );
         };
-        let default = match known.default.clone() {
+        let default = match definition.default.clone() {
             None => None,
             Some(default) => {
-                let typed = Typed::new(default, known.declared.ty, at);
+                let typed = Typed::new(default, definition.declared.ty, at);
                 let Some(default) = self.coerce(typed, declared, Context::Assignment)? else {
-                    let what = format!("default for column \"{}\"", known.name);
-                    return cannot_cast(&what, &self.type_name(declared.ty));
+                    let subject = format!("default for column \"{}\"", definition.name);
+                    return cannot_cast(&subject, &self.type_name(declared.ty));
                 };
                 Some(default.expr)
             }
@@ -98,7 +98,7 @@ impl Binder<'_> {
         Ok(AlterTable::SetType {
             column,
             declared,
-            rewrites: type_without_rewrite(&value.expr, column, known.declared)
+            rewrites: type_without_rewrite(&value.expr, column, definition.declared)
                 .is_none_or(|(ty, _)| !has_same_storage(ty, declared.ty)),
             value: value.expr,
             default,

@@ -448,13 +448,13 @@ impl Binder<'_> {
         &self,
         schema: Option<&str>,
         name: &str,
-        given: &[Type],
+        arg_types: &[Type],
     ) -> Vec<Candidate> {
         self.catalog
             .routines(schema, name)
             .iter()
             .filter_map(|routine| {
-                let args = routine.resolve(given)?;
+                let args = routine.resolve(arg_types)?;
                 Some(Candidate {
                     result: routine.result_type(&args),
                     implementation: Implementation::Routine(routine.id),
@@ -517,13 +517,13 @@ impl Binder<'_> {
             return unsupported("this function in FROM", at);
         };
         let mut columns = columns.to_vec();
-        let shown = alias.map_or(routine.name.to_string(), |a| ident(&a.name));
+        let display_name = alias.map_or(routine.name.to_string(), |a| ident(&a.name));
         if let [only] = &mut columns[..]
             && routine.outputs.is_empty()
             && only.name == routine.name
         {
             // The column of a function that returns scalars is named after its table alias.
-            only.name = shown.as_str().into();
+            only.name = display_name.as_str().into();
         }
         if ordinality {
             columns.push(OutputColumn {
@@ -537,7 +537,7 @@ impl Binder<'_> {
             args,
             ordinality,
         };
-        let item = self.item(&shown, kind, columns, alias, at)?;
+        let item = self.item(&display_name, kind, columns, alias, at)?;
         if let Some(entry) = self.level().range.last_mut() {
             entry.lateral = true;
         }
@@ -556,7 +556,7 @@ impl Binder<'_> {
         let [routine] = &routines[..] else {
             return unsupported("named arguments", at);
         };
-        let mut given: Vec<Option<Typed>> = vec![None; routine.args.len()];
+        let mut provided: Vec<Option<Typed>> = vec![None; routine.args.len()];
         for (i, (name, tree)) in args.iter().enumerate() {
             let position = match name {
                 None => Some(i),
@@ -565,14 +565,17 @@ impl Binder<'_> {
                     names.position(|n| n == Some(name))
                 }
             };
-            match position.and_then(|p| given.get_mut(p)) {
+            match position.and_then(|p| provided.get_mut(p)) {
                 Some(slot @ None) => *slot = Some(self.expr(tree)?),
                 _ => return unsupported("these named arguments", at),
             }
         }
-        let count = given.iter().rposition(Option::is_some).map_or(0, |i| i + 1);
+        let count = provided
+            .iter()
+            .rposition(Option::is_some)
+            .map_or(0, |i| i + 1);
         let mut ordered = Vec::with_capacity(count);
-        for (arg, typed) in routine.args.iter().zip(given).take(count) {
+        for (arg, typed) in routine.args.iter().zip(provided).take(count) {
             ordered.push(match (typed, &arg.default, arg.ty) {
                 (Some(typed), ..) => typed,
                 (None, Some(default), ArgumentType::Declared(declared)) => {

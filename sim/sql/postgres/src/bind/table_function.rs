@@ -60,12 +60,12 @@ impl Binder<'_> {
             }
             named.iter().map(|(_, tree)| this.expr(tree)).collect()
         })?;
-        let known = if schema.is_none() {
+        let builtin_name = if schema.is_none() {
             function.as_str()
         } else {
             ""
         };
-        match known {
+        match builtin_name {
             "generate_series" => self.series(bound, ordinality, alias, at),
             "pgrowlocks" if self.catalog.extension("pgrowlocks") && bound.len() == 1 => {
                 self.pgrowlocks_item(bound.remove(0), ordinality, alias, at)
@@ -111,12 +111,12 @@ impl Binder<'_> {
             self.resolve_param_type(arg);
         }
         if !(2..=3).contains(&args.len()) {
-            let shown: Vec<String> = args.iter().map(|a| self.type_name(a.ty)).collect();
+            let type_names: Vec<String> = args.iter().map(|a| self.type_name(a.ty)).collect();
             return error(
                 "42883",
                 format!(
                     "function generate_series({}) does not exist",
-                    shown.join(", ")
+                    type_names.join(", ")
                 ),
                 at,
             );
@@ -176,13 +176,13 @@ impl Binder<'_> {
             name: name.into(),
             ty,
         });
-        let shown = alias.map_or("pgrowlocks".to_owned(), |a| ident(&a.name));
+        let display_name = alias.map_or("pgrowlocks".to_owned(), |a| ident(&a.name));
         let kind = RangeKind::Function {
             function: SetFunction::RowLocks,
             args: vec![table],
             ordinality,
         };
-        let item = self.item(&shown, kind, columns.to_vec(), alias, at)?;
+        let item = self.item(&display_name, kind, columns.to_vec(), alias, at)?;
         if let Some(entry) = self.level().range.last_mut() {
             entry.lateral = true;
         }
@@ -344,13 +344,13 @@ impl Binder<'_> {
                 ty,
             })
             .collect();
-        let shown = alias.map_or(name.to_owned(), |a| ident(&a.name));
+        let display_name = alias.map_or(name.to_owned(), |a| ident(&a.name));
         let kind = RangeKind::Function {
             function,
             args,
             ordinality,
         };
-        let item = self.item(&shown, kind, columns, alias, at)?;
+        let item = self.item(&display_name, kind, columns, alias, at)?;
         if let Some(entry) = self.level().range.last_mut() {
             entry.lateral = true;
         }
@@ -371,10 +371,10 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
         at: usize,
     ) -> Result<FromItem, DbError> {
-        let shown = alias.map_or(name.to_owned(), |a| ident(&a.name));
+        let display_name = alias.map_or(name.to_owned(), |a| ident(&a.name));
         let mut columns = vec![OutputColumn {
             // The column of a scalar function is named after its table alias.
-            name: shown.as_str().into(),
+            name: display_name.as_str().into(),
             ty,
         }];
         if ordinality {
@@ -388,7 +388,7 @@ impl Binder<'_> {
             args,
             ordinality,
         };
-        let item = self.item(&shown, kind, columns, alias, at)?;
+        let item = self.item(&display_name, kind, columns, alias, at)?;
         if let Some(entry) = self.level().range.last_mut() {
             entry.lateral = true;
         }

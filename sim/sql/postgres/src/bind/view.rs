@@ -62,10 +62,10 @@ impl Binder<'_> {
             at,
         )?;
         let (schema, name) = self.new_name(name, at)?;
-        let shown = self.query(query, &[])?;
+        let bound_query = self.query(query, &[])?;
         let mut table = Table::named(&name);
         table.schema = schema;
-        table.columns = client_columns(&shown.columns)
+        table.columns = client_columns(&bound_query.columns)
             .into_iter()
             .map(|column| Column {
                 name: column.name,
@@ -104,7 +104,7 @@ impl Binder<'_> {
         &mut self,
         table: &Arc<Table>,
         view: &View,
-        shown: &str,
+        display_name: &str,
         alias: Option<&ast::TableAlias>,
         at: usize,
     ) -> Result<FromItem, DbError> {
@@ -118,7 +118,7 @@ impl Binder<'_> {
         });
         let columns = columns.collect();
         self.item(
-            shown,
+            display_name,
             RangeKind::Subquery(Box::new(query)),
             columns,
             alias,

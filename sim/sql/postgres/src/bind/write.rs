@@ -96,14 +96,14 @@ impl Binder<'_> {
             .as_ref()
             .map_or(bare, |a| ident(&a.alias));
         let columns = self.insert_columns(&table, &insert.columns)?;
-        let (source, given) = match &insert.source {
+        let (source, provided) = match &insert.source {
             Some(query) => {
-                let (query, given) = self.insert_source(&table, &columns, query, insert)?;
-                (Some(Box::new(query)), given)
+                let (query, provided) = self.insert_source(&table, &columns, query, insert)?;
+                (Some(Box::new(query)), provided)
             }
             None => (None, Vec::new()),
         };
-        let values = self.insert_values(&table, &columns, &given)?;
+        let values = self.insert_values(&table, &columns, &provided)?;
         self.add_target(&table, &alias, table_at)?;
         let conflict = match &insert.on {
             None => None,
@@ -208,12 +208,12 @@ impl Binder<'_> {
             let query = self.in_level(Level::new(ExprContext::Clause("VALUES")), |this| {
                 this.insert_rows(table, columns, rows, insert)
             })?;
-            let mut given = source_columns(&query, self.begin);
+            let mut provided = source_columns(&query, self.begin);
             // The values are already coerced to their columns' modifiers.
-            for (typed, column) in given.iter_mut().zip(columns) {
+            for (typed, column) in provided.iter_mut().zip(columns) {
                 typed.modifier = table.columns[*column].declared.modifier;
             }
-            return Ok((query, given));
+            return Ok((query, provided));
         }
         let expected: Vec<DeclaredType> =
             columns.iter().map(|c| table.columns[*c].declared).collect();
@@ -230,28 +230,28 @@ impl Binder<'_> {
         for column in columns.iter().take(query.columns.len()) {
             self.check_not_generated(&table.columns[*column], insert)?;
         }
-        let mut given = source_columns(&query, at);
-        for (i, typed) in given.iter_mut().enumerate() {
+        let mut provided = source_columns(&query, at);
+        for (i, typed) in provided.iter_mut().enumerate() {
             typed.at = super::query::column_offset(body, i).unwrap_or(self.begin);
         }
-        Ok((query, given))
+        Ok((query, provided))
     }
 
     pub(super) fn check_width(
         &self,
-        given: usize,
+        provided: usize,
         expected: usize,
         named: bool,
         at: usize,
     ) -> Result<(), DbError> {
-        if given > expected {
+        if provided > expected {
             return error(
                 "42601",
                 "INSERT has more expressions than target columns",
                 at,
             );
         }
-        if given < expected && named {
+        if provided < expected && named {
             return error(
                 "42601",
                 "INSERT has more target columns than expressions",
@@ -364,14 +364,14 @@ impl Binder<'_> {
         &mut self,
         table: &Table,
         columns: &[usize],
-        given: &[Typed],
+        provided: &[Typed],
     ) -> Result<Vec<Expr>, DbError> {
         let mut values = Vec::with_capacity(table.columns.len());
         for (i, column) in table.columns.iter().enumerate() {
             let from = columns
                 .iter()
                 .position(|c| *c == i)
-                .and_then(|k| given.get(k));
+                .and_then(|k| provided.get(k));
             values.push(match from {
                 Some(typed) => self.assign(typed.clone(), column)?.expr,
                 None if column.generated.is_some() || column.dropped => Expr::Const(Value::Null),
@@ -439,8 +439,8 @@ impl Binder<'_> {
     fn misplaced_keyword(&self, word: &str, at: usize) -> DbError {
         let before = self.text.get(..at).unwrap_or_default().to_ascii_lowercase();
         let start = before.rfind(word).unwrap_or(at);
-        let shown = self.text.get(start..start + word.len()).unwrap_or(word);
-        DbError::postgres("42601", format!("syntax error at or near \"{shown}\"")).at(start)
+        let spelling = self.text.get(start..start + word.len()).unwrap_or(word);
+        DbError::postgres("42601", format!("syntax error at or near \"{spelling}\"")).at(start)
     }
 
     /// Resolves the single target table of an `UPDATE`, `DELETE` or `MERGE` and adds it to the

@@ -49,9 +49,9 @@ pub fn included(text: &str) -> Vec<String> {
             Some((true, part)) => included.push(part),
             Some((false, part)) if included.iter().any(|i| i == "ALL") => {
                 included = PARTS.map(str::to_owned).to_vec();
-                included.retain(|known| *known != part);
+                included.retain(|existing| *existing != part);
             }
-            Some((false, part)) => included.retain(|known| *known != part),
+            Some((false, part)) => included.retain(|existing| *existing != part),
             None => {}
         }
     }

@@ -33,8 +33,8 @@ pub fn offset_in_message(message: &str) -> Option<usize> {
 /// Returns a syntax error (42601) at a token.
 pub fn syntax_error_near(text: &str, token: &TokenWithSpan) -> DbError {
     let (start, end) = (start_of(token.span), end_of(token.span));
-    let shown = text.get(start..end).unwrap_or_default();
-    DbError::postgres("42601", format!("syntax error at or near \"{shown}\"")).at(start)
+    let token_text = text.get(start..end).unwrap_or_default();
+    DbError::postgres("42601", format!("syntax error at or near \"{token_text}\"")).at(start)
 }
 
 /// Returns a syntax error (42601) at the end of the input.
@@ -67,7 +67,7 @@ pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, DbError> {
 
 fn lexical_error(text: &str, at: usize, message: &str) -> DbError {
     let rest = text.get(at..).unwrap_or_default();
-    let what = if message.contains("multi-line comment") {
+    let problem = if message.contains("multi-line comment") {
         "unterminated /* comment"
     } else if message.contains("dollar") {
         "unterminated dollar-quoted string"
@@ -78,7 +78,7 @@ fn lexical_error(text: &str, at: usize, message: &str) -> DbError {
     } else {
         "syntax error"
     };
-    DbError::postgres("42601", format!("{what} at or near \"{rest}\"")).at(at)
+    DbError::postgres("42601", format!("{problem} at or near \"{rest}\"")).at(at)
 }
 
 /// The byte offset of the start of each line.

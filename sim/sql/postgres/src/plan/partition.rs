@@ -148,10 +148,10 @@ impl Bound {
         match self {
             Bound::Default => false,
             Bound::List(list) => values.first().is_some_and(|value| {
-                list.iter().any(|known| match (known, value) {
+                list.iter().any(|candidate| match (candidate, value) {
                     (Value::Null, Value::Null) => true,
                     (Value::Null, _) | (_, Value::Null) => false,
-                    (known, value) => compare_values(known, value).is_eq(),
+                    (candidate, value) => compare_values(candidate, value).is_eq(),
                 })
             }),
             Bound::Hash {

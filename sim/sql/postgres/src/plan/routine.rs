@@ -129,21 +129,21 @@ impl Routine {
         types(self) == types(other)
     }
 
-    /// Resolves the argument types, including polymorphic ones, for a call with the types `given`,
-    /// which may include [`Type::Unknown`]. Returns `None` if the function does not accept such a
-    /// call.
-    pub fn resolve(&self, given: &[Type]) -> Option<Vec<Type>> {
+    /// Resolves the argument types, including polymorphic ones, for a call with the types
+    /// `arg_types`, which may include [`Type::Unknown`]. Returns `None` if the function does not
+    /// accept such a call.
+    pub fn resolve(&self, arg_types: &[Type]) -> Option<Vec<Type>> {
         let required = self.args.iter().filter(|arg| arg.default.is_none()).count();
-        if given.len() < required || given.len() > self.args.len() {
+        if arg_types.len() < required || arg_types.len() > self.args.len() {
             return None;
         }
-        let args = &self.args[..given.len()];
+        let args = &self.args[..arg_types.len()];
         let mut element = None;
-        for (arg, ty) in args.iter().zip(given) {
+        for (arg, ty) in args.iter().zip(arg_types) {
             if matches!(arg.ty, ArgumentType::Declared(_)) || *ty == Type::Unknown {
                 continue;
             }
-            if element.is_some_and(|known| known != *ty)
+            if element.is_some_and(|existing| existing != *ty)
                 || (arg.ty == ArgumentType::AnyNonArray && matches!(ty, Type::Array(_)))
             {
                 return None;

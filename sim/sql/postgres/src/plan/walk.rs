@@ -188,10 +188,14 @@ pub fn source(s: &mut Source, depth: u32, visit: &mut Visit<'_>) {
             }
         }
     }
-    let known = s.access_paths.iter_mut().map(|paths| &mut **paths);
+    let access_paths = s.access_paths.iter_mut().map(|paths| &mut **paths);
     let rerun = s.rescan.iter_mut();
-    for paths in known.chain(rerun.flat_map(|r| [&mut r.outer, &mut r.lookup])) {
-        for key in paths.index_paths.iter_mut().flat_map(|way| &mut way.keys) {
+    for paths in access_paths.chain(rerun.flat_map(|r| [&mut r.outer, &mut r.lookup])) {
+        for key in paths
+            .index_paths
+            .iter_mut()
+            .flat_map(|access_path| &mut access_path.keys)
+        {
             expr(&mut key.operand, depth, visit);
         }
     }

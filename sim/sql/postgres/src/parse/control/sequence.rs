@@ -28,8 +28,11 @@ pub(super) fn alter(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
 }
 
 fn change(tokens: &mut Tokens<'_>) -> Result<SequenceChange, DbError> {
-    let unsupported = |tokens: &Tokens<'_>, what: &str| {
-        DbError::unsupported(format!("ALTER SEQUENCE .. {what}"), Some(tokens.position()))
+    let unsupported = |tokens: &Tokens<'_>, description: &str| {
+        DbError::unsupported(
+            format!("ALTER SEQUENCE .. {description}"),
+            Some(tokens.position()),
+        )
     };
     let word = tokens.peek_word().unwrap_or_default();
     if matches!(word.as_str(), "OWNED" | "OWNER" | "RENAME" | "SET") {

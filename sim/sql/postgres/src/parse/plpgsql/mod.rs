@@ -269,7 +269,7 @@ pub enum Stmt {
 pub fn condition_sqlstate(name: &str) -> Option<&'static str> {
     CONDITIONS
         .iter()
-        .find(|(known, _)| *known == name)
+        .find(|(candidate, _)| *candidate == name)
         .map(|(_, state)| *state)
 }
 

@@ -251,12 +251,12 @@ impl Path {
 /// Returns the startup cost and the run cost of sorting `rows` rows.
 fn sort_costs(rows: f64, request: &ScanRequirements) -> (f64, f64) {
     let rows = rows.max(2.0);
-    let kept = match request.limit {
+    let retained_rows = match request.limit {
         Some(limit) if limit + request.offset < rows => limit.max(1.0) + request.offset,
         _ => rows,
     };
-    let compared = match rows > 2.0 * kept {
-        true => 2.0 * kept,
+    let compared = match rows > 2.0 * retained_rows {
+        true => 2.0 * retained_rows,
         false => rows,
     };
     (COMPARISON * rows * compared.log2(), CPU_OPERATOR * rows)

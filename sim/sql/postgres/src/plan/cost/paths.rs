@@ -51,12 +51,12 @@ pub fn build_access_paths(
     };
     let fixed = |e: &Expr| is_fixed(e, conditions);
     let mut keys: Vec<&OrderKey> = Vec::new();
-    let mut places = Vec::new();
+    let mut positions = Vec::new();
     for (order_position, key) in order.iter().enumerate() {
-        let repeats = keys.iter().any(|known| known.expr == key.expr);
+        let repeats = keys.iter().any(|candidate| candidate.expr == key.expr);
         if !repeats && !fixed(&key.expr) {
             keys.push(key);
-            places.push(order_position);
+            positions.push(order_position);
         }
     }
     let mut list = Vec::new();
@@ -94,7 +94,7 @@ pub fn build_access_paths(
             .iter()
             .map(|key| estimate_n_distinct(&subject, &key.expr))
             .collect(),
-        sort_key_positions: places,
+        sort_key_positions: positions,
         index_paths: list,
         cache: PathCache::default(),
     })
@@ -113,8 +113,8 @@ fn build_index_path(
     let ordered = index.method == IndexMethod::BTree;
     let is_index_qual = |e: &Expr| {
         index.keys.iter().enumerate().any(|(i, key)| {
-            let wanted = at_entry(&key.expr, subject.entry);
-            match_key(e, &wanted).is_some_and(|(op, operand)| {
+            let required = at_entry(&key.expr, subject.entry);
+            match_key(e, &required).is_some_and(|(op, operand)| {
                 keys.iter()
                     .any(|k| k.key == i && k.op == op && k.operand == *operand)
             })
@@ -141,9 +141,11 @@ fn build_index_path(
     let mut bounding: Vec<&Expr> = Vec::new();
     let mut bounded = 0;
     for key in &index.keys {
-        let wanted = at_entry(&key.expr, subject.entry);
+        let required = at_entry(&key.expr, subject.entry);
         let here = in_index.iter().copied();
-        let mut here = here.filter(|e| match_key(e, &wanted).is_some()).peekable();
+        let mut here = here
+            .filter(|e| match_key(e, &required).is_some())
+            .peekable();
         if here.peek().is_none() {
             break;
         }
@@ -151,7 +153,7 @@ fn build_index_path(
         let mut equal = false;
         for e in here {
             equal |= matches!(
-                match_key(e, &wanted),
+                match_key(e, &required),
                 Some((KeyOp::Eq | KeyOp::Any | KeyOp::IsNull, _))
             );
             bounding.push(e);
@@ -225,12 +227,12 @@ fn presorted_key_count(
         if fixed(&expr) {
             continue;
         }
-        let Some(wanted) = order.get(count) else {
+        let Some(required) = order.get(count) else {
             break;
         };
-        let same = wanted.expr == expr
-            && wanted.descending == (key.descending != backward)
-            && wanted.nulls_first == (key.nulls_first != backward);
+        let same = required.expr == expr
+            && required.descending == (key.descending != backward)
+            && required.nulls_first == (key.nulls_first != backward);
         if !same {
             break;
         }

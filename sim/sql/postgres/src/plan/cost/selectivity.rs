@@ -221,7 +221,7 @@ impl SelectivityEstimator<'_> {
                 parts.push(self.selectivity(e));
                 continue;
             };
-            match bounds.iter_mut().find(|(known, ..)| *known == of) {
+            match bounds.iter_mut().find(|(candidate, ..)| *candidate == of) {
                 Some((_, low, high)) => (*low, *high) = (*low | lower, *high | !lower),
                 None => bounds.push((of, lower, !lower)),
             }

@@ -152,12 +152,12 @@ fn transition(state: &mut State, aggregate: &Aggregate, args: &[Value]) -> Resul
         }
         State::MinMax(best) => {
             let better = best.as_ref().is_none_or(|b| {
-                let wanted = if function == AggregateFunction::Min {
+                let preferred = if function == AggregateFunction::Min {
                     Ordering::Less
                 } else {
                     Ordering::Greater
                 };
-                order(first, b, &aggregate.by) == wanted
+                order(first, b, &aggregate.by) == preferred
             });
             if better {
                 *best = Some(first.clone());

@@ -106,14 +106,14 @@ pub fn eval<'a, H: Host + ?Sized>(
             labels,
         } => {
             let value = eval(expr, scope, host)?;
-            let how = Conversion {
+            let conversion = Conversion {
                 from: *from,
                 to: *to,
                 modifier: *modifier,
                 explicit: *explicit,
                 labels: labels.as_deref(),
             };
-            Cow::Owned(convert(&value, how)?)
+            Cow::Owned(convert(&value, conversion)?)
         }
         Expr::Call { function, args } => match args.as_slice() {
             [a] => {
@@ -246,7 +246,7 @@ fn eval_min_max<'a, H: Host + ?Sized>(
     host: &mut H,
 ) -> Result<Cow<'a, Value>, H::Error> {
     let mut best: Option<Cow<'a, Value>> = None;
-    let wanted = if greatest {
+    let preferred = if greatest {
         Ordering::Greater
     } else {
         Ordering::Less
@@ -256,7 +256,10 @@ fn eval_min_max<'a, H: Host + ?Sized>(
         if value.is_null() {
             continue;
         }
-        if best.as_ref().is_none_or(|b| order(&value, b, by) == wanted) {
+        if best
+            .as_ref()
+            .is_none_or(|b| order(&value, b, by) == preferred)
+        {
             best = Some(value);
         }
     }

@@ -188,9 +188,9 @@ fn round_to_integer(mode: Rounding, a: &Decimal) -> Decimal {
     }
 }
 
-fn round_to(mode: Rounding, a: &Decimal, places: i64) -> Decimal {
-    if places < 0 {
-        let unit = 10i128.pow((-places).min(28) as u32);
+fn round_to(mode: Rounding, a: &Decimal, decimal_places: i64) -> Decimal {
+    if decimal_places < 0 {
+        let unit = 10i128.pow((-decimal_places).min(28) as u32);
         let mantissa = round_to_integer(Rounding::Zero, a).mantissa();
         let half = if mode == Rounding::Nearest {
             unit / 2
@@ -200,7 +200,7 @@ fn round_to(mode: Rounding, a: &Decimal, places: i64) -> Decimal {
         let rounded = (mantissa.abs() + half) / unit * unit * mantissa.signum();
         return Decimal::try_from_i128_with_scale(rounded, 0).unwrap_or(Decimal::ZERO);
     }
-    let scale = places.min(28) as u32;
+    let scale = decimal_places.min(28) as u32;
     if mode == Rounding::Nearest {
         return round_decimal(a, scale);
     }

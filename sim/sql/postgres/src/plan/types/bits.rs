@@ -10,8 +10,8 @@ use super::Type;
 /// # Errors
 /// Returns 22P02 for an invalid digit.
 pub fn parse(text: &str) -> Result<String, DbError> {
-    let invalid = |c: char, what: &str| {
-        DbError::postgres("22P02", format!("\"{c}\" is not a valid {what} digit"))
+    let invalid = |c: char, kind: &str| {
+        DbError::postgres("22P02", format!("\"{c}\" is not a valid {kind} digit"))
     };
     if let Some(digits) = text.strip_prefix(['x', 'X']) {
         let mut bits = String::with_capacity(4 * digits.len());
@@ -43,8 +43,8 @@ pub fn fit(bits: &str, length: usize, explicit: bool) -> Result<String, DbError>
         );
         return Err(DbError::postgres("22026", message));
     }
-    let kept = &bits[..bits.len().min(length)];
-    Ok(format!("{kept:0<length$}"))
+    let truncated = &bits[..bits.len().min(length)];
+    Ok(format!("{truncated:0<length$}"))
 }
 
 /// Converts bits to an integer in two's complement. A string that is shorter than the type is never
@@ -67,22 +67,22 @@ pub fn to_integer(bits: &str, ty: Type) -> Result<Value, DbError> {
 
 /// Returns the lowest `length` bits of an integer.
 pub fn from_integer(value: i64, length: u32) -> String {
-    let bit = |place: u32| value >> place.min(63) & 1 == 1;
-    let places = (0..length).rev();
-    places
-        .map(|place| if bit(place) { '1' } else { '0' })
+    let bit = |position: u32| value >> position.min(63) & 1 == 1;
+    let positions = (0..length).rev();
+    positions
+        .map(|position| if bit(position) { '1' } else { '0' })
         .collect()
 }
 
 /// Shifts bits to the left, or to the right if `by` is negative, filling with zeros.
 pub fn shift(bits: &str, by: i64) -> String {
     let length = bits.len();
-    let places = usize::try_from(by.unsigned_abs())
+    let shift = usize::try_from(by.unsigned_abs())
         .unwrap_or(length)
         .min(length);
     match by >= 0 {
-        true => format!("{:0<length$}", &bits[places..]),
-        false => format!("{:0>length$}", &bits[..length - places]),
+        true => format!("{:0<length$}", &bits[shift..]),
+        false => format!("{:0>length$}", &bits[..length - shift]),
     }
 }
 
@@ -109,8 +109,8 @@ pub fn combine(
 ///
 /// # Errors
 /// Returns 2202E if the index is out of range.
-pub fn bit_at(bits: &str, place: i64) -> Result<i64, DbError> {
-    let found = usize::try_from(place)
+pub fn bit_at(bits: &str, position: i64) -> Result<i64, DbError> {
+    let found = usize::try_from(position)
         .ok()
         .and_then(|i| bits.as_bytes().get(i));
     match found {
@@ -118,7 +118,7 @@ pub fn bit_at(bits: &str, place: i64) -> Result<i64, DbError> {
         None => Err(DbError::postgres(
             "2202E",
             format!(
-                "bit index {place} out of valid range (0..{})",
+                "bit index {position} out of valid range (0..{})",
                 bits.len() as i64 - 1
             ),
         )),

@@ -27,8 +27,8 @@ impl RowType {
             fields: fields.map(|(name, ty)| (name.to_owned(), ty)).collect(),
         };
         let mut interned = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = interned.iter().find(|known| ***known == descriptor) {
-            return RowType(known);
+        if let Some(candidate) = interned.iter().find(|candidate| ***candidate == descriptor) {
+            return RowType(candidate);
         }
         let new: &'static RowDescriptor = Box::leak(Box::new(descriptor));
         interned.push(new);

@@ -248,7 +248,7 @@ mod tests {
     /// The expected values come from PostgreSQL 15.
     #[test]
     fn ranges_are_canonicalized_and_respect_inclusivity() {
-        for (source, element, shown) in [
+        for (source, element, expected) in [
             ("[1,5]", Type::Int4, "[1,6)"),
             ("(,5]", Type::Int4, "(,6)"),
             ("[5,5)", Type::Int4, "empty"),
@@ -263,7 +263,7 @@ mod tests {
                 "[\"2020-01-01 00:00:00\",\"2020-01-02 12:00:00\"]",
             ),
         ] {
-            assert_eq!(parse(source, element).unwrap(), shown);
+            assert_eq!(parse(source, element).unwrap(), expected);
         }
         assert!(!overlap("[1,5)", "[5,6)", Type::Int4));
         assert!(overlap("[1,5)", "[4,6)", Type::Int4));
