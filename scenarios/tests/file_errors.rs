@@ -654,7 +654,7 @@ fn invariants(text: String) -> Vec<(String, Vec<String>)> {
     cases
         .filter(|case| case.database == Dialect::Postgres)
         .map(|case| {
-            assert!(case.properties.iter().all(|p| p.when == When::Always));
+            assert!(case.properties.iter().all(|p| p.when == When::Never));
             let names = case.properties.iter().map(|p| p.name.to_string());
             (case.variant.to_string(), names.collect())
         })

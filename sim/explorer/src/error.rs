@@ -46,7 +46,9 @@ pub enum ExploreError {
     #[error("before the first step: {0}")]
     Start(String),
     /// A schedule contains an event that is not enabled in the model.
-    #[error("event {number} of the schedule, {event}, is not possible here; possible: {enabled}")]
+    #[error(
+        "event {number} of the schedule, {event}, is not enabled; the enabled choices are: {enabled}"
+    )]
     Schedule {
         /// The event's position in the schedule, starting at 1.
         number: usize,

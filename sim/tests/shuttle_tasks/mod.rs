@@ -86,7 +86,12 @@ fn explore(scheduling: Scheduling, executions: usize, test: fn()) -> Option<Fail
     };
     // Use a new thread, because shuttle does not write a second schedule of the same length on one
     // thread.
-    match std::thread::spawn(run).join() {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the test driver is not part of the simulation"
+    )]
+    let thread = std::thread::spawn(run);
+    match thread.join() {
         Ok(ran) => {
             assert_eq!(ran, executions);
             None
