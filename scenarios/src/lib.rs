@@ -4,7 +4,6 @@
 //! The formats are described in `docs/scenario.md` and `docs/schedule.md`.
 
 pub mod actor;
-pub mod anomaly;
 pub mod binding;
 pub mod expr;
 pub mod harness;

@@ -3,8 +3,8 @@
 
 use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
-use rowlock_scenarios::anomaly::{self, Cell};
 use rowlock_sim::harness::SimHarness;
+use rowlock_testing::anomaly::{self, Cell};
 
 /// Returns the server flavor on which a cell was observed.
 fn cell_flavor(cell: &Cell) -> Option<Flavor> {

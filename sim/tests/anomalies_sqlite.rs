@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use rowlock_scenarios::anomaly::{self, Cell};
 use rowlock_sim::harness::SimHarness;
 use rowlock_sqlite::Sqlite;
+use rowlock_testing::anomaly::{self, Cell};
 
 fn read(name: &str) -> String {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/anomalies");

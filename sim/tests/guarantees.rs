@@ -8,8 +8,8 @@ use rowlock_model::{Guarantee, Isolation, Session as _};
 use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
 use rowlock_postgres::Postgres;
-use rowlock_scenarios::anomaly::{self, Cell};
 use rowlock_sqlite::Sqlite;
+use rowlock_testing::anomaly::{self, Cell};
 
 /// Adds a process that runs `statements` and rolls back at the first error.
 fn process(

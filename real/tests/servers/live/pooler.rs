@@ -16,7 +16,7 @@ use rowlock_scenarios::scenario::Scenario;
 use rowlock_scenarios::schedule::ScheduleFile;
 use rowlock_scenarios::source::Source;
 
-use crate::{Test, TestResult, block_on, run, session, shared_server};
+use super::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     ("pooler_shares_advisory_claims", advisory),
@@ -203,7 +203,7 @@ fn schedules() -> TestResult {
     }
     for name in ["advisory-worker", "guarded-writer"] {
         let file = format!(
-            "{}/tests/live/pooler/{name}.schedule",
+            "{}/tests/servers/live/pooler/{name}.schedule",
             env!("CARGO_MANIFEST_DIR")
         );
         let text = std::fs::read_to_string(&file)?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::{DbError, Host, Session, Task, Value};
 use rowlock_real::LiveHost;
 
-use crate::{Test, TestResult, block_on, run, session, shared_server};
+use super::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     (

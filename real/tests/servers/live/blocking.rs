@@ -7,7 +7,7 @@ use rowlock_model::{DbError, ErrorClass, Isolation, QueryResult, Value};
 use rowlock_real::LiveHarness;
 use rowlock_scenarios::harness::{Completion, Harness, HarnessError, StatementResult};
 
-use crate::{Test, TestResult, new_harness};
+use super::{Test, TestResult, new_harness};
 
 pub(crate) const TESTS: &[Test] = &[
     ("row_locks_block", row_locks),

@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, Isolation, QueryResult};
+use rowlock_scenarios::harness::{Completion, Harness, HarnessError, StatementResult};
 use serde::Deserialize;
-
-use crate::harness::{Completion, Harness, HarnessError, StatementResult};
 
 /// An anomaly script and the observations that reveal whether the anomaly occurred.
 #[derive(Clone, Debug, Deserialize)]

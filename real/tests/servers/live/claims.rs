@@ -12,7 +12,7 @@ use rowlock_claims::claim::{
 use rowlock_model::{Dialect, Host, Value};
 use rowlock_real::{LiveHost, LiveSession};
 
-use crate::{Test, TestResult, block_on, run, session, shared_server};
+use super::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     ("row_lock_workers_survive_kills", row_locks_and_kills),

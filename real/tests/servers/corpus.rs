@@ -1,26 +1,18 @@
 //! Replays every pinned schedule of the corpus on a live server. Each step must have the outcome
 //! that the scenario specifies, with the same blocked sessions and blockers.
-//!
-//! The schedules for a server that is not installed are listed as ignored, with the reason. With
-//! `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
-
-#[path = "live/needs.rs"]
-mod needs;
-#[path = "live/needs_pooler.rs"]
-mod needs_pooler;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Failed, Trial};
 use rowlock_model::Dialect;
-use rowlock_real::server::{Flavor, installed};
+use rowlock_real::server::{Flavor, Installed};
 use rowlock_real::{Journal, LiveHarness, Target};
 use rowlock_scenarios::replay::{Conclusion, Replay, ReplaySource, StepVerdict, replay};
 use rowlock_scenarios::scenario::{Case, Scenario};
 use rowlock_scenarios::source::Source;
 
-use needs::needs;
+use crate::needs::{needs, needs_pooler};
 
 /// The number of attempts for a schedule on which the server may choose another permitted outcome.
 const ATTEMPTS: usize = 20;
@@ -29,9 +21,7 @@ const ATTEMPTS: usize = 20;
 /// another.
 type HarnessPool = Arc<Mutex<Vec<(Dialect, LiveHarness)>>>;
 
-fn main() {
-    let arguments = Arguments::from_args();
-    let found = installed();
+pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
     let harnesses = HarnessPool::default();
     let mut trials = Vec::new();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
@@ -51,22 +41,19 @@ fn main() {
                 let (pinned, harnesses) = (Arc::clone(&case), Arc::clone(&harnesses));
                 let trial = Trial::test(title, move || confirm(&harnesses, &pinned, index));
                 let pooled = case.pooler > 0;
-                let trial = needs(trial, database, &found);
-                trials.push(needs_pooler::needs_pooler(trial, pooled));
+                let trial = needs(trial, database, found);
+                trials.push(needs_pooler(trial, pooled));
             }
         }
     }
     assert!(!trials.is_empty(), "the corpus has pinned schedules");
-    let conclusion = libtest_mimic::run(&arguments, trials);
-    // Stop the servers before the process exits.
-    drop(harnesses);
-    conclusion.exit();
+    trials
 }
 
 fn title(file: &str, case: &Case, index: usize) -> String {
     let parts = [file, &case.variant, &case.key(), &case.pinned[index].name];
     let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-    parts.join("::")
+    format!("corpus::{}", parts.join("::"))
 }
 
 /// Returns the sorted paths of all scenario files under a directory.

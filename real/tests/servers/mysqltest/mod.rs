@@ -5,29 +5,24 @@
 //! (`./provision mysql-tests mariadb-tests`). If that fails or the server is not installed, the
 //! tests are listed as ignored, with the reason. With `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
 
-#[path = "live/needs.rs"]
-mod needs;
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use rowlock_real::LiveHarness;
-use rowlock_real::server::{self, Flavor, MySqlServer};
+use rowlock_real::server::{self, Flavor, Installed, MySqlServer};
 use rowlock_scenarios::mysqltest;
+use rowlock_testing::is_live_required;
 
-use needs::needs;
+use crate::needs::needs;
 
-const EQUAL: &str = include_str!("mysqltest/equal.txt");
+const EQUAL: &str = include_str!("equal.txt");
 
 /// The idle harnesses whose servers have no special options.
 type HarnessPool = Arc<Mutex<Vec<(Flavor, LiveHarness)>>>;
 
-fn main() {
-    let arguments = Arguments::from_args();
-    let found = server::installed();
-    let required = std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|v| v != "0");
+pub(crate) fn trials(arguments: &Arguments, found: &[Installed]) -> Vec<Trial> {
     let harnesses = HarnessPool::default();
     let mut roots: Vec<(&str, Option<PathBuf>)> = Vec::new();
     let mut trials = Vec::new();
@@ -37,7 +32,10 @@ fn main() {
             "mysql" => Flavor::MySql,
             _ => Flavor::MariaDb,
         };
-        if !roots.iter().any(|(known, _)| *known == tree) {
+        let title = format!("mysqltest::{tree}/{file}");
+        // Fetch a tree only if one of its tests is selected.
+        let is_selected = !arguments.is_filtered_out(&Trial::test(&title, || Ok(())));
+        if is_selected && !roots.iter().any(|(known, _)| *known == tree) {
             let root = if arguments.list { None } else { fetch(tree) };
             roots.push((tree, root));
         }
@@ -45,21 +43,18 @@ fn main() {
         let root = root.and_then(|(_, root)| root.clone());
         let is_missing = root.is_none();
         let (harnesses, name) = (Arc::clone(&harnesses), file.to_owned());
-        let trial = Trial::test(format!("{tree}/{file}"), move || {
+        let trial = Trial::test(title, move || {
             let root = root.ok_or("the test tree cannot be fetched: see ./provision")?;
             run_test_file(&harnesses, flavor, &root, &name)
         });
-        trials.push(match is_missing && !required {
+        trials.push(match is_missing && !is_live_required() {
             true => trial
                 .with_kind("the test tree cannot be fetched: see ./provision")
                 .with_ignored_flag(true),
-            false => needs(trial, flavor.dialect(), &found),
+            false => needs(trial, flavor.dialect(), found),
         });
     }
-    let conclusion = libtest_mimic::run(&arguments, trials);
-    // Stop the servers before the process exits.
-    drop(harnesses);
-    conclusion.exit();
+    trials
 }
 
 /// Returns the root of a test tree, fetching the tree if necessary.

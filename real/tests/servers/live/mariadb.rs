@@ -6,7 +6,7 @@ use rowlock_model::{Dialect, ErrorClass, Host, QueryResult, Session, Transaction
 use rowlock_real::server::{Flavor, MySqlServer};
 use rowlock_real::{LiveHost, LiveSession, MySqlTarget};
 
-use crate::{TestResult, block_on};
+use super::{TestResult, block_on};
 
 /// A named test that runs on either server flavor.
 type Test = (&'static str, fn(Flavor) -> TestResult);

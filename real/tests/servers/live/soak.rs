@@ -1,7 +1,7 @@
 //! Soak tests that kill worker processes while they claim, handle and settle rows, and check that
 //! no row is lost or settled twice.
 //!
-//! Each worker is a separate process ([`crate::worker`]). Its last output line shows the phase in
+//! Each worker is a separate process ([`super::worker`]). Its last output line shows the phase in
 //! which it was killed, and a soak test continues until every phase has had enough kills. On
 //! databases with a server, the sessions of running workers are terminated too. The short tests run
 //! by default. The deep ones (`deep_soak_*`, ignored unless requested) run for a minute, with
@@ -22,8 +22,8 @@ use rowlock_model::{Dialect, Host, Value};
 use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHost, LiveSession};
 
-use crate::worker::{WORKER, WorkerConfig};
-use crate::{TestResult, block_on, mariadb, run, shared_server};
+use super::worker::{WORKER, WorkerConfig};
+use super::{TestResult, block_on, mariadb, run, shared_server};
 
 /// A named soak test.
 pub(crate) struct Soak {

@@ -2,7 +2,7 @@
 
 use rowlock_model::{Session, Value};
 
-use crate::{Test, TestResult, block_on, run, session};
+use super::{Test, TestResult, block_on, run, session};
 
 pub(crate) const TESTS: &[Test] = &[
     ("values_of_every_type", values_of_every_type),

@@ -5,7 +5,7 @@ use rowlock_model::{DbError, ErrorClass, QueryResult, TransactionStatus, Value};
 use rowlock_real::{Journal, LiveHarness, Target};
 use rowlock_scenarios::harness::{Harness, HarnessError, StatementResult};
 
-use crate::{Test, TestResult};
+use super::{Test, TestResult};
 
 pub(crate) const TESTS: &[Test] = &[
     ("values_tags_and_counts", values),

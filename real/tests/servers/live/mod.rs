@@ -1,7 +1,4 @@
-//! Integration tests that need a live server.
-//!
-//! The tests for a server that is not installed are listed as ignored, with the reason. With
-//! `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
+//! Tests of the drivers, the harnesses and the claim library on live servers.
 
 mod blocking;
 mod claim_strategies;
@@ -10,8 +7,6 @@ mod errors;
 mod guard;
 mod mariadb;
 mod mysql_harness;
-mod needs;
-mod needs_pooler;
 mod pooler;
 mod servers;
 mod session_traits;
@@ -23,13 +18,12 @@ mod worker;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Failed, Trial};
 use rowlock_model::{Dialect, Host, QueryResult, Session};
-use rowlock_real::server::{self, Flavor, PostgresServer};
+use rowlock_real::server::{Flavor, Installed, PostgresServer};
 use rowlock_real::{DeadlockTimeouts, LiveHarness, LiveHost, LiveSession};
 
-use needs::needs;
-use needs_pooler::needs_pooler;
+use crate::needs::{needs, needs_pooler};
 
 /// The result of a test.
 type TestResult = Result<(), Failed>;
@@ -37,15 +31,20 @@ type TestResult = Result<(), Failed>;
 /// A named test.
 type Test = (&'static str, fn() -> TestResult);
 
-fn main() {
+/// Some tests start this binary as a child process, with a role in an environment variable. Runs
+/// that role, if there is one, and returns whether there was.
+pub(crate) fn run_as_child() -> bool {
     if let Ok(end) = std::env::var(servers::HOLD_SERVER) {
-        return servers::hold_server(&end);
+        servers::hold_server(&end);
+    } else if let Ok(order) = std::env::var(worker::WORKER) {
+        worker::run(&order);
+    } else {
+        return false;
     }
-    if let Ok(order) = std::env::var(worker::WORKER) {
-        return worker::run(&order);
-    }
-    let arguments = Arguments::from_args();
-    let found = server::installed();
+    true
+}
+
+pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
     let on_postgres = [
         values::TESTS,
         errors::TESTS,
@@ -58,16 +57,16 @@ fn main() {
     ];
     let mut trials = Vec::new();
     for (name, test) in on_postgres.concat() {
-        let trial = Trial::test(format!("postgres::{name}"), test);
-        trials.push(needs(trial, Dialect::Postgres, &found));
+        let trial = Trial::test(format!("live::postgres::{name}"), test);
+        trials.push(needs(trial, Dialect::Postgres, found));
     }
     for (name, test) in pooler::TESTS {
-        let trial = Trial::test(format!("postgres::{name}"), test);
-        let trial = needs(trial, Dialect::Postgres, &found);
+        let trial = Trial::test(format!("live::postgres::{name}"), test);
+        let trial = needs(trial, Dialect::Postgres, found);
         trials.push(needs_pooler(trial, true));
     }
     for (name, test) in sqlite::TESTS {
-        trials.push(Trial::test(format!("sqlite::{name}"), test));
+        trials.push(Trial::test(format!("live::sqlite::{name}"), test));
     }
     for flavor in [Flavor::MariaDb, Flavor::MySql] {
         let (dialect, folder) = match flavor {
@@ -75,8 +74,8 @@ fn main() {
             Flavor::MySql => (Dialect::MySql, "mysql"),
         };
         for (name, test) in [mariadb::TESTS, mysql_harness::TESTS].concat() {
-            let trial = Trial::test(format!("{folder}::{name}"), move || test(flavor));
-            trials.push(needs(trial, dialect, &found));
+            let trial = Trial::test(format!("live::{folder}::{name}"), move || test(flavor));
+            trials.push(needs(trial, dialect, found));
         }
     }
     for (dialect, folder) in [
@@ -87,41 +86,43 @@ fn main() {
     ] {
         for (name, test) in claim_strategies::TESTS {
             let run = move || test(&claim_strategies::test_database(dialect, name));
-            let trial = Trial::test(format!("{folder}::{name}"), run);
+            let trial = Trial::test(format!("live::{folder}::{name}"), run);
             trials.push(match dialect {
                 Dialect::Sqlite => trial,
-                _ => needs(trial, dialect, &found),
+                _ => needs(trial, dialect, found),
             });
         }
     }
     for soak in soak::all() {
         let (dialect, name) = (
             soak.dialect,
-            format!("{}::{}", soak.dialect.name(), soak.name),
+            format!("live::{}::{}", soak.dialect.name(), soak.name),
         );
         let deep = soak.deep;
         let trial = Trial::test(name, move || soak.run());
         trials.push(match dialect {
             _ if deep => trial.with_ignored_flag(true),
             Dialect::Sqlite => trial,
-            _ => needs(trial, dialect, &found),
+            _ => needs(trial, dialect, found),
         });
     }
     let trial = Trial::test(
-        "postgres::soak_notices_a_mistake",
+        "live::postgres::soak_notices_a_mistake",
         soak::detects_injected_bug,
     );
-    trials.push(needs(trial, Dialect::Postgres, &found));
+    trials.push(needs(trial, Dialect::Postgres, found));
     trials.push(Trial::test(
-        "sqlite::two_processes_on_one_file",
+        "live::sqlite::two_processes_on_one_file",
         soak::two_processes_on_one_file,
     ));
-    let conclusion = libtest_mimic::run(&arguments, trials);
-    // Stop the servers before the process exits.
+    trials
+}
+
+/// Stops the servers that these tests share.
+pub(crate) fn stop_servers() {
     *SHARED.lock().unwrap_or_else(PoisonError::into_inner) = None;
     mariadb::stop_servers();
     mysql_harness::stop();
-    conclusion.exit();
 }
 
 static SHARED: Mutex<Option<Arc<PostgresServer>>> = Mutex::new(None);

@@ -10,8 +10,8 @@ use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHarness, Target};
 use rowlock_scenarios::harness::{Harness, HarnessError};
 
-use crate::TestResult;
-use crate::blocking::{run, send, session_result, step, waits};
+use super::TestResult;
+use super::blocking::{run, send, session_result, step, waits};
 
 /// A named test that runs on either server flavor.
 type Test = (&'static str, fn(Flavor) -> TestResult);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rowlock_model::{DbError, ErrorClass, Session, Value};
 
-use crate::{Test, TestResult, block_on, run, session};
+use super::{Test, TestResult, block_on, run, session};
 
 pub(crate) const TESTS: &[Test] = &[
     (

@@ -4,7 +4,7 @@ use rowlock_claims::guard::{Deadline, Guard, GuardError, GuardOptions, Key};
 use rowlock_model::Value;
 use rowlock_real::{LiveHost, LiveSession};
 
-use crate::{Test, TestResult, block_on, run, session, shared_server};
+use super::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     ("guard_excludes_and_times_out", mutual_exclusion),

@@ -13,7 +13,7 @@ use rowlock_model::{Dialect, Host, Value};
 use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHost, LiveSession, SqliteTarget};
 
-use crate::{TestResult, block_on, mariadb, run, shared_server};
+use super::{TestResult, block_on, mariadb, run, shared_server};
 
 /// A named test that runs on a test database.
 type Test = (&'static str, fn(&TestDatabase) -> TestResult);

@@ -11,7 +11,7 @@ use rowlock_real::server::{self, PostgresServer};
 use rowlock_real::{LiveHarness, LiveHost, PostgresTarget, Target};
 use rowlock_scenarios::harness::Harness;
 
-use crate::{Test, TestResult, block_on, run, session, shared_server};
+use super::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     ("a_server_is_never_root_s", never_root),
@@ -124,7 +124,7 @@ fn installed() -> TestResult {
     let version = postgres.version.strip_prefix("PostgreSQL ");
     assert!(version.is_some_and(|v| v.starts_with(|c: char| c.is_ascii_digit())));
     assert!(found.iter().any(|f| f.dialect == Dialect::Sqlite));
-    let mut harness = crate::new_harness("");
+    let mut harness = super::new_harness("");
     assert_eq!(harness.version()?, postgres.version);
     Ok(())
 }

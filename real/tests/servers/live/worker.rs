@@ -21,7 +21,7 @@ use rowlock_real::{
     Connector, LiveHost, LiveSession, LiveTask, MySqlTarget, PostgresTarget, SqliteTarget,
 };
 
-use crate::block_on;
+use super::block_on;
 
 /// The environment variable that makes a child process run as a worker. It holds a serialized
 /// [`WorkerConfig`].

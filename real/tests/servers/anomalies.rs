@@ -1,20 +1,16 @@
 //! Verifies every cell of the isolation anomaly matrix on the server from which it was recorded.
 //!
-//! The isolation levels of a server that is not installed are listed as ignored, with the reason.
-//! With `ROWLOCK_REQUIRE_LIVE=1` they fail instead. MariaDB 11.8 is never required.
-
-#[path = "live/needs.rs"]
-mod needs;
+//! MariaDB 11.8 is never required.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use libtest_mimic::{Arguments, Failed, Trial};
-use rowlock_real::server::{Flavor, Installed, installed};
+use libtest_mimic::{Failed, Trial};
+use rowlock_real::server::{Flavor, Installed};
 use rowlock_real::{Journal, LiveHarness, Target};
-use rowlock_scenarios::anomaly::{self, Anomaly, Cell};
+use rowlock_testing::anomaly::{self, Anomaly, Cell};
 
-use needs::needs;
+use crate::needs::needs;
 
 /// The idle harnesses, each with the name of its server.
 type HarnessPool = Arc<Mutex<Vec<(String, LiveHarness)>>>;
@@ -24,12 +20,10 @@ fn read(name: &str) -> String {
     std::fs::read_to_string(folder.join(name)).expect("the anomaly file is readable")
 }
 
-fn main() {
-    let arguments = Arguments::from_args();
+pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
     let anomalies = anomaly::parse(&read("anomalies.toml")).expect("anomalies");
     let anomalies: Arc<Vec<Anomaly>> = Arc::new(anomalies);
     let cells = Cell::parse(&read("matrix.tsv")).expect("a matrix");
-    let found = installed();
     let harnesses = HarnessPool::default();
     let mut levels: Vec<Vec<Cell>> = Vec::new();
     for cell in cells {
@@ -52,18 +46,16 @@ fn main() {
         let (anomalies, harnesses) = (Arc::clone(&anomalies), Arc::clone(&harnesses));
         let (target, name) = target(&engine, &version, &level);
         let dialect = target.dialect();
-        let trial = Trial::test(format!("{engine} {version}, {level}"), move || {
-            observe(&harnesses, &target, &name, &anomalies, &cells)
-        });
-        match skip_reason(&engine, &version, &found) {
+        let trial = Trial::test(
+            format!("anomalies::{engine} {version}, {level}"),
+            move || observe(&harnesses, &target, &name, &anomalies, &cells),
+        );
+        match skip_reason(&engine, &version, found) {
             Some(reason) => trial.with_kind(reason).with_ignored_flag(true),
-            None => needs(trial, dialect, &found),
+            None => needs(trial, dialect, found),
         }
     });
-    let conclusion = libtest_mimic::run(&arguments, trials.collect());
-    // Stop the servers before the process exits.
-    drop(harnesses);
-    conclusion.exit();
+    trials.collect()
 }
 
 /// Returns the reason to skip a level whose server is optional and not installed.
