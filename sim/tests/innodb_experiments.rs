@@ -198,7 +198,7 @@ impl ScriptRunner {
                         self.last.insert(name.to_owned(), text);
                         self.settle("goes on");
                     }
-                    Outcome::Blocked | Outcome::Paused(_) => {
+                    Outcome::Blocked => {
                         let before = self.events.len();
                         self.settle("goes on");
                         // Transcripts list a deadlock victim after the wait that caused the

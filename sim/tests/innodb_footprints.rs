@@ -74,7 +74,7 @@ fn run(fixtures: &BTreeMap<String, Vec<String>>, row: &Row) -> Result<(), String
     server.send(session, "begin");
     let result = match server.send(session, &row.sql) {
         Outcome::Done(result) => result_text(&result, server.db.reported_id(session)),
-        Outcome::Blocked | Outcome::Paused(_) => "blocked".to_owned(),
+        Outcome::Blocked => "blocked".to_owned(),
     };
     let locks = server.locks(Some("A"));
     let mut difference = String::new();

@@ -1,6 +1,5 @@
 //! Shared support for the InnoDB engine tests: a server with named sessions, and text formatting of
 //! results.
-#![allow(dead_code, reason = "each test binary uses only part of this module")]
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -63,8 +62,6 @@ pub(crate) enum Outcome {
     Done(Result<QueryResult, DbError>),
     /// The statement is blocked.
     Blocked,
-    /// The statement is paused before this record lock, at row granularity.
-    Paused(String),
 }
 
 /// A simulated server with named sessions.
@@ -79,10 +76,6 @@ pub(crate) struct Server {
     pub(crate) picks: Vec<usize>,
     /// The number of alternatives at each such point.
     pub(crate) choices: Vec<usize>,
-    /// The sessions that paused after a wait, each with the lock before which it paused.
-    pub(crate) paused: Vec<(SessionId, String)>,
-    /// The intermediate result sets of each session's last `CALL`.
-    pub(crate) results: BTreeMap<SessionId, Vec<QueryResult>>,
 }
 
 impl Server {
@@ -95,8 +88,6 @@ impl Server {
             waiting: Vec::new(),
             picks: Vec::new(),
             choices: Vec::new(),
-            paused: Vec::new(),
-            results: BTreeMap::new(),
         }
     }
 
@@ -139,24 +130,13 @@ impl Server {
             true => Request::Batch(sql.into()),
             false => Request::Exec(self.db.prepare(sql), [].into()),
         };
-        self.results.remove(&session);
         let progress = self.db.submit(session, &request);
-        self.handle_progress(session, progress)
-    }
-
-    /// Continues a paused session.
-    pub(crate) fn proceed(&mut self, session: SessionId) -> Outcome {
-        let progress = self.db.apply_event(ServerEvent::Continue(session));
         self.handle_progress(session, progress)
     }
 
     fn handle_progress(&mut self, session: SessionId, progress: Progress) -> Outcome {
         match progress {
-            Progress::Paused => {
-                let pauses = self.db.pauses();
-                let pause = pauses.into_iter().find(|p| p.session == session);
-                Outcome::Paused(pause.map_or(String::new(), |p| p.before))
-            }
+            Progress::Paused => unreachable!("these tests do not use row granularity"),
             Progress::Blocked => {
                 if !self.waiting.contains(&session) {
                     self.waiting.push(session);
@@ -169,13 +149,9 @@ impl Server {
             }
             Progress::Done(Response::Batch(result)) => {
                 self.waiting.retain(|s| *s != session);
-                Outcome::Done(result.and_then(|mut batch| {
-                    let last = match batch.error {
-                        Some(error) => Err(error),
-                        None => Ok(batch.replies.pop().unwrap_or_default()),
-                    };
-                    self.results.insert(session, batch.replies);
-                    last
+                Outcome::Done(result.and_then(|mut batch| match batch.error {
+                    Some(error) => Err(error),
+                    None => Ok(batch.replies.pop().unwrap_or_default()),
                 }))
             }
         }
@@ -187,8 +163,6 @@ impl Server {
         loop {
             let mut pending = Vec::new();
             self.db.pending(&mut pending);
-            // A paused session continues only on an explicit command.
-            pending.retain(|event| !matches!(event, ServerEvent::Continue(_)));
             let place = |event: &ServerEvent| {
                 let (ServerEvent::Resume(s)
                 | ServerEvent::Continue(s)
@@ -216,7 +190,6 @@ impl Server {
             let progress = self.db.apply_event(pending[at]);
             match self.handle_progress(s, progress) {
                 Outcome::Done(result) => completed.push((s, result)),
-                Outcome::Paused(before) => self.paused.push((s, before)),
                 Outcome::Blocked => {}
             }
         }
@@ -263,19 +236,6 @@ pub(crate) fn rows_text(reply: &QueryResult) -> String {
     };
     let rows: Vec<String> = reply.rows.iter().map(row).collect();
     format!("[{}]", rows.join(", "))
-}
-
-/// Formats a session's result, preceded by any intermediate results of a `CALL`.
-pub(crate) fn response_text(
-    server: &Server,
-    session: SessionId,
-    result: &Result<QueryResult, DbError>,
-) -> String {
-    let before = server.results.get(&session).map_or(&[][..], |r| r);
-    let before = before
-        .iter()
-        .map(|r| result_text(&Ok(r.clone()), 0) + " ; ");
-    before.collect::<String>() + &result_text(result, server.db.reported_id(session))
 }
 
 /// Formats a result in the notation of the golden files.

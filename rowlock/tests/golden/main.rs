@@ -1,0 +1,79 @@
+//! Runs the golden scripts in `sim/tests/scripts` on the simulated and the real servers.
+//!
+//! | test | check |
+//! | --- | --- |
+//! | `simulated::SERVER/SCRIPT` | the simulator prints the script's expected output |
+//! | `live::SERVER/SCRIPT` | so does the real server, except for `pinned/SERVER.txt` |
+//! | `omissions::SERVER` | `pinned/SERVER-omitted.txt` lists all that `live` leaves out |
+//!
+//! The tests for a server that is not installed are listed as ignored, with the reason. With
+//! `ROWLOCK_REQUIRE_LIVE=1` they fail instead. With `UPDATE_GOLDENFILES=1`, each test rewrites the
+//! file that it compares with. The script language is described in [`script`].
+
+mod live;
+mod omissions;
+mod output;
+mod pins;
+mod script;
+mod simulated;
+
+use std::sync::Arc;
+
+use libtest_mimic::{Arguments, Trial};
+use rowlock::Dialect;
+use rowlock_real::server::installed;
+use rowlock_testing::needs_program;
+
+use live::LiveSuite;
+use script::Script;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+const DIALECTS: [Dialect; 4] = [
+    Dialect::Postgres,
+    Dialect::MySql,
+    Dialect::MariaDb,
+    Dialect::Sqlite,
+];
+
+fn main() -> Result<()> {
+    let arguments = Arguments::from_args();
+    let found = installed();
+    let mut trials = Vec::new();
+    let mut suites = Vec::new();
+    for dialect in DIALECTS {
+        let scripts = Script::load_all(dialect)?;
+        let suite = Arc::new(LiveSuite::new(dialect));
+        let is_installed = found.iter().any(|server| server.dialect == dialect);
+        for script in &scripts {
+            let name = format!("{}/{}", dialect.name(), script.name);
+            let simulated = script.clone();
+            trials.push(test(format!("simulated::{name}"), move || {
+                simulated::check(&simulated)
+            }));
+            let (suite, script) = (Arc::clone(&suite), script.clone());
+            let live = test(format!("live::{name}"), move || suite.check(&script));
+            trials.push(needs_program(live, dialect, is_installed));
+        }
+        trials.push(test(format!("omissions::{}", dialect.name()), move || {
+            pins::check_scripts_exist(dialect, &scripts)?;
+            omissions::check(dialect, &scripts)
+        }));
+        suites.push(suite);
+    }
+    let conclusion = libtest_mimic::run(&arguments, trials);
+    // Dropping a suite stops its servers.
+    for suite in suites {
+        suite.print_totals();
+    }
+    conclusion.exit()
+}
+
+fn test(name: String, run: impl FnOnce() -> Result<()> + Send + 'static) -> Trial {
+    Trial::test(name, || Ok(run()?))
+}
+
+/// Returns whether the tests should rewrite their expected results.
+fn is_updating() -> bool {
+    std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|value| value == "1")
+}
