@@ -2,8 +2,8 @@
 //! results.
 
 use rowlock::internals::reports::replay::{self as report, MirrorReport};
-use rowlock::internals::reports::{Columns, json};
 use rowlock::internals::scenarios::replay::mirror;
+use rowlock::report::{Columns, json};
 
 use crate::args::Format;
 use crate::command::replay::{no_schedule_error, report_replay_error};
@@ -34,11 +34,7 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     let mut same: u64 = 0;
     for item in &items {
         let dialect = item.case.database;
-        let Some(mut simulated) = harnesses::simulated(dialect) else {
-            return Err(Failure::Usage(format!(
-                "there is no simulator for {dialect}"
-            )));
-        };
+        let mut simulated = harnesses::simulated(dialect);
         let live = live.get_or_open(dialect)?;
         let mirror = match mirror(&mut *simulated, live, item.script) {
             Ok(mirror) => mirror,

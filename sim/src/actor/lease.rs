@@ -12,7 +12,7 @@
 //! | `rounds` | 1 | claims per process; 0 repeats until a claim finds nothing |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `except` | | invariants that are not checked: `"one live holder, settled once"` |
-//! | `mutation` | | a deliberate bug; see [`rowlock_model::claim::Mutation`] |
+//! | `mutation` | | a deliberate bug; see [`rowlock_claims::claim::Mutation`] |
 //!
 //! Its steps are `poll` (which sends no statement), `claim`, then `ack` or the configured
 //! settlement. The library's background tasks add `extend` and `release`.
@@ -62,10 +62,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
         limit: params.number("limit", 1)?,
         settlement: params.settlement()?,
     };
-    let rounds = match params.number("rounds", 1)? {
-        0 => None,
-        rounds => Some(rounds),
-    };
+    let rounds = params.rounds()?;
     Ok(ProcessSpec::steps(label, rounds, move |worker, left| {
         step(worker, left, config.clone())
     }))

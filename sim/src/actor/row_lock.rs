@@ -12,7 +12,7 @@
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `undo` | `false` | roll back the handler's writes unless it acknowledges |
 //! | `except` | | invariants that are not checked, such as `"one live holder, settled once"` |
-//! | `mutation` | | an injected bug, see [`rowlock_model::claim::Mutation`] |
+//! | `mutation` | | an injected bug, see [`rowlock_claims::claim::Mutation`] |
 
 use rowlock_claims::claim::{
     ClaimError, ClaimIsolation, Pool, RowLock, RowLockOptions, Settlement, Table, row_lock_round,
@@ -58,10 +58,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
         limit: params.number("limit", 1)?,
         settlement: params.settlement()?,
     };
-    let rounds = match params.number("rounds", 1)? {
-        0 => None,
-        rounds => Some(rounds),
-    };
+    let rounds = params.rounds()?;
     Ok(ProcessSpec::steps(
         label,
         rounds,

@@ -1,5 +1,5 @@
 //! The `transaction` actor, which runs statements in a transaction under the library's retry loop.
-//! See [`rowlock_model::retry`].
+//! See [`rowlock_claims::retry`].
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
@@ -8,7 +8,7 @@
 //! | `attempts` | 10 | maximum number of attempts |
 //! | `stored` | | a query that returns a row once the transaction has committed |
 //! | `except` | | invariants that are not checked |
-//! | `mutation` | | an injected bug, see [`rowlock_model::retry::Mutation`] |
+//! | `mutation` | | an injected bug, see [`rowlock_claims::retry::Mutation`] |
 //!
 //! There is no backoff between attempts, because the explorer decides which process runs first.
 
@@ -19,8 +19,8 @@ use rowlock_claims::retry::{
     BodyError, Mutation, RetryPolicy, TrackedSession, TransactionBody, transaction,
 };
 use rowlock_explorer::{ProcessSpec, Worker};
+use rowlock_model::sql_text;
 use rowlock_model::{DbError, Host, Session, Value};
-use rowlock_scenarios::sql_text;
 
 use super::ActorError;
 use super::params::{Params, invalid_param};

@@ -23,24 +23,31 @@ use crate::plan::{Plan, PlanError, PlanKind, TableLock};
 pub(crate) mod access;
 mod aggregate;
 mod alter;
+mod array;
 mod builtins;
 mod call;
 mod coerce;
 mod column;
 mod conflict;
+mod constraint;
+mod cte;
 mod datatype;
 mod ddl;
 mod exclude;
 mod expr;
 mod from;
 mod functions;
+mod index;
 mod inherit;
 mod json;
 mod like;
+mod literal;
+mod locking;
 mod merge;
 mod names;
 mod operator;
 mod partition;
+mod predicate;
 mod pull_up;
 mod query;
 mod retype;
@@ -49,6 +56,7 @@ mod row;
 mod select;
 mod set_returning;
 mod table;
+mod table_function;
 mod trigger;
 pub mod variables;
 mod view;
@@ -82,7 +90,7 @@ pub fn bind(
 }
 
 /// Like [`bind`], for a statement that is sent with parameter values. The values are used for
-/// partition pruning ([`Plan::for_values`]). If there are no values, the statement uses the simple
+/// partition pruning ([`Plan::is_parameter_specific`]). If there are no values, the statement uses the simple
 /// query protocol and cannot have parameters.
 ///
 /// # Errors

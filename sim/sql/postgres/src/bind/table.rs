@@ -1,24 +1,21 @@
-//! Binds `CREATE TABLE` and `CREATE INDEX`, including column definitions and constraints.
+//! Binds `CREATE TABLE` and column definitions.
 
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
 use sqlparser::ast::{self, ColumnOption, TableConstraint};
 
-use super::ddl::{bound_ddl, plain_column};
+use super::constraint::KeySpec;
+use super::ddl::bound_ddl;
 use super::from::name_offset;
 use super::names::{ExprContext, Level};
 use super::{Binder, BoundStatement, error, ident, reject_if, start_offset, unsupported};
-use crate::parse::control::TableLockMode;
 use crate::parse::tokens::start_of;
-use crate::plan::catalog::{
-    Check, Column, Identity, Index, IndexKey, IndexMethod, OnCommit, ReferentialAction, RelationId,
-    Sequence, TEMPORARY, Table,
-};
+use crate::plan::catalog::{Column, Identity, OnCommit, RelationId, Sequence, TEMPORARY, Table};
 use crate::plan::ddl::{Ddl, NewForeignKey};
 use crate::plan::expr::{Expr, HostFunction, Volatility};
 use crate::plan::qualified::full_name;
-use crate::plan::types::coerce::{Context, can_coerce};
+use crate::plan::types::coerce::Context;
 use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
 
@@ -28,7 +25,7 @@ pub(super) struct NewTable {
     pub(super) foreign_keys: Vec<NewForeignKey>,
     pub(super) sequences: Vec<Sequence>,
     /// The constraint and index names that are already in use.
-    used_names: Vec<String>,
+    pub(super) used_names: Vec<String>,
 }
 
 impl NewTable {
@@ -397,325 +394,6 @@ impl Binder<'_> {
         })
     }
 
-    pub(super) fn table_constraint(
-        &mut self,
-        new: &mut NewTable,
-        constraint: &TableConstraint,
-    ) -> Result<(), DbError> {
-        match constraint {
-            TableConstraint::PrimaryKey(key) => {
-                let spec = KeySpec::primary(key, self.begin)?;
-                self.key_constraint(new, spec)
-            }
-            TableConstraint::Unique(key) => {
-                let spec = KeySpec::unique(key, self.begin)?;
-                self.key_constraint(new, spec)
-            }
-            TableConstraint::ForeignKey(key) => self.foreign_key(new, key, None, None),
-            TableConstraint::Check(check) => self.check_constraint(new, check, None),
-            TableConstraint::Exclude(exclude) => self.exclusion(new, exclude),
-            TableConstraint::PrimaryKeyUsingIndex(_) | TableConstraint::UniqueUsingIndex(_) => {
-                unsupported("USING INDEX", self.begin)
-            }
-            TableConstraint::Index(_) | TableConstraint::FulltextOrSpatial(_) => {
-                error("42601", "syntax error at or near \"INDEX\"", self.begin)
-            }
-        }
-    }
-
-    /// Adds a primary key or unique constraint.
-    fn key_constraint(&mut self, new: &mut NewTable, spec: KeySpec) -> Result<(), DbError> {
-        if spec.primary && new.table.indexes.iter().any(|i| i.primary) {
-            return error(
-                "42P16",
-                format!(
-                    "multiple primary keys for table \"{}\" are not allowed",
-                    new.table.name
-                ),
-                self.begin,
-            );
-        }
-        let mut keys = Vec::with_capacity(spec.columns.len());
-        for column in &spec.columns {
-            let index = self.key_column(new, column)?;
-            if spec.primary {
-                new.table.columns[index].not_null = true;
-            }
-            keys.push(index_key(index, new.table.columns[index].declared.ty));
-        }
-        let mut include = Vec::with_capacity(spec.include.len());
-        for column in &spec.include {
-            include.push(self.key_column(new, &KeyColumn::Named(column.clone(), self.begin))?);
-        }
-        let base = if spec.primary {
-            format!("{}_pkey", new.table.name)
-        } else {
-            let names: Vec<&str> = keys
-                .iter()
-                .filter_map(|k| k.column)
-                .map(|c| &*new.table.columns[c].name)
-                .collect();
-            format!("{}_{}_key", new.table.name, names.join("_"))
-        };
-        let name = match spec.name {
-            Some(name) => {
-                new.used_names.push(name.clone());
-                name
-            }
-            None => self.choose_name(new, &base),
-        };
-        new.table.indexes.push(Index {
-            id: RelationId(0),
-            name: name.into(),
-            method: IndexMethod::BTree,
-            keys,
-            include,
-            unique: true,
-            primary: spec.primary,
-            constraint: true,
-            deferrable: spec.deferrable,
-            deferred: spec.deferred,
-            predicate: None,
-            entries_at_build: None,
-            predicate_text: None,
-            parent: None,
-        });
-        Ok(())
-    }
-
-    fn key_column(&self, new: &NewTable, column: &KeyColumn) -> Result<usize, DbError> {
-        match column {
-            KeyColumn::At(index) => Ok(*index),
-            KeyColumn::Named(name, at) => match new.table.column(name) {
-                Some(index) => Ok(index),
-                None => error(
-                    "42703",
-                    format!("column \"{name}\" named in key does not exist"),
-                    *at,
-                ),
-            },
-        }
-    }
-
-    fn check_constraint(
-        &mut self,
-        new: &mut NewTable,
-        check: &ast::CheckConstraint,
-        name: Option<String>,
-    ) -> Result<(), DbError> {
-        let ast::CheckConstraint {
-            name: own_name,
-            expr,
-            no_inherit: _,
-            enforced,
-        } = check;
-        reject_if(enforced.is_some(), "ENFORCED", self.begin)?;
-        let typed = self.row_expr(&new.table, "check constraints", expr)?;
-        let condition = self.condition(typed, "CHECK")?;
-        let mut columns: Vec<u32> = Vec::new();
-        walk::expr(&mut condition.clone(), 0, &mut |e, _| {
-            if let Expr::Column { column, .. } = e
-                && !columns.contains(column)
-            {
-                columns.push(*column);
-            }
-            true
-        });
-        let base = match columns.as_slice() {
-            [one] => format!(
-                "{}_{}_check",
-                new.table.name, new.table.columns[*one as usize].name
-            ),
-            _ => format!("{}_check", new.table.name),
-        };
-        let name = match name.or(own_name.as_ref().map(ident)) {
-            Some(name) => name,
-            None => self.choose_name(new, &base),
-        };
-        new.table.checks.push(Check {
-            name: name.into(),
-            expr: condition,
-            validated: true,
-        });
-        // The server evaluates check constraints in name order.
-        new.table.checks.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(())
-    }
-
-    fn foreign_key(
-        &mut self,
-        new: &mut NewTable,
-        key: &ast::ForeignKeyConstraint,
-        name: Option<String>,
-        column: Option<usize>,
-    ) -> Result<(), DbError> {
-        let ast::ForeignKeyConstraint {
-            name: own_name,
-            index_name,
-            columns,
-            foreign_table,
-            referred_columns,
-            on_delete,
-            on_update,
-            match_kind,
-            characteristics,
-        } = key;
-        let at = name_offset(foreign_table, self.begin);
-        reject_if(index_name.is_some(), "an index name on a foreign key", at)?;
-        reject_if(
-            matches!(match_kind, Some(ast::ConstraintReferenceMatchKind::Partial)),
-            "MATCH PARTIAL",
-            at,
-        )?;
-        let mut own = Vec::new();
-        if let Some(column) = column {
-            own.push(column);
-        }
-        for name in columns {
-            let column = KeyColumn::Named(ident(name), start_of(name.span));
-            match self.key_column(new, &column) {
-                Ok(index) => own.push(index),
-                Err(_) => {
-                    return error(
-                        "42703",
-                        format!(
-                            "column \"{}\" referenced in foreign key constraint does not exist",
-                            ident(name)
-                        ),
-                        start_of(name.span),
-                    );
-                }
-            }
-        }
-        let (schema, parent_name) = self.split_name(foreign_table, at)?;
-        let is_self_reference = *parent_name == *new.table.name
-            && schema.is_none_or(|schema| *schema == *new.table.schema);
-        let parent = if is_self_reference {
-            None
-        } else {
-            Some(self.ddl_target(foreign_table, TableLockMode::ShareRowExclusive)?)
-        };
-        let target: &Table = parent.as_deref().unwrap_or(&new.table);
-        let (parent_columns, parent_index) =
-            self.parent_key(target, referred_columns, own.len())?;
-        let base = {
-            let names: Vec<&str> = own.iter().map(|c| &*new.table.columns[*c].name).collect();
-            format!("{}_{}_fkey", new.table.name, names.join("_"))
-        };
-        let name = name.or(own_name.as_ref().map(ident));
-        for (child, parent) in own.iter().zip(&parent_columns) {
-            let (a, b) = (&new.table.columns[*child], &target.columns[*parent]);
-            let comparable = a.declared.ty == b.declared.ty
-                || can_coerce(a.declared.ty, b.declared.ty, Context::Implicit)
-                || can_coerce(b.declared.ty, a.declared.ty, Context::Implicit);
-            if !comparable {
-                let shown = name.clone().unwrap_or(base);
-                return Err(DbError::postgres(
-                    "42804",
-                    format!("foreign key constraint \"{shown}\" cannot be implemented"),
-                )
-                .with_detail(format!(
-                    "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
-                    a.name,
-                    b.name,
-                    self.type_name(a.declared.ty),
-                    self.type_name(b.declared.ty)
-                )));
-            }
-        }
-        let (deferrable, deferred) = deferral(characteristics.as_ref(), at)?;
-        let name = match name {
-            Some(name) => name,
-            None => self.choose_name(new, &base),
-        };
-        new.foreign_keys.push(NewForeignKey {
-            name: name.into(),
-            columns: own,
-            parent,
-            parent_columns,
-            parent_index,
-            on_delete: action(on_delete.as_ref()),
-            on_update: action(on_update.as_ref()),
-            deferrable,
-            deferred,
-            match_full: matches!(match_kind, Some(ast::ConstraintReferenceMatchKind::Full)),
-            validated: true,
-            inherited: false,
-        });
-        Ok(())
-    }
-
-    /// Returns the referenced columns and the unique index on exactly those columns.
-    fn parent_key(
-        &self,
-        parent: &Table,
-        names: &[ast::Ident],
-        count: usize,
-    ) -> Result<(Vec<usize>, usize), DbError> {
-        if names.is_empty() {
-            let Some(index) = parent.indexes.iter().position(|i| i.primary) else {
-                return Err(DbError::postgres(
-                    "42704",
-                    format!(
-                        "there is no primary key for referenced table \"{}\"",
-                        parent.name
-                    ),
-                ));
-            };
-            let columns: Vec<usize> = parent.indexes[index]
-                .keys
-                .iter()
-                .filter_map(|k| k.column)
-                .collect();
-            if columns.len() != count {
-                return Err(DbError::postgres(
-                    "42830",
-                    "number of referencing and referenced columns for foreign key disagree",
-                ));
-            }
-            return Ok((columns, index));
-        }
-        let mut columns = Vec::with_capacity(names.len());
-        for name in names {
-            match parent.column(&ident(name)) {
-                Some(column) => columns.push(column),
-                None => {
-                    return Err(DbError::postgres(
-                        "42703",
-                        format!(
-                            "column \"{}\" referenced in foreign key constraint does not exist",
-                            ident(name)
-                        ),
-                    ));
-                }
-            }
-        }
-        if columns.len() != count {
-            return Err(DbError::postgres(
-                "42830",
-                "number of referencing and referenced columns for foreign key disagree",
-            ));
-        }
-        let index = parent.indexes.iter().position(|i| {
-            i.unique
-                && i.predicate.is_none()
-                && i.keys.len() == columns.len()
-                && i.keys
-                    .iter()
-                    .all(|k| k.column.is_some_and(|c| columns.contains(&c)))
-        });
-        match index {
-            Some(index) => Ok((columns, index)),
-            None => Err(DbError::postgres(
-                "42830",
-                format!(
-                    "there is no unique constraint matching given keys for referenced table \"{}\"",
-                    parent.name
-                ),
-            )),
-        }
-    }
-
     /// Chooses and reserves an unused name, appending a number to `base` if necessary.
     pub(super) fn choose_name(&self, new: &mut NewTable, base: &str) -> String {
         let taken = |name: &str| {
@@ -733,167 +411,6 @@ impl Binder<'_> {
         name
     }
 
-    pub(super) fn create_index(
-        &mut self,
-        create: &ast::CreateIndex,
-    ) -> Result<BoundStatement, DbError> {
-        let ast::CreateIndex {
-            name,
-            table_name,
-            using,
-            columns,
-            unique,
-            concurrently,
-            r#async,
-            if_not_exists,
-            include,
-            nulls_distinct,
-            with,
-            predicate,
-            index_options,
-            alter_options,
-        } = create;
-        let at = name_offset(table_name, self.begin);
-        let method = index_method(using.as_ref(), with, at)?;
-        reject_if(*r#async, "ASYNC", at)?;
-        reject_if(
-            matches!(nulls_distinct, Some(false)),
-            "NULLS NOT DISTINCT",
-            at,
-        )?;
-        let foreign = !index_options.is_empty() || !alter_options.is_empty();
-        reject_if(foreign, "index options", at)?;
-        let mode = match concurrently {
-            true => TableLockMode::ShareUpdateExclusive,
-            false => TableLockMode::Share,
-        };
-        let table = self.ddl_target(table_name, mode)?;
-        reject_if(
-            table.partitioned.is_some(),
-            "CREATE INDEX on a partitioned table",
-            at,
-        )?;
-        let mut keys = Vec::with_capacity(columns.len());
-        let mut parts = Vec::with_capacity(columns.len());
-        for column in columns {
-            let is_gin = matches!(method, IndexMethod::Gin { .. });
-            let (key, part) = self.new_index_key(&table, column, is_gin, at)?;
-            check_method(method, create, column, key.ty)?;
-            keys.push(key);
-            parts.push(part);
-        }
-        let mut included = Vec::with_capacity(include.len());
-        for name in include {
-            match table.column(&ident(name)) {
-                Some(column) => included.push(column),
-                None => {
-                    return Err(DbError::postgres(
-                        "42703",
-                        format!("column \"{}\" does not exist", ident(name)),
-                    ));
-                }
-            }
-        }
-        let filter = match predicate {
-            Some(tree) => {
-                let typed = self.row_expr(&table, "index predicates", tree)?;
-                let expr = self.condition(typed, "WHERE")?;
-                reject_if(
-                    calls_with_constants(&expr),
-                    "an index predicate that calls a function with constants",
-                    start_offset(tree, at),
-                )?;
-                if walk::volatility(&expr) != Volatility::Immutable {
-                    return error(
-                        "42P17",
-                        "functions in index predicate must be marked IMMUTABLE",
-                        start_offset(tree, at),
-                    );
-                }
-                Some(expr)
-            }
-            None => None,
-        };
-        let name = match name {
-            Some(name) => self.split_name(name, at)?.1,
-            None => {
-                let mut new = NewTable::new((*table).clone());
-                let base = format!("{}_{}_idx", table.name, parts.join("_"));
-                self.choose_name(&mut new, &base)
-            }
-        };
-        let index = Index {
-            id: RelationId(0),
-            name: name.into(),
-            method,
-            keys,
-            include: included,
-            unique: *unique,
-            primary: false,
-            constraint: false,
-            deferrable: false,
-            deferred: false,
-            entries_at_build: None,
-            predicate_text: predicate.as_ref().map(|p| p.to_string().into()),
-            predicate: filter,
-            parent: None,
-        };
-        let ddl = Ddl::CreateIndex {
-            table,
-            index: Box::new(index),
-            if_not_exists: *if_not_exists,
-            concurrently: *concurrently,
-        };
-        Ok(bound_ddl(ddl, "CREATE INDEX"))
-    }
-
-    /// Binds an index key. Also returns its contribution to a generated index name.
-    fn new_index_key(
-        &mut self,
-        table: &Arc<Table>,
-        column: &ast::IndexColumn,
-        is_gin: bool,
-        at: usize,
-    ) -> Result<(IndexKey, String), DbError> {
-        let class = column.operator_class.as_ref().map(last_ident);
-        let known = match &class {
-            None => true,
-            // The simulator never searches a jsonb index, whichever of these classes it uses.
-            Some(class) => matches!(class.as_str(), "jsonb_ops" | "jsonb_path_ops") && is_gin,
-        };
-        reject_if(!known, "this operator class", at)?;
-        let typed = self.row_expr(table, "index expressions", &column.column.expr)?;
-        let part = super::column::column_name(&column.column.expr);
-        let part = if part == "?column?" {
-            "expr".to_owned()
-        } else {
-            part
-        };
-        if walk::volatility(&typed.expr) != Volatility::Immutable {
-            return error(
-                "42P17",
-                "functions in index expression must be marked IMMUTABLE",
-                start_offset(&column.column.expr, at),
-            );
-        }
-        let options = &column.column.options;
-        // A GIN index orders its elements independently of the column type.
-        let order = if is_gin { Type::Text } else { typed.ty };
-        let sort = self.sort_options(options, 0, order, at)?;
-        let plain = match &typed.expr {
-            Expr::Column { column, .. } => Some(*column as usize),
-            _ => None,
-        };
-        let key = IndexKey {
-            expr: typed.expr,
-            column: plain,
-            ty: typed.ty,
-            descending: sort.descending,
-            nulls_first: sort.nulls_first,
-        };
-        Ok((key, part))
-    }
-
     /// Binds the column of `ALTER TABLE .. ADD COLUMN`, including its constraints.
     pub(super) fn added_column(
         &mut self,
@@ -903,203 +420,6 @@ impl Binder<'_> {
         let mut pending = Vec::new();
         self.new_column(new, def, &mut pending)?;
         self.pending_constraints(new, pending)
-    }
-}
-
-/// Resolves the access method that `USING` names, with its `WITH` parameters.
-fn index_method(
-    using: Option<&ast::IndexType>,
-    with: &[ast::Expr],
-    at: usize,
-) -> Result<IndexMethod, DbError> {
-    let mut method = match using {
-        None | Some(ast::IndexType::BTree) => IndexMethod::BTree,
-        Some(ast::IndexType::Hash) => IndexMethod::Hash { buckets: 0 },
-        Some(ast::IndexType::GIN) => IndexMethod::Gin { fast_update: true },
-        Some(ast::IndexType::Custom(name)) => {
-            let message = format!("access method \"{}\" does not exist", ident(name));
-            return Err(DbError::postgres("42704", message));
-        }
-        Some(other) => {
-            let description = format!("{} indexes", other.to_string().to_lowercase());
-            return unsupported(description, at);
-        }
-    };
-    for parameter in with {
-        let text = parameter.to_string();
-        let (name, value) = text.split_once('=').unwrap_or((&text, "on"));
-        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
-        match (&mut method, &*name) {
-            (IndexMethod::Gin { fast_update }, "fastupdate") => {
-                *fast_update = crate::parse::control::boolean_parameter(&name, value)?;
-            }
-            // These parameters affect nothing that is modeled.
-            (IndexMethod::BTree | IndexMethod::Hash { .. }, "fillfactor")
-            | (IndexMethod::BTree, "deduplicate_items")
-            | (IndexMethod::Gin { .. }, "gin_pending_list_limit") => {}
-            _ => {
-                let message = format!("unrecognized parameter \"{name}\"");
-                return Err(DbError::postgres("22023", message));
-            }
-        }
-    }
-    Ok(method)
-}
-
-/// Rejects index features that the access method does not support.
-fn check_method(
-    method: IndexMethod,
-    create: &ast::CreateIndex,
-    column: &ast::IndexColumn,
-    ty: Type,
-) -> Result<(), DbError> {
-    let name = match method {
-        IndexMethod::BTree => return Ok(()),
-        IndexMethod::Hash { .. } => "hash",
-        IndexMethod::Gin { .. } => "gin",
-    };
-    let lacks = |description: &str| {
-        let message = format!("access method \"{name}\" does not support {description}");
-        Err(DbError::postgres("0A000", message))
-    };
-    if create.unique {
-        return lacks("unique indexes");
-    }
-    if !create.include.is_empty() {
-        return lacks("included columns");
-    }
-    if create.columns.len() > 1 {
-        return match method {
-            IndexMethod::Hash { .. } => lacks("multicolumn indexes"),
-            _ => Err(DbError::unsupported("multicolumn GIN indexes", None)),
-        };
-    }
-    let options = &column.column.options;
-    if options.sort.is_some() {
-        return lacks("ASC/DESC options");
-    }
-    if options.nulls_first.is_some() {
-        return lacks("NULLS FIRST/LAST options");
-    }
-    match (method, ty) {
-        (IndexMethod::Gin { .. }, Type::Array(_) | Type::Jsonb) | (IndexMethod::Hash { .. }, _) => {
-            Ok(())
-        }
-        (_, ty) => {
-            let ty = ty.name();
-            let message = format!(
-                "data type {ty} has no default operator class for access method \"{name}\""
-            );
-            Err(DbError::postgres("42704", message))
-        }
-    }
-}
-
-/// A key column: given by name, or by position for a column constraint.
-#[derive(Clone)]
-enum KeyColumn {
-    Named(String, usize),
-    At(usize),
-}
-
-/// The definition of a primary key or unique constraint.
-struct KeySpec {
-    name: Option<String>,
-    primary: bool,
-    columns: Vec<KeyColumn>,
-    include: Vec<String>,
-    deferrable: bool,
-    deferred: bool,
-}
-
-impl KeySpec {
-    fn primary(key: &ast::PrimaryKeyConstraint, at: usize) -> Result<KeySpec, DbError> {
-        let ast::PrimaryKeyConstraint {
-            name,
-            index_name,
-            index_type,
-            columns,
-            include,
-            index_options,
-            characteristics,
-        } = key;
-        let foreign = index_name.is_some() || index_type.is_some() || !index_options.is_empty();
-        reject_if(foreign, "primary key options", at)?;
-        KeySpec::new(
-            true,
-            name.as_ref(),
-            columns,
-            include,
-            characteristics.as_ref(),
-            at,
-        )
-    }
-
-    fn unique(key: &ast::UniqueConstraint, at: usize) -> Result<KeySpec, DbError> {
-        let ast::UniqueConstraint {
-            name,
-            index_name,
-            index_type_display,
-            index_type,
-            columns,
-            include,
-            index_options,
-            characteristics,
-            nulls_distinct,
-        } = key;
-        let foreign = index_name.is_some()
-            || index_type.is_some()
-            || !index_options.is_empty()
-            || *index_type_display != ast::KeyOrIndexDisplay::None;
-        reject_if(foreign, "unique constraint options", at)?;
-        let not_distinct = *nulls_distinct == ast::NullsDistinctOption::NotDistinct;
-        reject_if(not_distinct, "NULLS NOT DISTINCT", at)?;
-        KeySpec::new(
-            false,
-            name.as_ref(),
-            columns,
-            include,
-            characteristics.as_ref(),
-            at,
-        )
-    }
-
-    fn new(
-        primary: bool,
-        name: Option<&ast::Ident>,
-        columns: &[ast::IndexColumn],
-        include: &[ast::Ident],
-        characteristics: Option<&ast::ConstraintCharacteristics>,
-        at: usize,
-    ) -> Result<KeySpec, DbError> {
-        let mut named = Vec::with_capacity(columns.len());
-        for column in columns {
-            match plain_column(column) {
-                Some(name) => named.push(KeyColumn::Named(
-                    name,
-                    start_offset(&column.column.expr, at),
-                )),
-                None => return error("42601", "syntax error in a key", at),
-            }
-        }
-        let (deferrable, deferred) = deferral(characteristics, at)?;
-        Ok(KeySpec {
-            name: name.map(ident),
-            primary,
-            columns: named,
-            include: include.iter().map(ident).collect(),
-            deferrable,
-            deferred,
-        })
-    }
-
-    /// Fills in the name and the column for a key that is declared as a column constraint.
-    fn for_column(mut self, name: Option<String>, column: usize) -> KeySpec {
-        self.name = self.name.or(name);
-        if self.columns.is_empty() {
-            self.columns = vec![KeyColumn::At(column)];
-        }
-        self
     }
 }
 
@@ -1113,30 +433,6 @@ pub(super) fn bare_column(name: &str, declared: DeclaredType) -> Column {
         sequence: None,
         identity: None,
         dropped: false,
-    }
-}
-
-fn index_key(column: usize, ty: Type) -> IndexKey {
-    IndexKey {
-        expr: Expr::Column {
-            level: 0,
-            entry: 0,
-            column: column as u32,
-        },
-        column: Some(column),
-        ty,
-        descending: false,
-        nulls_first: false,
-    }
-}
-
-fn action(action: Option<&ast::ReferentialAction>) -> ReferentialAction {
-    match action {
-        None | Some(ast::ReferentialAction::NoAction) => ReferentialAction::NoAction,
-        Some(ast::ReferentialAction::Restrict) => ReferentialAction::Restrict,
-        Some(ast::ReferentialAction::Cascade) => ReferentialAction::Cascade,
-        Some(ast::ReferentialAction::SetNull) => ReferentialAction::SetNull,
-        Some(ast::ReferentialAction::SetDefault) => ReferentialAction::SetDefault,
     }
 }
 
@@ -1182,7 +478,7 @@ pub(super) fn fill_factor(
     Ok(factor)
 }
 
-fn last_ident(name: &ast::ObjectName) -> String {
+pub(super) fn last_ident(name: &ast::ObjectName) -> String {
     name.0
         .last()
         .and_then(|p| p.as_ident())
@@ -1193,9 +489,27 @@ fn last_ident(name: &ast::ObjectName) -> String {
 /// Rejects `CREATE TABLE` options of other SQL dialects, and PostgreSQL options that are not
 /// modeled.
 fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<(), DbError> {
+    if create.on_commit.is_some() && !create.temporary {
+        let message = "ON COMMIT can only be used on temporary tables";
+        return Err(DbError::postgres("42P16", message));
+    }
+    reject_if(
+        matches!(create.with_data, Some(ast::WithData { data: false, .. })),
+        "WITH NO DATA",
+        at,
+    )?;
+    reject_if(
+        has_foreign_options(create),
+        "options of other SQL dialects",
+        at,
+    )
+}
+
+/// Returns whether `CREATE TABLE` has an option of another SQL dialect.
+fn has_foreign_options(create: &ast::CreateTable) -> bool {
     let ast::CreateTable {
         or_replace,
-        temporary,
+        temporary: _,
         unlogged: _,
         external,
         dynamic,
@@ -1219,7 +533,7 @@ fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<()
         clone,
         version,
         comment,
-        on_commit,
+        on_commit: _,
         on_cluster,
         primary_key,
         order_by,
@@ -1256,17 +570,8 @@ fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<()
         backup,
         multiset,
         fallback,
-        with_data,
+        with_data: _,
     } = create;
-    if on_commit.is_some() && !temporary {
-        let message = "ON COMMIT can only be used on temporary tables";
-        return Err(DbError::postgres("42P16", message));
-    }
-    reject_if(
-        matches!(with_data, Some(ast::WithData { data: false, .. })),
-        "WITH NO DATA",
-        at,
-    )?;
     let hive = !matches!(hive_distribution, ast::HiveDistributionStyle::NONE)
         || hive_formats.as_ref().is_some_and(|f| {
             f.row_format.is_some()
@@ -1322,22 +627,5 @@ fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<()
         || backup.is_some()
         || multiset.is_some()
         || fallback.is_some();
-    reject_if(
-        flags || options || more,
-        "options of other SQL dialects",
-        at,
-    )
-}
-
-/// Returns whether a user-defined function is called with only constant arguments. The server
-/// evaluates such a call during planning.
-fn calls_with_constants(expr: &Expr) -> bool {
-    let mut found = false;
-    walk::expr(&mut expr.clone(), 0, &mut |e, _| {
-        if let Expr::Routine { args, .. } = e {
-            found |= args.iter().all(|arg| matches!(arg, Expr::Const(_)));
-        }
-        true
-    });
-    found
+    flags || options || more
 }
