@@ -15,7 +15,6 @@ use rowlock_mysql::flavor::Flavor;
 /// `mariadb-10.11@rc+si`.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
-    pub(crate) name: String,
     pub(crate) flavor: Flavor,
     pub(crate) level: Isolation,
 }
@@ -47,11 +46,7 @@ impl Target {
             "ser" => Isolation::Serializable,
             other => panic!("no such level: {other}"),
         };
-        Target {
-            name: name.to_owned(),
-            flavor,
-            level,
-        }
+        Target { flavor, level }
     }
 }
 
