@@ -302,8 +302,8 @@ fn is_release(heading: &str) -> bool {
     bracketed && numbers && parts.len() == 3 && parts.iter().all(|p| p.parse::<u32>().is_ok())
 }
 
-/// Golden scripts are stored in directories named `scripts`, `testscripts` or `golden`. A test of
-/// the same crate must read each subdirectory; otherwise its files are never checked.
+/// Golden scripts are stored in directories named `scripts`, `testscripts` or `golden`. A test
+/// must read each subdirectory; otherwise its files are never checked.
 #[test]
 fn golden_files_belong_to_a_test() {
     let sources: Vec<(PathBuf, String)> = with_extension("rs")
@@ -329,8 +329,11 @@ fn golden_files_belong_to_a_test() {
         let names: Vec<String> = (at..parts.len() - 1)
             .map(|to| parts[at..=to].join("/"))
             .collect();
+        // A source file of another crate must mention its full path as a string literal.
+        let full_path = format!("{}\"", parts[..=at].join("/"));
         let read_by_a_test = sources.iter().any(|(source, text)| {
-            source.starts_with(&parts[0]) && names.iter().any(|n| text.contains(n.as_str()))
+            let is_named = names.iter().any(|n| text.contains(n.as_str()));
+            (source.starts_with(&parts[0]) && is_named) || text.contains(&full_path)
         });
         if !read_by_a_test {
             problems.insert(format!("{}: no test reads it", file.display()));
