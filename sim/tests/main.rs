@@ -12,12 +12,10 @@ mod guarantees;
 mod innodb;
 mod innodb_experiments;
 mod innodb_footprints;
-mod innodb_scripts;
 mod modes;
 mod reductions;
 mod scenario_postgres;
 mod scenario_toy;
-mod scripts;
 mod shuttle_tasks;
 mod specs;
 

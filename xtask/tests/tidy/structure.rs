@@ -12,6 +12,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("claims", "model"),
     ("lnd", "model claims"),
     ("scenarios", "model"),
+    ("testing", "model scenarios"),
     ("engine", "model"),
     ("sql-postgres", "model engine"),
     ("sql-mysql-sqlite", "model engine"),

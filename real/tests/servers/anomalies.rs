@@ -1,0 +1,133 @@
+//! Verifies every cell of the isolation anomaly matrix on the server from which it was recorded.
+//!
+//! MariaDB 11.8 is never required.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use libtest_mimic::{Failed, Trial};
+use rowlock_real::server::{Flavor, Installed};
+use rowlock_real::{Journal, LiveHarness, Target};
+use rowlock_testing::anomaly::{self, Anomaly, Cell};
+
+use crate::needs::needs;
+
+/// The idle harnesses, each with the name of its server.
+type HarnessPool = Arc<Mutex<Vec<(String, LiveHarness)>>>;
+
+fn read(name: &str) -> String {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sim/tests/anomalies");
+    std::fs::read_to_string(folder.join(name)).expect("the anomaly file is readable")
+}
+
+pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
+    let anomalies = anomaly::parse(&read("anomalies.toml")).expect("anomalies");
+    let anomalies: Arc<Vec<Anomaly>> = Arc::new(anomalies);
+    let cells = Cell::parse(&read("matrix.tsv")).expect("a matrix");
+    let harnesses = HarnessPool::default();
+    let mut levels: Vec<Vec<Cell>> = Vec::new();
+    for cell in cells {
+        let same = |other: &Cell| {
+            (&other.engine, &other.version, &other.level)
+                == (&cell.engine, &cell.version, &cell.level)
+        };
+        match levels.iter_mut().find(|level| level.iter().all(same)) {
+            Some(level) => level.push(cell),
+            None => levels.push(vec![cell]),
+        }
+    }
+    let trials = levels.into_iter().map(|cells| {
+        let Cell {
+            engine,
+            version,
+            level,
+            ..
+        } = cells[0].clone();
+        let (anomalies, harnesses) = (Arc::clone(&anomalies), Arc::clone(&harnesses));
+        let (target, name) = target(&engine, &version, &level);
+        let dialect = target.dialect();
+        let trial = Trial::test(
+            format!("anomalies::{engine} {version}, {level}"),
+            move || observe(&harnesses, &target, &name, &anomalies, &cells),
+        );
+        match skip_reason(&engine, &version, found) {
+            Some(reason) => trial.with_kind(reason).with_ignored_flag(true),
+            None => needs(trial, dialect, found),
+        }
+    });
+    trials.collect()
+}
+
+/// Returns the reason to skip a level whose server is optional and not installed.
+fn skip_reason(engine: &str, version: &str, found: &[Installed]) -> Option<String> {
+    let wanted = format!("MariaDB {}", release(version));
+    let is_newer = engine == "MariaDB" && !wanted.ends_with("10.11");
+    let is_there = found
+        .iter()
+        .any(|server| server.version.starts_with(&wanted));
+    (is_newer && !is_there).then(|| format!("{wanted} is not installed: ./provision mariadb-11.8"))
+}
+
+/// Returns the release series of a version: `10.11` for `10.11.19`.
+fn release(version: &str) -> &str {
+    version
+        .rsplit_once('.')
+        .map_or(version, |(release, _)| release)
+}
+
+/// Returns the target for an isolation level, and a name for it.
+fn target(engine: &str, version: &str, level: &str) -> (Target, String) {
+    match engine {
+        "MySQL" => (Target::MySql(Flavor::MySql, None), engine.to_owned()),
+        "MariaDB" => {
+            let release = release(version).to_owned();
+            let name = format!("{engine} {release}");
+            (Target::MySql(Flavor::MariaDb, Some(release)), name)
+        }
+        _ => {
+            let journal = match level.starts_with("WAL") {
+                true => Journal::Wal,
+                false => Journal::Rollback,
+            };
+            (Target::Sqlite(journal), format!("{engine} {journal:?}"))
+        }
+    }
+}
+
+fn observe(
+    harnesses: &HarnessPool,
+    target: &Target,
+    name: &str,
+    anomalies: &[Anomaly],
+    cells: &[Cell],
+) -> Result<(), Failed> {
+    let idle = {
+        let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
+        let at = harnesses.iter().position(|(n, _)| n == name);
+        at.map(|at| harnesses.remove(at).1)
+    };
+    let mut harness = match idle {
+        Some(harness) => harness,
+        None => LiveHarness::open(target)?,
+    };
+    let mut differences = Vec::new();
+    for cell in cells {
+        let anomaly = anomalies.iter().find(|a| a.name == cell.anomaly);
+        let anomaly = anomaly.ok_or_else(|| format!("no script for {}", cell.anomaly))?;
+        let mut level = cell.settings()?;
+        let mut got = anomaly::run(&mut harness, anomaly, &level)?;
+        if cell.difference(&got).is_some() && level.busy_timeout.is_some() {
+            level.latest_first = true;
+            got = anomaly::run(&mut harness, anomaly, &level)?;
+        }
+        if let Some(difference) = cell.difference(&got) {
+            differences.push(format!("{}: {difference}", cell.anomaly));
+        }
+    }
+    let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
+    harnesses.push((name.to_owned(), harness));
+    match differences.is_empty() {
+        true => Ok(()),
+        false => Err(differences.join("\n").into()),
+    }
+}

@@ -1,0 +1,171 @@
+//! Tests of the drivers, the harnesses and the claim library on live servers.
+
+mod blocking;
+mod claim_strategies;
+mod claims;
+mod errors;
+mod guard;
+mod mariadb;
+mod mysql_harness;
+mod pooler;
+mod servers;
+mod session_traits;
+mod soak;
+mod specs;
+mod sqlite;
+mod values;
+mod worker;
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use libtest_mimic::{Failed, Trial};
+use rowlock_model::{Dialect, Host, QueryResult, Session};
+use rowlock_real::server::{Flavor, Installed, PostgresServer};
+use rowlock_real::{DeadlockTimeouts, LiveHarness, LiveHost, LiveSession};
+
+use crate::needs::{needs, needs_pooler};
+
+/// The result of a test.
+type TestResult = Result<(), Failed>;
+
+/// A named test.
+type Test = (&'static str, fn() -> TestResult);
+
+/// Some tests start this binary as a child process, with a role in an environment variable. Runs
+/// that role, if there is one, and returns whether there was.
+pub(crate) fn run_as_child() -> bool {
+    if let Ok(end) = std::env::var(servers::HOLD_SERVER) {
+        servers::hold_server(&end);
+    } else if let Ok(order) = std::env::var(worker::WORKER) {
+        worker::run(&order);
+    } else {
+        return false;
+    }
+    true
+}
+
+pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
+    let on_postgres = [
+        values::TESTS,
+        errors::TESTS,
+        session_traits::TESTS,
+        blocking::TESTS,
+        servers::TESTS,
+        claims::TESTS,
+        specs::TESTS,
+        guard::TESTS,
+    ];
+    let mut trials = Vec::new();
+    for (name, test) in on_postgres.concat() {
+        let trial = Trial::test(format!("live::postgres::{name}"), test);
+        trials.push(needs(trial, Dialect::Postgres, found));
+    }
+    for (name, test) in pooler::TESTS {
+        let trial = Trial::test(format!("live::postgres::{name}"), test);
+        let trial = needs(trial, Dialect::Postgres, found);
+        trials.push(needs_pooler(trial, true));
+    }
+    for (name, test) in sqlite::TESTS {
+        trials.push(Trial::test(format!("live::sqlite::{name}"), test));
+    }
+    for flavor in [Flavor::MariaDb, Flavor::MySql] {
+        let (dialect, folder) = match flavor {
+            Flavor::MariaDb => (Dialect::MariaDb, "mariadb"),
+            Flavor::MySql => (Dialect::MySql, "mysql"),
+        };
+        for (name, test) in [mariadb::TESTS, mysql_harness::TESTS].concat() {
+            let trial = Trial::test(format!("live::{folder}::{name}"), move || test(flavor));
+            trials.push(needs(trial, dialect, found));
+        }
+    }
+    for (dialect, folder) in [
+        (Dialect::Postgres, "postgres"),
+        (Dialect::MySql, "mysql"),
+        (Dialect::MariaDb, "mariadb"),
+        (Dialect::Sqlite, "sqlite"),
+    ] {
+        for (name, test) in claim_strategies::TESTS {
+            let run = move || test(&claim_strategies::test_database(dialect, name));
+            let trial = Trial::test(format!("live::{folder}::{name}"), run);
+            trials.push(match dialect {
+                Dialect::Sqlite => trial,
+                _ => needs(trial, dialect, found),
+            });
+        }
+    }
+    for soak in soak::all() {
+        let (dialect, name) = (
+            soak.dialect,
+            format!("live::{}::{}", soak.dialect.name(), soak.name),
+        );
+        let deep = soak.deep;
+        let trial = Trial::test(name, move || soak.run());
+        trials.push(match dialect {
+            _ if deep => trial.with_ignored_flag(true),
+            Dialect::Sqlite => trial,
+            _ => needs(trial, dialect, found),
+        });
+    }
+    let trial = Trial::test(
+        "live::postgres::soak_notices_a_mistake",
+        soak::detects_injected_bug,
+    );
+    trials.push(needs(trial, Dialect::Postgres, found));
+    trials.push(Trial::test(
+        "live::sqlite::two_processes_on_one_file",
+        soak::two_processes_on_one_file,
+    ));
+    trials
+}
+
+/// Stops the servers that these tests share.
+pub(crate) fn stop_servers() {
+    *SHARED.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    mariadb::stop_servers();
+    mysql_harness::stop();
+}
+
+static SHARED: Mutex<Option<Arc<PostgresServer>>> = Mutex::new(None);
+
+/// Returns the server that these tests share, starting it if necessary.
+fn shared_server() -> Arc<PostgresServer> {
+    let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+    let server = shared.get_or_insert_with(|| {
+        let server = PostgresServer::start().expect("a throwaway server starts");
+        Arc::new(server)
+    });
+    Arc::clone(server)
+}
+
+/// Runs a future on a new Tokio runtime.
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Runtime::new()
+        .expect("threads can be started")
+        .block_on(future)
+}
+
+/// Opens a session in the `postgres` database of the shared server. Tests use temporary tables
+/// there.
+async fn session() -> LiveSession {
+    LiveHost::new("test", shared_server().target("postgres"))
+        .connect()
+        .await
+        .expect("the shared server accepts sessions")
+}
+
+/// Runs a statement that must succeed.
+async fn run(session: &mut LiveSession, sql: &str) -> QueryResult {
+    match session.execute(sql, &[]).await {
+        Ok(reply) => reply,
+        Err(error) => panic!("{sql}: {error}"),
+    }
+}
+
+/// Creates a harness with its own database and runs `setup` in it.
+fn new_harness(setup: &str) -> LiveHarness {
+    use rowlock_scenarios::harness::Harness;
+    let mut stage =
+        LiveHarness::on_server(shared_server(), DeadlockTimeouts::default()).expect("a stage");
+    stage.reset(&[setup.to_owned()]).expect("an empty database");
+    stage
+}

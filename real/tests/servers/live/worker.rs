@@ -1,0 +1,339 @@
+//! A worker that runs the claim library in a separate process, for tests that kill it.
+//!
+//! Before each action it prints one line to standard output, so the parent knows which phase it was
+//! in when it was killed: `connected BACKEND`, `claiming`, `handling ID`, `settling ID`, then
+//! `settled ID` or `unsure ID`. It exits when its standard input is closed.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::io::Read;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rowlock_claims::claim::{
+    Advisory, AdvisoryOptions, ClaimError, ClaimStrategy, Job, KeyTable, Lease, LeaseDuration,
+    LeaseOptions, Mutation, Pool, Recovery, RowLock, RowLockOptions, Settlement, Table,
+};
+use rowlock_model::{DbError, Dialect, Elapsed, Host, Value};
+use rowlock_real::{
+    Connector, LiveHost, LiveSession, LiveTask, MySqlTarget, PostgresTarget, SqliteTarget,
+};
+
+use super::block_on;
+
+/// The environment variable that makes a child process run as a worker. It holds a serialized
+/// [`WorkerConfig`].
+pub(crate) const WORKER: &str = "ROWLOCK_TEST_WORKER";
+
+/// The configuration of a worker process.
+#[derive(Clone, Debug)]
+pub(crate) struct WorkerConfig {
+    pub(crate) dialect: Dialect,
+    /// The socket (MySQL), the socket directory (PostgreSQL) or the database file (SQLite).
+    pub(crate) path: String,
+    pub(crate) database: String,
+    pub(crate) table: String,
+    pub(crate) strategy: ClaimStrategy,
+    pub(crate) name: String,
+    /// The number of claiming tasks in the process.
+    pub(crate) tasks: usize,
+    /// The maximum duration of a handler. The minimum is half of it.
+    pub(crate) handler_duration: Duration,
+    pub(crate) mutation: Option<Mutation>,
+}
+
+const STRATEGIES: [(&str, ClaimStrategy); 3] = [
+    ("row-lock", ClaimStrategy::RowLock),
+    ("lease", ClaimStrategy::Lease),
+    ("advisory", ClaimStrategy::Advisory),
+];
+
+const DIALECTS: [Dialect; 4] = [
+    Dialect::Postgres,
+    Dialect::MySql,
+    Dialect::MariaDb,
+    Dialect::Sqlite,
+];
+
+impl WorkerConfig {
+    /// Serializes the configuration as the value of [`WORKER`].
+    pub(crate) fn serialize(&self) -> String {
+        let form = STRATEGIES.iter().find(|(_, form)| *form == self.strategy);
+        [
+            ("dialect", self.dialect.name().to_owned()),
+            ("place", self.path.clone()),
+            ("database", self.database.clone()),
+            ("table", self.table.clone()),
+            (
+                "form",
+                form.map(|(name, _)| *name).unwrap_or_default().to_owned(),
+            ),
+            ("name", self.name.clone()),
+            ("tasks", self.tasks.to_string()),
+            ("handler", self.handler_duration.as_micros().to_string()),
+            (
+                "mutation",
+                self.mutation
+                    .map(Mutation::name)
+                    .unwrap_or_default()
+                    .to_owned(),
+            ),
+        ]
+        .map(|(key, value)| format!("{key}={value}"))
+        .join("\n")
+    }
+
+    fn parse(text: &str) -> Option<WorkerConfig> {
+        let given: BTreeMap<&str, &str> = text
+            .lines()
+            .filter_map(|line| line.split_once('='))
+            .collect();
+        let text = |key: &str| given.get(key).map(|value| (*value).to_owned());
+        let form = text("form")?;
+        let dialect = text("dialect")?;
+        Some(WorkerConfig {
+            dialect: DIALECTS.into_iter().find(|d| d.name() == dialect)?,
+            path: text("place")?,
+            database: text("database")?,
+            table: text("table")?,
+            strategy: STRATEGIES.iter().find(|(name, _)| *name == form)?.1,
+            name: text("name")?,
+            tasks: text("tasks")?.parse().ok()?,
+            handler_duration: Duration::from_micros(text("handler")?.parse().ok()?),
+            mutation: text("mutation")?.parse().ok(),
+        })
+    }
+
+    /// Returns the connector used by the worker and its supervisor.
+    pub(crate) fn connector(&self) -> Connector {
+        match self.dialect {
+            Dialect::Postgres => {
+                PostgresTarget::on_socket(Path::new(&self.path), "postgres", &self.database).into()
+            }
+            Dialect::MySql | Dialect::MariaDb => MySqlTarget::on_socket(&self.path, "root")
+                .with_database(&self.database)
+                .into(),
+            Dialect::Sqlite => SqliteTarget::file(&self.path)
+                .throwaway()
+                .with_busy_timeout(Duration::from_secs(5))
+                .into(),
+        }
+    }
+
+    /// Returns the table description for the claim library.
+    fn table(&self) -> Table {
+        let table = Table::new(self.table.as_str(), "id");
+        let table = table.attempt("attempt").processed_at("done_at");
+        match self.strategy {
+            ClaimStrategy::RowLock => table,
+            ClaimStrategy::Lease => table.locked_until("locked_until"),
+            ClaimStrategy::Advisory => table.advisory_lock("job-{id}"),
+        }
+    }
+}
+
+fn report(line: &str) {
+    // Standard output is line-buffered. If the reader is gone, this process will exit soon too.
+    println!("{line}");
+}
+
+/// A live host that reports each new connection.
+#[derive(Clone)]
+struct ReportingHost(LiveHost);
+
+impl Host for ReportingHost {
+    type Session = LiveSession;
+    type Task<T: Send + 'static> = LiveTask<T>;
+
+    async fn connect(&self) -> Result<LiveSession, DbError> {
+        let session = self.0.connect().await?;
+        report(&format!("connected {}", session.backend()));
+        Ok(session)
+    }
+
+    fn now_micros(&self) -> i64 {
+        self.0.now_micros()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        self.0.sleep(duration).await;
+    }
+
+    async fn timeout<F: Future + Send>(
+        &self,
+        duration: Duration,
+        future: F,
+    ) -> Result<F::Output, Elapsed>
+    where
+        F::Output: Send,
+    {
+        self.0.timeout(duration, future).await
+    }
+
+    fn spawn<T: Send + 'static>(
+        &self,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> LiveTask<T> {
+        self.0.spawn(future)
+    }
+
+    fn random(&self) -> u64 {
+        self.0.random()
+    }
+
+    fn process_name(&self) -> Arc<str> {
+        self.0.process_name()
+    }
+}
+
+/// The main function of the child process.
+pub(crate) fn run(config: &str) {
+    let config = WorkerConfig::parse(config).expect("the worker configuration is valid");
+    let stop = Arc::new(AtomicBool::new(false));
+    let stop_flag = Arc::clone(&stop);
+    std::thread::spawn(move || {
+        // Returns when the parent closes the pipe or dies.
+        let _ = std::io::stdin().read_to_end(&mut Vec::new());
+        stop_flag.store(true, Ordering::Relaxed);
+    });
+    block_on(async {
+        let keys = KeyTable::new();
+        let queue = Queue::open(&config, keys).expect("the table description is valid");
+        let queue = Arc::new(queue);
+        let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
+        let tasks = (0..config.tasks).map(|_| {
+            let (queue, host, stop) = (Arc::clone(&queue), host.clone(), Arc::clone(&stop));
+            let handler = config.handler_duration;
+            tokio::spawn(async move {
+                let work = Work { host, handler };
+                while !stop.load(Ordering::Relaxed) {
+                    report("claiming");
+                    match queue.round(&work).await {
+                        Ok(0) => tokio::time::sleep(Duration::from_millis(3)).await,
+                        Ok(_) => {}
+                        Err(error) if error.recovery() == Recovery::GiveUp => panic!("{error}"),
+                        Err(error) => report(&format!("failed {error}")),
+                    }
+                }
+            })
+        });
+        for task in tasks.collect::<Vec<_>>() {
+            task.await.expect("a worker's task does not panic");
+        }
+    });
+}
+
+/// A job handler that only sleeps.
+struct Work {
+    host: ReportingHost,
+    handler: Duration,
+}
+
+impl Work {
+    async fn handle(&self, job: &Job) {
+        report(&format!("handling {}", job.id()));
+        let half = self.handler / 2;
+        let random = self.host.random() % (half.as_micros() as u64 + 1);
+        self.host.sleep(half + Duration::from_micros(random)).await;
+        report(&format!("settling {}", job.id()));
+    }
+}
+
+/// A queue with any claim strategy.
+enum Queue {
+    RowLock(RowLock<ReportingHost>),
+    Lease(Lease<ReportingHost>),
+    Advisory(Advisory<ReportingHost>),
+}
+
+/// The maximum number of rows per claim.
+const LIMIT: u32 = 2;
+
+impl Queue {
+    fn open(config: &WorkerConfig, keys: KeyTable) -> Result<Queue, ClaimError> {
+        let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
+        let pool = Pool::new(host, config.tasks * LIMIT as usize);
+        let (dialect, table, mutation) = (config.dialect, config.table(), config.mutation);
+        Ok(match config.strategy {
+            ClaimStrategy::RowLock => {
+                let options = RowLockOptions {
+                    mutation,
+                    ..RowLockOptions::default()
+                };
+                Queue::RowLock(RowLock::open(pool, dialect, table, options)?)
+            }
+            ClaimStrategy::Lease => {
+                let options = LeaseOptions {
+                    lease: LeaseDuration::new(Duration::from_secs(1)),
+                    mutation,
+                    ..LeaseOptions::default()
+                };
+                Queue::Lease(Lease::open(pool, dialect, table, options)?)
+            }
+            ClaimStrategy::Advisory => {
+                let options = AdvisoryOptions {
+                    keys,
+                    mutation,
+                    ..AdvisoryOptions::default()
+                };
+                Queue::Advisory(Advisory::open(pool, dialect, table, options)?)
+            }
+        })
+    }
+
+    /// Claims, handles and settles a batch of rows. Returns the number of rows claimed.
+    async fn round(&self, work: &Work) -> Result<usize, ClaimError> {
+        match self {
+            Queue::RowLock(queue) => {
+                let Some(mut batch) = queue.claim(LIMIT).await? else {
+                    return Ok(0);
+                };
+                let ids: Vec<Value> = batch.jobs().iter().map(|job| job.id().clone()).collect();
+                for index in 0..ids.len() {
+                    work.handle(&batch.jobs()[index]).await;
+                    if let Err(error) = batch.settle(index, Settlement::Ack).await {
+                        report_settlement(&ids, Err(error))?;
+                        return Ok(ids.len());
+                    }
+                }
+                report_settlement(&ids, batch.commit().await)?;
+                Ok(ids.len())
+            }
+            Queue::Lease(queue) => {
+                let deliveries = queue.claim(LIMIT).await?;
+                let claimed = deliveries.len();
+                for mut delivery in deliveries {
+                    work.handle(delivery.job()).await;
+                    let id = delivery.job().id().clone();
+                    report_settlement(&[id], delivery.settle(Settlement::Ack).await)?;
+                }
+                Ok(claimed)
+            }
+            Queue::Advisory(queue) => {
+                let deliveries = queue.claim(LIMIT).await?;
+                let claimed = deliveries.len();
+                for mut delivery in deliveries {
+                    work.handle(delivery.job()).await;
+                    let id = delivery.job().id().clone();
+                    report_settlement(&[id], delivery.settle(Settlement::Ack).await)?;
+                }
+                Ok(claimed)
+            }
+        }
+    }
+}
+
+/// Reports the outcome of a settlement for each row. Fatal errors are propagated.
+fn report_settlement(ids: &[Value], result: Result<(), ClaimError>) -> Result<(), ClaimError> {
+    let word = match result {
+        Ok(()) => "settled",
+        Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
+        Err(_) => "unsure",
+    };
+    for id in ids {
+        report(&format!("{word} {id}"));
+    }
+    Ok(())
+}
