@@ -1,7 +1,7 @@
 //! Tests the command's output and exit codes. `TRYCMD=overwrite cargo test -p rowlock --test cmd`
 //! rewrites the expected output; review the diff afterwards.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
 #[test]
@@ -42,8 +42,8 @@ fn the_same_seed_gives_the_same_bytes() {
 
 #[test]
 fn a_written_schedule_can_be_replayed_and_shown() {
-    let directory = scratch("written");
-    let directory = directory.to_str().expect("a path in UTF-8");
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let directory = scratch.path().to_str().expect("a path in UTF-8");
     let checked = rowlock(&["check", "race.toml", "--write-schedules", directory]);
     assert!(checked.status.success(), "{checked:?}");
     let file = format!("{directory}/race-postgres-read-committed.schedule");
@@ -59,8 +59,8 @@ fn a_written_schedule_can_be_replayed_and_shown() {
 
 #[test]
 fn a_finding_in_an_isolation_spec_can_be_replayed() {
-    let directory = scratch("spec");
-    let directory = directory.to_str().expect("a path in UTF-8");
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let directory = scratch.path().to_str().expect("a path in UTF-8");
     let spec = "../spec.in/deadlock.spec";
     let checked = rowlock(&["check", spec, "--write-schedules", directory]);
     assert_eq!(checked.status.code(), Some(1), "{checked:?}");
@@ -90,13 +90,4 @@ fn closed_stdout_is_neither_an_error_nor_a_pass() {
         Some(3),
         "not everything was checked"
     );
-}
-
-/// Creates an empty scratch directory for a test.
-fn scratch(name: &str) -> PathBuf {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    // An earlier run may have left the directory behind.
-    let _ = std::fs::remove_dir_all(&directory);
-    std::fs::create_dir_all(&directory).expect("a directory for the test");
-    directory
 }

@@ -2,16 +2,14 @@
 //! identical output, limits are respected, and all search modes agree on the verdict.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Creates an empty scratch directory for a test.
-fn scratch_dir(name: &str) -> PathBuf {
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let _ = fs::remove_dir_all(&path);
-    fs::create_dir_all(&path).expect("a folder");
-    path
+use tempfile::TempDir;
+
+fn scratch_dir() -> TempDir {
+    TempDir::new().expect("a temporary directory")
 }
 
 fn rowlock(arguments: &[&str]) -> Command {
@@ -72,7 +70,8 @@ fn kill(child: &mut Child) {
 
 #[test]
 fn killed_search_resumes_with_the_same_result() {
-    let folder = scratch_dir("long");
+    let scratch = scratch_dir();
+    let folder = scratch.path();
     let scenario = folder.join("pass.toml");
     fs::write(&scenario, SCENARIO).expect("written");
     let scenario = scenario.to_str().expect("text");
@@ -140,7 +139,8 @@ fn killed_search_resumes_with_the_same_result() {
 
 #[test]
 fn search_at_memory_limit_is_incomplete_and_resumable() {
-    let folder = scratch_dir("memory");
+    let scratch = scratch_dir();
+    let folder = scratch.path();
     let scenario = folder.join("pass.toml");
     fs::write(&scenario, SCENARIO).expect("written");
     let scenario = scenario.to_str().expect("text");
@@ -189,7 +189,8 @@ fn parallel_cases_give_identical_output() {
 
 #[test]
 fn parallel_seeds_match_individual_runs() {
-    let scenario = scratch_dir("seeds").join("pass.toml");
+    let scratch = scratch_dir();
+    let scenario = scratch.path().join("pass.toml");
     fs::write(&scenario, SCENARIO).expect("written");
     let common = ["check", scenario.to_str().expect("text"), "--random", "20"];
     let cases = |more: &[&str]| cases(&[&common, more].concat());
@@ -219,7 +220,8 @@ fn every_search_mode_gives_the_expected_verdict() {
         }
     }
     // Also stop after a few states and resume from the checkpoint.
-    let checkpoint = scratch_dir("ways").join("checkpoint");
+    let scratch = scratch_dir();
+    let checkpoint = scratch.path().join("checkpoint");
     for case in &all {
         let of = |key: &str| case[key].as_str().expect("text");
         let on = format!("sim:{}", of("database"));
@@ -250,7 +252,8 @@ fn loops_give_the_expected_verdict() {
 
 #[test]
 fn every_search_mode_respects_its_limits() {
-    let scenario = scratch_dir("limits").join("pass.toml");
+    let scratch = scratch_dir();
+    let scenario = scratch.path().join("pass.toml");
     let many = SCENARIO
         .replace("count = 4", "count = 12")
         .replace("<> 8", "<> 24");

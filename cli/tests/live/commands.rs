@@ -1,0 +1,140 @@
+//! Runs the command against live servers and checks that they reproduce the simulator's
+//! counterexamples.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::sync::{Arc, OnceLock};
+
+use libtest_mimic::{Failed, Trial};
+use rowlock::Dialect;
+use rowlock::internals::real::server::{Installed, PostgresServer};
+use tempfile::TempDir;
+
+type TestResult = Result<(), Failed>;
+
+/// A named test.
+type Test = (&'static str, fn() -> TestResult);
+
+const TESTS: [Test; 2] = [
+    (
+        "rejects_non_disposable_database",
+        rejects_non_disposable_database,
+    ),
+    ("starts_servers", starts_servers),
+];
+
+/// The databases on which every counterexample is replayed, with their names in commands and file
+/// names.
+const DATABASES: [(Dialect, &str); 4] = [
+    (Dialect::Postgres, "postgres"),
+    (Dialect::MySql, "mysql"),
+    (Dialect::MariaDb, "mariadb"),
+    (Dialect::Sqlite, "sqlite"),
+];
+
+/// Returns all tests of the command.
+pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
+    let is_ignored = |dialect| {
+        !crate::is_live_required() && !installed.iter().any(|server| server.dialect == dialect)
+    };
+    // The first replay test fills this directory, and it is removed after the last one.
+    let schedules = Arc::new(OnceLock::new());
+    let mut trials = Vec::new();
+    for (dialect, name) in DATABASES {
+        let schedules = Arc::clone(&schedules);
+        let replay = Trial::test(
+            format!("commands::{name}::replay_confirms_violations"),
+            move || replay_confirms_violations(name, schedules.get_or_init(write_schedules).path()),
+        );
+        let mirror = Trial::test(format!("commands::{name}::mirror_agrees"), move || {
+            mirror_agrees(name)
+        });
+        trials.extend([replay, mirror].map(|trial| trial.with_ignored_flag(is_ignored(dialect))));
+    }
+    for (name, test) in TESTS {
+        let trial = Trial::test(format!("commands::postgres::{name}"), test);
+        trials.push(trial.with_ignored_flag(is_ignored(Dialect::Postgres)));
+    }
+    trials
+}
+
+fn root() -> PathBuf {
+    let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest
+        .parent()
+        .expect("the crate is inside the workspace")
+        .to_owned()
+}
+
+fn rowlock(arguments: &[impl AsRef<OsStr>]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_rowlock"))
+        .args(arguments)
+        .current_dir(root())
+        .output()
+        .expect("the command runs")
+}
+
+/// Fails with the full output of the command unless it exited with `code`.
+fn expect_exit(output: &Output, code: i32) -> TestResult {
+    if output.status.code() == Some(code) {
+        return Ok(());
+    }
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Err(format!(
+        "{}, expected {code}\n{}\n{}",
+        output.status,
+        text(&output.stdout),
+        text(&output.stderr)
+    )
+    .into())
+}
+
+fn rejects_non_disposable_database() -> TestResult {
+    let server = PostgresServer::start()?;
+    let socket = server.directory().display().to_string();
+    let url = format!("postgres://postgres:s3cret@localhost/postgres?host={socket}");
+    let output = rowlock(&["replay", "cli/tests/cmd/check.in/race.toml", "--on", &url]);
+    expect_exit(&output, 4)?;
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    if !stderr.contains("disposable") || stderr.contains("s3cret") {
+        return Err(stderr.into());
+    }
+    Ok(())
+}
+
+/// Every violation that `check` finds in the corpus is reproduced on the server, step by step.
+fn replay_confirms_violations(database: &str, schedules: &Path) -> TestResult {
+    let suffix = format!("-{database}-");
+    let mut replay = vec!["replay".to_owned(), "--on".to_owned(), database.to_owned()];
+    for entry in std::fs::read_dir(schedules)? {
+        let path = entry?.path().display().to_string();
+        let file = path.rsplit('/').next().unwrap_or(&path);
+        // Only PostgreSQL can be paused between two row locks.
+        let stops = std::fs::read_to_string(&path)?.contains("\ngranularity: row\n");
+        if file.contains(&suffix) && (!stops || database == "postgres") {
+            replay.push(path);
+        }
+    }
+    if replay.len() < 20 {
+        return Err(format!("{} schedules", replay.len() - 3).into());
+    }
+    expect_exit(&rowlock(&replay), 0)
+}
+
+/// Returns a directory with the schedules of all violations that `check` finds.
+fn write_schedules() -> TempDir {
+    let directory = TempDir::new().expect("a temporary directory can be created");
+    let target = directory.path().display().to_string();
+    let checked = rowlock(&["check", "scenarios", "--write-schedules", &target]);
+    expect_exit(&checked, 0).unwrap_or_else(|error| panic!("{error:?}"));
+    directory
+}
+
+fn mirror_agrees(database: &str) -> TestResult {
+    expect_exit(&rowlock(&["mirror", "scenarios", "--on", database]), 0)
+}
+
+fn starts_servers() -> TestResult {
+    expect_exit(&rowlock(&["servers", "--start"]), 0)
+}

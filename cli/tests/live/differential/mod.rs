@@ -1,0 +1,262 @@
+//! Differential tests, which run the same inputs on the simulator and on real databases.
+//!
+//! * `expressions`: the types, values and error codes of expressions over columns of many types.
+//! * `statements`: the results of single-session queries and writes.
+//! * `shapes`: the results of joins, subqueries and writes of many shapes, also on PostgreSQL.
+//! * `migrations`: each schema change combined with each kind of lock (a sample; `deep` runs all).
+//! * `programs`: several sessions on one SQLite file, comparing every result and busy error.
+//! * `projects`: fixed SQL from real-world queues, locks and schedulers.
+//! * `plans`: the access paths that PostgreSQL's planner chooses.
+//!
+//! Each test must reproduce its file in `pins/` exactly: the counts, every difference with both
+//! results, and every unsupported input. `UPDATE_GOLDENFILES=1` rewrites these files.
+//!
+//! Tests whose names end with `_deep` run many more inputs and must be requested by name:
+//! `cargo test -p rowlock-cli --test live -- --ignored expressions::mysql_deep`. `ROWLOCK_SEED`
+//! sets the seed and `ROWLOCK_QUESTIONS` the number of inputs. Such runs have no pin file, so they
+//! are checked against [`Bounds`]. `docs/compatibility.md` describes the known differences.
+
+mod expressions;
+mod grammar;
+mod migrations;
+mod pair;
+mod plans;
+mod programs;
+mod projects;
+mod report;
+mod rng;
+mod shapes;
+mod statements;
+
+use libtest_mimic::{Failed, Trial};
+use rowlock::internals::model::Dialect;
+use rowlock::internals::mysql::{MySql, flavor};
+use rowlock::internals::postgres::Postgres;
+use rowlock::internals::real::server::{Flavor, Installed};
+use rowlock::internals::real::{Journal, LiveHarness, Target};
+use rowlock::internals::sim::harness::SimHarness;
+use rowlock::internals::sqlite::Sqlite;
+
+use pair::{Pair, Side};
+use report::{Bounds, Report};
+
+/// The seed of the pinned runs.
+const DEFAULT_SEED: u64 = 1;
+
+/// A database to compare with.
+#[derive(Clone, Copy, PartialEq)]
+enum Server {
+    Postgres,
+    MySql,
+    MariaDb,
+    MariaDb11,
+    Sqlite,
+    SqliteWal,
+}
+
+impl Server {
+    /// Returns the name used in test names and data files.
+    fn name(self) -> &'static str {
+        match self {
+            Server::Postgres => "postgres",
+            Server::MySql => "mysql",
+            Server::MariaDb => "mariadb",
+            Server::MariaDb11 => "mariadb_11_8",
+            Server::Sqlite => "sqlite",
+            Server::SqliteWal => "sqlite_wal",
+        }
+    }
+
+    fn dialect(self) -> Dialect {
+        match self {
+            Server::Postgres => Dialect::Postgres,
+            Server::MySql => Dialect::MySql,
+            Server::MariaDb | Server::MariaDb11 => Dialect::MariaDb,
+            Server::Sqlite | Server::SqliteWal => Dialect::Sqlite,
+        }
+    }
+
+    fn version(self) -> Option<&'static str> {
+        match self {
+            Server::MariaDb => Some("10.11"),
+            Server::MariaDb11 => Some("11.8"),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the tests for this server are ignored. MariaDB 11.8 is never required.
+    fn is_ignored(self, installed: &[Installed]) -> bool {
+        let is_installed = installed.iter().any(|server| {
+            server.dialect == self.dialect()
+                && self.version().is_none_or(|v| server.version.contains(v))
+        });
+        !is_installed && (!crate::is_live_required() || self == Server::MariaDb11)
+    }
+
+    /// Starts the real database.
+    fn real(self) -> Result<LiveHarness, Failed> {
+        let version = self.version().map(str::to_owned);
+        Ok(LiveHarness::open(&match self {
+            Server::Postgres => Target::Postgres,
+            Server::MySql => Target::MySql(Flavor::MySql, version),
+            Server::MariaDb | Server::MariaDb11 => Target::MySql(Flavor::MariaDb, version),
+            Server::Sqlite => Target::Sqlite(Journal::Rollback),
+            Server::SqliteWal => Target::Sqlite(Journal::Wal),
+        })?)
+    }
+
+    fn simulated(self) -> SimHarness {
+        let name = format!("simulated {}", self.name());
+        let mysql = |flavor| move || MySql::new(flavor);
+        match self {
+            Server::Postgres => SimHarness::new(name, Postgres::default),
+            Server::MySql => SimHarness::new(name, mysql(flavor::Flavor::MYSQL)),
+            Server::MariaDb => SimHarness::new(name, mysql(flavor::Flavor::MARIADB_10_11)),
+            Server::MariaDb11 => SimHarness::new(name, mysql(flavor::Flavor::MARIADB_11_8)),
+            Server::Sqlite => SimHarness::new(name, Sqlite::default),
+            Server::SqliteWal => SimHarness::new(name, || Sqlite::default().with_wal()),
+        }
+    }
+
+    /// Opens one session on each side, in a database prepared by `setup`.
+    fn pair(self, setup: &str) -> Result<Pair, Failed> {
+        Ok(Pair {
+            real: Side::new(Box::new(self.real()?), setup)?,
+            simulated: Side::new(Box::new(self.simulated()), setup)?,
+        })
+    }
+}
+
+/// A test with generated inputs.
+struct Generated {
+    name: &'static str,
+    /// Runs the test with a seed and a number of inputs.
+    compare: fn(Server, u64, u64) -> Result<Report, Failed>,
+    /// Each server, with the number of inputs in the pinned run and the bounds for other runs.
+    servers: &'static [(Server, u64, Bounds)],
+    /// The ratio between the number of inputs in the deep run and in the pinned run.
+    deep_factor: u64,
+}
+
+const fn at_most(different: f64, unsupported: f64) -> Bounds {
+    Bounds {
+        different,
+        unsupported,
+    }
+}
+
+const GENERATED: [Generated; 6] = [
+    Generated {
+        name: "migrations",
+        compare: migrations::compare,
+        servers: &[
+            (Server::Postgres, 100, at_most(0.0, 10.0)),
+            (Server::MySql, 100, at_most(0.0, 10.0)),
+            (Server::MariaDb, 100, at_most(0.0, 10.0)),
+            (Server::MariaDb11, 100, at_most(0.0, 10.0)),
+            (Server::Sqlite, 100, at_most(0.0, 10.0)),
+        ],
+        // Enough to run every script.
+        deep_factor: 1_000,
+    },
+    Generated {
+        name: "expressions",
+        compare: expressions::compare,
+        servers: &[
+            (Server::MySql, 300, at_most(0.0, 0.0)),
+            (Server::MariaDb, 300, at_most(0.0, 0.0)),
+            (Server::MariaDb11, 300, at_most(0.0, 0.0)),
+            (Server::Sqlite, 500, at_most(0.0, 0.0)),
+        ],
+        deep_factor: 100,
+    },
+    Generated {
+        name: "statements",
+        compare: statements::compare,
+        servers: &[
+            (Server::MySql, 150, at_most(0.0, 0.0)),
+            (Server::MariaDb, 150, at_most(0.0, 0.0)),
+            (Server::MariaDb11, 150, at_most(0.0, 0.0)),
+            (Server::Sqlite, 201, at_most(0.0, 0.0)),
+        ],
+        deep_factor: 100,
+    },
+    Generated {
+        name: "shapes",
+        compare: shapes::compare,
+        servers: &[
+            (Server::Postgres, 1_000, at_most(0.0, 0.0)),
+            (Server::MySql, 200, at_most(0.0, 0.0)),
+            (Server::MariaDb, 200, at_most(0.0, 0.0)),
+            (Server::MariaDb11, 200, at_most(0.0, 0.0)),
+            (Server::Sqlite, 300, at_most(0.0, 0.0)),
+        ],
+        deep_factor: 100,
+    },
+    Generated {
+        name: "programs",
+        compare: programs::compare,
+        servers: &[
+            (Server::Sqlite, 60, at_most(0.0, 0.0)),
+            (Server::SqliteWal, 60, at_most(0.0, 0.0)),
+        ],
+        deep_factor: 100,
+    },
+    Generated {
+        name: "plans",
+        compare: plans::compare,
+        servers: &[(Server::Postgres, 500, at_most(0.0, 0.0))],
+        deep_factor: 48,
+    },
+];
+
+const PROJECT_SERVERS: [Server; 5] = [
+    Server::MySql,
+    Server::MariaDb,
+    Server::MariaDb11,
+    Server::Sqlite,
+    Server::SqliteWal,
+];
+
+fn env_number(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok()?.parse().ok()
+}
+
+/// Returns all differential tests.
+pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
+    let seed = env_number("ROWLOCK_SEED").unwrap_or(DEFAULT_SEED);
+    let requested = env_number("ROWLOCK_QUESTIONS");
+    let mut trials = Vec::new();
+    for test in GENERATED {
+        for &(server, pinned_count, bounds) in test.servers {
+            for (suffix, factor) in [("", 1), ("_deep", test.deep_factor)] {
+                let name = format!("{}::{}{suffix}", test.name, server.name());
+                let count = requested.unwrap_or(pinned_count * factor);
+                let is_deep = factor > 1;
+                let is_pinned = !is_deep && seed == DEFAULT_SEED && count == pinned_count;
+                let trial = Trial::test(format!("differential::{name}"), move || {
+                    let report = (test.compare)(server, seed, count)?;
+                    match is_pinned {
+                        true => report.check_pins(&name),
+                        false => report.check_bounds(&name, bounds),
+                    }
+                });
+                trials.push(trial.with_ignored_flag(is_deep || server.is_ignored(installed)));
+            }
+        }
+    }
+    for server in PROJECT_SERVERS {
+        let name = format!("projects::{}", server.name());
+        let trial = Trial::test(
+            format!("differential::{name}"),
+            move || match std::env::var("ROWLOCK_PROGRAM") {
+                Ok(only) => {
+                    projects::compare(server, &only)?.check_bounds(&name, at_most(0.0, 0.0))
+                }
+                Err(_) => projects::compare(server, "")?.check_pins(&name),
+            },
+        );
+        trials.push(trial.with_ignored_flag(server.is_ignored(installed)));
+    }
+    trials
+}

@@ -1,0 +1,26 @@
+//! Tests that need a database server or files downloaded by `./provision`.
+//!
+//! The tests for a server that is not installed are listed as ignored. With
+//! `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
+
+mod commands;
+mod differential;
+mod mysqltest;
+
+use libtest_mimic::Arguments;
+use rowlock::internals::real::server;
+
+/// Returns whether a missing server or test tree is a failure.
+fn is_live_required() -> bool {
+    std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|value| value != "0")
+}
+
+fn main() {
+    let arguments = Arguments::from_args();
+    let installed = server::installed();
+    // The slowest tests come first, so that the short ones fill the remaining threads.
+    let mut trials = commands::trials(&installed);
+    trials.extend(differential::trials(&installed));
+    trials.extend(mysqltest::trials(&arguments));
+    libtest_mimic::run(&arguments, trials).exit();
+}
