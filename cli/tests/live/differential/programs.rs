@@ -26,6 +26,9 @@ const TIMEOUT: Duration = Duration::from_millis(30);
 /// The suffix of a busy error that was returned only after the busy timeout.
 const POLLED: &str = " after polling";
 
+/// The maximum number of times that a program is repeated because a busy error came late.
+const MAX_RETRIES: usize = 4;
+
 /// Shrinking is slow, so only this many differences are shrunk.
 const MAX_SHRUNK: usize = 8;
 
@@ -161,6 +164,10 @@ fn run(
     let mut lines = Vec::new();
     for (session, sql) in &program.steps {
         match step(harness, sessions[*session], sql, is_real)? {
+            // Without a busy timeout, SQLite does not poll, so a late error is due to machine load.
+            Some(line) if is_real && !program.polls[*session] => {
+                lines.push(line.trim_end_matches(POLLED).to_owned());
+            }
             Some(line) => lines.push(line),
             None => return Ok(None),
         }
@@ -235,7 +242,7 @@ impl Harnesses {
             };
             attempts += 1;
             // On a loaded machine, an immediate busy error can take as long as the timeout.
-            if attempts < 3 && real[at].strip_suffix(POLLED) == Some(&simulated[at]) {
+            if attempts <= MAX_RETRIES && real[at].strip_suffix(POLLED) == Some(&simulated[at]) {
                 self.retries += 1;
                 continue;
             }

@@ -17,6 +17,9 @@ struct Program {
     setup: &'static [&'static str],
     reset: &'static [&'static str],
     statements: &'static [&'static str],
+    /// Statements with known differences that the pinned sample is too small to generate. They
+    /// run after the random ones, each group on freshly filled tables.
+    fixed: &'static [&'static [&'static str]],
     lists: &'static [(char, &'static [&'static str])],
 }
 
@@ -213,6 +216,17 @@ const MYSQL: Program = Program {
         "SELECT COUNT(*) FROM p WHERE COUNT(*) > 1",
         "INSERT INTO p (k) VALUES (1, 2)",
     ],
+    fixed: &[
+        &["INSERT INTO p (id, t) VALUES (9, 1e3)"],
+        &["UPDATE IGNORE p SET t = 1e3 WHERE id = 1"],
+        &["UPDATE p SET n = n + 1, k = n WHERE id IN (SELECT a FROM q)"],
+        &["SELECT DISTINCT NULL FROM p ORDER BY 1 LIMIT 1, 2"],
+        &[
+            "INSERT INTO p (id, k, n) VALUES (7, 20, 3), (NULL, 40, 4) \
+             ON DUPLICATE KEY UPDATE n = VALUES(n)",
+            "INSERT INTO p (k, n) VALUES (5, 1)",
+        ],
+    ],
     lists: LISTS,
 };
 
@@ -286,6 +300,7 @@ const SQLITE: Program = Program {
         "SELECT n, s FROM p GROUP BY n ORDER BY n",
         "INSERT INTO p (k) VALUES (1, 2)",
     ],
+    fixed: &[],
     lists: LISTS,
 };
 
@@ -315,7 +330,7 @@ fn statement(program: &Program, rng: &mut Rng) -> String {
     text
 }
 
-/// Runs `count` statements on both sides.
+/// Runs `count` random statements and the fixed ones on both sides.
 pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, Failed> {
     let program = match server {
         Server::Sqlite => &SQLITE,
@@ -327,7 +342,13 @@ pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, F
     // The statements that have run since the tables were last filled.
     let mut history = Vec::new();
     let mut must_recreate = true;
-    for index in 0..count {
+    let mut inputs: Vec<_> = (0..count)
+        .map(|index| (index % GROUP_SIZE == 0, statement(program, &mut rng)))
+        .collect();
+    for group in program.fixed {
+        inputs.extend((0..).zip(*group).map(|(i, sql)| (i == 0, sql.to_string())));
+    }
+    for (starts_group, sql) in inputs {
         if must_recreate {
             // After a difference, even counters and session state may have diverged.
             pair.real.reset(&[])?;
@@ -336,13 +357,12 @@ pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, F
                 execute_on_both(&mut pair, sql)?;
             }
         }
-        if std::mem::take(&mut must_recreate) || index % GROUP_SIZE == 0 {
+        if std::mem::take(&mut must_recreate) || starts_group {
             history.clear();
             for sql in program.reset {
                 execute_on_both(&mut pair, sql)?;
             }
         }
-        let sql = statement(program, &mut rng);
         match compare_with_tables(&mut pair, &sql)? {
             Outcome::Equal => {
                 report.equal += 1;
