@@ -51,8 +51,8 @@ fn a_written_schedule_can_be_replayed_and_shown() {
     let file = format!("{directory}/race-postgres-read-committed.schedule");
     let replayed = rowlock(&["replay", &file, "--on", "sim"]);
     assert!(replayed.status.success(), "{replayed:?}");
-    let shown = rowlock(&["show", &file]);
-    let timeline = String::from_utf8(shown.stdout).expect("text");
+    let output = rowlock(&["show", &file]);
+    let timeline = String::from_utf8(output.stdout).expect("text");
     assert!(
         timeline.contains("worker-1") && timeline.contains("worker-2"),
         "{timeline}"

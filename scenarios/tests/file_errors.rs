@@ -634,10 +634,10 @@ fn guarantee_groups_expand() {
         let scenario = Scenario::parse(Source::new("x.toml", text));
         scenario.map(|scenario| scenario.cases[0].guarantees.clone())
     };
-    let asked = parse("'anomalies', 'no leak'").unwrap_or_else(|error| panic!("{error}"));
+    let problems = parse("'anomalies', 'no leak'").unwrap_or_else(|error| panic!("{error}"));
     let mut expected = rowlock_model::Guarantee::ANOMALIES.to_vec();
     expected.push(rowlock_model::Guarantee::NoLeak);
-    assert_eq!(asked, expected);
+    assert_eq!(problems, expected);
     let message = |list: &str| parse(list).expect_err("a mistake").to_string();
     let twice = message("'anomalies', 'no G0'");
     assert!(twice.contains("`no G0` is redundant"), "{twice}");

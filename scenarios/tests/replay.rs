@@ -29,10 +29,10 @@ struct Toy {
 
 impl Toy {
     fn complete(&mut self, session: SessionId, result: Result<QueryResult, DbError>) {
-        let answer = StatementResult::Exec(result);
+        let statement_result = StatementResult::Exec(result);
         self.done.push(Completion {
             session,
-            result: answer,
+            result: statement_result,
         });
     }
 
@@ -99,13 +99,13 @@ impl Harness for Toy {
                     name: "n".into(),
                     type_name: "int8".into(),
                 };
-                let reply = QueryResult {
+                let result = QueryResult {
                     columns: [column].into(),
                     rows: [[value].into()].into(),
                     affected: 1,
                     ..QueryResult::tag("SELECT")
                 };
-                self.complete(session, Ok(reply));
+                self.complete(session, Ok(result));
             }
             _ => self.complete(session, Err(DbError::postgres("42601", "syntax error"))),
         }
@@ -277,14 +277,14 @@ fn a_mirror_finds_the_first_difference() {
     let scenario = scenario("w-1:lock w-2:look w-3:lock", "'*', '*', '*'");
     let case = &scenario.cases[0];
     let script = ReplaySource::Pinned(case, &case.pinned[0]);
-    let mut wrong = Toy {
+    let mut faulty = Toy {
         offset: 1,
         ..Toy::default()
     };
     let same = mirror(&mut Toy::default(), &mut Toy::default(), script);
     assert_eq!(same.expect("both harnesses should run").difference, None);
     let mirrored =
-        mirror(&mut Toy::default(), &mut wrong, script).expect("both harnesses should run");
+        mirror(&mut Toy::default(), &mut faulty, script).expect("both harnesses should run");
     let difference = mirrored.difference.expect("the runs should differ");
     assert_eq!(difference.step, Some(1));
     assert_eq!(difference.left, "w-2 1 row (7)");
@@ -325,7 +325,7 @@ fn conclude(text: &str) -> Conclusion {
 #[test]
 fn schedule_files_compare_the_full_result() {
     assert_eq!(conclude(FILE), Conclusion::Confirmed);
-    let wrong = [
+    let cases = [
         ("waits for a", "waits for b", 1),
         ("(7)", "(8)", 3),
         ("n int8", "n int4", 3),
@@ -336,7 +336,7 @@ fn schedule_files_compare_the_full_result() {
             4,
         ),
     ];
-    for (old, new, at) in wrong {
+    for (old, new, at) in cases {
         let changed = FILE.replace(old, new);
         assert_eq!(conclude(&changed), Conclusion::DivergedAt(at), "{new}");
     }

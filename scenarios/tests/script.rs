@@ -329,12 +329,12 @@ step = [
 ",
     );
     let script = script(&case);
-    let wrong = |result: &ActionResult| {
+    let failure_of = |result: &ActionResult| {
         let done = script.complete(&mut script.start(), result, &|| 0);
         done.expect_err("the column should be missing").message
     };
     assert_eq!(
-        wrong(&row("id", 1)),
+        failure_of(&row("id", 1)),
         "`a.idd` is read, but the step returns only `id`"
     );
     let changed = ActionResult::Exec(Ok(QueryResult {
@@ -342,7 +342,7 @@ step = [
         ..QueryResult::tag("UPDATE")
     }));
     assert_eq!(
-        wrong(&changed),
+        failure_of(&changed),
         "`a.idd` is read, but the step returns no columns because it has no RETURNING clause"
     );
     let mut state = script.start();
@@ -500,10 +500,10 @@ sql = '''SELECT 1 FROM job WHERE id = :take.id AND owner <> :process'''
         MonitorResult::Ok
     );
     let rows = [[Value::Int(1)].into()];
-    let wrong = "w: the query returned (1)";
+    let expected = "w: the query returned (1)";
     assert_eq!(
         monitors[0].observe(&mut state, 0, &events[0], Some(&rows)),
-        MonitorResult::Violated(wrong.into())
+        MonitorResult::Violated(expected.into())
     );
     let values = events[0].values();
     assert_eq!(

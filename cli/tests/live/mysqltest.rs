@@ -55,7 +55,7 @@ pub(crate) fn trials(arguments: &Arguments) -> Vec<Trial> {
             trials.push(placeholder);
             continue;
         }
-        if !roots.iter().any(|(known, _)| *known == file.tree) {
+        if !roots.iter().any(|(candidate, _)| *candidate == file.tree) {
             let root = if arguments.list {
                 None
             } else {
@@ -63,7 +63,7 @@ pub(crate) fn trials(arguments: &Arguments) -> Vec<Trial> {
             };
             roots.push((file.tree, root));
         }
-        let root = roots.iter().find(|(known, _)| *known == file.tree);
+        let root = roots.iter().find(|(candidate, _)| *candidate == file.tree);
         let root = root.and_then(|(_, root)| root.clone());
         let is_missing = root.is_none();
         let trial = Trial::test(name, move || {

@@ -16,8 +16,8 @@ use crate::needs::needs;
 type HarnessPool = Arc<Mutex<Vec<(String, LiveHarness)>>>;
 
 fn read(name: &str) -> String {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sim/tests/anomalies");
-    std::fs::read_to_string(folder.join(name)).expect("the anomaly file is readable")
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sim/tests/anomalies");
+    std::fs::read_to_string(directory.join(name)).expect("the anomaly file is readable")
 }
 
 pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
@@ -60,12 +60,13 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
 
 /// Returns the reason to skip a level whose server is optional and not installed.
 fn skip_reason(engine: &str, version: &str, found: &[Installed]) -> Option<String> {
-    let wanted = format!("MariaDB {}", release(version));
-    let is_newer = engine == "MariaDB" && !wanted.ends_with("10.11");
+    let expected = format!("MariaDB {}", release(version));
+    let is_newer = engine == "MariaDB" && !expected.ends_with("10.11");
     let is_there = found
         .iter()
-        .any(|server| server.version.starts_with(&wanted));
-    (is_newer && !is_there).then(|| format!("{wanted} is not installed: ./provision mariadb-11.8"))
+        .any(|server| server.version.starts_with(&expected));
+    (is_newer && !is_there)
+        .then(|| format!("{expected} is not installed: ./provision mariadb-11.8"))
 }
 
 /// Returns the release series of a version: `10.11` for `10.11.19`.

@@ -24,9 +24,9 @@ type HarnessPool = Arc<Mutex<Vec<(Dialect, LiveHarness)>>>;
 pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
     let harnesses = HarnessPool::default();
     let mut trials = Vec::new();
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
     for file in ["bugs", "locks"]
-        .map(|name| files(&folder.join(name)))
+        .map(|name| files(&directory.join(name)))
         .concat()
     {
         let text = std::fs::read_to_string(&file).expect("a scenario can be read");
@@ -57,9 +57,9 @@ fn title(file: &str, case: &Case, index: usize) -> String {
 }
 
 /// Returns the sorted paths of all scenario files under a directory.
-fn files(folder: &Path) -> Vec<PathBuf> {
+fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     for path in entries.map(|entry| entry.path()) {
         if path.is_dir() {
             found.extend(files(&path));

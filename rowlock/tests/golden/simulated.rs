@@ -144,7 +144,11 @@ impl Simulator {
 
     /// Returns the session with this name, opening it if necessary.
     fn session(&mut self, name: &str) -> SessionId {
-        if let Some((_, session)) = self.sessions.iter().find(|(known, _)| known == name) {
+        if let Some((_, session)) = self
+            .sessions
+            .iter()
+            .find(|(candidate, _)| candidate == name)
+        {
             return *session;
         }
         let session = self.database.engine_mut().connect(self.level);
@@ -153,7 +157,10 @@ impl Simulator {
     }
 
     fn name(&self, session: SessionId) -> String {
-        let found = self.sessions.iter().find(|(_, known)| *known == session);
+        let found = self
+            .sessions
+            .iter()
+            .find(|(_, candidate)| *candidate == session);
         found.map_or("?", |(name, _)| name).to_owned()
     }
 

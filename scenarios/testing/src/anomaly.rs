@@ -308,17 +308,17 @@ impl Runner<'_> {
         for observation in &anomaly.shows {
             shows.push(match observation.split_once(' ') {
                 None if observation == "final" => {
-                    let reply = self.harness.query("select * from test order by id")?;
-                    reply.map_or_else(|e| format!("error {}", e.code), |reply| rows(&reply))
+                    let result = self.harness.query("select * from test order by id")?;
+                    result.map_or_else(|e| format!("error {}", e.code), |result| rows(&result))
                 }
                 Some((name, "commits")) => self.commits(name).to_string(),
                 Some((number, "count")) => match self.line(number) {
-                    Some(Ok(reply)) => format!("ok {}", reply.affected),
+                    Some(Ok(result)) => format!("ok {}", result.affected),
                     Some(Err(error)) => format!("error {}", error.code),
                     None => "-".to_owned(),
                 },
                 _ => match self.line(observation) {
-                    Some(Ok(reply)) => rows(reply),
+                    Some(Ok(result)) => rows(result),
                     _ => "-".to_owned(),
                 },
             });
@@ -367,8 +367,8 @@ fn exec(completion: Completion) -> Option<Result<QueryResult, DbError>> {
     }
 }
 
-fn rows(reply: &QueryResult) -> String {
-    let rows = reply.rows.iter().map(|row| {
+fn rows(result: &QueryResult) -> String {
+    let rows = result.rows.iter().map(|row| {
         let values: Vec<String> = row.iter().map(ToString::to_string).collect();
         format!("({})", values.join(", "))
     });

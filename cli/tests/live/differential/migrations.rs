@@ -285,7 +285,7 @@ fn run(harness: &mut dyn Harness, script: &str) -> Result<Option<Vec<String>>, F
             };
             let tag = result
                 .as_ref()
-                .map(|reply| format!("{} ", reply.tag))
+                .map(|query_result| format!("{} ", query_result.tag))
                 .unwrap_or_default();
             let Some(line) = format_result(result) else {
                 return Ok(None);

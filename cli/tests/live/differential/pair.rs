@@ -54,14 +54,16 @@ impl Side {
 /// Formats a result as one line. Returns `None` if the statement is unsupported.
 pub(crate) fn format_result(result: Result<QueryResult, DbError>) -> Option<String> {
     match result {
-        Ok(reply) if reply.columns.is_empty() => Some(format!("{} rows", reply.affected)),
-        Ok(reply) => {
-            let types: Vec<_> = reply.columns.iter().map(|c| &*c.type_name).collect();
-            let affected = match reply.affected {
+        Ok(query_result) if query_result.columns.is_empty() => {
+            Some(format!("{} rows", query_result.affected))
+        }
+        Ok(query_result) => {
+            let types: Vec<_> = query_result.columns.iter().map(|c| &*c.type_name).collect();
+            let affected = match query_result.affected {
                 0 => String::new(),
                 n => format!(" {n} changed"),
             };
-            Some(format!("{types:?} {:?}{affected}", reply.rows))
+            Some(format!("{types:?} {:?}{affected}", query_result.rows))
         }
         Err(error) if error.class == ErrorClass::Unsupported => None,
         Err(error) => Some(format!("error {}", error.code)),

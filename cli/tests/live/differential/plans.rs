@@ -166,10 +166,10 @@ fn nodes(lines: &[String]) -> Vec<String> {
 }
 
 async fn explain(session: &mut LiveSession, sql: &str) -> Result<Vec<String>, Failed> {
-    let reply = session
+    let result = session
         .execute(&format!("EXPLAIN (COSTS OFF) {sql}"), &[])
         .await?;
-    let lines = reply.rows.iter().filter_map(|row| match &row[0] {
+    let lines = result.rows.iter().filter_map(|row| match &row[0] {
         Value::Text(line) => Some(line.to_string()),
         _ => None,
     });

@@ -176,9 +176,9 @@ fn run(
         step(harness, *session, "ROLLBACK", is_real)?;
     }
     for table in ["a", "b", "c"] {
-        let reply = harness.query(&format!("SELECT * FROM {table} ORDER BY 1, 2"));
-        lines.push(match reply? {
-            Ok(reply) => format!("{table}: {:?}", reply.rows),
+        let result = harness.query(&format!("SELECT * FROM {table} ORDER BY 1, 2"));
+        lines.push(match result? {
+            Ok(result) => format!("{table}: {:?}", result.rows),
             Err(error) => format!("{table}: error {}", error.code),
         });
     }

@@ -73,8 +73,8 @@ fn parse(text: &str) -> Result<Vec<Program>, String> {
 
 /// Loads the programs for a database whose names contain `only`.
 fn programs(database: &str, only: &str) -> Result<Vec<Program>, Failed> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/live/differential/projects");
-    let mut files: Vec<_> = std::fs::read_dir(folder)?
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/live/differential/projects");
+    let mut files: Vec<_> = std::fs::read_dir(directory)?
         .map(|entry| Ok(entry?.path()))
         .collect::<std::io::Result<_>>()?;
     files.sort();
@@ -91,23 +91,25 @@ fn programs(database: &str, only: &str) -> Result<Vec<Program>, Failed> {
 }
 
 /// Formats a response as one line. Returns `None` if the statement is unsupported.
-fn format_response(answer: StatementResult) -> Option<String> {
-    let StatementResult::Exec(answer) = answer else {
+fn format_response(result: StatementResult) -> Option<String> {
+    let StatementResult::Exec(result) = result else {
         return Some("a script".to_owned());
     };
-    format_result(answer)
+    format_result(result)
 }
 
-fn format_result(answer: Result<QueryResult, DbError>) -> Option<String> {
-    match answer {
+fn format_result(result: Result<QueryResult, DbError>) -> Option<String> {
+    match result {
         Err(error) if error.class == ErrorClass::Unsupported => None,
         Err(error) => Some(format!("error {}: {}", error.code, error.message)),
-        Ok(reply) if reply.columns.is_empty() => Some(format!("{} affected", reply.affected)),
-        Ok(reply) => {
+        Ok(query_result) if query_result.columns.is_empty() => {
+            Some(format!("{} affected", query_result.affected))
+        }
+        Ok(query_result) => {
             let column =
                 |c: &rowlock::internals::model::Column| format!("{} {}", c.name, c.type_name);
-            let columns: Vec<_> = reply.columns.iter().map(column).collect();
-            Some(format!("{columns:?} {:?}", reply.rows))
+            let columns: Vec<_> = query_result.columns.iter().map(column).collect();
+            Some(format!("{columns:?} {:?}", query_result.rows))
         }
     }
 }
@@ -156,10 +158,10 @@ impl Side<'_> {
         self.harness.send(session, &statement)?;
         let mut lines = Vec::new();
         for completion in self.harness.settle(None)? {
-            let Some(answer) = format_response(completion.result) else {
+            let Some(result) = format_response(completion.result) else {
                 return Ok(None);
             };
-            lines.push(format!("{} {answer}", self.name(completion.session)));
+            lines.push(format!("{} {result}", self.name(completion.session)));
         }
         // Sessions that resume together may complete in any order.
         lines.sort();

@@ -140,11 +140,11 @@ impl Report {
     /// Prints the first differences, and fails if there are more than `bounds` allows.
     pub(crate) fn check_bounds(&self, name: &str, bounds: Bounds) -> Result<(), Failed> {
         let unexplained = || self.differences.iter().filter(|d| !d.is_explained);
-        let mut shown = String::new();
+        let mut displayed = String::new();
         for difference in unexplained().take(MAX_SHOWN) {
-            shown += &(difference.entry("different") + &difference.reduced_entry() + "\n");
+            displayed += &(difference.entry("different") + &difference.reduced_entry() + "\n");
         }
-        print!("{shown}");
+        print!("{displayed}");
         let percent = |count: usize| 100.0 * count as f64 / self.inputs().max(1) as f64;
         let different = percent(unexplained().count());
         let unsupported = percent(self.unsupported.len());

@@ -172,12 +172,12 @@ fn outcome(side: &mut Side, shape: &Shape) -> Result<Option<String>, Failed> {
 /// Formats the result of a statement as one line, or returns `None` if it is unsupported. Types are
 /// omitted; the `expressions` test covers them.
 fn result_line(side: &mut Side, sql: &str, is_sorted: bool) -> Result<Option<String>, Failed> {
-    let reply = match side.execute(sql)? {
-        Ok(reply) => reply,
+    let result = match side.execute(sql)? {
+        Ok(result) => result,
         Err(error) if error.class == ErrorClass::Unsupported => return Ok(None),
         Err(error) => return Ok(Some(format!("error {}", error.code))),
     };
-    let rows = reply.rows.iter().map(|row| {
+    let rows = result.rows.iter().map(|row| {
         let values: Vec<_> = row.iter().map(ToString::to_string).collect();
         format!(" ({})", values.join(","))
     });
@@ -187,7 +187,7 @@ fn result_line(side: &mut Side, sql: &str, is_sorted: bool) -> Result<Option<Str
     }
     Ok(Some(format!(
         "{} affected{}",
-        reply.affected,
+        result.affected,
         rows.concat()
     )))
 }

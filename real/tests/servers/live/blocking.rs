@@ -129,8 +129,8 @@ fn row_locks() -> TestResult {
         Ok(1)
     );
     assert!(waits(&mut harness)?.is_empty());
-    let reply = harness.query("SELECT n FROM account WHERE id = 1")??;
-    assert_eq!(reply.scalar(), Some(&Value::Int(11)));
+    let result = harness.query("SELECT n FROM account WHERE id = 1")??;
+    assert_eq!(result.scalar(), Some(&Value::Int(11)));
     Ok(())
 }
 
@@ -307,8 +307,8 @@ fn lost_client() -> TestResult {
             .map(|r| r.affected),
         Ok(1)
     );
-    let reply = harness.query("SELECT n FROM account WHERE id = 1")??;
-    assert_eq!(reply.scalar(), Some(&Value::Int(10)));
+    let result = harness.query("SELECT n FROM account WHERE id = 1")??;
+    assert_eq!(result.scalar(), Some(&Value::Int(10)));
     Ok(())
 }
 
@@ -328,8 +328,8 @@ fn reset() -> TestResult {
         (SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
          AND application_name NOT LIKE 'rowlock %')";
     let completions = step(&mut harness, session, sql)?;
-    let reply = session_result(&completions, session).clone()?;
-    assert_eq!(&*reply.rows[0], [0, 1, 1].map(Value::from));
+    let result = session_result(&completions, session).clone()?;
+    assert_eq!(&*result.rows[0], [0, 1, 1].map(Value::from));
     Ok(())
 }
 
@@ -338,11 +338,11 @@ fn isolation() -> TestResult {
     for (i, level) in Isolation::ALL.into_iter().enumerate() {
         let session = harness.connect(&format!("s{i}"), Some(level))?;
         let completions = step(&mut harness, session, "SHOW transaction_isolation")?;
-        let reply = session_result(&completions, session).clone()?;
-        assert_eq!(reply.scalar(), Some(&Value::text(level.name())));
+        let result = session_result(&completions, session).clone()?;
+        assert_eq!(result.scalar(), Some(&Value::text(level.name())));
         let completions = step(&mut harness, session, "SHOW application_name")?;
-        let reply = session_result(&completions, session).clone()?;
-        assert_eq!(reply.scalar(), Some(&Value::from(format!("s{i}"))));
+        let result = session_result(&completions, session).clone()?;
+        assert_eq!(result.scalar(), Some(&Value::from(format!("s{i}"))));
     }
     Ok(())
 }

@@ -97,7 +97,7 @@ impl TestDatabase {
     }
 
     /// Creates a table `name` with `rows` jobs, and its dead-letter table.
-    async fn table(&self, name: &str, rows: i64, form: ClaimStrategy) -> Table {
+    async fn table(&self, name: &str, rows: i64, strategy: ClaimStrategy) -> Table {
         let mut admin = self.admin().await;
         let timestamp_type = match self.dialect {
             Dialect::Postgres => "timestamptz",
@@ -123,17 +123,22 @@ impl TestDatabase {
             run(&mut admin, &sql).await;
         }
         let table = Table::new(name, "id").attempt("attempt").payload(["body"]);
-        match form {
+        match strategy {
             ClaimStrategy::RowLock => table,
             ClaimStrategy::Lease => table.locked_until("locked_until"),
-            ClaimStrategy::Advisory => table.advisory_lock("t-{tenant}"),
+            ClaimStrategy::Advisory => table.advisory_lock(format!("{name}-{{tenant}}")),
         }
     }
 
     /// Creates a worker that uses the given claim strategy.
-    fn worker(&self, form: ClaimStrategy, table: Table, name: &str) -> Result<Worker, ClaimError> {
+    fn worker(
+        &self,
+        strategy: ClaimStrategy,
+        table: Table,
+        name: &str,
+    ) -> Result<Worker, ClaimError> {
         let (pool, dialect) = (self.pool(name), self.dialect);
-        Ok(match form {
+        Ok(match strategy {
             ClaimStrategy::RowLock => {
                 let options = RowLockOptions::default();
                 Worker::RowLock(RowLock::open(pool, dialect, table, options)?)
@@ -170,18 +175,18 @@ impl Worker {
 }
 
 async fn query_int(admin: &mut LiveSession, sql: &str) -> i64 {
-    let reply = run(admin, sql).await;
-    reply.scalar().and_then(Value::as_int).expect("a number")
+    let result = run(admin, sql).await;
+    result.scalar().and_then(Value::as_int).expect("a number")
 }
 
 fn settled_once(db: &TestDatabase) -> TestResult {
     block_on(async {
-        for form in db.strategies() {
-            let table = db.table("once_job", ROWS, *form).await;
+        for strategy in db.strategies() {
+            let table = db.table("once_job", ROWS, *strategy).await;
             let table = table.processed_at("done_at");
             let mut workers = Vec::new();
             for i in 0..WORKERS {
-                let worker = db.worker(*form, table.clone(), &format!("w{i}"))?;
+                let worker = db.worker(*strategy, table.clone(), &format!("w{i}"))?;
                 workers.push(tokio::spawn(async move {
                     let (mut settled, mut empty) = (0, 0);
                     // Other workers' keys or locks may make a claim come back empty temporarily.
@@ -208,12 +213,12 @@ fn settled_once(db: &TestDatabase) -> TestResult {
             assert_eq!(
                 query_int(&mut admin, left).await,
                 0,
-                "{form:?}: unprocessed rows remain"
+                "{strategy:?}: unprocessed rows remain"
             );
             assert_eq!(
                 i64::from(settled),
                 ROWS,
-                "{form:?}: each row is settled by exactly one worker"
+                "{strategy:?}: each row is settled by exactly one worker"
             );
         }
         Ok(())
@@ -222,14 +227,14 @@ fn settled_once(db: &TestDatabase) -> TestResult {
 
 fn dead_letters(db: &TestDatabase) -> TestResult {
     block_on(async {
-        for form in db.strategies() {
-            let table = db.table("grave_job", 2, *form).await;
-            let worker = db.worker(*form, table.dead_letter_table("grave_job_dead"), "w")?;
+        for strategy in db.strategies() {
+            let table = db.table("grave_job", 2, *strategy).await;
+            let worker = db.worker(*strategy, table.dead_letter_table("grave_job_dead"), "w")?;
             let round = worker.round(1, Settlement::DeadLetter).await?;
-            assert_eq!((round.claimed, round.settled), (1, 1), "{form:?}");
+            assert_eq!((round.claimed, round.settled), (1, 1), "{strategy:?}");
             let mut admin = db.admin().await;
             let dead = "SELECT count(*) FROM grave_job_dead WHERE body = 'job 1'";
-            assert_eq!(query_int(&mut admin, dead).await, 1, "{form:?}");
+            assert_eq!(query_int(&mut admin, dead).await, 1, "{strategy:?}");
             assert_eq!(
                 query_int(&mut admin, "SELECT count(*) FROM grave_job").await,
                 1
@@ -271,15 +276,15 @@ fn late_holder(db: &TestDatabase) -> TestResult {
 
 fn retries(db: &TestDatabase) -> TestResult {
     block_on(async {
-        for form in db.strategies() {
-            let table = db.table("again_job", 1, *form).await;
-            let worker = db.worker(*form, table, "w")?;
+        for strategy in db.strategies() {
+            let table = db.table("again_job", 1, *strategy).await;
+            let worker = db.worker(*strategy, table, "w")?;
             for _ in 0..2 {
                 worker.round(1, Settlement::Retry).await?;
             }
             let mut admin = db.admin().await;
             let attempt = query_int(&mut admin, "SELECT attempt FROM again_job").await;
-            assert_eq!(attempt, 3, "{form:?}");
+            assert_eq!(attempt, 3, "{strategy:?}");
         }
         Ok(())
     })
@@ -353,8 +358,8 @@ fn fifo(db: &TestDatabase) -> TestResult {
 
 fn versions(db: &TestDatabase) -> TestResult {
     block_on(async {
-        for form in db.strategies() {
-            check_server(&db.pool("w"), db.dialect, *form).await?;
+        for strategy in db.strategies() {
+            check_server(&db.pool("w"), db.dialect, *strategy).await?;
         }
         Ok(())
     })

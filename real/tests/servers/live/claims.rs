@@ -57,8 +57,8 @@ async fn create_job_table(admin: &mut LiveSession, name: &str, rows: i64) -> Tab
 }
 
 async fn query_int(admin: &mut LiveSession, sql: &str) -> i64 {
-    let reply = run(admin, sql).await;
-    reply.scalar().and_then(Value::as_int).expect("a number")
+    let result = run(admin, sql).await;
+    result.scalar().and_then(Value::as_int).expect("a number")
 }
 
 fn host(name: &str) -> LiveHost {

@@ -26,7 +26,7 @@ pub(crate) const TESTS: &[Test] = &[
 
 async fn expect_error(session: &mut impl Session, sql: &str) -> DbError {
     match session.execute(sql, &[]).await {
-        Ok(reply) => panic!("{sql} succeeded: {reply:?}"),
+        Ok(result) => panic!("{sql} succeeded: {result:?}"),
         Err(error) => error,
     }
 }

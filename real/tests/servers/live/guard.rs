@@ -30,8 +30,8 @@ async fn holders(admin: &mut LiveSession, id: &str) -> i64 {
         "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND granted \
          AND classid = {high} AND objid = {low} AND objsubid = 1"
     );
-    let reply = run(admin, &sql).await;
-    reply.scalar().and_then(Value::as_int).expect("a number")
+    let result = run(admin, &sql).await;
+    result.scalar().and_then(Value::as_int).expect("a number")
 }
 
 /// Terminates the backend that holds the guard.

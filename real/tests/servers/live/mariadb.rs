@@ -75,7 +75,7 @@ async fn connect_to(flavor: Flavor, name: &str) -> LiveSession {
 
 async fn run(session: &mut LiveSession, sql: &str) -> QueryResult {
     match session.execute(sql, &[]).await {
-        Ok(reply) => reply,
+        Ok(result) => result,
         Err(error) => panic!("{sql}: {error}"),
     }
 }
@@ -158,16 +158,16 @@ fn tags(flavor: Flavor) -> TestResult {
             ("DELETE FROM t WHERE id = 1", "DELETE", 1),
             ("COMMIT", "COMMIT", 0),
         ] {
-            let reply = run(&mut session, sql).await;
-            assert_eq!((&*reply.tag, reply.affected), (tag, affected), "{sql}");
-            assert!(reply.columns.is_empty());
+            let result = run(&mut session, sql).await;
+            assert_eq!((&*result.tag, result.affected), (tag, affected), "{sql}");
+            assert!(result.columns.is_empty());
         }
         let target = server(flavor).target().with_database("tags");
         let mut matching = LiveHost::new("test", target.with_found_rows(true))
             .connect()
             .await?;
-        let reply = run(&mut matching, "UPDATE t SET n = 1").await;
-        assert_eq!(reply.affected, 1, "one row is left, and it matches");
+        let result = run(&mut matching, "UPDATE t SET n = 1").await;
+        assert_eq!(result.affected, 1, "one row is left, and it matches");
         let text = run(&mut session, "SELECT id, n FROM t WHERE id = 7").await;
         let binary = session
             .execute("SELECT id, n FROM t WHERE id = ?", &[Value::Int(7)])
@@ -197,8 +197,8 @@ fn arguments(flavor: Flavor) -> TestResult {
             session
                 .execute("INSERT INTO v VALUES (?)", std::slice::from_ref(&value))
                 .await?;
-            let reply = run(&mut session, "SELECT v FROM v").await;
-            assert_eq!(reply.scalar(), Some(&value), "{declared}");
+            let result = run(&mut session, "SELECT v FROM v").await;
+            assert_eq!(result.scalar(), Some(&value), "{declared}");
             run(&mut session, "DROP TABLE v").await;
         }
         Ok(())

@@ -69,16 +69,16 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         trials.push(Trial::test(format!("live::sqlite::{name}"), test));
     }
     for flavor in [Flavor::MariaDb, Flavor::MySql] {
-        let (dialect, folder) = match flavor {
+        let (dialect, directory) = match flavor {
             Flavor::MariaDb => (Dialect::MariaDb, "mariadb"),
             Flavor::MySql => (Dialect::MySql, "mysql"),
         };
         for (name, test) in [mariadb::TESTS, mysql_harness::TESTS].concat() {
-            let trial = Trial::test(format!("live::{folder}::{name}"), move || test(flavor));
+            let trial = Trial::test(format!("live::{directory}::{name}"), move || test(flavor));
             trials.push(needs(trial, dialect, found));
         }
     }
-    for (dialect, folder) in [
+    for (dialect, directory) in [
         (Dialect::Postgres, "postgres"),
         (Dialect::MySql, "mysql"),
         (Dialect::MariaDb, "mariadb"),
@@ -86,7 +86,7 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
     ] {
         for (name, test) in claim_strategies::TESTS {
             let run = move || test(&claim_strategies::test_database(dialect, name));
-            let trial = Trial::test(format!("live::{folder}::{name}"), run);
+            let trial = Trial::test(format!("live::{directory}::{name}"), run);
             trials.push(match dialect {
                 Dialect::Sqlite => trial,
                 _ => needs(trial, dialect, found),
@@ -156,7 +156,7 @@ async fn session() -> LiveSession {
 /// Runs a statement that must succeed.
 async fn run(session: &mut LiveSession, sql: &str) -> QueryResult {
     match session.execute(sql, &[]).await {
-        Ok(reply) => reply,
+        Ok(result) => result,
         Err(error) => panic!("{sql}: {error}"),
     }
 }

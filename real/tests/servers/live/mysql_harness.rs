@@ -215,8 +215,8 @@ fn terminated_sessions(flavor: Flavor) -> TestResult {
         assert!(step(harness, s[2], "SELECT GET_LOCK('it', 30)")?.is_empty());
         harness.terminate(s[0])?;
         assert_eq!(harness.settle(None)?.len(), 2);
-        let reply = harness.query("SELECT n FROM account WHERE id = 1")??;
-        assert_eq!(reply.scalar(), Some(&Value::Int(2)));
+        let result = harness.query("SELECT n FROM account WHERE id = 1")??;
+        assert_eq!(result.scalar(), Some(&Value::Int(2)));
         let done = step(harness, s[0], "SELECT 1")?;
         let error = session_result(&done, s[0]).as_ref().expect_err("killed");
         assert_eq!(error.class, ErrorClass::ConnectionLost);

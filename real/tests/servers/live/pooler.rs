@@ -82,9 +82,9 @@ fn advisory() -> TestResult {
         let mut admin = session().await;
         let held = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 \
                     AND pid IN (SELECT pid FROM pg_stat_activity WHERE application_name LIKE 'pool-%')";
-        let reply = run(&mut admin, held).await;
+        let result = run(&mut admin, held).await;
         assert_eq!(
-            reply.scalar(),
+            result.scalar(),
             Some(&Value::Int(1)),
             "the lock remains on the server connection"
         );

@@ -171,8 +171,8 @@ fn only_disposable() -> TestResult {
                 .reset(&["CREATE SCHEMA s; CREATE TABLE s.t (id int); CREATE TABLE u ()".into()])?;
             let tables = "SELECT string_agg(relname, ' ' ORDER BY relname) FROM pg_class \
                 WHERE relkind = 'r' AND relnamespace::regnamespace::text !~ '^(pg_|information)'";
-            let reply = harness.query(tables)??;
-            assert_eq!(reply.scalar(), Some(&rowlock_model::Value::from("t u")));
+            let result = harness.query(tables)??;
+            assert_eq!(result.scalar(), Some(&rowlock_model::Value::from("t u")));
         }
     }
     Ok(())

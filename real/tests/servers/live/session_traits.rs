@@ -28,12 +28,12 @@ fn prepared_once() -> TestResult {
         let mut session = session().await;
         run(&mut session, "CREATE TEMP TABLE t (n int)").await;
         let sql = "SELECT n FROM t WHERE n = $1";
-        let mut replies = Vec::new();
+        let mut results = Vec::new();
         for _ in 0..3 {
-            replies.push(session.execute(sql, &[Value::Int(1)]).await?);
+            results.push(session.execute(sql, &[Value::Int(1)]).await?);
         }
-        assert_eq!(replies[0].columns.len(), 1, "columns of an empty result");
-        assert!(replies.iter().all(|reply| *reply == replies[0]));
+        assert_eq!(results[0].columns.len(), 1, "columns of an empty result");
+        assert!(results.iter().all(|reply| *reply == results[0]));
         let plans = "SELECT count(*), sum(generic_plans + custom_plans)::int \
                      FROM pg_prepared_statements WHERE statement LIKE 'SELECT n FROM t%'";
         let plans = run(&mut session, plans).await;
@@ -92,9 +92,9 @@ fn dropped_future() -> TestResult {
         let impatient = tokio::time::timeout(Duration::from_millis(30), statement).await;
         assert!(impatient.is_err(), "the statement takes longer");
         // The session stays busy until the statement ends, and the statement takes effect.
-        let reply = run(&mut session, "SELECT count(*) FROM t").await;
+        let result = run(&mut session, "SELECT count(*) FROM t").await;
         assert!(started.elapsed() >= Duration::from_millis(300));
-        assert_eq!(reply.scalar(), Some(&Value::Int(1)));
+        assert_eq!(result.scalar(), Some(&Value::Int(1)));
         Ok(())
     })
 }

@@ -37,7 +37,7 @@ pub(crate) struct Soak {
 /// Returns all soak tests: a short and a deep one for each claim strategy on each database that
 /// supports it.
 pub(crate) fn all() -> Vec<Soak> {
-    let forms = [
+    let strategies = [
         ("row_lock", ClaimStrategy::RowLock),
         ("lease", ClaimStrategy::Lease),
         ("advisory", ClaimStrategy::Advisory),
@@ -46,17 +46,17 @@ pub(crate) fn all() -> Vec<Soak> {
     for deep in [false, true] {
         let prefix = if deep { "deep_soak" } else { "soak" };
         for dialect in [Dialect::Postgres, Dialect::MySql, Dialect::MariaDb] {
-            for (name, form) in forms {
+            for (name, strategy) in strategies {
                 soaks.push(Soak {
                     name: format!("{prefix}_{name}"),
                     dialect,
                     deep,
-                    form,
+                    form: strategy,
                     wal: false,
                 });
             }
         }
-        for (name, form, wal) in [
+        for (name, strategy, wal) in [
             ("lease", ClaimStrategy::Lease, false),
             ("lease_wal", ClaimStrategy::Lease, true),
             ("advisory", ClaimStrategy::Advisory, false),
@@ -65,7 +65,7 @@ pub(crate) fn all() -> Vec<Soak> {
                 name: format!("{prefix}_{name}"),
                 dialect: Dialect::Sqlite,
                 deep,
-                form,
+                form: strategy,
                 wal,
             });
         }
@@ -108,19 +108,19 @@ pub(crate) fn detects_injected_bug() -> TestResult {
     };
     match fixture.soak(plan) {
         Ok(tally) => Err(format!("the bug was not detected: {tally}").into()),
-        Err(why) if why.contains("settled twice") => Ok(()),
-        Err(why) => Err(why.into()),
+        Err(reason) if reason.contains("settled twice") => Ok(()),
+        Err(reason) => Err(reason.into()),
     }
 }
 
 /// With two processes on one SQLite file, the lease strategy provides mutual exclusion and the
 /// advisory strategy does not.
 pub(crate) fn two_processes_on_one_file() -> TestResult {
-    for (form, both) in [
+    for (strategy, both) in [
         (ClaimStrategy::Lease, false),
         (ClaimStrategy::Advisory, true),
     ] {
-        let mut fixture = Fixture::new(Dialect::Sqlite, form, "soak_two", false);
+        let mut fixture = Fixture::new(Dialect::Sqlite, strategy, "soak_two", false);
         fixture.config.handler_duration = Duration::from_secs(60);
         fixture.config.tasks = 1;
         block_on(async {
@@ -150,7 +150,7 @@ pub(crate) fn two_processes_on_one_file() -> TestResult {
                 .iter_mut()
                 .for_each(|worker| worker.poll_output(Duration::from_millis(5)));
         }
-        assert_eq!(handling(&workers), both, "{form:?}");
+        assert_eq!(handling(&workers), both, "{strategy:?}");
         workers.iter_mut().for_each(Worker::kill);
     }
     Ok(())
@@ -212,7 +212,7 @@ impl SoakStats {
     }
 
     fn record_kill(&mut self, victim: Victim, phase: Phase) {
-        if let Some(index) = PHASES.iter().position(|known| *known == phase) {
+        if let Some(index) = PHASES.iter().position(|candidate| *candidate == phase) {
             self.counts_mut(victim)[index] += 1;
         }
     }
@@ -242,13 +242,13 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn new(dialect: Dialect, form: ClaimStrategy, name: &str, wal: bool) -> Fixture {
+    fn new(dialect: Dialect, strategy: ClaimStrategy, name: &str, wal: bool) -> Fixture {
         let database = match dialect {
             Dialect::Postgres => "postgres",
             _ => name,
         };
         let mut directory = None;
-        let place = match dialect {
+        let placeholder = match dialect {
             Dialect::Postgres => shared_server().directory().to_owned(),
             Dialect::MySql | Dialect::MariaDb => {
                 let flavor = match dialect {
@@ -264,14 +264,14 @@ impl Fixture {
             }
         };
         // Advisory locks on SQLite are local to a process, so use one worker with several tasks.
-        let alone = dialect == Dialect::Sqlite && form == ClaimStrategy::Advisory;
+        let alone = dialect == Dialect::Sqlite && strategy == ClaimStrategy::Advisory;
         Fixture {
             config: WorkerConfig {
                 dialect,
-                path: place.display().to_string(),
+                path: placeholder.display().to_string(),
                 database: database.to_owned(),
                 table: name.to_owned(),
-                strategy: form,
+                strategy,
                 name: name.to_owned(),
                 tasks: if alone { 3 } else { 1 },
                 handler_duration: Duration::from_millis(4),
@@ -387,7 +387,7 @@ impl Fixture {
             for worker in workers {
                 match worker.join() {
                     Ok(Ok(())) => {}
-                    Ok(Err(why)) => return Err(why),
+                    Ok(Err(reason)) => return Err(reason),
                     Err(panic) => std::panic::resume_unwind(panic),
                 }
             }
@@ -524,7 +524,7 @@ impl Fixture {
             _ => format!("KILL {session}"),
         };
         match admin.execute(&sql, &[]).await {
-            Ok(reply) => reply.scalar() != Some(&Value::Bool(false)),
+            Ok(result) => result.scalar() != Some(&Value::Bool(false)),
             // The session had already ended.
             Err(_) => false,
         }
@@ -572,8 +572,8 @@ fn lock(tally: &Mutex<SoakStats>) -> MutexGuard<'_, SoakStats> {
 }
 
 async fn query_int(admin: &mut LiveSession, sql: &str) -> i64 {
-    let reply = run(admin, sql).await;
-    let text = reply.scalar().map(ToString::to_string).unwrap_or_default();
+    let result = run(admin, sql).await;
+    let text = result.scalar().map(ToString::to_string).unwrap_or_default();
     text.parse().expect("a number")
 }
 

@@ -11,8 +11,8 @@ use super::{Test, TestResult};
 pub(super) const TESTS: &[Test] = &[("own_specs", own_specs)];
 
 fn own_specs() -> TestResult {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sim/tests/specs/views");
-    for entry in std::fs::read_dir(folder)? {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sim/tests/specs/views");
+    for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
         if path.extension().is_none_or(|e| e != "spec") {
             continue;

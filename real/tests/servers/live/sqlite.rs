@@ -64,7 +64,7 @@ fn send_and_wait(
 fn values() -> TestResult {
     let mut harness = open(Journal::Rollback)?;
     let s = harness.connect("a", None)?;
-    let reply = exec_with(
+    let result = exec_with(
         &mut harness,
         s,
         "SELECT ?, ?, ?, x'00ff' AS b, NULL",
@@ -77,15 +77,15 @@ fn values() -> TestResult {
         Value::Bytes([0, 255].into()),
         Value::Null,
     ];
-    assert_eq!(*reply.rows[0], expected);
-    let reply = exec(&mut harness, s, "SELECT id, n FROM t WHERE 0")?;
-    assert_eq!(&*reply.columns[1].name, "n");
-    let reply = exec(&mut harness, s, "UPDATE t SET n = 1")?;
-    assert_eq!((&*reply.tag, reply.affected), ("UPDATE", 2));
-    let reply = exec(&mut harness, s, "BEGIN")?;
-    assert_eq!((&*reply.tag, reply.affected), ("BEGIN", 0));
-    let reply = exec(&mut harness, s, "DELETE FROM t RETURNING id")?;
-    assert_eq!((reply.rows.len(), reply.affected), (2, 2));
+    assert_eq!(*result.rows[0], expected);
+    let result = exec(&mut harness, s, "SELECT id, n FROM t WHERE 0")?;
+    assert_eq!(&*result.columns[1].name, "n");
+    let result = exec(&mut harness, s, "UPDATE t SET n = 1")?;
+    assert_eq!((&*result.tag, result.affected), ("UPDATE", 2));
+    let result = exec(&mut harness, s, "BEGIN")?;
+    assert_eq!((&*result.tag, result.affected), ("BEGIN", 0));
+    let result = exec(&mut harness, s, "DELETE FROM t RETURNING id")?;
+    assert_eq!((result.rows.len(), result.affected), (2, 2));
     Ok(())
 }
 
@@ -126,8 +126,8 @@ fn rollback_journal() -> TestResult {
     assert_eq!(&*error.code, "5");
     exec(&mut harness, b, "COMMIT")?;
     exec(&mut harness, a, "COMMIT")?;
-    let reply = harness.query("SELECT n FROM t WHERE id = 1")??;
-    assert_eq!(reply.scalar(), Some(&Value::Int(1)));
+    let result = harness.query("SELECT n FROM t WHERE id = 1")??;
+    assert_eq!(result.scalar(), Some(&Value::Int(1)));
     Ok(())
 }
 
@@ -175,7 +175,7 @@ fn killed() -> TestResult {
     exec(&mut harness, b, "UPDATE t SET n = n + 10")?;
     let error = exec(&mut harness, a, "COMMIT").expect_err("gone");
     assert_eq!(error.class, ErrorClass::ConnectionLost);
-    let reply = harness.query("SELECT n FROM t WHERE id = 1")??;
-    assert_eq!(reply.scalar(), Some(&Value::Int(10)));
+    let result = harness.query("SELECT n FROM t WHERE id = 1")??;
+    assert_eq!(result.scalar(), Some(&Value::Int(10)));
     Ok(())
 }

@@ -119,19 +119,19 @@ fn arguments() -> TestResult {
     block_on(async {
         let mut session = session().await;
         for (value, type_name) in values {
-            let reply = session
+            let result = session
                 .execute(
                     "SELECT pg_typeof($1)::text, $1",
                     std::slice::from_ref(&value),
                 )
                 .await?;
-            assert_eq!(reply.rows[0][0], Value::text(type_name));
-            assert_eq!(reply.rows[0][1], value);
+            assert_eq!(result.rows[0][0], Value::text(type_name));
+            assert_eq!(result.rows[0][1], value);
         }
-        let reply = session
+        let result = session
             .execute("SELECT $1::int4 IS NULL", &[Value::Null])
             .await?;
-        assert_eq!(reply.scalar(), Some(&Value::Bool(true)));
+        assert_eq!(result.scalar(), Some(&Value::Bool(true)));
         Ok(())
     })
 }
@@ -172,8 +172,8 @@ fn tags_and_counts() -> TestResult {
             ("SET lock_timeout = 0", "SET", 0),
         ];
         for (sql, tag, affected) in expected {
-            let reply = run(&mut session, sql).await;
-            assert_eq!((&*reply.tag, reply.affected), (tag, affected), "{sql}");
+            let result = run(&mut session, sql).await;
+            assert_eq!((&*result.tag, result.affected), (tag, affected), "{sql}");
         }
         // `COMMIT` rolls back an aborted transaction, and only the command tag shows it.
         run(&mut session, "BEGIN").await;
@@ -182,11 +182,11 @@ fn tags_and_counts() -> TestResult {
             .await
             .expect_err("an error");
         assert_eq!(&*run(&mut session, "COMMIT").await.tag, "ROLLBACK");
-        let reply = session
+        let result = session
             .execute("UPDATE t SET id = id + $1", &[Value::Int(100)])
             .await?;
-        assert_eq!((&*reply.tag, reply.affected), ("UPDATE", 2));
-        assert!(reply.columns.is_empty());
+        assert_eq!((&*result.tag, result.affected), ("UPDATE", 2));
+        assert!(result.columns.is_empty());
         Ok(())
     })
 }
@@ -194,14 +194,14 @@ fn tags_and_counts() -> TestResult {
 fn notices() -> TestResult {
     block_on(async {
         let mut session = session().await;
-        let reply = run(&mut session, "COMMIT").await;
-        assert_eq!(&*reply.notices[0].severity, "WARNING");
+        let result = run(&mut session, "COMMIT").await;
+        assert_eq!(&*result.notices[0].severity, "WARNING");
         assert_eq!(
-            &*reply.notices[0].message,
+            &*result.notices[0].message,
             "there is no transaction in progress"
         );
-        let reply = run(&mut session, "DROP TABLE IF EXISTS no_such_table").await;
-        assert_eq!(&*reply.notices[0].severity, "NOTICE");
+        let result = run(&mut session, "DROP TABLE IF EXISTS no_such_table").await;
+        assert_eq!(&*result.notices[0].severity, "NOTICE");
         Ok(())
     })
 }
@@ -267,8 +267,8 @@ fn scripts() -> TestResult {
             .batch_execute("INSERT INTO u VALUES (1); SELECT 1/0")
             .await?;
         assert_eq!(batch.replies.len(), 1);
-        let reply = run(&mut session, "SELECT count(*) FROM u").await;
-        assert_eq!(reply.scalar(), Some(&Value::Int(0)));
+        let result = run(&mut session, "SELECT count(*) FROM u").await;
+        assert_eq!(result.scalar(), Some(&Value::Int(0)));
         let error = session
             .batch_execute("COPY u FROM STDIN")
             .await

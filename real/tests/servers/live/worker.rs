@@ -60,7 +60,9 @@ const DIALECTS: [Dialect; 4] = [
 impl WorkerConfig {
     /// Serializes the configuration as the value of [`WORKER`].
     pub(crate) fn serialize(&self) -> String {
-        let form = STRATEGIES.iter().find(|(_, form)| *form == self.strategy);
+        let strategy = STRATEGIES
+            .iter()
+            .find(|(_, strategy)| *strategy == self.strategy);
         [
             ("dialect", self.dialect.name().to_owned()),
             ("place", self.path.clone()),
@@ -68,7 +70,10 @@ impl WorkerConfig {
             ("table", self.table.clone()),
             (
                 "form",
-                form.map(|(name, _)| *name).unwrap_or_default().to_owned(),
+                strategy
+                    .map(|(name, _)| *name)
+                    .unwrap_or_default()
+                    .to_owned(),
             ),
             ("name", self.name.clone()),
             ("tasks", self.tasks.to_string()),
@@ -86,19 +91,19 @@ impl WorkerConfig {
     }
 
     fn parse(text: &str) -> Option<WorkerConfig> {
-        let given: BTreeMap<&str, &str> = text
+        let arguments: BTreeMap<&str, &str> = text
             .lines()
             .filter_map(|line| line.split_once('='))
             .collect();
-        let text = |key: &str| given.get(key).map(|value| (*value).to_owned());
-        let form = text("form")?;
+        let text = |key: &str| arguments.get(key).map(|value| (*value).to_owned());
+        let strategy = text("form")?;
         let dialect = text("dialect")?;
         Some(WorkerConfig {
             dialect: DIALECTS.into_iter().find(|d| d.name() == dialect)?,
             path: text("place")?,
             database: text("database")?,
             table: text("table")?,
-            strategy: STRATEGIES.iter().find(|(name, _)| *name == form)?.1,
+            strategy: STRATEGIES.iter().find(|(name, _)| *name == strategy)?.1,
             name: text("name")?,
             tasks: text("tasks")?.parse().ok()?,
             handler_duration: Duration::from_micros(text("handler")?.parse().ok()?),

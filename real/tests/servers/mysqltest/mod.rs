@@ -35,11 +35,11 @@ pub(crate) fn trials(arguments: &Arguments, found: &[Installed]) -> Vec<Trial> {
         let title = format!("mysqltest::{tree}/{file}");
         // Fetch a tree only if one of its tests is selected.
         let is_selected = !arguments.is_filtered_out(&Trial::test(&title, || Ok(())));
-        if is_selected && !roots.iter().any(|(known, _)| *known == tree) {
+        if is_selected && !roots.iter().any(|(candidate, _)| *candidate == tree) {
             let root = if arguments.list { None } else { fetch(tree) };
             roots.push((tree, root));
         }
-        let root = roots.iter().find(|(known, _)| *known == tree);
+        let root = roots.iter().find(|(candidate, _)| *candidate == tree);
         let root = root.and_then(|(_, root)| root.clone());
         let is_missing = root.is_none();
         let (harnesses, name) = (Arc::clone(&harnesses), file.to_owned());

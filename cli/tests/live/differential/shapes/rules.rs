@@ -38,32 +38,39 @@ impl Rules {
             .lines()
             .filter(|line| !line.starts_with('#'))
         {
-            let Some(form) = line.strip_prefix("    ") else {
+            let Some(production) = line.strip_prefix("    ") else {
                 name = line;
                 continue;
             };
-            let form = match form.strip_prefix('[').and_then(|f| f.split_once("] ")) {
+            let production = match production
+                .strip_prefix('[')
+                .and_then(|f| f.split_once("] "))
+            {
                 Some((products, _)) if !products.contains(product) => continue,
-                Some((_, form)) => form,
-                None => form,
+                Some((_, production)) => production,
+                None => production,
             };
-            let weighed = form.split_once("* ");
-            let weighed = weighed.and_then(|(times, form)| Some((times.parse().ok()?, form)));
-            let (times, form) = weighed.unwrap_or((1, form));
-            rules.entry(name).or_default().extend(vec![form; times]);
+            let weighed = production.split_once("* ");
+            let weighed =
+                weighed.and_then(|(times, production)| Some((times.parse().ok()?, production)));
+            let (times, production) = weighed.unwrap_or((1, production));
+            rules
+                .entry(name)
+                .or_default()
+                .extend(vec![production; times]);
         }
         Rules(rules)
     }
 
     /// Generates a random derivation of `rule`.
     pub(super) fn generate(&self, rule: &'static str, depth: usize, rng: &mut Rng) -> Shape {
-        let forms = &self.0[rule];
-        let form = match depth < MAX_DEPTH {
-            true => rng.pick(forms),
-            false => forms[0],
+        let productions = &self.0[rule];
+        let production = match depth < MAX_DEPTH {
+            true => rng.pick(productions),
+            false => productions[0],
         };
         let seed = rng.seed();
-        let parts = form.split('{').skip(1).map(|placeholder| {
+        let parts = production.split('{').skip(1).map(|placeholder| {
             let placeholder = placeholder.trim_start_matches(['>', '!']);
             let end = placeholder
                 .find([' ', '}'])
@@ -72,7 +79,7 @@ impl Rules {
         });
         Shape {
             rule,
-            production: form,
+            production,
             seed,
             parts: parts.collect(),
         }
