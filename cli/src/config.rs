@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rowlock::live::Target as Live;
+use rowlock::live::Target as LiveTarget;
 use rowlock::run::Checkpoint;
 use rowlock::{Dialect, Guarantee, Isolation, Limits, Reductions, Strategy};
 
@@ -120,7 +120,7 @@ pub(crate) enum Target {
     /// The simulator for the database that each schedule targets.
     Simulator,
     /// A live server.
-    Live(Live),
+    Live(LiveTarget),
 }
 
 impl Target {
@@ -133,7 +133,7 @@ impl Target {
             .postgres_url
             .as_deref()
             .filter(|_| args.on == "postgres");
-        let live = url.unwrap_or(&args.on).parse::<Live>();
+        let live = url.unwrap_or(&args.on).parse::<LiveTarget>();
         if let (Some(_), Ok(live)) = (url, &live)
             && live.dialect() != Dialect::Postgres
         {

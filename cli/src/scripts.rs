@@ -4,7 +4,7 @@
 use rowlock::ErrorClass;
 use rowlock::internals::scenarios::pinned::Pinned;
 use rowlock::internals::scenarios::replay::{ReplayError, ReplaySource};
-use rowlock::report::{Case as Named, Diagnostic};
+use rowlock::report::{Case as ReportCase, Diagnostic};
 use rowlock::run::{Case, Scenario};
 
 use crate::config::CaseFilter;
@@ -14,7 +14,7 @@ use crate::input::InputFile;
 /// A schedule selected for replay.
 pub(crate) struct ReplayItem<'a> {
     /// The case that the schedule belongs to.
-    pub(crate) case: Named,
+    pub(crate) case: ReportCase,
     /// The name of the pinned schedule, or `schedule`.
     pub(crate) name: String,
     /// The schedule to run.
@@ -24,8 +24,8 @@ pub(crate) struct ReplayItem<'a> {
 }
 
 /// Returns the identifier that reports use for a case.
-pub(crate) fn report_case(scenario: &Scenario, case: &Case) -> Named {
-    Named {
+pub(crate) fn report_case(scenario: &Scenario, case: &Case) -> ReportCase {
+    ReportCase {
         file: scenario.source.path.to_string(),
         title: scenario.title.to_string(),
         variant: (!case.variant.is_empty()).then(|| case.variant.to_string()),
@@ -54,7 +54,7 @@ pub(crate) fn select_items<'a>(
             InputFile::Schedule(path, file) => {
                 if filter.includes(&file.variant, file.database, file.isolation) {
                     items.push(ReplayItem {
-                        case: Named {
+                        case: ReportCase {
                             file: path.clone(),
                             title: file.title.to_string(),
                             variant: None,

@@ -22,7 +22,7 @@ fn rowlock(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_bytes() {
+fn output_is_deterministic() {
     let explore = || rowlock(&["check", ".", "--format", "json", "--steps"]);
     let first = explore();
     assert!(first.stdout.len() > 1_000, "{first:?}");
@@ -60,7 +60,7 @@ fn a_written_schedule_can_be_replayed_and_shown() {
 }
 
 #[test]
-fn a_finding_in_an_isolation_spec_can_be_replayed() {
+fn isolation_spec_counterexample_can_be_replayed() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let directory = scratch.path().to_str().expect("a path in UTF-8");
     let spec = "../spec.in/deadlock.spec";

@@ -19,13 +19,13 @@ pub struct SessionId(pub u8);
 impl SessionId {
     /// A tag that is combined with a session number when hashing it. A hasher that recognizes the
     /// tag can renumber sessions, and so detect states that differ only in their session numbers.
-    pub const HASH_MARK: u128 = 0x5e55_1040_c3a1_9f27_7b0d_e6f2_84c9_3b00;
+    pub const HASH_TAG: u128 = 0x5e55_1040_c3a1_9f27_7b0d_e6f2_84c9_3b00;
 }
 
-/// Hashes the number together with [`SessionId::HASH_MARK`] as a single 128-bit word.
+/// Hashes the number together with [`SessionId::HASH_TAG`] as a single 128-bit word.
 impl std::hash::Hash for SessionId {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        state.write_u128(SessionId::HASH_MARK | u128::from(self.0));
+        state.write_u128(SessionId::HASH_TAG | u128::from(self.0));
     }
 }
 
@@ -106,13 +106,16 @@ pub enum Choice {
     /// disconnect.
     Crash(ProcessId),
     /// The server detects that a session's client has disconnected, and terminates the session.
-    Notice(SessionId),
+    #[serde(rename = "notice")]
+    DetectDisconnect(SessionId),
     /// The server terminates a session, as on an administrator command or a failover.
     Kill(SessionId),
     /// The connection is lost while a process's pending statement is in flight.
-    Lose(ProcessId, RequestId, Loss),
+    #[serde(rename = "lose")]
+    LoseConnection(ProcessId, RequestId, Loss),
     /// Runs a statement whose client has already seen a connection error ([`Loss::StillRunning`]).
-    Late(SessionId),
+    #[serde(rename = "late")]
+    RunLate(SessionId),
     /// All clocks advance by this many microseconds.
     Advance(i64),
     /// The task that is waiting for a request is canceled at its await.

@@ -131,22 +131,24 @@ impl ProgramTracker {
     /// Updates the state with the leading word of `rest`, if there is one.
     fn feed(&mut self, rest: &str) {
         let is = |word: &str, words: &[&str]| words.iter().any(|w| w.eq_ignore_ascii_case(word));
-        let own = word(rest);
+        let first_word = word(rest);
         match self {
-            _ if own.is_empty() => {}
-            ProgramTracker::Begin if is(own, &["CREATE"]) => *self = ProgramTracker::Create,
+            _ if first_word.is_empty() => {}
+            ProgramTracker::Begin if is(first_word, &["CREATE"]) => *self = ProgramTracker::Create,
             ProgramTracker::Begin => *self = ProgramTracker::Other,
-            ProgramTracker::Create if is(own, &["PROCEDURE", "FUNCTION", "TRIGGER", "EVENT"]) => {
+            ProgramTracker::Create
+                if is(first_word, &["PROCEDURE", "FUNCTION", "TRIGGER", "EVENT"]) =>
+            {
                 *self = ProgramTracker::Program(0);
             }
-            ProgramTracker::Create if is(own, &["TABLE", "VIEW", "INDEX"]) => {
+            ProgramTracker::Create if is(first_word, &["TABLE", "VIEW", "INDEX"]) => {
                 *self = ProgramTracker::Other
             }
-            ProgramTracker::Program(depth) if is(own, &["BEGIN", "CASE"]) => *depth += 1,
-            ProgramTracker::Program(depth) if is(own, &["END"]) => {
+            ProgramTracker::Program(depth) if is(first_word, &["BEGIN", "CASE"]) => *depth += 1,
+            ProgramTracker::Program(depth) if is(first_word, &["END"]) => {
                 // `IF` and loops do not increase the depth, because their `;` is inside a block as
                 // well.
-                match word(rest[own.len()..].trim_start()) {
+                match word(rest[first_word.len()..].trim_start()) {
                     next if is(next, &["IF", "LOOP", "WHILE", "REPEAT"]) => {}
                     // Subtract two, because the following `CASE` increments the depth again.
                     next if is(next, &["CASE"]) => *depth -= 2,

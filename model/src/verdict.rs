@@ -63,8 +63,8 @@ pub struct Violation {
     pub schedule: Schedule,
     /// The ascending indexes of the events that constitute the violation: those that a monitor
     /// counted, or those that wrote an offending row. Reports highlight them. Empty if unknown.
-    #[serde(default)]
-    pub matters: Vec<usize>,
+    #[serde(default, rename = "matters")]
+    pub relevant_events: Vec<usize>,
 }
 
 /// Statistics of an exploration. They are exact and identical on every run.

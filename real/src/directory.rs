@@ -40,7 +40,7 @@ impl CleanupGuard {
     pub(crate) fn new(directory: &Path) -> io::Result<CleanupGuard> {
         let mut shell = Command::new("/bin/sh");
         shell
-            .args(["-c", CLEANUP_SCRIPT, "rowlock-watcher"])
+            .args(["-c", CLEANUP_SCRIPT, "rowlock-cleanup"])
             .arg(directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
@@ -82,14 +82,14 @@ mod tests {
     #[test]
     fn incomplete_directory_is_removed() -> io::Result<()> {
         let private = private_directory("watched")?;
-        let (left, retained) = (private.path().join("left"), private.path().join("kept"));
-        for directory in [&left, &retained] {
+        let (abandoned, retained) = (private.path().join("left"), private.path().join("kept"));
+        for directory in [&abandoned, &retained] {
             std::fs::create_dir(directory)?;
             std::fs::write(directory.join("file"), "text")?;
         }
-        drop(CleanupGuard::new(&left)?);
+        drop(CleanupGuard::new(&abandoned)?);
         CleanupGuard::new(&retained)?.keep()?;
-        assert!(!left.exists());
+        assert!(!abandoned.exists());
         assert!(retained.join("file").exists());
         Ok(())
     }

@@ -37,7 +37,7 @@ pub(crate) fn has_command(sql: &str, dialect: Dialect) -> bool {
 }
 
 /// Returns the first `n` tokens of a statement in uppercase.
-fn leading_words(sql: &str, dialect: Dialect, n: usize) -> Vec<String> {
+fn leading_tokens(sql: &str, dialect: Dialect, n: usize) -> Vec<String> {
     tokens(sql, dialect)
         .take(n)
         .map(|token| token.to_ascii_uppercase())
@@ -46,7 +46,7 @@ fn leading_words(sql: &str, dialect: Dialect, n: usize) -> Vec<String> {
 
 /// Returns the command tag that PostgreSQL would send for the statement.
 pub(crate) fn command_tag(sql: &str, dialect: Dialect) -> Arc<str> {
-    let first = leading_words(sql, dialect, 4);
+    let first = leading_tokens(sql, dialect, 4);
     let Some(verb) = first.first() else {
         return "".into();
     };
@@ -113,7 +113,7 @@ impl TransactionTracker {
     /// Updates the state after a statement. `rolled_back` indicates that SQLite rolled back the
     /// whole transaction while running it.
     pub(crate) fn record_statement(&mut self, sql: &str, succeeded: bool, rolled_back: bool) {
-        let words = leading_words(sql, Dialect::Sqlite, 4);
+        let words = leading_tokens(sql, Dialect::Sqlite, 4);
         let word = |i: usize| words.get(i).map_or("", String::as_str);
         if !succeeded {
             if rolled_back {
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_name_the_verb() {
+    fn command_tag_matches_postgres() {
         assert_eq!(
             &*command_tag("-- x\n create unique index i on t(a)", Dialect::Sqlite),
             "CREATE INDEX"

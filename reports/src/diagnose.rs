@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn points_into_the_text() {
+    fn diagnostic_points_at_the_source_location() {
         let source = "title = \"x\"\nsql = '''\nSELEC 1\n'''\n";
         let at = source.find("SELEC").unwrap();
         let diagnostic = Diagnostic {

@@ -106,12 +106,12 @@ impl EventKind {
             Choice::Route(_, backend) => EventKind::Route(backend),
             Choice::Deadlock(_) => EventKind::Deadlock,
             Choice::Expire(_) => EventKind::Expire,
-            Choice::Late(_) => EventKind::Late,
+            Choice::RunLate(_) => EventKind::Late,
             Choice::Cancel(..) => EventKind::Cancel,
             Choice::Crash(_) => EventKind::Crash,
-            Choice::Notice(_) => EventKind::Notice,
+            Choice::DetectDisconnect(_) => EventKind::Notice,
             Choice::Kill(_) => EventKind::Kill,
-            Choice::Lose(_, _, loss) => EventKind::Lose(loss),
+            Choice::LoseConnection(_, _, loss) => EventKind::Lose(loss),
             Choice::Advance(micros) => EventKind::Advance(micros),
         }
     }

@@ -158,15 +158,27 @@ struct StepObject<'a> {
     message: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<&'a [String]>,
-    matters: bool,
+    #[serde(rename = "matters")]
+    is_relevant: bool,
 }
 
 /// Renders the events of a schedule (`"type": "step"`), one per newline-terminated line. `schedule`
 /// identifies the schedule within the case: `violation`, or the name of a pinned schedule.
-pub fn steps(case: Option<&Case>, schedule: &str, events: &[Event], matters: &[usize]) -> String {
+pub fn steps(
+    case: Option<&Case>,
+    schedule: &str,
+    events: &[Event],
+    relevant_events: &[usize],
+) -> String {
     let mut out = String::new();
     for (index, event) in events.iter().enumerate() {
-        let object = step(case, schedule, index, event, matters.contains(&index));
+        let object = step(
+            case,
+            schedule,
+            index,
+            event,
+            relevant_events.contains(&index),
+        );
         out.push_str(&line(&object));
         out.push('\n');
     }
@@ -178,7 +190,7 @@ fn step<'a>(
     schedule: &'a str,
     index: usize,
     event: &'a Event,
-    matters: bool,
+    is_relevant: bool,
 ) -> StepObject<'a> {
     let statement: Option<&Statement> = event.statement.as_ref();
     StepObject {
@@ -199,7 +211,7 @@ fn step<'a>(
             _ => None,
         },
         loss: match event.choice {
-            Choice::Lose(_, _, loss) => Some(loss.to_string()),
+            Choice::LoseConnection(_, _, loss) => Some(loss.to_string()),
             _ => None,
         },
         outcome: event.outcome.as_ref().map(|outcome| match outcome {
@@ -214,7 +226,7 @@ fn step<'a>(
             Some(Outcome::Waits(blockers)) => Some(blockers),
             _ => None,
         },
-        matters,
+        is_relevant,
     }
 }
 
@@ -405,7 +417,7 @@ mod tests {
     fn events() -> Vec<Event> {
         vec![
             Event {
-                choice: Choice::Lose(ProcessId(0), RequestId(0), Loss::ReplyLost),
+                choice: Choice::LoseConnection(ProcessId(0), RequestId(0), Loss::ReplyLost),
                 actor: "w".into(),
                 step: Some("take".into()),
                 statement: Some(Statement {
@@ -431,7 +443,7 @@ mod tests {
             property: "p".into(),
             detail: "d".into(),
             schedule: Schedule { events: events() },
-            matters: vec![0],
+            relevant_events: vec![0],
         };
         let text = [
             case(&case_of(Some(Verdict::Violated(Box::new(violation))))),
@@ -444,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_and_ends() {
+    fn serializes_start_step_and_end_objects() {
         let text = format!(
             "{}\n{}{}\n",
             start("0.1.0", 7),

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cuts_by_columns_not_by_characters() {
+    fn truncates_by_display_width() {
         assert_eq!(truncate("abcdef", 6), "abcdef");
         assert_eq!(truncate("abcdefg", 6), "abcde…");
         // Each of these characters is two columns wide.

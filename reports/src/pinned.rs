@@ -13,7 +13,7 @@ pub fn frames(pinned: &Pinned) -> Vec<Frame> {
         let mut frame = frame(pinned, event.action);
         frame.outcome = match frame.kind {
             EventKind::Crash | EventKind::Notice | EventKind::Kill | EventKind::Advance(_) => None,
-            _ => outcome_text(&event.expected.own),
+            _ => outcome_text(&event.expected.own_outcome),
         };
         frames.push(frame);
         for (session, step, expected) in &event.expected.resumed {
@@ -129,7 +129,7 @@ mod tests {
     use crate::timeline::Timeline;
 
     #[test]
-    fn expected_outcomes_are_drawn_as_found_ones() {
+    fn expected_outcomes_render_like_actual_outcomes() {
         let text = r#"
 title = "t"
 databases = ["postgres"]

@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn every_conclusion_has_its_line_and_its_reason() {
+    fn every_conclusion_is_printed_with_its_reason() {
         let differs = || StepVerdict::Differs {
             expected: "waits (b)".into(),
             actual: "1 affected".into(),

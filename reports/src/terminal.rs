@@ -223,8 +223,8 @@ pub fn violation(
 /// Returns the events to highlight and the legend for them. These are the events that constitute
 /// the violation or, if those are unknown, the ones that changed rows.
 fn highlighted_events(violation: &Violation) -> (Vec<usize>, &'static str) {
-    if !violation.matters.is_empty() {
-        return (violation.matters.clone(), "part of the violation");
+    if !violation.relevant_events.is_empty() {
+        return (violation.relevant_events.clone(), "part of the violation");
     }
     let changed = |event: &Event| match &event.outcome {
         Some(Outcome::Done(result)) => {
@@ -368,7 +368,7 @@ mod tests {
             schedule: Schedule {
                 events: vec![take("worker-1"), take("worker-2")],
             },
-            matters: vec![0, 1],
+            relevant_events: vec![0, 1],
         }
     }
 
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_violation_in_full() {
+    fn renders_a_complete_violation() {
         let text = violation(
             "two workers claim one job",
             "postgres/read committed",
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_and_tallies_in_words() {
+    fn formats_bounds_and_tallies() {
         assert_eq!(bounds(&Bounds::default()), "no faults");
         let some = Bounds {
             crashes: 1,

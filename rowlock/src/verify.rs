@@ -137,7 +137,7 @@ impl ScheduleMetadata {
                 processes: processes.collect(),
                 setup: (!setup.is_empty()).then(|| setup.join("\n").into()),
                 schedule: Schedule::default(),
-                matters: Vec::new(),
+                relevant_events: Vec::new(),
                 server_ids: Vec::new(),
             },
         }
@@ -148,7 +148,9 @@ impl ScheduleMetadata {
         self.file.property = violation.property.as_str().into();
         self.file.detail = violation.detail.as_str().into();
         self.file.schedule = violation.schedule.clone();
-        self.file.matters.clone_from(&violation.matters);
+        self.file
+            .relevant_events
+            .clone_from(&violation.relevant_events);
         self.file.server_ids = server_ids_in(self.file.database, &self.file.schedule);
         let path = schedule_directory().join(test.file_name());
         let replay = match write(&path, &self.file.to_string()) {
@@ -229,7 +231,7 @@ fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
         property,
         detail,
         schedule: replayed.schedule,
-        matters: replayed.relevant_events,
+        relevant_events: replayed.relevant_events,
     };
     let text = terminal::violation(
         &file.title,

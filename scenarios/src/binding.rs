@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn problems_point_at_the_name() {
+    fn errors_point_at_the_name() {
         let (_, _, problems) = bound("SELECT 'é', :no.x, $1", Dialect::Postgres);
         let spans: Vec<_> = problems.iter().map(|p| p.span.clone()).collect();
         assert_eq!(spans, [13..18, 20..22]);

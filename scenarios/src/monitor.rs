@@ -45,7 +45,7 @@ impl EventMonitor {
     /// Creates a monitor for each event property of a case, in declaration order.
     pub fn for_case(case: &Case) -> Vec<EventMonitor> {
         let labels: Arc<[Arc<str>]> = case.processes.iter().map(|p| p.label.clone()).collect();
-        let of_property = |(index, property): (usize, &crate::scenario::Property)| {
+        let property_monitor = |(index, property): (usize, &crate::scenario::Property)| {
             let Test::Event(test) = &property.test else {
                 return None;
             };
@@ -58,7 +58,7 @@ impl EventMonitor {
             })
         };
         let properties = case.properties.iter().enumerate();
-        properties.filter_map(of_property).collect()
+        properties.filter_map(property_monitor).collect()
     }
 
     /// Returns the name of the property.

@@ -109,7 +109,7 @@ pub enum PinnedAction {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpectedEvent {
     /// The outcome of the event's own statement, or [`Expected::Text`] `ok` if it sends none.
-    pub own: Expected,
+    pub own_outcome: Expected,
     /// The waiters that resume, in order, each as session, step index and outcome.
     pub resumed: Vec<(SessionRef, usize, Expected)>,
     /// The location of the expectation in the file.
@@ -215,10 +215,14 @@ impl fmt::Display for Expected {
 
 /// Returns every session of `processes`, in connection order.
 pub fn sessions(processes: &[Process]) -> Vec<SessionRef> {
-    let of_process = |(process, p): (usize, &Process)| {
+    let sessions_of_process = |(process, p): (usize, &Process)| {
         (0..p.sessions).map(move |session| SessionRef { process, session })
     };
-    processes.iter().enumerate().flat_map(of_process).collect()
+    processes
+        .iter()
+        .enumerate()
+        .flat_map(sessions_of_process)
+        .collect()
 }
 
 /// Returns a session's label: the process label, with the suffix `/2` for the second session, and
@@ -343,7 +347,7 @@ impl NameResolver<'_> {
     /// `ok; worker-2:take 1 affected`.
     fn parse_expected(&self, text: &Text) -> Result<ExpectedEvent, String> {
         let mut parts = text.text.split("; ");
-        let own = Expected::parse(parts.next().unwrap_or_default())?;
+        let own_outcome = Expected::parse(parts.next().unwrap_or_default())?;
         let mut resumed: Vec<(SessionRef, usize, Expected)> = Vec::new();
         for part in parts {
             let (step, outcome) = part
@@ -356,7 +360,7 @@ impl NameResolver<'_> {
             resumed.push((session, step, Expected::parse(outcome)?));
         }
         Ok(ExpectedEvent {
-            own,
+            own_outcome,
             resumed,
             span: text.span.clone(),
         })

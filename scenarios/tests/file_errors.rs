@@ -490,7 +490,7 @@ fn schedule_errors() {
         (
             "1 row (1, 'x')",
             "2 rows (1, 'x')",
-            "x:10:21: found 1 rows, expected 2",
+            "x:10:21: found 1 row, expected 2",
         ),
         ("(1, 'x')", "(1, 'x)", "x:10:19: unterminated quoted string"),
         ("(1, 'x')", "(1, date 2026-02-30)", "x:10:21: invalid date"),
@@ -575,7 +575,7 @@ proptest! {
 
     /// Any input either parses or produces errors whose spans lie within the file.
     #[test]
-    fn damaged_scenarios_are_told(text in corrupted(VALID_SCENARIO)) {
+    fn damaged_scenarios_are_reported(text in corrupted(VALID_SCENARIO)) {
         if let Err(error) = Scenario::parse(Source::new("x", text.clone())) {
             prop_assert!(!error.problems.is_empty());
             for problem in &error.problems {
@@ -585,7 +585,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_schedules_are_told(text in corrupted(SCHEDULE)) {
+    fn damaged_schedules_are_reported(text in corrupted(SCHEDULE)) {
         if let Err(error) = ScheduleFile::parse(Source::new("x", text.clone())) {
             for problem in &error.problems {
                 prop_assert!(text.get(problem.span.clone()).is_some(), "{:?}", problem);

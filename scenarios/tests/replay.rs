@@ -273,7 +273,7 @@ fn a_busy_session_cannot_send() {
 }
 
 #[test]
-fn a_mirror_finds_the_first_difference() {
+fn replay_reports_the_first_difference() {
     let scenario = scenario("w-1:lock w-2:look w-3:lock", "'*', '*', '*'");
     let case = &scenario.cases[0];
     let script = ReplaySource::Pinned(case, &case.pinned[0]);

@@ -148,14 +148,14 @@ fn choice() -> impl Strategy<Value = Choice> {
     prop_oneof![
         (process(), request()).prop_map(|(p, r)| Choice::Step(p, r)),
         (process(), request()).prop_map(|(p, r)| Choice::Cancel(p, r)),
-        (process(), request(), loss).prop_map(|(p, r, l)| Choice::Lose(p, r, l)),
+        (process(), request(), loss).prop_map(|(p, r, l)| Choice::LoseConnection(p, r, l)),
         process().prop_map(Choice::Crash),
         session().prop_map(Choice::Resume),
         session().prop_map(Choice::Deadlock),
         session().prop_map(Choice::Expire),
-        session().prop_map(Choice::Notice),
+        session().prop_map(Choice::DetectDisconnect),
         session().prop_map(Choice::Kill),
-        session().prop_map(Choice::Late),
+        session().prop_map(Choice::RunLate),
         session().prop_map(Choice::Continue),
         (session(), any::<u8>()).prop_map(|(s, backend)| Choice::Route(s, backend)),
         any::<i64>().prop_map(Choice::Advance),
@@ -241,7 +241,7 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
             found_rows: texts[0].len() % 3 == 1,
             processes,
             setup,
-            matters: (0..events.len()).step_by(2).collect(),
+            relevant_events: (0..events.len()).step_by(2).collect(),
             server_ids: match events.len() {
                 0 => Vec::new(),
                 n => vec![

@@ -475,7 +475,7 @@ fn monitors_check_at_end_and_sometimes() {
 }
 
 #[test]
-fn a_query_decides_whether_the_event_counts() {
+fn monitor_query_filters_events() {
     let case = case(
         r"
 [[process]]

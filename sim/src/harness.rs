@@ -43,9 +43,9 @@ pub struct SimHarness {
 
 impl fmt::Debug for SimHarness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SimStage")
+        f.debug_struct("SimHarness")
             .field("db", &self.db)
-            .field("seats", &self.sessions)
+            .field("sessions", &self.sessions)
             .finish_non_exhaustive()
     }
 }

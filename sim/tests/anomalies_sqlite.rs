@@ -13,7 +13,7 @@ fn read(name: &str) -> String {
 }
 
 #[test]
-fn every_cell_is_as_observed() {
+fn matrix_cells_match_the_recorded_results() {
     let anomalies = anomaly::parse(&read("anomalies.toml")).expect("anomalies");
     let cells = Cell::parse(&read("matrix.tsv")).expect("a matrix");
     let mut compared = 0;

@@ -41,7 +41,9 @@ fn events(violation: &Violation) -> Vec<String> {
     let event = |event: &rowlock_model::schedule::Event| {
         let description = match (&event.choice, &event.statement) {
             (Choice::Step(..), Some(statement)) => statement.sql.to_string(),
-            (Choice::Lose(_, _, loss), Some(statement)) => format!("{} ({loss})", statement.sql),
+            (Choice::LoseConnection(_, _, loss), Some(statement)) => {
+                format!("{} ({loss})", statement.sql)
+            }
             (Choice::Step(..), None) => "goes on".to_owned(),
             (Choice::Advance(micros), _) => format!("+{micros}us"),
             (choice, _) => format!("{choice:?}")
@@ -183,14 +185,14 @@ fn a_connection_is_lost_in_three_ways() {
     let mut watched = lossy(explorer());
     for loss in [Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning] {
         let see = move |observation: &Observation<'_>| match observation.choice {
-            Choice::Lose(_, _, lost) if lost == loss => MonitorResult::Happened,
+            Choice::LoseConnection(_, _, lost) if lost == loss => MonitorResult::Happened,
             _ => MonitorResult::Ok,
         };
         watched = watched.monitor(FnMonitor::new(loss.to_string(), see).must_happen());
     }
     let late = |observation: &Observation<'_>| match (observation.choice, observation.kind) {
         (
-            Choice::Late(_),
+            Choice::RunLate(_),
             ObservationKind::Statement {
                 response: Some(Response::Exec(Ok(_))),
                 ..
@@ -199,7 +201,7 @@ fn a_connection_is_lost_in_three_ways() {
         _ => MonitorResult::Ok,
     };
     let noticed = |observation: &Observation<'_>| match observation.choice {
-        Choice::Notice(_) => MonitorResult::Happened,
+        Choice::DetectDisconnect(_) => MonitorResult::Happened,
         _ => MonitorResult::Ok,
     };
     watched = watched

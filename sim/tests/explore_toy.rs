@@ -59,88 +59,125 @@ fn counts_match_the_reference_model() {
     }
 }
 
+/// The status of a row in the reference model.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Status {
+    Pending,
+    Running { owner: usize },
+    Done,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct ModelRow {
+    status: Status,
+    lock_holder: Option<usize>,
+}
+
+impl ModelRow {
+    const fn unlocked(status: Status) -> ModelRow {
+        ModelRow {
+            status,
+            lock_holder: None,
+        }
+    }
+}
+
+/// A worker's next statement and the row that it has claimed, or the way in which it ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum ModelWorker {
+    Claim,
+    Update(usize),
+    Commit(usize),
+    Finish(usize),
+    Exited,
+    Crashed,
+}
+
 /// A reference model of the workload: the state of each row and worker.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Model {
-    /// For each row: its status (pending, running or done), its owner and its lock holder. Workers
-    /// are numbered from 1.
-    rows: Vec<(u8, u8, u8)>,
-    /// For each worker: its next statement (4 if it has exited, 5 if it has crashed) and its row.
-    workers: Vec<(u8, usize)>,
+    rows: Vec<ModelRow>,
+    workers: Vec<ModelWorker>,
+    /// The number of crashes that may still occur.
     crashes: u32,
 }
 
 impl Model {
-    fn step(&self, worker: usize) -> Model {
+    /// Runs the next statement of a worker. Returns `None` if the worker has ended.
+    fn step(&self, worker: usize) -> Option<Model> {
         let mut next = self.clone();
-        let me = worker as u8 + 1;
-        let (statement, at) = self.workers[worker];
-        next.workers[worker] = match statement {
-            0 => match self.rows.iter().position(|row| row.0 == 0 && row.2 == 0) {
-                Some(free) => {
-                    next.rows[free].2 = me;
-                    (1, free)
+        let claimable = ModelRow::unlocked(Status::Pending);
+        let running = Status::Running { owner: worker };
+        next.workers[worker] = match self.workers[worker] {
+            ModelWorker::Claim => match self.rows.iter().position(|row| *row == claimable) {
+                Some(row) => {
+                    next.rows[row].lock_holder = Some(worker);
+                    ModelWorker::Update(row)
                 }
-                None => (4, 0),
+                None => ModelWorker::Exited,
             },
-            1 => (2, at),
-            2 => {
-                next.rows[at] = (1, me, 0);
-                (3, at)
+            ModelWorker::Update(row) => ModelWorker::Commit(row),
+            ModelWorker::Commit(row) => {
+                next.rows[row] = ModelRow::unlocked(running);
+                ModelWorker::Finish(row)
             }
-            _ => {
-                if next.rows[at].0 == 1 && next.rows[at].1 == me {
-                    next.rows[at] = (2, 0, 0);
+            ModelWorker::Finish(row) => {
+                if next.rows[row].status == running {
+                    next.rows[row] = ModelRow::unlocked(Status::Done);
                 }
-                (0, 0)
+                ModelWorker::Claim
             }
+            ModelWorker::Exited | ModelWorker::Crashed => return None,
         };
-        next
+        Some(next)
     }
 
     fn crash(&self, worker: usize) -> Model {
         let mut next = self.clone();
         for row in &mut next.rows {
-            if row.2 == worker as u8 + 1 {
-                row.2 = 0;
+            if row.lock_holder == Some(worker) {
+                row.lock_holder = None;
             }
         }
-        next.workers[worker] = (5, 0);
+        next.workers[worker] = ModelWorker::Crashed;
         next.crashes -= 1;
         next
     }
 
-    fn next(&self) -> Vec<Model> {
-        let mut all = Vec::new();
-        for (at, worker) in self.workers.iter().enumerate() {
-            if worker.0 < 4 {
-                all.push(self.step(at));
+    fn successors(&self) -> Vec<Model> {
+        let mut successors = Vec::new();
+        for worker in 0..self.workers.len() {
+            if let Some(next) = self.step(worker) {
+                successors.push(next);
                 if self.crashes > 0 {
-                    all.push(self.crash(at));
+                    successors.push(self.crash(worker));
                 }
             }
         }
-        for (at, row) in self.rows.iter().enumerate() {
-            if row.0 == 1 && self.workers[usize::from(row.1) - 1].0 == 5 {
+        // The lease of a row expires only after its owner has crashed.
+        for (index, row) in self.rows.iter().enumerate() {
+            if let Status::Running { owner } = row.status
+                && self.workers[owner] == ModelWorker::Crashed
+            {
                 let mut next = self.clone();
-                next.rows[at] = (0, 0, 0);
-                all.push(next);
+                next.rows[index] = ModelRow::unlocked(Status::Pending);
+                successors.push(next);
             }
         }
-        all
+        successors
     }
 
     /// Returns the numbers of states and transitions.
     fn counts(workers: usize, rows: usize, crashes: u32) -> (u64, u64) {
         let first = Model {
-            rows: vec![(0, 0, 0); rows],
-            workers: vec![(0, 0); workers],
+            rows: vec![ModelRow::unlocked(Status::Pending); rows],
+            workers: vec![ModelWorker::Claim; workers],
             crashes,
         };
         let mut seen = std::collections::HashSet::from([first.clone()]);
         let (mut open, mut transitions) = (vec![first], 0);
         while let Some(state) = open.pop() {
-            for next in state.next() {
+            for next in state.successors() {
                 transitions += 1;
                 if seen.insert(next.clone()) {
                     open.push(next);
@@ -179,7 +216,7 @@ fn counts_match_the_model_for_five_workers() {
 }
 
 #[test]
-fn code_is_polled_once_per_history() {
+fn process_is_polled_once_per_distinct_history() {
     // One poll to start, 5 for the possible claim results, and 3 more for each of the 4 rows, the
     // last of which restarts the loop.
     let found = run(workers(Toy::new(4), 5, 0)).exploration;
@@ -194,7 +231,7 @@ fn code_is_polled_once_per_history() {
 }
 
 #[test]
-fn states_are_few_where_interleavings_are_many() {
+fn counts_interleavings_exactly() {
     let found = run(workers(Toy::new(2), 3, 0));
     assert_eq!(found.interleavings, Some(6_360.0));
     let found = run(workers(Toy::new(3), 4, 0));
@@ -220,21 +257,21 @@ impl Monitor for OneHolder {
     fn observe(
         &self,
         holders: &mut Self::State,
-        seen: &Observation<'_>,
+        observation: &Observation<'_>,
         _: &mut CommittedState<'_>,
     ) -> MonitorResult {
         use rowlock_engine::database::Response;
         use rowlock_explorer::ObservationKind;
-        let Some(process) = seen.process else {
+        let Some(process) = observation.process else {
             return MonitorResult::Ok;
         };
-        if matches!(seen.choice, Choice::Crash(_)) {
+        if matches!(observation.choice, Choice::Crash(_)) {
             holders.retain(|(holder, _)| *holder != process.0);
         }
         let ObservationKind::Statement {
             response: Some(Response::Exec(Ok(result))),
             ..
-        } = seen.kind
+        } = observation.kind
         else {
             return MonitorResult::Ok;
         };
@@ -249,9 +286,9 @@ impl Monitor for OneHolder {
             }
         }
         if &*result.tag == "UPDATE" && result.affected == 1 {
-            // An update is either the mark, after which the row is still held, or the completion,
-            // which releases it.
-            if matches!(seen.choice, Choice::Step(_, request) if request.0 == 3) {
+            // The statement is either `update`, after which the row is still held, or `done`, which
+            // releases it.
+            if matches!(observation.choice, Choice::Step(_, request) if request.0 == 3) {
                 holders.retain(|(holder, _)| *holder != process.0);
             }
         }
@@ -265,7 +302,7 @@ fn mutants_are_found_with_shortest_schedules() {
     let found = violation(run(workers(toy, 3, 0).monitor(OneHolder)).exploration);
     assert_eq!(found.property, "one holder");
     assert_eq!(found.schedule.events.len(), 2);
-    assert_eq!(found.matters, [0, 1]);
+    assert_eq!(found.relevant_events, [0, 1]);
     let found = run(workers(Toy::new(2), 3, 0).monitor(OneHolder)).exploration;
     assert_eq!(found.verdict, Verdict::Holds);
 }
@@ -276,10 +313,10 @@ fn a_waiting_claim_resumes_promptly_in_schedules() {
     let found = run(workers(toy(), 2, 0)).exploration;
     assert_eq!(found.verdict, Verdict::Holds);
     assert!(found.counts.waits > 0);
-    // The state in which both jobs are running is reached through a wait, and the waiter resumes as
+    // The monitor fails at the first resume, so the counterexample shows the waiter resuming as
     // early as possible.
-    let both = run(workers(toy(), 2, 0).monitor(BothRunning(0))).exploration;
-    let schedule = violation(both).schedule;
+    let resumed = run(workers(toy(), 2, 0).monitor(NoResume)).exploration;
+    let schedule = violation(resumed).schedule;
     let kinds: Vec<String> = schedule
         .events
         .iter()
@@ -298,13 +335,13 @@ fn a_waiting_claim_resumes_promptly_in_schedules() {
 }
 
 /// A monitor that is violated when a session resumes.
-struct BothRunning(u8);
+struct NoResume;
 
-impl Monitor for BothRunning {
+impl Monitor for NoResume {
     type State = ();
 
     fn name(&self) -> &str {
-        "nobody resumes"
+        "no session resumes"
     }
 
     fn initial_state(&self) {}
@@ -312,18 +349,18 @@ impl Monitor for BothRunning {
     fn observe(
         &self,
         (): &mut (),
-        seen: &Observation<'_>,
+        observation: &Observation<'_>,
         _: &mut CommittedState<'_>,
     ) -> MonitorResult {
-        match seen.choice {
-            Choice::Resume(_) => MonitorResult::Violated(format!("{}", self.0)),
+        match observation.choice {
+            Choice::Resume(_) => MonitorResult::Violated("a session resumed".into()),
             _ => MonitorResult::Ok,
         }
     }
 }
 
 #[test]
-fn the_same_exploration_twice_gives_the_same_bytes() {
+fn exploration_is_deterministic() {
     let explore = || {
         let toy = Toy::new(3).with(Mutant::ClaimIgnoresLocks);
         run(workers(toy, 3, 1).monitor(OneHolder))
@@ -444,7 +481,7 @@ fn a_nondeterministic_process_is_reported() {
 }
 
 #[test]
-fn a_panic_is_a_violation_and_a_foreign_await_an_error() {
+fn panic_is_a_violation() {
     let panics = |mut worker: Worker| async move {
         let mut session = worker.session();
         let result = session
@@ -460,9 +497,12 @@ fn a_panic_is_a_violation_and_a_foreign_await_an_error() {
     let found = violation(found.expect("the exploration runs"));
     assert_eq!(found.property, "panic");
     assert_eq!(found.detail, "p-2: no job left");
+}
 
-    let foreign = |_: Worker| std::future::pending::<()>();
-    let error = Explorer::new(Toy::new(1)).process("p", foreign).run();
+#[test]
+fn awaiting_an_external_future_is_an_error() {
+    let external = |_: Worker| std::future::pending::<()>();
+    let error = Explorer::new(Toy::new(1)).process("p", external).run();
     assert!(
         matches!(error, Err(ExploreError::Actor { .. })),
         "{error:?}"
@@ -498,7 +538,7 @@ fn no_contention_is_vacuous() {
 }
 
 #[test]
-fn tasks_timers_and_notifications_of_one_process() {
+fn spawned_task_can_time_out() {
     use rowlock_model::Task as _;
     use std::time::Duration;
     // A spawned task runs the claim, and the main task times out and aborts it.
@@ -511,7 +551,7 @@ fn tasks_timers_and_notifications_of_one_process() {
             .await
             .is_err();
         host.emit("gave up", &[late.into()]);
-        late.then_some(()).map_or(Ok::<(), ()>(()), |()| Ok(()))
+        Ok::<(), ()>(())
     };
     let bounds = Bounds {
         clock: 1,
@@ -522,7 +562,7 @@ fn tasks_timers_and_notifications_of_one_process() {
         .bounds(bounds)
         .allow_no_contention()
         .monitor(
-            rowlock_explorer::FnMonitor::new("it gives up", |seen| match seen.kind {
+            rowlock_explorer::FnMonitor::new("it gives up", |observation| match observation.kind {
                 rowlock_explorer::ObservationKind::Emitted { values, .. }
                     if values[0].as_bool() == Some(true) =>
                 {

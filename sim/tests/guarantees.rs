@@ -118,41 +118,41 @@ fn is_serializable(
     found.is_none()
 }
 
-use Isolation::{ReadCommitted as Rc, RepeatableRead as Rr, Serializable as Ser};
+use Isolation::{ReadCommitted as RC, RepeatableRead as RR, Serializable as SER};
 
 #[test]
 fn lost_update_is_not_serializable() {
     let postgres = |level| is_serializable(Postgres::default(), level, &LOST_UPDATE);
-    assert!(!postgres(Rc));
-    assert!(postgres(Rr));
-    assert!(postgres(Ser));
+    assert!(!postgres(RC));
+    assert!(postgres(RR));
+    assert!(postgres(SER));
     for flavor in [Flavor::MYSQL, Flavor::MARIADB_10_11] {
         let innodb = |level| is_serializable(MySql::new(flavor), level, &LOST_UPDATE);
-        assert!(!innodb(Rc));
-        assert!(!innodb(Rr));
-        assert!(innodb(Ser));
+        assert!(!innodb(RC));
+        assert!(!innodb(RR));
+        assert!(innodb(SER));
     }
     // InnoDB in MariaDB 11.8 rejects changes to a row version that its snapshot cannot see.
     assert!(is_serializable(
         MySql::new(Flavor::MARIADB_11_8),
-        Rr,
+        RR,
         &LOST_UPDATE
     ));
-    assert!(is_serializable(Sqlite::default(), Ser, &LOST_UPDATE));
+    assert!(is_serializable(Sqlite::default(), SER, &LOST_UPDATE));
 }
 
 #[test]
 fn write_skew_is_not_serializable() {
     let postgres = |level| is_serializable(Postgres::default(), level, &WRITE_SKEW);
-    assert!(!postgres(Rc));
-    assert!(!postgres(Rr));
-    assert!(postgres(Ser));
+    assert!(!postgres(RC));
+    assert!(!postgres(RR));
+    assert!(postgres(SER));
     let innodb = |level| is_serializable(MySql::new(Flavor::MYSQL), level, &WRITE_SKEW);
-    assert!(!innodb(Rr));
-    assert!(innodb(Ser));
+    assert!(!innodb(RR));
+    assert!(innodb(SER));
     assert!(is_serializable(
         Sqlite::default().with_wal(),
-        Ser,
+        SER,
         &WRITE_SKEW
     ));
 }
@@ -161,25 +161,25 @@ fn write_skew_is_not_serializable() {
 fn read_only_transaction_anomaly_is_found() {
     let postgres = |level| is_serializable(Postgres::default(), level, &READ_ONLY);
     // Without the reader only two orders remain, and both are serializable.
-    assert!(is_serializable(Postgres::default(), Rr, &READ_ONLY[..2]));
-    assert!(!postgres(Rr));
-    assert!(postgres(Ser));
+    assert!(is_serializable(Postgres::default(), RR, &READ_ONLY[..2]));
+    assert!(!postgres(RR));
+    assert!(postgres(SER));
 }
 
 #[test]
 fn atomic_statements_are_serial() {
-    for level in [Rc, Rr, Ser] {
+    for level in [RC, RR, SER] {
         assert!(is_serializable(Postgres::default(), level, &ATOMIC));
         assert!(is_serializable(MySql::new(Flavor::MYSQL), level, &ATOMIC));
     }
-    assert!(is_serializable(Sqlite::default(), Ser, &ATOMIC));
+    assert!(is_serializable(Sqlite::default(), SER, &ATOMIC));
 }
 
 #[test]
 fn serializability_violation_explains_the_difference() {
     let found = explore(
         Postgres::default(),
-        Rc,
+        RC,
         &LOST_UPDATE,
         &[Guarantee::Serializable],
     );
@@ -202,7 +202,7 @@ fn serializability_violation_explains_the_difference() {
 #[test]
 fn finished_process_must_release_its_resources() {
     let leak = |db: Postgres, program: &'static [&'static str]| {
-        explore(db, Rc, &[program], &[Guarantee::NoLeak]).map(|violation| violation.detail)
+        explore(db, RC, &[program], &[Guarantee::NoLeak]).map(|violation| violation.detail)
     };
     let postgres = Postgres::default;
     assert_eq!(
@@ -234,7 +234,7 @@ fn finished_process_must_release_its_resources() {
     );
     let innodb = explore(
         MySql::new(Flavor::MYSQL),
-        Rr,
+        RR,
         &[&["SELECT GET_LOCK('a', 1)"]],
         &[Guarantee::NoLeak],
     );
@@ -282,16 +282,16 @@ fn find_anomaly<D: Engine + Clone>(
 }
 
 #[test]
-fn anomalies_have_their_names() {
+fn anomalies_are_classified_by_name() {
     let postgres = |level, programs| find_anomaly(Postgres::default(), level, programs);
-    assert_eq!(postgres(Rc, &LOST_UPDATE).as_deref(), Some("no G-single"));
-    assert_eq!(postgres(Rr, &LOST_UPDATE), None);
-    assert_eq!(postgres(Rr, &WRITE_SKEW).as_deref(), Some("no G2-item"));
-    assert_eq!(postgres(Ser, &WRITE_SKEW), None);
-    assert_eq!(postgres(Rr, &READ_ONLY[..2]), None);
-    assert_eq!(postgres(Rr, &READ_ONLY).as_deref(), Some("no G2-item"));
-    assert_eq!(postgres(Ser, &READ_ONLY), None);
-    for level in [Rc, Rr, Ser] {
+    assert_eq!(postgres(RC, &LOST_UPDATE).as_deref(), Some("no G-single"));
+    assert_eq!(postgres(RR, &LOST_UPDATE), None);
+    assert_eq!(postgres(RR, &WRITE_SKEW).as_deref(), Some("no G2-item"));
+    assert_eq!(postgres(SER, &WRITE_SKEW), None);
+    assert_eq!(postgres(RR, &READ_ONLY[..2]), None);
+    assert_eq!(postgres(RR, &READ_ONLY).as_deref(), Some("no G2-item"));
+    assert_eq!(postgres(SER, &READ_ONLY), None);
+    for level in [RC, RR, SER] {
         assert_eq!(postgres(level, &ATOMIC), None);
     }
     const PHANTOM: [&[&str]; 2] = [
@@ -308,8 +308,8 @@ fn anomalies_have_their_names() {
             "COMMIT",
         ],
     ];
-    assert_eq!(postgres(Rr, &PHANTOM).as_deref(), Some("no G2"));
-    assert_eq!(postgres(Ser, &PHANTOM), None);
+    assert_eq!(postgres(RR, &PHANTOM).as_deref(), Some("no G2"));
+    assert_eq!(postgres(SER, &PHANTOM), None);
     // Inserted rows that match no scan predicate create no dependency.
     const APART: [&[&str]; 2] = [
         &[
@@ -325,15 +325,15 @@ fn anomalies_have_their_names() {
             "COMMIT",
         ],
     ];
-    assert_eq!(postgres(Rr, &APART), None);
+    assert_eq!(postgres(RR, &APART), None);
 }
 
 #[test]
 fn a_cycle_is_shown_with_its_statements() {
-    let found = explore(Postgres::default(), Rc, &LOST_UPDATE, &Guarantee::ANOMALIES);
+    let found = explore(Postgres::default(), RC, &LOST_UPDATE, &Guarantee::ANOMALIES);
     let violation = found.expect("a lost update");
     let statements: Vec<&str> = violation
-        .matters
+        .relevant_events
         .iter()
         .filter_map(|at| violation.schedule.events[*at].statement.as_ref())
         .map(|statement| &*statement.sql)

@@ -165,9 +165,9 @@ impl ScriptRunner {
                 };
                 let admin = self.server.session("ADM");
                 // Connection IDs are assigned in connection order.
-                let own = self.server.send(admin, "select connection_id()");
-                let Outcome::Done(Ok(query_result)) = own else {
-                    panic!("cannot get the connection ID: {own:?}")
+                let id_outcome = self.server.send(admin, "select connection_id()");
+                let Outcome::Done(Ok(query_result)) = id_outcome else {
+                    panic!("cannot get the connection ID: {id_outcome:?}")
                 };
                 let first = query_result.rows[0][0]
                     .as_int()

@@ -136,7 +136,7 @@ fn random_runs_include_late_crashes() {
         "distinct states",
         "Chao1",
         "Good-Turing",
-        "rare states may be many more",
+        "there may be many more rare states",
     ] {
         assert!(coverage.contains(part), "{coverage}");
     }

@@ -100,7 +100,10 @@ sql = 'SELECT n FROM job WHERE n > 1'
         steps(&found),
         ["p add error 08006", "p add ", "p add 1 affected"]
     );
-    assert!(matches!(found.schedule.events[0].choice, Choice::Lose(..)));
+    assert!(matches!(
+        found.schedule.events[0].choice,
+        Choice::LoseConnection(..)
+    ));
 }
 
 #[test]

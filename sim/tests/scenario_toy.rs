@@ -74,7 +74,7 @@ sql = 'pending'
 ";
 
 #[test]
-fn workers_of_steps_converge_and_hold() {
+fn looping_scenario_workers_converge_and_hold() {
     let found = explore(WORKERS, Toy::new(2)).expect("the exploration runs");
     assert_eq!(found.verdict, Verdict::Holds);
     // Two looping workers over two rows. The monitor's state includes the rows claimed so far.
@@ -110,7 +110,7 @@ fn a_mutant_violates_the_monitor_with_a_readable_schedule() {
         events,
         ["worker-1 claim: 1 row (0)", "worker-2 claim: 1 row (0)"]
     );
-    assert_eq!(violation.matters, [0, 1]);
+    assert_eq!(violation.relevant_events, [0, 1]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::{fs, thread};
 use rowlock::internals::reports::replay::{self as report, ReplayReport, Summary};
 use rowlock::internals::scenarios::replay::replay;
 use rowlock::internals::scenarios::scenario::Expectation;
-use rowlock::report::{Case as Named, CaseResult, Columns, Diagnostic, Tally, json, terminal};
+use rowlock::report::{Case as ReportCase, CaseResult, Columns, Diagnostic, Tally, json, terminal};
 use rowlock::run::{
     Case, CaseOutcome, ExploreOptions, Scenario, check_case, schedule_file, schedule_file_name,
 };
@@ -76,7 +76,7 @@ pub(crate) fn run(config: config::Check, output: &Output) -> Result<Exit, Failur
 struct SelectedCase<'a> {
     scenario: &'a Scenario,
     case: &'a Case,
-    named: Named,
+    named: ReportCase,
 }
 
 fn select_cases<'a>(
@@ -424,8 +424,12 @@ impl Check<'_> {
             self.output.line(&json::case(result))?;
             if let Some(violation) = violation.filter(|_| self.config.report.steps) {
                 let events = &violation.schedule.events;
-                let steps =
-                    json::steps(Some(&result.case), "violation", events, &violation.matters);
+                let steps = json::steps(
+                    Some(&result.case),
+                    "violation",
+                    events,
+                    &violation.relevant_events,
+                );
                 self.output.write(&steps)?;
             }
             return Ok(());

@@ -8,7 +8,7 @@ use rowlock::Dialect;
 use rowlock::internals::real::server::MySqlServer;
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::mysqltest::{self, TestError};
-use rowlock::live::{LiveHarness, Target as Live};
+use rowlock::live::{LiveHarness, Target as LiveTarget};
 
 use crate::config::Target;
 use crate::exit::{Exit, Failure};
@@ -22,8 +22,12 @@ pub(crate) fn run(args: args::Mysqltest, output: &Output) -> Result<Exit, Failur
     let mut equal = 0;
     for script in &args.paths {
         let mut harness = open_harness(&target, &args.target.on, script)?;
-        let own = mysqltest::test_root(script);
-        let root = args.root.as_deref().or(own).unwrap_or(Path::new("."));
+        let script_root = mysqltest::test_root(script);
+        let root = args
+            .root
+            .as_deref()
+            .or(script_root)
+            .unwrap_or(Path::new("."));
         let run = mysqltest::run(&mut *harness, script, root);
         if args.print {
             output.write(&run.output)?;
@@ -86,7 +90,7 @@ fn open_harness(target: &Target, on: &str, script: &Path) -> Result<Box<dyn Harn
             harnesses::simulated_with(database, &options)
                 .map_err(|error| Failure::Usage(error.to_string()))
         }
-        Target::Live(Live::MySql(flavor, version)) => {
+        Target::Live(LiveTarget::MySql(flavor, version)) => {
             let options = mysqltest::server_options(script);
             let server = MySqlServer::start_with(*flavor, version.as_deref(), &options)
                 .map_err(|error| environment(error.to_string()))?;

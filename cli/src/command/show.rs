@@ -40,13 +40,17 @@ fn print_schedule(path: &str, file: &ScheduleFile, output: &Output) -> Result<()
     if file.property.is_empty() {
         let title = paint(options.palette.strong, &file.title);
         output.line(&format!("{title}  ({target})\n"))?;
-        return output.write(&terminal::timeline(&file.schedule, &file.matters, options));
+        return output.write(&terminal::timeline(
+            &file.schedule,
+            &file.relevant_events,
+            options,
+        ));
     }
     let violation = Violation {
         property: file.property.to_string(),
         detail: file.detail.to_string(),
         schedule: file.schedule.clone(),
-        matters: file.matters.clone(),
+        relevant_events: file.relevant_events.clone(),
     };
     let replay = format!("rowlock replay {path} --on {}", file.database);
     output.write(&terminal::violation(

@@ -83,14 +83,14 @@ pub(crate) fn trials(arguments: &Arguments) -> Vec<Trial> {
 /// Returns the root of a test tree, fetching the tree if necessary.
 fn fetch(tree: &str) -> Option<PathBuf> {
     let name = format!("{tree}-tests");
-    if server::test_tree(&name).is_none() {
+    if server::test_suite_root(&name).is_none() {
         let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let status = Command::new(project.join("provision")).arg(&name).status();
         if !status.is_ok_and(|status| status.success()) {
             return None;
         }
     }
-    server::test_tree(&name)
+    server::test_suite_root(&name)
 }
 
 fn check(file: &File, root: &Path) -> Result<(), Failed> {

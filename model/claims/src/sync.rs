@@ -369,6 +369,6 @@ impl<T> Drop for MutexGuard<'_, T> {
 
 impl<T> fmt::Debug for MutexGuard<'_, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Guard")
+        f.write_str("MutexGuard")
     }
 }

@@ -15,10 +15,10 @@
 
 use std::sync::Arc;
 
-use rowlock_claims::retry::{BodyError, TransactionBody};
+use rowlock_claims::retry::{BodyError, TrackedSession, TransactionBody};
 use rowlock_model::{Session, Value};
 
-use crate::{TxSession, query};
+use crate::query;
 
 /// The statement used to create a missing bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -75,7 +75,7 @@ impl<S: Session> TransactionBody<S> for CreateBucket {
 
     async fn run(
         &mut self,
-        session: &mut TxSession<'_, S>,
+        session: &mut TrackedSession<'_, S>,
     ) -> Result<Bucket, BodyError<BucketError>> {
         if self.key.is_empty() {
             return Err(BodyError::Application(BucketError::NameRequired));

@@ -12,11 +12,11 @@
 
 use std::convert::Infallible;
 
-use rowlock_claims::retry::{BodyError, TransactionBody, TransactionError};
+use rowlock_claims::retry::{BodyError, TrackedSession, TransactionBody, TransactionError};
 use rowlock_claims::sync::Mutex;
 use rowlock_model::{Host, Session, Value};
 
-use crate::{Store, TxSession, query};
+use crate::{Store, query};
 
 /// A process's handle to the graph, shared among its tasks.
 #[derive(Debug)]
@@ -98,7 +98,10 @@ impl<S: Session> TransactionBody<S> for AddEdge {
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut TxSession<'_, S>) -> Result<(), BodyError<EdgeExists>> {
+    async fn run(
+        &mut self,
+        session: &mut TrackedSession<'_, S>,
+    ) -> Result<(), BodyError<EdgeExists>> {
         let Edge { id, a, b } = self.0;
         let sql = "SELECT id FROM graph_edge WHERE id = $1";
         if !query(session, sql, &[id.into()]).await?.rows.is_empty() {
@@ -129,7 +132,7 @@ impl<S: Session> TransactionBody<S> for Prune {
 
     async fn run(
         &mut self,
-        session: &mut TxSession<'_, S>,
+        session: &mut TrackedSession<'_, S>,
     ) -> Result<usize, BodyError<Infallible>> {
         let nodes = query(session, "SELECT id FROM graph_node ORDER BY id", &[]).await?;
         let edges = query(session, "SELECT a, b FROM graph_edge ORDER BY id", &[]).await?;

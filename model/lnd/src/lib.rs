@@ -4,9 +4,11 @@
 //! The transactions come from the store of a Lightning node, where the bugs were found:
 //!
 //! * [`link_node`]: write skew between opening and closing a channel.
-//! * [`graph`]: an edge whose node is pruned concurrently, with an in-process mutex.
-//! * [`bucket`]: a race between two creators, with partial unique indexes.
-//! * [`tower`]: acknowledgments that race with closing a channel, with an index cached in memory.
+//! * [`graph`]: an edge whose node is pruned concurrently. An in-process mutex prevents this only
+//!   within one process.
+//! * [`bucket`]: a race between two creators of a key that partial unique indexes keep unique.
+//! * [`tower`]: acknowledgments that race with closing a channel. An index of the acknowledgments
+//!   is also cached in memory.
 //!
 //! This is ordinary service code that runs through [`retry::transaction`](rowlock_claims::retry) and is
 //! checked by the explorer. Variants are selected by values, not by separate code.
@@ -21,9 +23,7 @@ pub mod link_node;
 pub mod tower;
 
 use rowlock_claims::claim::Pool;
-use rowlock_claims::retry::{
-    RetryPolicy, TrackedSession, TransactionBody, TransactionError, transaction,
-};
+use rowlock_claims::retry::{RetryPolicy, TransactionBody, TransactionError, transaction};
 use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
 
 /// How a transaction materializes a conflict on a row that other transactions read.
@@ -38,18 +38,18 @@ pub enum Touch {
     /// Writes a column back unchanged. On PostgreSQL this creates a new row version, so the other
     /// transaction fails at REPEATABLE READ. On MySQL and MariaDB an update that changes nothing
     /// writes nothing.
-    SameBytes,
+    Rewrite,
     /// Increments a counter column, which creates a new row version on every database.
     #[default]
-    Count,
+    Increment,
 }
 
 /// The row to touch: its table, its key, a column to write back unchanged, and a counter column.
 struct TouchTarget<'a> {
     table: &'a str,
     key: (&'a str, Value),
-    bytes: &'a str,
-    count: &'a str,
+    rewrite_column: &'a str,
+    counter_column: &'a str,
 }
 
 impl Touch {
@@ -57,8 +57,8 @@ impl Touch {
     async fn apply<S: Session>(self, session: &mut S, row: TouchTarget<'_>) -> Result<(), DbError> {
         let TouchTarget {
             table,
-            bytes,
-            count,
+            rewrite_column,
+            counter_column,
             ..
         } = row;
         let (key, value) = row.key;
@@ -66,9 +66,17 @@ impl Touch {
             Touch::None => return Ok(()),
             // SQLite has a single writer and no row locks.
             Touch::Lock if session.dialect() == Dialect::Sqlite => return Ok(()),
-            Touch::Lock => format!("SELECT {bytes} FROM {table} WHERE {key} = $1 FOR UPDATE"),
-            Touch::SameBytes => format!("UPDATE {table} SET {bytes} = {bytes} WHERE {key} = $1"),
-            Touch::Count => format!("UPDATE {table} SET {count} = {count} + 1 WHERE {key} = $1"),
+            Touch::Lock => {
+                format!("SELECT {rewrite_column} FROM {table} WHERE {key} = $1 FOR UPDATE")
+            }
+            Touch::Rewrite => {
+                format!("UPDATE {table} SET {rewrite_column} = {rewrite_column} WHERE {key} = $1")
+            }
+            Touch::Increment => {
+                format!(
+                    "UPDATE {table} SET {counter_column} = {counter_column} + 1 WHERE {key} = $1"
+                )
+            }
         };
         query(session, &sql, &[value]).await.map(|_| ())
     }
@@ -154,9 +162,6 @@ impl<H: Host> Store<H> {
         result
     }
 }
-
-/// A session in a transaction, as passed to a transaction body.
-type TxSession<'a, S> = TrackedSession<'a, S>;
 
 #[cfg(all(test, loom))]
 mod loom_tests;

@@ -14,10 +14,10 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use rowlock_claims::retry::{BodyError, TransactionBody};
+use rowlock_claims::retry::{BodyError, TrackedSession, TransactionBody};
 use rowlock_model::{Session, Value};
 
-use crate::{Touch, TouchTarget, TxSession, query};
+use crate::{Touch, TouchTarget, query};
 
 /// A transaction that adds a channel, and the peer's link node if it is missing.
 #[derive(Clone, Debug)]
@@ -36,7 +36,10 @@ impl<S: Session> TransactionBody<S> for OpenChannel {
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut TxSession<'_, S>) -> Result<(), BodyError<Infallible>> {
+    async fn run(
+        &mut self,
+        session: &mut TrackedSession<'_, S>,
+    ) -> Result<(), BodyError<Infallible>> {
         let peer = Value::Text(Arc::clone(&self.peer));
         let sql = "SELECT body FROM link_node WHERE peer = $1";
         let found = query(session, sql, std::slice::from_ref(&peer)).await?;
@@ -47,8 +50,8 @@ impl<S: Session> TransactionBody<S> for OpenChannel {
             let node = TouchTarget {
                 table: "link_node",
                 key: ("peer", peer.clone()),
-                bytes: "body",
-                count: "writes",
+                rewrite_column: "body",
+                counter_column: "writes",
             };
             self.touch.apply(session, node).await?;
         }
@@ -73,7 +76,10 @@ impl<S: Session> TransactionBody<S> for CloseChannel {
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut TxSession<'_, S>) -> Result<(), BodyError<Infallible>> {
+    async fn run(
+        &mut self,
+        session: &mut TrackedSession<'_, S>,
+    ) -> Result<(), BodyError<Infallible>> {
         let peer = [Value::Text(Arc::clone(&self.peer))];
         let sql = "DELETE FROM channel WHERE id = $1";
         query(session, sql, &[self.channel.into()]).await?;

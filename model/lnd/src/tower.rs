@@ -26,12 +26,12 @@
 
 use std::collections::BTreeSet;
 
-use rowlock_claims::retry::{BodyError, TransactionBody, TransactionError};
+use rowlock_claims::retry::{BodyError, TrackedSession, TransactionBody, TransactionError};
 use rowlock_claims::sync::{Mutex, MutexGuard};
 use rowlock_model::{DbError, Host, Session, Value};
 
 use crate::cache::{CacheRule, Key, RangeCache};
-use crate::{Store, Touch, TouchTarget, TxSession, query, scalar_int};
+use crate::{Store, Touch, TouchTarget, query, scalar_int};
 
 /// When the index mutex is locked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -208,8 +208,8 @@ fn channel_row(id: i64) -> TouchTarget<'static> {
     TouchTarget {
         table: "tower_channel",
         key: ("id", id.into()),
-        bytes: "db_id",
-        count: "writes",
+        rewrite_column: "db_id",
+        counter_column: "writes",
     }
 }
 
@@ -217,8 +217,8 @@ fn session_row(id: i64) -> TouchTarget<'static> {
     TouchTarget {
         table: "tower_session",
         key: ("id", id.into()),
-        bytes: "seq_num",
-        count: "writes",
+        rewrite_column: "seq_num",
+        counter_column: "writes",
     }
 }
 
@@ -240,7 +240,7 @@ impl<S: Session> TransactionBody<S> for LoadHeights {
 
     async fn run(
         &mut self,
-        session: &mut TxSession<'_, S>,
+        session: &mut TrackedSession<'_, S>,
     ) -> Result<BTreeSet<i64>, BodyError<TowerError>> {
         Ok(read_heights(session, self.0).await?)
     }
@@ -257,7 +257,10 @@ impl<S: Session> TransactionBody<S> for CommitUpdate {
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut TxSession<'_, S>) -> Result<i64, BodyError<TowerError>> {
+    async fn run(
+        &mut self,
+        session: &mut TrackedSession<'_, S>,
+    ) -> Result<i64, BodyError<TowerError>> {
         let (seq_num, last_applied) = read_session(session, self.session).await?;
         if self.seq != seq_num + 1 {
             return Err(BodyError::Application(TowerError::UnorderedUpdate));
@@ -304,7 +307,10 @@ impl<S: Session> TransactionBody<S> for AckUpdate<'_> {
         }
     }
 
-    async fn run(&mut self, session: &mut TxSession<'_, S>) -> Result<(), BodyError<TowerError>> {
+    async fn run(
+        &mut self,
+        session: &mut TrackedSession<'_, S>,
+    ) -> Result<(), BodyError<TowerError>> {
         let ack = self.ack;
         let (seq_num, last_applied) = read_session(session, ack.session).await?;
         if ack.last_applied > seq_num {
@@ -421,7 +427,7 @@ impl<S: Session> TransactionBody<S> for CloseChannel {
 
     async fn run(
         &mut self,
-        session: &mut TxSession<'_, S>,
+        session: &mut TrackedSession<'_, S>,
     ) -> Result<Vec<i64>, BodyError<TowerError>> {
         let channel = Value::Int(self.channel);
         let sql = "SELECT DISTINCT session FROM tower_acked WHERE channel = $1 ORDER BY session";

@@ -177,12 +177,12 @@ impl PostgresConn {
             }
         };
         let messages = tap.messages();
-        let of_kind = |kind| messages.iter().filter(move |m: &&Message| m.kind == kind);
-        let pid = of_kind(message::BACKEND_KEY_DATA)
+        let messages_of_kind = |kind| messages.iter().filter(move |m: &&Message| m.kind == kind);
+        let pid = messages_of_kind(message::BACKEND_KEY_DATA)
             .map(|m| message::backend_pid(&m.body))
             .next()
             .unwrap_or(0);
-        let version = of_kind(message::PARAMETER_STATUS)
+        let version = messages_of_kind(message::PARAMETER_STATUS)
             .map(|m| message::parameter(&m.body))
             .find(|(name, _)| name == "server_version")
             .map_or_else(String::new, |(_, version)| version);

@@ -109,7 +109,7 @@ fn provisioned() -> impl Iterator<Item = PathBuf> {
 
 /// Returns the root of a test suite (`mysql-tests` or `mariadb-tests`) that `./provision`
 /// downloaded.
-pub fn test_tree(name: &str) -> Option<PathBuf> {
+pub fn test_suite_root(name: &str) -> Option<PathBuf> {
     let tree = provisioned().find(|path| path.file_name() == Some(OsStr::new(name)))?;
     ["usr/lib/mysql-test", "usr/share/mysql/mysql-test"]
         .iter()
@@ -128,7 +128,7 @@ struct SupervisedProcess {
 
 /// A shell script that starts `$@`, waits for standard input to close, stops the server with
 /// `$signal` and removes `$directory`. It runs in its own process group, so that Ctrl-C in a
-/// terminal reaches only this process and the server is then shut down by the script.
+/// terminal reaches only Rowlock, and the script then shuts the server down.
 const SUPERVISOR: &str = r#"
 trap '' INT HUP TERM
 "$@" </dev/null >>"$log" 2>&1 &

@@ -77,7 +77,7 @@ impl Flavor {
         let version = version.map_or(String::new(), |v| format!(" {v}"));
         ServerError::NotInstalled(format!(
             "{}{version} is not installed: no matching `{}` found on the PATH, in \
-             /usr/sbin, in ${} or in the ./provision directory; on Debian, run ./provision \
+             /usr/sbin, in ${} or in the download directory; on Debian, run ./provision \
              or apt-get install {package}",
             self.name(),
             self.programs()[0],

@@ -27,15 +27,15 @@ pub struct PgBouncer {
 }
 
 impl PgBouncer {
-    /// Starts a pooler in front of `server` with `size` server connections per database. `prepare`,
-    /// unless empty, is SQL to run on each server connection when it is opened.
+    /// Starts a pooler in front of `server` with `size` server connections per database.
+    /// `connect_query`, unless empty, is SQL to run on each server connection when it is opened.
     ///
     /// # Errors
     /// Fails if PgBouncer is not installed or does not start.
     pub fn start(
         server: Arc<PostgresServer>,
         size: u8,
-        prepare: &str,
+        connect_query: &str,
     ) -> Result<PgBouncer, ServerError> {
         let program = program().ok_or_else(not_installed)?;
         let directory = private_directory("pgb")
@@ -46,7 +46,7 @@ impl PgBouncer {
         user.chown(directory.path())
             .map_err(ServerError::system("change the owner of a directory"))?;
         let file = directory.path().join("pgbouncer.ini");
-        let text = configuration(directory.path(), server.directory(), size, prepare);
+        let text = configuration(directory.path(), server.directory(), size, connect_query);
         std::fs::write(&file, text).map_err(ServerError::system("write the configuration file"))?;
         user.chown(&file)
             .map_err(ServerError::system("change the owner of a file"))?;
@@ -92,7 +92,7 @@ pub fn pgbouncer_installed() -> bool {
 fn not_installed() -> ServerError {
     ServerError::NotInstalled(format!(
         "PgBouncer 1.21 or newer is not installed: `pgbouncer` not found in \
-         ${PROGRAM_VARIABLE}, on the PATH, in /usr/sbin or in the ./provision directory; on \
+         ${PROGRAM_VARIABLE}, on the PATH, in /usr/sbin or in the download directory; on \
          Debian, run ./provision pgbouncer"
     ))
 }
@@ -100,14 +100,14 @@ fn not_installed() -> ServerError {
 /// Finds the first binary that tracks prepared statements per client (1.21 or newer). Older
 /// versions cannot run statements with arguments.
 fn program() -> Option<PathBuf> {
-    let named = std::env::var_os(PROGRAM_VARIABLE).map(PathBuf::from);
+    let from_env = std::env::var_os(PROGRAM_VARIABLE).map(PathBuf::from);
     let path = std::env::var_os("PATH").unwrap_or_default();
     let installed = std::env::split_paths(&path)
         .chain([PathBuf::from("/usr/sbin")])
         .map(|directory| directory.join("pgbouncer"));
-    let fetched = provisioned().map(|tree| tree.join("usr/sbin/pgbouncer"));
-    let mut all = named.into_iter().chain(installed).chain(fetched);
-    all.find(|program| program.is_file() && is_new_enough(program))
+    let downloaded = provisioned().map(|tree| tree.join("usr/sbin/pgbouncer"));
+    let mut candidates = from_env.into_iter().chain(installed).chain(downloaded);
+    candidates.find(|program| program.is_file() && is_new_enough(program))
 }
 
 fn is_new_enough(program: &Path) -> bool {
@@ -122,10 +122,10 @@ fn is_new_enough(program: &Path) -> bool {
     (parts.next(), parts.next()) >= (Some(1), Some(21))
 }
 
-fn configuration(directory: &Path, server: &Path, size: u8, prepare: &str) -> String {
-    let connect = match prepare.is_empty() {
+fn configuration(directory: &Path, server: &Path, size: u8, connect_query: &str) -> String {
+    let connect = match connect_query.is_empty() {
         true => String::new(),
-        false => format!(" connect_query='{}'", prepare.replace('\'', "''")),
+        false => format!(" connect_query='{}'", connect_query.replace('\'', "''")),
     };
     format!(
         "[databases]\n\

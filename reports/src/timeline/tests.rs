@@ -89,7 +89,7 @@ fn race() -> Vec<Event> {
 }
 
 #[test]
-fn waiting_is_a_bar_and_marked_steps_stand_out() {
+fn timeline_draws_waits_and_highlights_relevant_steps() {
     let events = race();
     let frames = Frame::from_events(&events);
     let mut timeline = Timeline::new(&frames, 80);
@@ -120,7 +120,7 @@ fn waiting_is_a_bar_and_marked_steps_stand_out() {
 fn faults_and_clock_advances_span_all_columns() {
     let deadlock = DbError::postgres("40P01", "deadlock detected");
     let mut lost = step("b", "take", TAKE, affected(1));
-    lost.choice = Choice::Lose(ProcessId(1), RequestId(1), Loss::ReplyLost);
+    lost.choice = Choice::LoseConnection(ProcessId(1), RequestId(1), Loss::ReplyLost);
     let events = vec![
         step("a", "take", TAKE, affected(1)),
         step("b", "take", TAKE, waits("a")),
@@ -132,7 +132,7 @@ fn faults_and_clock_advances_span_all_columns() {
         ),
         bare(Choice::Crash(ProcessId(0)), "a", None, None),
         bare(Choice::Advance(30_000_000), "", None, None),
-        bare(Choice::Notice(SessionId(0)), "a", None, None),
+        bare(Choice::DetectDisconnect(SessionId(0)), "a", None, None),
         lost,
         bare(Choice::Kill(SessionId(1)), "b", None, None),
     ];

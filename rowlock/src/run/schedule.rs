@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rowlock_engine::server_ids::server_ids_in;
 use rowlock_model::verdict::Violation;
-use rowlock_reports::Case as Named;
+use rowlock_reports::Case as ReportCase;
 use rowlock_scenarios::scenario::{Test, When};
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
 use rowlock_scenarios::{Case, Scenario};
@@ -33,7 +33,7 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
         processes: processes.collect(),
         setup: case.setup.as_ref().map(|script| script.text.clone()),
         schedule: violation.schedule.clone(),
-        matters: violation.matters.clone(),
+        relevant_events: violation.relevant_events.clone(),
         server_ids: server_ids_in(case.database, &violation.schedule),
     }
 }
@@ -48,7 +48,7 @@ fn check_query(case: &Case, property: &str) -> Option<std::sync::Arc<str>> {
 }
 
 /// Returns the schedule file name for a case, such as `job-fixed-postgres-read-committed.schedule`.
-pub fn schedule_file_name(case: &Named) -> String {
+pub fn schedule_file_name(case: &ReportCase) -> String {
     let stem = Path::new(&case.file).file_stem().unwrap_or_default();
     let mut parts = vec![stem.to_string_lossy().into_owned()];
     parts.extend(case.variant.clone());

@@ -329,8 +329,10 @@ impl Parser<'_> {
         };
         let rest = rest.to_owned();
         if word == "delimiter" {
-            let own = rest.strip_suffix(&self.delimiter);
-            let new = own.filter(|own| !own.is_empty()).unwrap_or(&rest);
+            let stripped = rest.strip_suffix(&self.delimiter);
+            let new = stripped
+                .filter(|stripped| !stripped.is_empty())
+                .unwrap_or(&rest);
             self.delimiter = new.trim().to_owned();
         }
         Ok(Some(Command {

@@ -36,7 +36,7 @@ struct Connection {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Info {
+enum InfoMode {
     Off,
     Once,
     On,
@@ -56,7 +56,7 @@ pub(super) struct Tester<'a> {
     shows_warnings: bool,
     /// Whether to print affected row counts (`enable_info`), either always or for the next
     /// statement only.
-    shows_info: Info,
+    shows_info: InfoMode,
     /// The users that the script created. Their connections run as root, so any behavior that
     /// depends on privileges appears as a difference from the result file.
     users: Vec<String>,
@@ -89,7 +89,7 @@ impl<'a> Tester<'a> {
             logs_results: true,
             logs_connections,
             shows_warnings: true,
-            shows_info: Info::Off,
+            shows_info: InfoMode::Off,
             users: Vec::new(),
             aborts_on_error: true,
             expected_errors: Vec::new(),
@@ -186,10 +186,10 @@ impl<'a> Tester<'a> {
                 values.join("\t")
             }));
         }
-        let of_query = expression
+        let query_arguments = expression
             .strip_prefix("query_get_value(")
             .and_then(|e| e.strip_suffix(')'));
-        if let Some(arguments) = of_query {
+        if let Some(arguments) = query_arguments {
             let arguments = self.expand_variables(arguments);
             let mut parts = arguments.rsplitn(3, ',');
             let (row, column, query) = (parts.next(), parts.next(), parts.next());
@@ -303,16 +303,16 @@ impl<'a> Tester<'a> {
                 let numbered = |(n, text): (String, String)| Some((n.parse().ok()?, text));
                 self.format.column_replacements = pairs.filter_map(numbered).collect();
             }
-            "enable_info" if rest.eq_ignore_ascii_case("once") => self.shows_info = Info::Once,
-            "enable_info" => self.shows_info = Info::On,
-            "disable_info" => self.shows_info = Info::Off,
+            "enable_info" if rest.eq_ignore_ascii_case("once") => self.shows_info = InfoMode::Once,
+            "enable_info" => self.shows_info = InfoMode::On,
+            "disable_info" => self.shows_info = InfoMode::Off,
             "sorted_result" => self.format.is_sorted = true,
             "vertical_results" => self.format.is_vertical = true,
             "horizontal_results" => self.format.is_vertical = false,
             "exit" => self.ended = true,
             "die" => return Err(TestError::script(line, self.expand_variables(rest))),
             "skip" => return Err(TestError::Skipped(self.expand_variables(rest))),
-            other => self.switch_option(other),
+            other => self.set_option(other),
         }
         Ok(())
     }
@@ -361,7 +361,7 @@ impl<'a> Tester<'a> {
         Err(TestError::script(line, message))
     }
 
-    fn switch_option(&mut self, word: &str) {
+    fn set_option(&mut self, word: &str) {
         let (on, option) = match word.split_once('_') {
             Some(("enable", option)) => (true, option),
             Some(("disable", option)) => (false, option),
@@ -594,7 +594,7 @@ impl<'a> Tester<'a> {
         if self.current.is_none() {
             return self.report_closed_connection(command.line);
         }
-        let before = match self.shows_warnings && preserves_warnings(sql) {
+        let previous_warnings = match self.shows_warnings && preserves_warnings(sql) {
             true => self.warnings(command.line)?,
             false => String::new(),
         };
@@ -604,7 +604,7 @@ impl<'a> Tester<'a> {
             // Make sure that the statement has started before the next command runs.
             return self.collect();
         }
-        self.reap(command.line, &before)
+        self.reap(command.line, &previous_warnings)
     }
 
     /// Reports the error for a statement sent on a closed connection.
@@ -617,21 +617,21 @@ impl<'a> Tester<'a> {
         self.print_results(results, line, "")
     }
 
-    /// Waits for the pending results and prints them. Warnings identical to `before` are left over
-    /// from an earlier statement and are not printed.
-    fn reap(&mut self, line: usize, before: &str) -> Result<(), TestError> {
+    /// Waits for the pending results and prints them. Warnings identical to `previous_warnings` are
+    /// left over from an earlier statement and are not printed.
+    fn reap(&mut self, line: usize, previous_warnings: &str) -> Result<(), TestError> {
         if !self.connection(line)?.sent {
             return Err(TestError::script(line, "`reap` without a preceding `send`"));
         }
         let results = self.wait_for_results(line)?;
-        self.print_results(results, line, before)
+        self.print_results(results, line, previous_warnings)
     }
 
     fn print_results(
         &mut self,
         results: Results,
         line: usize,
-        before: &str,
+        previous_warnings: &str,
     ) -> Result<(), TestError> {
         let number = results.error.as_ref().map_or("0", |error| &error.code);
         self.variables
@@ -667,15 +667,15 @@ impl<'a> Tester<'a> {
                 let info = self.info(&results, line)?;
                 if self.shows_warnings {
                     let warnings = self.warnings(line)?;
-                    if warnings != before {
+                    if warnings != previous_warnings {
                         text += &warnings;
                     }
                 }
                 text += &info;
             }
         }
-        if self.shows_info == Info::Once {
-            self.shows_info = Info::Off;
+        if self.shows_info == InfoMode::Once {
+            self.shows_info = InfoMode::Off;
         }
         if self.logs_results {
             self.output += &text;
@@ -686,7 +686,7 @@ impl<'a> Tester<'a> {
 
     /// Formats the `enable_info` output: `affected rows: 1` and the server's info string.
     fn info(&mut self, results: &Results, line: usize) -> Result<String, TestError> {
-        if self.shows_info == Info::Off {
+        if self.shows_info == InfoMode::Off {
             return Ok(String::new());
         }
         let id = self.connection(line)?.id;
@@ -766,8 +766,8 @@ fn account_statement_users(sql: &str) -> Option<Vec<String>> {
 }
 
 fn begins_with(sql: &str, word: &str) -> bool {
-    let own = sql.trim_start().get(..word.len());
-    own.is_some_and(|own| own.eq_ignore_ascii_case(word))
+    let prefix = sql.trim_start().get(..word.len());
+    prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case(word))
 }
 
 fn first_word(text: &str) -> String {

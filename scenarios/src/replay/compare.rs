@@ -72,20 +72,20 @@ const MAX_ROWS_SHOWN: usize = 4;
 fn describe_row_difference(result: &QueryResult, other: &QueryResult) -> Option<String> {
     let mut others: Vec<_> = other.rows.iter().collect();
     let mut ids = IdMap::default();
-    let mut own = Vec::new();
+    let mut result_rows = Vec::new();
     for row in result.rows.iter() {
         match others.iter().position(|o| rows_match(row, o, &mut ids)) {
             Some(at) => {
                 others.remove(at);
             }
-            None => own.push(row),
+            None => result_rows.push(row),
         }
     }
-    if own.is_empty() && others.is_empty() {
+    if result_rows.is_empty() && others.is_empty() {
         return None;
     }
     let mut text = format!("{} rows", result.rows.len());
-    for row in own {
+    for row in result_rows {
         let values: Vec<String> = row.iter().map(ToString::to_string).collect();
         text += &format!(", only here ({})", values.join(", "));
     }

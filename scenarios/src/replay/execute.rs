@@ -49,7 +49,7 @@ pub(super) enum WakeReason {
 
 /// The effects of an event: its own outcome, if any, and the responses of other sessions.
 pub(super) struct Effects {
-    pub(super) own: Option<Outcome>,
+    pub(super) own_outcome: Option<Outcome>,
     pub(super) own_response: Option<Response>,
     pub(super) others: Vec<Response>,
 }
@@ -62,7 +62,7 @@ pub(super) fn perform(
 ) -> Result<Effects, ReplayError> {
     if let Operation::Observe(sql) = &operation {
         return Ok(Effects {
-            own: Some(Outcome::from_result(&session_table.query(sql)?)),
+            own_outcome: Some(Outcome::from_result(&session_table.query(sql)?)),
             own_response: None,
             others: Vec::new(),
         });
@@ -138,27 +138,28 @@ pub(super) fn perform(
     };
     responses.extend(session_table.new_pauses()?);
     let mut done = Effects {
-        own: None,
+        own_outcome: None,
         own_response: None,
         others: Vec::new(),
     };
     for response in responses {
         if own_slot == Some(response.slot) && done.own_response.is_none() {
-            done.own = Some(response.outcome());
+            done.own_outcome = Some(response.outcome());
             done.own_response = Some(response);
         } else {
             done.others.push(response);
         }
     }
-    if let Some(slot) = waits_for.filter(|slot| done.own.is_none() && session_table.is_busy(*slot))
+    if let Some(slot) =
+        waits_for.filter(|slot| done.own_outcome.is_none() && session_table.is_busy(*slot))
     {
         let label = &session_table.entries[slot].label.clone();
         let waiting = session_table.blocked_sessions()?;
         let found = waiting.into_iter().find(|w| w.session == *label);
-        done.own = Some(Outcome::Waits(found.map_or(Vec::new(), |w| w.blockers)));
+        done.own_outcome = Some(Outcome::Waits(found.map_or(Vec::new(), |w| w.blockers)));
     }
     if lost {
-        done.own = Some(Outcome::Failed(DbError::connection_lost(
+        done.own_outcome = Some(Outcome::Failed(DbError::connection_lost(
             "the connection is lost",
         )));
     }
@@ -232,14 +233,14 @@ pub(super) fn build_events(
     // An observer query is represented as a clock advance of zero.
     let sends = matches!(
         choice,
-        Choice::Step(..) | Choice::Lose(..) | Choice::Advance(0)
+        Choice::Step(..) | Choice::LoseConnection(..) | Choice::Advance(0)
     );
     let mut events = vec![Event {
         choice,
         actor,
         step: sent.as_ref().and_then(|sent| sent.step.clone()),
         statement: sent.filter(|_| sends).map(|sent| sent.statement),
-        outcome: done.own.clone(),
+        outcome: done.own_outcome.clone(),
     }];
     events.extend(done.others.iter().map(|response| Event {
         choice: Choice::Resume(SessionId(response.slot as u8)),

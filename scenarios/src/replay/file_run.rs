@@ -199,7 +199,7 @@ impl FileRun<'_, '_> {
         {
             self.early_responses.push_back(response);
             self.had_unobserved_wait = true;
-            done.own.clone_from(&event.outcome);
+            done.own_outcome.clone_from(&event.outcome);
         }
         let waiting = self.session_table.blocked_sessions()?;
         let sent = event
@@ -235,7 +235,7 @@ impl FileRun<'_, '_> {
                 Operation::Send(slot, sent)
             }
             (Choice::Step(..) | Choice::Cancel(..), _) => Operation::Nothing,
-            (Choice::Lose(process, _, loss), sent) => {
+            (Choice::LoseConnection(process, _, loss), sent) => {
                 let slot = self.slot(&event.actor, Some(usize::from(process.0)));
                 Operation::Lose(slot, sent, loss)
             }
@@ -245,10 +245,10 @@ impl FileRun<'_, '_> {
             (Choice::Crash(process), _) => {
                 let process = usize::from(process.0);
                 let members = self.session_table.entries.iter().enumerate();
-                let of_process = members.filter(|(_, m)| m.process == process);
-                Operation::Disconnect(of_process.map(|(at, _)| at).collect())
+                let process_members = members.filter(|(_, m)| m.process == process);
+                Operation::Disconnect(process_members.map(|(at, _)| at).collect())
             }
-            (Choice::Notice(_), _) => {
+            (Choice::DetectDisconnect(_), _) => {
                 let slot = self.slot(&event.actor, None);
                 let process = self.session_table.entries[slot].process;
                 match self.session_table.has_orphans(process) {
@@ -262,7 +262,7 @@ impl FileRun<'_, '_> {
             (Choice::Route(_, backend), _) => {
                 Operation::Route(self.slot(&event.actor, None), backend)
             }
-            (Choice::Late(_), _) => Operation::Late(self.slot(&event.actor, None)),
+            (Choice::RunLate(_), _) => Operation::Late(self.slot(&event.actor, None)),
             (Choice::Resume(_), _) => {
                 Operation::Await(self.slot(&event.actor, None), WakeReason::Resume)
             }
@@ -297,8 +297,8 @@ impl FileRun<'_, '_> {
         let Some(expected) = &event.outcome else {
             return StepVerdict::Same;
         };
-        let lost = matches!(event.choice, Choice::Lose(..));
-        let actual = done.own.clone().unwrap_or_else(ok);
+        let lost = matches!(event.choice, Choice::LoseConnection(..));
+        let actual = done.own_outcome.clone().unwrap_or_else(ok);
         if lost || outcomes_match(expected, &actual, &mut self.ids) {
             return StepVerdict::Same;
         }
@@ -344,10 +344,10 @@ fn token(event: &Event) -> Arc<str> {
         Choice::Deadlock(_) => "deadlock ",
         Choice::Expire(_) => "timer ",
         Choice::Crash(_) => "crash ",
-        Choice::Notice(_) => "noticed ",
+        Choice::DetectDisconnect(_) => "noticed ",
         Choice::Kill(_) => "killed ",
-        Choice::Late(_) => "late ",
-        Choice::Lose(..) => "lost ",
+        Choice::RunLate(_) => "late ",
+        Choice::LoseConnection(..) => "lost ",
         Choice::Cancel(..) => "cancelled ",
     };
     let step = event.step.as_deref().unwrap_or_default();

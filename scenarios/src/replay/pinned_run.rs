@@ -28,7 +28,7 @@ fn pinned_pauses(pinned: &Pinned, scripts: &[Script]) -> Vec<(String, String)> {
     let mut running: Vec<Option<(usize, usize)>> = vec![None; pinned.processes.len()];
     let mut pauses = Vec::new();
     for event in &pinned.events {
-        let own = match event.action {
+        let own_step = match event.action {
             PinnedAction::Step(process, step) => {
                 running[process] = Some((process, step));
                 running[process]
@@ -40,7 +40,9 @@ fn pinned_pauses(pinned: &Pinned, scripts: &[Script]) -> Vec<(String, String)> {
         };
         let then = event.expected.resumed.iter();
         let others = then.map(|(session, step, outcome)| (Some((session.process, *step)), outcome));
-        for (step, outcome) in std::iter::once((own, &event.expected.own)).chain(others) {
+        for (step, outcome) in
+            std::iter::once((own_step, &event.expected.own_outcome)).chain(others)
+        {
             if let (Some((process, step)), Expected::Pauses(Some(row))) = (step, outcome)
                 && let Some(sql) = text(process, step)
             {
@@ -164,7 +166,7 @@ impl PinnedRun<'_, '_> {
             first,
             &mut self.early_responses,
         )?;
-        let own = done.own.clone().unwrap_or_else(ok);
+        let own_outcome = done.own_outcome.clone().unwrap_or_else(ok);
         if let Some(response) = &done.own_response {
             self.record_response(response)?;
         }
@@ -173,7 +175,7 @@ impl PinnedRun<'_, '_> {
         }
         let waiting = self.session_table.blocked_sessions()?;
         let events = build_events(&self.session_table, choice, actor, sent, &done);
-        let verdict = self.verdict(number, &own, done.others);
+        let verdict = self.verdict(number, &own_outcome, done.others);
         Ok(Step {
             token: event.token.clone(),
             events,
@@ -207,7 +209,10 @@ impl PinnedRun<'_, '_> {
     fn actor(&self, choice: &Choice, sent: Option<&InFlight>) -> Arc<str> {
         let label = match choice {
             Choice::Advance(_) => return "".into(),
-            Choice::Crash(p) | Choice::Step(p, _) | Choice::Lose(p, ..) | Choice::Cancel(p, _) => {
+            Choice::Crash(p)
+            | Choice::Step(p, _)
+            | Choice::LoseConnection(p, ..)
+            | Choice::Cancel(p, _) => {
                 let process = usize::from(p.0);
                 let steps = self.pinned.processes[process].steps();
                 let session = sent
@@ -220,9 +225,9 @@ impl PinnedRun<'_, '_> {
             | Choice::Route(s, _)
             | Choice::Deadlock(s)
             | Choice::Expire(s)
-            | Choice::Notice(s)
+            | Choice::DetectDisconnect(s)
             | Choice::Kill(s)
-            | Choice::Late(s) => self.session_table.entries[usize::from(s.0)].label.clone(),
+            | Choice::RunLate(s) => self.session_table.entries[usize::from(s.0)].label.clone(),
         };
         label.into()
     }
@@ -257,7 +262,7 @@ impl PinnedRun<'_, '_> {
                 let (_, sent) = self.plan_step(number, process, step)?;
                 let session = self.pinned.processes[process].steps()[step].session;
                 let slot = self.slot(SessionRef { process, session });
-                let choice = Choice::Lose(process_id(process), RequestId(0), loss);
+                let choice = Choice::LoseConnection(process_id(process), RequestId(0), loss);
                 (Operation::Lose(slot, sent.clone(), loss), choice, sent)
             }
             PinnedAction::Observe(observer) => {
@@ -288,7 +293,7 @@ impl PinnedRun<'_, '_> {
                     process,
                     session: 0,
                 });
-                let choice = Choice::Notice(session_id(slot));
+                let choice = Choice::DetectDisconnect(session_id(slot));
                 (Operation::Notice(process, None), choice, None)
             }
             PinnedAction::Kill(session) => {
@@ -307,7 +312,11 @@ impl PinnedRun<'_, '_> {
             }
             PinnedAction::Late(session) => {
                 let slot = self.slot(session);
-                (Operation::Late(slot), Choice::Late(session_id(slot)), None)
+                (
+                    Operation::Late(slot),
+                    Choice::RunLate(session_id(slot)),
+                    None,
+                )
             }
             PinnedAction::Resume(s) => due(self, s, WakeReason::Resume, Choice::Resume),
             PinnedAction::Deadlock(s) => due(self, s, WakeReason::Deadlock, Choice::Deadlock),
@@ -347,12 +356,17 @@ impl PinnedRun<'_, '_> {
 
     /// Compares an event with its expectation. Responses that a later token expects are saved for
     /// that token.
-    fn verdict(&mut self, number: usize, own: &Outcome, others: Vec<Response>) -> StepVerdict {
+    fn verdict(
+        &mut self,
+        number: usize,
+        own_outcome: &Outcome,
+        others: Vec<Response>,
+    ) -> StepVerdict {
         let event = &self.pinned.events[number];
         let expected = &event.expected;
         let received: Vec<String> = others.iter().map(|a| self.response_text(a)).collect();
         let mut others: Vec<Option<Response>> = others.into_iter().map(Some).collect();
-        let mut all_same = expected.own.accepts(own);
+        let mut all_same = expected.own_outcome.accepts(own_outcome);
         let mut other_branch = all_same;
         let mut missing = false;
         for (session, _, outcome) in &expected.resumed {
@@ -394,7 +408,7 @@ impl PinnedRun<'_, '_> {
             return StepVerdict::Same;
         }
         let expected_text = self.expected_text(number);
-        let actual = self.actual_text(own, &received);
+        let actual = self.actual_text(own_outcome, &received);
         match other_branch && missing && surplus {
             true => StepVerdict::OtherBranch {
                 expected: expected_text,
@@ -409,7 +423,7 @@ impl PinnedRun<'_, '_> {
 
     fn expected_text(&self, number: usize) -> String {
         let expected = &self.pinned.events[number].expected;
-        let mut text = expected.own.to_string();
+        let mut text = expected.own_outcome.to_string();
         for (session, step, outcome) in &expected.resumed {
             let label = session_label(&self.pinned.processes, *session);
             let step = &self.pinned.processes[session.process].steps()[*step].name;
@@ -420,8 +434,8 @@ impl PinnedRun<'_, '_> {
 
     /// Formats the actual outcome in file syntax: the event's own outcome, then those of the
     /// sessions that it unblocked.
-    fn actual_text(&self, own: &Outcome, received: &[String]) -> String {
-        let mut parts = vec![format_outcome(own)];
+    fn actual_text(&self, own_outcome: &Outcome, received: &[String]) -> String {
+        let mut parts = vec![format_outcome(own_outcome)];
         parts.extend_from_slice(received);
         parts.join("; ")
     }

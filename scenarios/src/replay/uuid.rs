@@ -120,11 +120,11 @@ impl UuidMap {
                 let mut from = 0;
                 while let Some(found) = find(text, from) {
                     out.push_str(&text[from..found.start]);
-                    let own = &text[found.start..found.end];
-                    let upper = own.chars().any(|c| c.is_ascii_uppercase());
+                    let matched = &text[found.start..found.end];
+                    let upper = matched.chars().any(|c| c.is_ascii_uppercase());
                     let other = lookup(&found.digits)?;
                     let mut other = other.chars();
-                    out.extend(own.chars().map(|c| match c {
+                    out.extend(matched.chars().map(|c| match c {
                         '-' => '-',
                         _ => {
                             let digit = other.next().unwrap_or('0');

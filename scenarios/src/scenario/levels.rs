@@ -47,14 +47,14 @@ pub(super) fn databases(
                 .map(|database| (*database, specified.clone())),
         );
     }
-    let of_database = |database: Dialect| {
+    let levels_of_database = |database: Dialect| {
         let specified = levels.remove(&database);
         (
             database,
             specified.unwrap_or_else(|| vec![default_isolation(database)]),
         )
     };
-    databases.into_iter().map(of_database).collect()
+    databases.into_iter().map(levels_of_database).collect()
 }
 
 /// Parses a key that names one database or a comma-separated list.

@@ -42,8 +42,8 @@ pub(super) fn pinned(
     let levels = table.table(reader, "isolation", "isolation");
     let steps = table.tables(reader, "step", "a step");
     let finals = finals(&mut table, context.database, reader);
-    let own = !steps.is_empty();
-    if !own && (connect.is_some() || levels.is_some()) {
+    let has_steps = !steps.is_empty();
+    if !has_steps && (connect.is_some() || levels.is_some()) {
         let message = "`connect` and `isolation` can only be set on a pinned schedule that has \
          `[[pinned.step]]` tables";
         reader.problem(table.span.clone(), message);
@@ -51,7 +51,7 @@ pub(super) fn pinned(
     table.finish(reader);
 
     let mut own_processes = Vec::new();
-    if own {
+    if has_steps {
         own_processes = processes_from_steps(steps, connect, levels, context, reader);
     } else if processes
         .iter()
@@ -61,7 +61,7 @@ pub(super) fn pinned(
         reader.problem(span, "a pinned schedule cannot refer to Rust actors");
         return None;
     }
-    let processes = if own { &own_processes } else { processes };
+    let processes = if has_steps { &own_processes } else { processes };
     let names = NameResolver {
         processes,
         observers,

@@ -74,12 +74,12 @@ struct Variant {
 /// variant per distinct sequence of steps per session; permutations that differ only in their
 /// interleaving share a variant.
 fn variants(spec: &Spec) -> Vec<Variant> {
-    let of_session = |session: usize, ids: &mut dyn Iterator<Item = StepId>| -> Vec<StepId> {
+    let steps_of_session = |session: usize, ids: &mut dyn Iterator<Item = StepId>| -> Vec<StepId> {
         ids.filter(|id| id.session == session).collect()
     };
     let sessions = 0..spec.sessions.len();
     if !spec.is_explicit {
-        let all = |session| of_session(session, &mut spec.steps().map(|(id, _)| id));
+        let all = |session| steps_of_session(session, &mut spec.steps().map(|(id, _)| id));
         return vec![Variant {
             name: "".into(),
             steps: sessions.map(all).collect(),
@@ -89,7 +89,7 @@ fn variants(spec: &Spec) -> Vec<Variant> {
     let mut variants = Vec::new();
     for (number, permutation) in spec.permutations.iter().enumerate() {
         let sent = |session| {
-            of_session(
+            steps_of_session(
                 session,
                 &mut permutation.entries.iter().map(|entry| entry.step),
             )
@@ -114,7 +114,7 @@ fn case(
     reader: &mut Reader,
 ) -> Case {
     let (properties, events) = error_properties(reader);
-    let of_level = |process: &Process| Process {
+    let with_isolation = |process: &Process| Process {
         isolation,
         events: Arc::clone(&events),
         ..process.clone()
@@ -136,7 +136,7 @@ fn case(
         found_rows: false,
         needs_contention: true,
         guarantees: Vec::new(),
-        processes: processes.iter().map(of_level).collect(),
+        processes: processes.iter().map(with_isolation).collect(),
         properties,
         pinned: Vec::new(),
         expect: Expectation::Holds,
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn each_session_is_a_process_and_each_level_a_case() {
+    fn sessions_become_processes_and_levels_become_cases() {
         let scenario = read(
             "setup { CREATE TABLE t (id int); }\nteardown { DROP TABLE t; }\n\
              session one setup { BEGIN; SET lock_timeout = 5; } step a { SELECT 1; }\n\

@@ -53,7 +53,7 @@ pub struct ScheduleFile {
     /// The sequence of events.
     pub schedule: Schedule,
     /// The indices of the events that are relevant to the violation, in ascending order.
-    pub matters: Vec<usize>,
+    pub relevant_events: Vec<usize>,
     /// The server-assigned session and transaction IDs that occur in arguments and results. They
     /// differ on every server.
     pub server_ids: Vec<(ServerIdKind, i64)>,

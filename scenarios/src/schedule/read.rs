@@ -50,7 +50,7 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
         processes: Vec::new(),
         setup: None,
         schedule: Schedule::default(),
-        matters: Vec::new(),
+        relevant_events: Vec::new(),
         server_ids: Vec::new(),
     };
     let mut seen = SeenHeaders::default();
@@ -72,9 +72,9 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
         let event = event(&line, &mut lines, &file)?;
         file.schedule.events.push(event);
     }
-    if let Some(line) = seen.matters
+    if let Some(line) = seen.relevant_events
         && file
-            .matters
+            .relevant_events
             .iter()
             .any(|n| *n >= file.schedule.events.len())
     {
@@ -185,7 +185,7 @@ impl<'a> Lines<'a> {
 struct SeenHeaders {
     database: bool,
     isolation: bool,
-    matters: Option<Range<usize>>,
+    relevant_events: Option<Range<usize>>,
 }
 
 impl SeenHeaders {
@@ -236,8 +236,8 @@ fn header<'a>(
             })?;
         }
         "matters" => {
-            file.matters = parse_to_end(line, &mut cursor, relevant_events)?;
-            seen.matters = Some(line.start..line.start + line.text.len());
+            file.relevant_events = parse_to_end(line, &mut cursor, relevant_events)?;
+            seen.relevant_events = Some(line.start..line.start + line.text.len());
         }
         key if let Some((_, kind)) = ID_HEADERS.iter().find(|(k, _)| *k == key) => {
             let numbers = parse_to_end(line, &mut cursor, server_ids)?;
@@ -548,9 +548,9 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessa
         verb::ROUTED => Some(&routed),
         verb::DEADLOCK => Some(&Choice::Deadlock),
         verb::TIMER => Some(&Choice::Expire),
-        verb::NOTICED => Some(&Choice::Notice),
+        verb::NOTICED => Some(&Choice::DetectDisconnect),
         verb::KILLED => Some(&Choice::Kill),
-        verb::LATE => Some(&Choice::Late),
+        verb::LATE => Some(&Choice::RunLate),
         _ => None,
     };
     if let Some(choice) = session {
@@ -601,7 +601,7 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessa
             .into_iter()
             .find(|l| cursor.take_word(&l.to_string()));
         let loss = loss.ok_or("expected `not-arrived`, `reply-lost` or `still-running`")?;
-        Choice::Lose(process, request, loss)
+        Choice::LoseConnection(process, request, loss)
     } else {
         Choice::Step(process, request)
     };
@@ -691,7 +691,8 @@ fn read_outcome(
         rows.push(cursor.values(Some(")"))?.into());
     }
     if rows.len() as u64 != count {
-        return Err(format!("found {} rows, expected {count}", rows.len()));
+        let noun = if rows.len() == 1 { "row" } else { "rows" };
+        return Err(format!("found {} {noun}, expected {count}", rows.len()));
     }
     result.affected = count;
     result.rows = rows.into();

@@ -41,10 +41,14 @@ impl fmt::Display for ScheduleFile {
         if self.found_rows {
             writeln!(f, "found-rows: true")?;
         }
-        if !self.matters.is_empty() {
+        if !self.relevant_events.is_empty() {
             // The file numbers events from 1.
-            let matters: Vec<String> = self.matters.iter().map(|n| (n + 1).to_string()).collect();
-            writeln!(f, "matters: {}", matters.join(", "))?;
+            let numbers: Vec<String> = self
+                .relevant_events
+                .iter()
+                .map(|n| (n + 1).to_string())
+                .collect();
+            writeln!(f, "matters: {}", numbers.join(", "))?;
         }
         for (key, kind) in ID_HEADERS {
             let numbers = self.server_ids.iter().filter(|(k, _)| *k == kind);
@@ -95,7 +99,7 @@ impl ScheduleFile {
                 line += &format!("{}{} #{}", self.actor(event), step(event), request.0);
                 line += &self.process(event, process);
             }
-            Choice::Lose(process, request, loss) => {
+            Choice::LoseConnection(process, request, loss) => {
                 line += &format!("{}{} #{}", self.actor(event), step(event), request.0);
                 line += &self.process(event, process);
                 line += &format!(" lost {loss}");
@@ -123,9 +127,11 @@ impl ScheduleFile {
                 line += &self.session_event(event, verb::DEADLOCK, session)
             }
             Choice::Expire(session) => line += &self.session_event(event, verb::TIMER, session),
-            Choice::Notice(session) => line += &self.session_event(event, verb::NOTICED, session),
+            Choice::DetectDisconnect(session) => {
+                line += &self.session_event(event, verb::NOTICED, session)
+            }
             Choice::Kill(session) => line += &self.session_event(event, verb::KILLED, session),
-            Choice::Late(session) => line += &self.session_event(event, verb::LATE, session),
+            Choice::RunLate(session) => line += &self.session_event(event, verb::LATE, session),
         }
         if let Some(statement) = &event.statement {
             if statement.batch {

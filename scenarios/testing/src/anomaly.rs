@@ -191,14 +191,14 @@ impl Runner<'_> {
         let id = self.actors[actor].id;
         self.harness.send(id, &statement(sql))?;
         let completions = self.harness.settle(None)?;
-        let mut own = None;
+        let mut own_result = None;
         for completion in completions {
             match completion.session == id {
-                true => own = exec(completion),
+                true => own_result = exec(completion),
                 false => self.record_completion(completion)?,
             }
         }
-        own.ok_or_else(|| HarnessError {
+        own_result.ok_or_else(|| HarnessError {
             message: format!("`{sql}` returned no result"),
         })
     }

@@ -511,11 +511,11 @@ pub fn query_committed<D: Database + Backtrack>(
         if saw_uncommitted || progress != Progress::Blocked {
             break progress;
         }
-        let own = db
+        let own_wait = db
             .waits()
             .into_iter()
             .filter(|wait| wait.session == session);
-        let Some(blocker) = own
+        let Some(blocker) = own_wait
             .flat_map(|wait| wait.blockers)
             .find(|b| !terminated.contains(b))
         else {

@@ -172,7 +172,7 @@ impl<D: Poolable> Pooler<D> {
     /// Runs `work` on the server and attributes the resulting trace events to the clients.
     fn with_tracing<R>(&mut self, work: impl FnOnce(&mut D) -> R) -> R {
         if let Some(tracer) = self.db.tracer() {
-            tracer.begin(self.trace.detail());
+            tracer.begin(self.trace.level());
         }
         let result = work(&mut self.db);
         for (inner, trace) in self.db.tracer().map(Tracer::end).unwrap_or_default() {
@@ -208,7 +208,7 @@ impl<D: Poolable> Pooler<D> {
         let request = waiting.expect("a queued client has a request");
         self.trace.push(client, TraceEvent::Routed(index));
         self.trace
-            .push(client, TraceEvent::Began(self.db.now_micros()));
+            .push(client, TraceEvent::Started(self.db.now_micros()));
         let progress = self.with_tracing(|db| db.submit(inner, &request));
         self.finish_request(client, progress)
     }

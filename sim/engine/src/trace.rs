@@ -14,8 +14,8 @@ use rowlock_model::{Row, Value};
 /// The predicate of a scan as a function of the rows of one table, with all other inputs bound.
 #[derive(Clone)]
 pub struct ScanPredicate {
-    /// Identifies the predicate. Predicates with the same name give the same result for every row.
-    name: u128,
+    /// Identifies the predicate. Predicates with the same ID give the same result for every row.
+    id: u128,
     evaluate: Rc<dyn Fn(&Row) -> PredicateResult>,
 }
 
@@ -31,27 +31,29 @@ impl ScanPredicate {
         evaluate: impl Fn(&Row) -> PredicateResult + 'static,
     ) -> ScanPredicate {
         ScanPredicate {
-            name: xxhash_rust::xxh3::xxh3_128(description.as_bytes()),
+            id: xxhash_rust::xxh3::xxh3_128(description.as_bytes()),
             evaluate: Rc::new(evaluate),
         }
     }
 
-    /// Restricts the predicate to the rows that satisfy `part`. `description` must identify `part`
-    /// completely.
+    /// Restricts the predicate to the rows that satisfy `filter`. `description` must identify
+    /// `filter` completely.
     #[must_use]
     pub fn restrict(
         self,
         description: &str,
-        part: impl Fn(&Row) -> bool + 'static,
+        filter: impl Fn(&Row) -> bool + 'static,
     ) -> ScanPredicate {
-        ScanPredicate::new(&format!("{self:?} {description}"), move |row| {
-            part(row).then(|| self.evaluate(row))?
+        // The ID feeds state fingerprints, so it must not depend on the `Debug` output.
+        let description = format!("Condition({:032x}) {description}", self.id);
+        ScanPredicate::new(&description, move |row| {
+            filter(row).then(|| self.evaluate(row))?
         })
     }
 
     /// Returns the hash that identifies the predicate.
-    pub fn name(&self) -> u128 {
-        self.name
+    pub fn id(&self) -> u128 {
+        self.id
     }
 
     /// Applies the predicate to a row. A scan depends on exactly those changes to a row that alter
@@ -63,7 +65,7 @@ impl ScanPredicate {
 
 impl fmt::Debug for ScanPredicate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Condition({:032x})", self.name)
+        write!(f, "ScanPredicate({:032x})", self.id)
     }
 }
 
@@ -144,10 +146,10 @@ pub enum TraceEvent {
     /// The transaction was prepared and continues under this ID, which belongs to no session.
     Prepared(SessionId),
     /// The request started later than it was sent, at this time in microseconds since 1970.
-    Began(i64),
+    Started(i64),
     /// The pooler assigned the server connection with this zero-based index.
     Routed(u8),
-    /// The session draws random values, having drawn this many before.
+    /// The session drew random values. Holds the number of earlier draws.
     RandomDraw(u64),
     /// Rows were changed by an operation that is not traced.
     Untraced(&'static str),
@@ -177,39 +179,39 @@ pub enum TraceLevel {
 /// Collects the trace events of sessions. When tracing is off, it costs one branch per event.
 #[derive(Clone, Debug, Default)]
 pub struct Tracer {
-    detail: TraceLevel,
+    level: TraceLevel,
     events: Vec<(SessionId, TraceEvent)>,
 }
 
 impl Tracer {
     /// Clears the collected events and starts tracing.
-    pub fn begin(&mut self, detail: TraceLevel) {
-        self.detail = detail;
+    pub fn begin(&mut self, level: TraceLevel) {
+        self.level = level;
         self.events.clear();
     }
 
     /// Stops tracing and returns the collected events.
     pub fn end(&mut self) -> Vec<(SessionId, TraceEvent)> {
-        self.detail = TraceLevel::Off;
+        self.level = TraceLevel::Off;
         std::mem::take(&mut self.events)
     }
 
     /// Returns the current level of detail.
-    pub fn detail(&self) -> TraceLevel {
-        self.detail
+    pub fn level(&self) -> TraceLevel {
+        self.level
     }
 
     /// Returns whether scans, reads and writes are being traced.
     #[inline]
     pub fn traces_rows(&self) -> bool {
-        self.detail == TraceLevel::Rows
+        self.level == TraceLevel::Rows
     }
 
     /// Records an event if tracing is on.
     #[inline]
-    pub fn push(&mut self, session: SessionId, trace: TraceEvent) {
-        if self.detail != TraceLevel::Off {
-            self.events.push((session, trace));
+    pub fn push(&mut self, session: SessionId, event: TraceEvent) {
+        if self.level != TraceLevel::Off {
+            self.events.push((session, event));
         }
     }
 }

@@ -7,7 +7,8 @@ use std::hash::Hash;
 use std::ops::ControlFlow;
 
 use rowlock_engine::database::{
-    Abstraction, BoxedEngine, Engine, MemoMode, Progress as Reached, Request, Response, StatementId,
+    Abstraction, BoxedEngine, Engine, MemoMode, Progress as EngineProgress, Request, Response,
+    StatementId,
 };
 use rowlock_engine::trace::TraceLevel;
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
@@ -438,7 +439,7 @@ impl Explorer {
                         property,
                         detail,
                         schedule: Schedule::default(),
-                        matters: Vec::new(),
+                        relevant_events: Vec::new(),
                     }))
                 }
             };
@@ -477,7 +478,7 @@ impl Explorer {
             anomalies.retain(|guarantee| Guarantee::ANOMALIES.contains(guarantee));
             if !anomalies.is_empty() {
                 global.history = Some(Box::new(History::new(&anomalies)));
-                global.trace_detail = TraceLevel::Rows;
+                global.trace_level = TraceLevel::Rows;
             }
             if self.guarantees.contains(&Guarantee::Serializable) {
                 global.enable_transaction_logs();
@@ -540,10 +541,12 @@ fn without_details(exploration: Exploration) -> DetailedExploration {
 fn run_setup(db: &mut BoxedEngine, sql: &str) -> Result<(), PathAbort> {
     let session = db.connect(None);
     let error = match db.submit(session, &Request::Batch(sql.into())) {
-        Reached::Done(Response::Batch(Ok(batch))) => batch.error,
-        Reached::Done(Response::Batch(Err(error)) | Response::Exec(Err(error))) => Some(error),
-        Reached::Done(Response::Exec(Ok(_))) => None,
-        Reached::Blocked | Reached::Paused => {
+        EngineProgress::Done(Response::Batch(Ok(batch))) => batch.error,
+        EngineProgress::Done(Response::Batch(Err(error)) | Response::Exec(Err(error))) => {
+            Some(error)
+        }
+        EngineProgress::Done(Response::Exec(Ok(_))) => None,
+        EngineProgress::Blocked | EngineProgress::Paused => {
             Some(DbError::unsupported("a setup script that blocks", None))
         }
     };
@@ -738,7 +741,7 @@ impl ActiveExploration {
             property,
             detail,
             schedule: replayed.schedule,
-            matters: replayed.relevant_events,
+            relevant_events: replayed.relevant_events,
         })
     }
 

@@ -251,7 +251,7 @@ impl MySql {
             | WaitReason::Aborted(_) => None,
         };
         let journal = active.journal.innermost();
-        let own = journal.deadline_micros.take();
+        let previous_deadline = journal.deadline_micros.take();
         journal.waits_for_lock = matches!(
             waiting,
             WaitReason::Row | WaitReason::Metadata | WaitReason::Flush
@@ -265,7 +265,7 @@ impl MySql {
             journal: active.journal,
             text,
             waiting,
-            deadline_micros: own.or(default_deadline),
+            deadline_micros: previous_deadline.or(default_deadline),
         }));
     }
 
@@ -534,7 +534,7 @@ impl Database for MySql {
     }
 
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {
-        self.store.reads_globals();
+        self.store.record_globals_read();
         let mut settings = self.store.globals().clone();
         settings.isolation = isolation.unwrap_or(settings.isolation);
         let schema = Arc::clone(&self.store.database);

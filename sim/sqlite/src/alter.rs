@@ -80,13 +80,13 @@ impl Exec<'_> {
     /// messages. Without it, errors read as if the edited text had been submitted directly.
     fn reload(&mut self, old: &Table, name: &str, after: Option<&str>) -> Result<Arc<Table>, Stop> {
         let entries = self.image.schema.entries.clone();
-        let own = |entry: &&SchemaEntry| {
+        let belongs_to_table = |entry: &&SchemaEntry| {
             entry.table.eq_ignore_ascii_case(name)
                 && entry.temporary == old.temporary
                 && ["table", "index"].contains(&entry.kind)
         };
         let mut table = Arc::new(old.clone());
-        for entry in entries.iter().filter(own) {
+        for entry in entries.iter().filter(belongs_to_table) {
             let Some(text) = &entry.sql else {
                 continue;
             };
@@ -280,9 +280,10 @@ impl Exec<'_> {
         }
         self.edit_definitions(|entry, text| match entry.kind {
             "table" => {
-                let own = entry.name.eq_ignore_ascii_case(&table.name);
+                let defines_column = entry.name.eq_ignore_ascii_case(&table.name);
                 let names = (&**from, &**to);
-                let changed = rewrite::rename_column(text, own, &table.name, names, quoted);
+                let changed =
+                    rewrite::rename_column(text, defines_column, &table.name, names, quoted);
                 Some(changed)
             }
             "index" if entry.table.eq_ignore_ascii_case(&table.name) => {

@@ -209,7 +209,7 @@ impl Image {
             return (self, TempTables::default());
         }
         let is_own = |table: &&Arc<Table>| table.temporary;
-        let own: Vec<Arc<Table>> = self
+        let own_tables: Vec<Arc<Table>> = self
             .schema
             .tables
             .values()
@@ -218,7 +218,7 @@ impl Image {
             .collect();
         let schema = Rc::make_mut(&mut self.schema);
         let mut temporary = TempTables::default();
-        for table in own {
+        for table in own_tables {
             schema.remove(&table.name, true);
             let data = self.tables.remove(&table.id).unwrap_or_default();
             temporary.tables.push((table, data));

@@ -274,8 +274,8 @@ impl PathBuilder<'_> {
     /// Returns the cost per index record, which depends on its width relative to a table record.
     fn record_cost(&self, index: &Index) -> f64 {
         let table = log_estimate(4 * table_width(self.table));
-        let own = log_estimate(4 * index_width(self.table, index));
-        2.0_f64.powf((1.0 + 15.0 * own as f64 / table as f64) / 10.0)
+        let index_size = log_estimate(4 * index_width(self.table, index));
+        2.0_f64.powf((1.0 + 15.0 * index_size as f64 / table as f64) / 10.0)
     }
 
     /// Returns whether the index is narrower than the table, which makes a full index scan

@@ -122,8 +122,9 @@ pub(super) struct SessionState {
     /// The number of random numbers that it has drawn.
     pub(super) drawn: u64,
     pub(super) pending: Option<Rc<PendingRequest>>,
-    /// Its temporary tables. `temporary_before` holds their state at the start of the transaction.
+    /// Its temporary tables.
     pub(super) temporary: Rc<TempTables>,
+    /// The state of its temporary tables at the start of the transaction.
     pub(super) temporary_before: Option<Rc<TempTables>>,
     /// The lock retained after its last transaction.
     pub(super) retained_lock: Lock,

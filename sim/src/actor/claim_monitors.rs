@@ -77,7 +77,7 @@ impl Monitor for OneLiveHolder {
         let Some(event) = row_event(observation) else {
             return MonitorResult::Ok;
         };
-        let own = |hold: &Hold| hold.process == event.process && hold.id == *event.id;
+        let is_own_hold = |hold: &Hold| hold.process == event.process && hold.id == *event.id;
         match event.name {
             "claimed" => {
                 let until_micros = event.values.get(2).and_then(Value::as_int);
@@ -86,7 +86,8 @@ impl Monitor for OneLiveHolder {
                     (Some(until), Some(now)) => until > now,
                     _ => true,
                 };
-                let other = |hold: &&Hold| hold.id == *event.id && !own(hold) && is_unexpired(hold);
+                let other =
+                    |hold: &&Hold| hold.id == *event.id && !is_own_hold(hold) && is_unexpired(hold);
                 let held = holds.iter().any(|hold| other(&hold));
                 holds.retain(|hold| hold.id != *event.id);
                 holds.push(Hold {
@@ -104,11 +105,11 @@ impl Monitor for OneLiveHolder {
             }
             "extended" => {
                 let until = event.values.get(1).and_then(Value::as_int);
-                for hold in holds.iter_mut().filter(|hold| own(hold)) {
+                for hold in holds.iter_mut().filter(|hold| is_own_hold(hold)) {
                     hold.until_micros = until;
                 }
             }
-            "settled" | "lost" | "left" => holds.retain(|hold| !own(hold)),
+            "settled" | "lost" | "left" => holds.retain(|hold| !is_own_hold(hold)),
             _ => {}
         }
         MonitorResult::Ok
@@ -225,7 +226,7 @@ impl Deliveries {
     /// Counts faults that may hide a statement's effect from the monitor.
     fn record_faults(&mut self, observation: &Observation<'_>) {
         if let (
-            Choice::Crash(_) | Choice::Lose(..),
+            Choice::Crash(_) | Choice::LoseConnection(..),
             ObservationKind::Other | ObservationKind::Statement { .. },
         ) = (observation.choice, observation.kind)
         {

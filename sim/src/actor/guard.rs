@@ -68,7 +68,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
 async fn run(worker: Worker, config: Config) -> Result<(), TooFewSessions> {
     let Worker { host, sessions, .. } = worker;
     let mut sessions = sessions.into_iter();
-    let (Some(own), Some(mut destination)) = (sessions.next(), sessions.next()) else {
+    let (Some(first_session), Some(mut destination)) = (sessions.next(), sessions.next()) else {
         return Err(TooFewSessions);
     };
     let options = GuardOptions {
@@ -76,13 +76,15 @@ async fn run(worker: Worker, config: Config) -> Result<(), TooFewSessions> {
         mutation: config.mutation,
         ..GuardOptions::default()
     };
-    let own = SharedSession {
-        session: own,
+    let guard_session = SharedSession {
+        session: first_session,
         host: host.clone(),
         stray: config.stray.clone(),
         uses: 0,
     };
-    let Ok(mut guard) = Guard::acquire_on(&host, own, &config.configuration, options).await else {
+    let Ok(mut guard) =
+        Guard::acquire_on(&host, guard_session, &config.configuration, options).await
+    else {
         return Ok(());
     };
     host.emit("guarded", &[]);

@@ -46,7 +46,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     let config = Config {
         table: params.table()?,
         options: RowLockOptions {
-            transaction: params
+            isolation: params
                 .keyword("transaction", &transactions)?
                 .unwrap_or_default(),
             clock: params.clock()?,

@@ -96,8 +96,8 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     let touches = [
         ("none", Touch::None),
         ("lock", Touch::Lock),
-        ("same bytes", Touch::SameBytes),
-        ("count", Touch::Count),
+        ("same bytes", Touch::Rewrite),
+        ("count", Touch::Increment),
     ];
     let orders = [
         ("never", MutexMode::Never),

@@ -185,32 +185,34 @@ impl SpecHarness for SimSpecHarness {
         self.begin_permutation(more);
     }
 
-    fn send(&mut self, seat: ConnectionIndex, sql: &str) -> Result<(), HarnessError> {
-        if self.connections[seat].running || self.connections[seat].response.is_some() {
-            return Err(failure(format!("connection {seat} is busy")));
+    fn send(&mut self, connection_index: ConnectionIndex, sql: &str) -> Result<(), HarnessError> {
+        if self.connections[connection_index].running
+            || self.connections[connection_index].response.is_some()
+        {
+            return Err(failure(format!("connection {connection_index} is busy")));
         }
-        if self.replay_cached(seat, sql) {
+        if self.replay_cached(connection_index, sql) {
             return Ok(());
         }
-        let connection = &mut self.connections[seat];
+        let connection = &mut self.connections[connection_index];
         connection.running = true;
         let before = connection.notices.len();
         let session = connection.session;
         let progress = self.db.submit(session, &Request::Batch(sql.into()));
         self.handle_progress(session, progress);
         self.run_until_idle();
-        self.cache_exchange(seat, sql, before);
+        self.cache_exchange(connection_index, sql, before);
         Ok(())
     }
 
     fn wait(
         &mut self,
-        seat: ConnectionIndex,
+        connection_index: ConnectionIndex,
         until_finished: bool,
     ) -> Result<QueryStatus, HarnessError> {
-        let session = self.connections[seat].session;
+        let session = self.connections[connection_index].session;
         loop {
-            if self.connections[seat].response.is_some() {
+            if self.connections[connection_index].response.is_some() {
                 return Ok(QueryStatus::Finished);
             }
             if !until_finished && self.is_blocked(session) {
@@ -222,8 +224,8 @@ impl SpecHarness for SimSpecHarness {
         }
     }
 
-    fn results(&mut self, seat: ConnectionIndex) -> Result<Results, HarnessError> {
-        match self.connections[seat].response.take() {
+    fn results(&mut self, connection_index: ConnectionIndex) -> Result<Results, HarnessError> {
+        match self.connections[connection_index].response.take() {
             Some(Response::Batch(Ok(batch))) => Ok(results(batch)),
             Some(Response::Batch(Err(error)) | Response::Exec(Err(error))) => Ok(Results {
                 tables: Vec::new(),
@@ -233,12 +235,14 @@ impl SpecHarness for SimSpecHarness {
         }
     }
 
-    fn notices(&mut self, seat: ConnectionIndex) -> Vec<Notice> {
-        std::mem::take(&mut self.connections[seat].notices)
+    fn notices(&mut self, connection_index: ConnectionIndex) -> Vec<Notice> {
+        std::mem::take(&mut self.connections[connection_index].notices)
     }
 
-    fn notifications(&mut self, seat: ConnectionIndex) -> Vec<Notification> {
-        let received = self.db.take_notifications(self.connections[seat].session);
+    fn notifications(&mut self, connection_index: ConnectionIndex) -> Vec<Notification> {
+        let received = self
+            .db
+            .take_notifications(self.connections[connection_index].session);
         let seat_of = |session| self.connections.iter().position(|p| p.session == session);
         let notification = |message: Message| Notification {
             channel: message.channel.to_string(),

@@ -18,7 +18,7 @@ use super::SimSpecHarness;
 /// A query message and its response.
 #[derive(Clone, Debug)]
 struct Exchange {
-    seat: ConnectionIndex,
+    connection_index: ConnectionIndex,
     sql: Box<str>,
     response: Response,
     notices: Vec<Notice>,
@@ -72,13 +72,15 @@ impl SimSpecHarness {
 
     /// Serves a query from the cache and returns `true` if possible. On the first miss, rolls the
     /// server back to its state after the last replayed exchange.
-    pub(super) fn replay_cached(&mut self, seat: ConnectionIndex, sql: &str) -> bool {
+    pub(super) fn replay_cached(&mut self, connection_index: ConnectionIndex, sql: &str) -> bool {
         let (Some(replayed), Some(prefix)) = (self.cache.replayed, &mut self.cache.prefix) else {
             return false;
         };
         let next = prefix.exchanges.get(replayed);
-        if let Some(past) = next.filter(|past| past.seat == seat && *past.sql == *sql) {
-            let connection = &mut self.connections[seat];
+        if let Some(past) =
+            next.filter(|past| past.connection_index == connection_index && *past.sql == *sql)
+        {
+            let connection = &mut self.connections[connection_index];
             connection.response = Some(past.response.clone());
             connection.notices.extend_from_slice(&past.notices);
             self.cache.replayed = Some(replayed + 1);
@@ -96,7 +98,12 @@ impl SimSpecHarness {
 
     /// Caches an exchange if it completed immediately with no session waiting. `before` is the
     /// number of notices that the connection had before the exchange.
-    pub(super) fn cache_exchange(&mut self, seat: ConnectionIndex, sql: &str, before: usize) {
+    pub(super) fn cache_exchange(
+        &mut self,
+        connection_index: ConnectionIndex,
+        sql: &str,
+        before: usize,
+    ) {
         if !self.cache.is_recording {
             return;
         }
@@ -104,13 +111,13 @@ impl SimSpecHarness {
             .connections
             .iter()
             .enumerate()
-            .filter(|(at, _)| *at != seat);
+            .filter(|(at, _)| *at != connection_index);
         let is_cacheable = self.waiting.is_empty()
             && !self.db.has_notifications()
             && others
                 .into_iter()
                 .all(|(_, connection)| !connection.running);
-        let connection = &self.connections[seat];
+        let connection = &self.connections[connection_index];
         let (true, Some(response), Some(prefix)) =
             (is_cacheable, &connection.response, &mut self.cache.prefix)
         else {
@@ -118,7 +125,7 @@ impl SimSpecHarness {
             return;
         };
         prefix.exchanges.push(Exchange {
-            seat,
+            connection_index,
             sql: sql.into(),
             response: response.clone(),
             notices: connection
@@ -147,28 +154,32 @@ mod tests {
             self.0.open(names)
         }
 
-        fn send(&mut self, seat: ConnectionIndex, sql: &str) -> Result<(), HarnessError> {
-            self.0.send(seat, sql)
+        fn send(
+            &mut self,
+            connection_index: ConnectionIndex,
+            sql: &str,
+        ) -> Result<(), HarnessError> {
+            self.0.send(connection_index, sql)
         }
 
         fn wait(
             &mut self,
-            seat: ConnectionIndex,
+            connection_index: ConnectionIndex,
             patient: bool,
         ) -> Result<QueryStatus, HarnessError> {
-            self.0.wait(seat, patient)
+            self.0.wait(connection_index, patient)
         }
 
-        fn results(&mut self, seat: ConnectionIndex) -> Result<Results, HarnessError> {
-            self.0.results(seat)
+        fn results(&mut self, connection_index: ConnectionIndex) -> Result<Results, HarnessError> {
+            self.0.results(connection_index)
         }
 
-        fn notices(&mut self, seat: ConnectionIndex) -> Vec<Notice> {
-            self.0.notices(seat)
+        fn notices(&mut self, connection_index: ConnectionIndex) -> Vec<Notice> {
+            self.0.notices(connection_index)
         }
 
-        fn notifications(&mut self, seat: ConnectionIndex) -> Vec<Notification> {
-            self.0.notifications(seat)
+        fn notifications(&mut self, connection_index: ConnectionIndex) -> Vec<Notification> {
+            self.0.notifications(connection_index)
         }
     }
 

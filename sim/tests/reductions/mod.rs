@@ -329,7 +329,7 @@ fn quick(programs: u32) -> u32 {
 }
 
 #[test]
-fn random_sql_programs_lose_nothing() {
+fn random_sql_programs_keep_all_outcomes() {
     check(
         quick(300),
         rng(),
@@ -339,7 +339,7 @@ fn random_sql_programs_lose_nothing() {
 }
 
 #[test]
-fn random_programs_with_leases_lose_nothing() {
+fn random_programs_with_leases_keep_all_outcomes() {
     check(
         quick(300),
         rng(),
@@ -349,12 +349,12 @@ fn random_programs_with_leases_lose_nothing() {
 }
 
 #[test]
-fn random_toy_programs_lose_nothing() {
+fn random_toy_programs_keep_all_outcomes() {
     check(quick(300), rng(), &programs::toy(), check_reductions);
 }
 
 #[test]
-fn random_sqlite_programs_lose_nothing() {
+fn random_sqlite_programs_keep_all_outcomes() {
     check(
         quick(300),
         sqlite_rng(),
@@ -364,7 +364,7 @@ fn random_sqlite_programs_lose_nothing() {
 }
 
 #[test]
-fn random_innodb_programs_lose_nothing() {
+fn random_innodb_programs_keep_all_outcomes() {
     check(
         quick(300),
         innodb_rng(),
@@ -375,7 +375,7 @@ fn random_innodb_programs_lose_nothing() {
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_innodb_programs_lose_nothing() {
+fn many_random_innodb_programs_keep_all_outcomes() {
     check(
         5_000,
         long_test_rng(),
@@ -386,7 +386,7 @@ fn many_random_innodb_programs_lose_nothing() {
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_sqlite_programs_lose_nothing() {
+fn many_random_sqlite_programs_keep_all_outcomes() {
     check(
         5_000,
         long_test_rng(),
@@ -397,7 +397,7 @@ fn many_random_sqlite_programs_lose_nothing() {
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_sql_programs_lose_nothing() {
+fn many_random_sql_programs_keep_all_outcomes() {
     check(
         5_000,
         long_test_rng(),
@@ -408,7 +408,7 @@ fn many_random_sql_programs_lose_nothing() {
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_programs_with_leases_lose_nothing() {
+fn many_random_programs_with_leases_keep_all_outcomes() {
     check(
         5_000,
         long_test_rng(),
@@ -419,7 +419,7 @@ fn many_random_programs_with_leases_lose_nothing() {
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_toy_programs_lose_nothing() {
+fn many_random_toy_programs_keep_all_outcomes() {
     check(5_000, long_test_rng(), &programs::toy(), check_reductions);
 }
 
@@ -471,7 +471,7 @@ fn claim_workers_are_reduced_as_far_as_the_reference_model() {
 }
 
 #[test]
-fn workers_that_claim_lose_nothing() {
+fn reductions_preserve_outcomes_of_claim_workers() {
     for (n, m) in [(3, 2), (3, 4), (4, 3)] {
         for crashes in 0..=2 {
             let outcomes = |reductions| {

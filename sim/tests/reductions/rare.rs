@@ -133,12 +133,13 @@ struct Program {
 }
 
 fn programs(dialect: Dialect) -> impl Strategy<Value = Program> {
-    let own = match dialect {
+    let dialect_statements = match dialect {
         Dialect::Postgres => POSTGRES,
         Dialect::MySql | Dialect::MariaDb => INNODB,
         Dialect::Sqlite => SQLITE,
     };
-    let statement = prop_oneof![1 => Just("BEGIN"), 4 => select(COMMON), 4 => select(own)];
+    let statement =
+        prop_oneof![1 => Just("BEGIN"), 4 => select(COMMON), 4 => select(dialect_statements)];
     let sessions = prop::collection::vec(prop::collection::vec(statement, 1..=4), 2);
     sessions.prop_map(move |sessions| Program { dialect, sessions })
 }
@@ -211,7 +212,7 @@ fn programs_for_any_dialect() -> impl Strategy<Value = Program> {
 }
 
 #[test]
-fn random_rare_statements_lose_no_result() {
+fn random_rare_statements_keep_all_outcomes() {
     check(
         quick(3_000),
         rng(),
@@ -222,7 +223,7 @@ fn random_rare_statements_lose_no_result() {
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_rare_statements_lose_no_result() {
+fn many_random_rare_statements_keep_all_outcomes() {
     check(
         100_000,
         long_test_rng(),

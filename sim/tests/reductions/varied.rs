@@ -78,7 +78,7 @@ fn check_all<S: Subject>(cases: u32, rng: TestRng, programs: &impl Strategy<Valu
 }
 
 #[test]
-fn random_sql_programs_that_pause_lose_nothing() {
+fn random_sql_programs_that_pause_keep_all_outcomes() {
     check_all(
         quick(100),
         rng(),
@@ -88,7 +88,7 @@ fn random_sql_programs_that_pause_lose_nothing() {
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_sql_programs_that_pause_lose_nothing() {
+fn many_random_sql_programs_that_pause_keep_all_outcomes() {
     check_all(
         2_000,
         long_test_rng(),
@@ -97,7 +97,7 @@ fn many_random_sql_programs_that_pause_lose_nothing() {
 }
 
 #[test]
-fn random_innodb_programs_that_pause_lose_nothing() {
+fn random_innodb_programs_that_pause_keep_all_outcomes() {
     check_all(
         quick(100),
         rng(),
@@ -107,7 +107,7 @@ fn random_innodb_programs_that_pause_lose_nothing() {
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_innodb_programs_that_pause_lose_nothing() {
+fn many_random_innodb_programs_that_pause_keep_all_outcomes() {
     check_all(
         2_000,
         long_test_rng(),
@@ -116,12 +116,12 @@ fn many_random_innodb_programs_that_pause_lose_nothing() {
 }
 
 #[test]
-fn random_programs_with_faults_and_poolers_lose_nothing() {
+fn random_programs_with_faults_and_poolers_keep_all_outcomes() {
     check_all(quick(50), rng(), &faulty_programs());
 }
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_programs_with_faults_and_poolers_lose_nothing() {
+fn many_random_programs_with_faults_and_poolers_keep_all_outcomes() {
     check_all(1_000, long_test_rng(), &faulty_programs());
 }

@@ -67,8 +67,10 @@ pub(crate) fn run(task: &str) -> Result<(), Box<dyn Error>> {
 
 /// Returns the path of the `rowlock` binary built with the same profile.
 fn program() -> Result<PathBuf, Box<dyn Error>> {
-    let own = std::env::current_exe()?;
-    let directory = own.parent().ok_or("cannot find the build directory")?;
+    let executable = std::env::current_exe()?;
+    let directory = executable
+        .parent()
+        .ok_or("cannot find the build directory")?;
     let program = directory.join(format!("rowlock{}", std::env::consts::EXE_SUFFIX));
     match program.exists() {
         true => Ok(program),
@@ -120,11 +122,12 @@ fn confirm(program: &Path, root: &Path) -> Result<(), Box<dyn Error>> {
     let mut confirmed = String::from("schedule\tserver\n");
     for server in ["postgres", "mysql", "mariadb", "sqlite"] {
         let mut args = vec!["replay".to_owned(), "--on".to_owned(), server.to_owned()];
-        let own = format!("-{server}-");
-        let of_server = schedules.iter().filter(|name| name.contains(&own));
+        let server_infix = format!("-{server}-");
+        let server_schedules = schedules.iter().filter(|name| name.contains(&server_infix));
         // Only PostgreSQL can be paused between two row locks. Pinned schedules cover the other
         // servers.
-        let plain = of_server.filter(|name| server == "postgres" || !has_row_granularity(name));
+        let plain =
+            server_schedules.filter(|name| server == "postgres" || !has_row_granularity(name));
         args.extend(plain.cloned());
         if args.len() == 3 {
             continue;

@@ -217,21 +217,21 @@ const PROBES: [&str; 3] = [
 
 /// Returns all self-contained scripts and a random sample of `count` generated ones.
 fn scripts(dialect: Dialect, seed: u64, count: u64) -> Vec<String> {
-    let (own, begin) = match dialect {
+    let (dialect_specific, begin) = match dialect {
         Dialect::Postgres => (&POSTGRES, "BEGIN ISOLATION LEVEL REPEATABLE READ"),
         Dialect::MySql | Dialect::MariaDb => (&INNODB, "BEGIN"),
         Dialect::Sqlite => (&SQLITE, "BEGIN"),
     };
     let mut end = String::new();
     for session in ['a', 'b', 'c'] {
-        for statement in own.end.split("; ") {
+        for statement in dialect_specific.end.split("; ") {
             let _ = write!(end, "{session} {statement}; ");
         }
     }
     end.push_str("c SELECT * FROM t ORDER BY 1; c SELECT * FROM u ORDER BY 1");
     let mut scripts = Vec::new();
-    for statement in COMMON.statements.iter().chain(own.statements) {
-        for situation in COMMON.situations.iter().chain(own.situations) {
+    for statement in COMMON.statements.iter().chain(dialect_specific.statements) {
+        for situation in COMMON.situations.iter().chain(dialect_specific.situations) {
             scripts.extend(
                 ['a', 'b'].map(|session| format!("{situation}; {session} {statement}; {end}")),
             );
@@ -251,7 +251,8 @@ fn scripts(dialect: Dialect, seed: u64, count: u64) -> Vec<String> {
         scripts.swap_remove(rng.below(scripts.len()));
     }
     scripts.extend(
-        own.standalone
+        dialect_specific
+            .standalone
             .iter()
             .map(|script| format!("{script}; {end}")),
     );

@@ -111,24 +111,24 @@ impl Program {
         let polls = (0..sessions).map(|_| rng.below(4) == 0).collect();
         let mut open: Vec<Vec<String>> = Vec::new();
         for _ in 0..sessions {
-            let mut own = Vec::new();
+            let mut own_statements = Vec::new();
             let block = rng.below(4) > 0;
             if block {
-                own.push(rng.pick(&BEGINS).to_owned());
+                own_statements.push(rng.pick(&BEGINS).to_owned());
             }
             for _ in 0..1 + rng.below(5) {
                 let text = rng.pick(&STATEMENTS);
                 let number = (1 + rng.below(4)).to_string();
-                own.push(text.replace('#', &number));
+                own_statements.push(text.replace('#', &number));
             }
             if block {
-                own.push(rng.pick(&ENDS).to_owned());
+                own_statements.push(rng.pick(&ENDS).to_owned());
             }
-            own.reverse();
-            open.push(own);
+            own_statements.reverse();
+            open.push(own_statements);
         }
         let mut steps = Vec::new();
-        while open.iter().any(|own| !own.is_empty()) {
+        while open.iter().any(|remaining| !remaining.is_empty()) {
             let session = rng.below(sessions);
             if let Some(sql) = open[session].pop() {
                 steps.push((session, sql));

@@ -95,7 +95,7 @@ struct HeldLock<H: Host> {
 }
 
 impl<H: Host> Shared<H> {
-    fn values(&self) -> Params {
+    fn params(&self) -> Params {
         Params {
             timestamp_type: self.table.timestamp_type_on(self.dialect),
             now_micros: self.pool.host().now_micros(),
@@ -119,11 +119,11 @@ impl<H: Host> Shared<H> {
         let confirmed = match &self.statements.unlock {
             None => true,
             Some(statement) => {
-                let values = Params {
+                let params = Params {
                     key: Some(Arc::clone(&held.key)),
                     ..Params::default()
                 };
-                let result = exec(self, &mut held.session, "unlock", statement, &values).await;
+                let result = exec(self, &mut held.session, "unlock", statement, &params).await;
                 result.is_ok_and(|result| is_true(&result))
             }
         };
@@ -170,12 +170,13 @@ impl<H: Host> Advisory<H> {
         table: Table,
         options: AdvisoryOptions,
     ) -> Result<Advisory<H>, ClaimError> {
-        let rules = SqlOptions {
+        let sql_options = SqlOptions {
             clock: options.clock,
             mutation: options.mutation,
             ..SqlOptions::new(ClaimStrategy::Advisory)
         };
-        let statements = AdvisoryStatements::new(dialect, &table, rules, !options.without_probe)?;
+        let statements =
+            AdvisoryStatements::new(dialect, &table, sql_options, !options.without_probe)?;
         Ok(Advisory {
             shared: Arc::new(Shared {
                 pool,
@@ -250,18 +251,18 @@ impl<H: Host> Advisory<H> {
         let Some(connection) = session else {
             return Ok(Vec::new());
         };
-        let mut values = shared.values();
-        values.limit = i64::from(limit);
+        let mut params = shared.params();
+        params.limit = i64::from(limit);
         if !shared.statements.probes {
             // The query cannot exclude in-flight keys, so fetch enough extra rows to skip them.
             let in_flight = shared.state.with(|state| state.in_flight);
             let in_flight = in_flight.max(shared.options.keys.held_count());
-            values.limit = values.limit.saturating_add(in_flight as i64);
+            params.limit = params.limit.saturating_add(in_flight as i64);
         }
         let statement = &shared.statements.candidates;
         shared.pool.host().name_step("choose");
         let result = connection
-            .execute(&statement.text(&values), &statement.bind(&values))
+            .execute(&statement.text(&params), &statement.bind(&params))
             .await;
         let result = match result {
             Ok(result) => result,
@@ -304,9 +305,9 @@ impl<H: Host> Advisory<H> {
                 None => return Ok(TakeOutcome::Skipped(Some(session))),
             },
             Some(statement) => {
-                let mut values = shared.values();
-                values.key = Some(Arc::clone(key));
-                let result = exec(shared, &mut session, "lock", statement, &values).await;
+                let mut params = shared.params();
+                params.key = Some(Arc::clone(key));
+                let result = exec(shared, &mut session, "lock", statement, &params).await;
                 match result {
                     Ok(result) if is_true(&result) => {}
                     Ok(_) => return Ok(TakeOutcome::Skipped(Some(session))),
@@ -319,18 +320,18 @@ impl<H: Host> Advisory<H> {
             key: Arc::clone(key),
             local,
         };
-        let mut values = shared.values();
-        values.id = Some(id);
+        let mut params = shared.params();
+        params.id = Some(id);
         let take = &shared.statements.take;
         let counted = match &take.increment {
             None => Ok(true),
-            Some(count) => exec(shared, &mut held.session, "take", count, &values)
+            Some(count) => exec(shared, &mut held.session, "take", count, &params)
                 .await
                 .map(|result| result.affected > 0),
         };
         let row = match counted {
             Ok(false) => Ok(None),
-            Ok(true) => exec(shared, &mut held.session, "take", &take.read, &values)
+            Ok(true) => exec(shared, &mut held.session, "take", &take.read, &params)
                 .await
                 .map(Some),
             Err(error) => Err(error),
@@ -389,11 +390,11 @@ async fn exec<H: Host>(
     session: &mut Pooled<H>,
     step: &str,
     statement: &Statement,
-    values: &Params,
+    params: &Params,
 ) -> Result<QueryResult, DbError> {
     shared.pool.host().name_step(step);
     session
-        .execute(&statement.text(values), &statement.bind(values))
+        .execute(&statement.text(params), &statement.bind(params))
         .await
 }
 
@@ -480,12 +481,12 @@ impl<H: Host> AdvisoryDelivery<H> {
         };
         self.unsettled = false;
         shared.state.with(|state| state.in_flight -= 1);
-        let mut values = shared.values();
-        values.id = Some(self.job.id().clone());
-        values.set_retry_delay(settlement);
+        let mut params = shared.params();
+        params.id = Some(self.job.id().clone());
+        params.set_retry_delay(settlement);
         if shared.mutated(Mutation::UnlockBeforeSettle) {
             return self
-                .settle_unlocked(held, statements, &values, settlement)
+                .settle_unlocked(held, statements, &params, settlement)
                 .await;
         }
         let session = &mut *held.session;
@@ -494,7 +495,7 @@ impl<H: Host> AdvisoryDelivery<H> {
             host,
             session,
             statements,
-            &values,
+            &params,
             settlement,
             in_transaction,
         )
@@ -512,7 +513,7 @@ impl<H: Host> AdvisoryDelivery<H> {
         &mut self,
         held: HeldLock<H>,
         statements: &[Statement],
-        values: &Params,
+        params: &Params,
         settlement: Settlement,
     ) -> Result<(), ClaimError> {
         let shared = Arc::clone(&self.shared);
@@ -520,7 +521,7 @@ impl<H: Host> AdvisoryDelivery<H> {
         let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
         let host = shared.pool.host();
         let result =
-            send_settlement(host, &mut *session, statements, values, settlement, false).await;
+            send_settlement(host, &mut *session, statements, params, settlement, false).await;
         session.put_back();
         self.finish_settlement(result, settlement)
     }

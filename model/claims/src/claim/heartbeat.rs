@@ -41,27 +41,27 @@ async fn renew_leases<H: Host>(shared: &Shared<H>) {
     let Ok(mut session) = shared.pool.acquire().await else {
         return;
     };
-    let mut values = shared.values(shared.pool.host().now_micros());
+    let mut params = shared.params(shared.pool.host().now_micros());
     let statement = &shared.statements.extend;
     for slot in held {
-        let Some(extension) = shared.slots.begin_extend(slot, values.expiry_micros) else {
+        let Some(extension) = shared.slots.begin_extend(slot, params.expiry_micros) else {
             continue;
         };
-        values.id = Some(extension.id.clone());
-        values.token = Some(extension.held);
+        params.id = Some(extension.id.clone());
+        params.token = Some(extension.held);
         let host = shared.pool.host();
         match shared
-            .exec(&mut session, "extend", statement, &values)
+            .exec(&mut session, "extend", statement, &params)
             .await
         {
             Ok(result)
-                if result.affected == 0 && !is_still_held(shared, &mut session, &values).await =>
+                if result.affected == 0 && !is_still_held(shared, &mut session, &params).await =>
             {
                 host.emit("lost", &[extension.id.clone(), "extend".into()]);
                 extension.lost();
             }
             Ok(_) => {
-                let until = values.expiry_micros.into();
+                let until = params.expiry_micros.into();
                 host.emit("extended", &[extension.id.clone(), until]);
                 extension.succeeded();
             }
@@ -81,13 +81,13 @@ async fn renew_leases<H: Host>(shared: &Shared<H>) {
 async fn is_still_held<H: Host>(
     shared: &Shared<H>,
     session: &mut Pooled<H>,
-    values: &Params,
+    params: &Params,
 ) -> bool {
     if !matches!(shared.dialect, Dialect::MySql | Dialect::MariaDb) {
         return false;
     }
     let prove = &shared.statements.verify;
-    match shared.exec(session, "prove", prove, values).await {
+    match shared.exec(session, "prove", prove, params).await {
         Ok(result) => !result.rows.is_empty(),
         // Unknown: keep the token, and check again in the next round.
         Err(_) => true,

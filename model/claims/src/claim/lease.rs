@@ -77,7 +77,7 @@ pub(super) struct Shared<H: Host> {
 
 impl<H: Host> Shared<H> {
     /// Returns the statement parameters that do not depend on a row.
-    pub(super) fn values(&self, now_micros: i64) -> Params {
+    pub(super) fn params(&self, now_micros: i64) -> Params {
         Params {
             timestamp_type: self.table.timestamp_type_on(self.dialect),
             now_micros,
@@ -100,11 +100,11 @@ impl<H: Host> Shared<H> {
         session: &mut Pooled<H>,
         step: &str,
         statement: &Statement,
-        values: &Params,
+        params: &Params,
     ) -> Result<QueryResult, DbError> {
         self.pool.host().name_step(step);
         session
-            .execute(&statement.text(values), &statement.bind(values))
+            .execute(&statement.text(params), &statement.bind(params))
             .await
     }
 
@@ -130,14 +130,14 @@ impl<H: Host> Lease<H> {
         table: Table,
         options: LeaseOptions,
     ) -> Result<Lease<H>, ClaimError> {
-        let rules = SqlOptions {
+        let sql_options = SqlOptions {
             token: options.token,
             clock: options.clock,
             fifo: options.fifo,
             mutation: options.mutation,
             ..SqlOptions::new(ClaimStrategy::Lease)
         };
-        let statements = LeaseStatements::new(dialect, &table, rules)?;
+        let statements = LeaseStatements::new(dialect, &table, sql_options)?;
         let fence = fence_column(&table, options.token)?.cloned();
         let shared = Arc::new(Shared {
             pool,
@@ -175,9 +175,9 @@ impl<H: Host> Lease<H> {
             Some(Mutation::ClockBeforeConnection) => early,
             _ => host.now_micros(),
         };
-        let mut values = shared.values(now);
-        values.limit = i64::from(limit);
-        let claimed = self.run_claim(&mut session, &values).await;
+        let mut params = shared.params(now);
+        params.limit = i64::from(limit);
+        let claimed = self.run_claim(&mut session, &params).await;
         let jobs = match claimed {
             Ok(jobs) => {
                 session.put_back();
@@ -192,12 +192,12 @@ impl<H: Host> Lease<H> {
             }
         };
         let deliver = |job: Job| {
-            let token = shared.token(&job, values.expiry_micros);
+            let token = shared.token(&job, params.expiry_micros);
             let slot = shared.slots.insert(job.id().clone(), token);
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
             let until = Value::Int(token.expiry_micros);
-            let values = [job.id().clone(), attempt, until, Value::Int(now)];
-            host.emit("claimed", &values);
+            let params = [job.id().clone(), attempt, until, Value::Int(now)];
+            host.emit("claimed", &params);
             LeaseDelivery {
                 shared: Arc::clone(shared),
                 job,
@@ -218,13 +218,13 @@ impl<H: Host> Lease<H> {
     async fn run_claim(
         &self,
         session: &mut Pooled<H>,
-        values: &Params,
+        params: &Params,
     ) -> Result<Vec<Job>, ClaimError> {
         let shared = &self.shared;
         if let (true, LeaseClaim::Single(claim)) =
             (self.is_single_statement(), &shared.statements.claim)
         {
-            let result = shared.exec(session, "claim", claim, values).await;
+            let result = shared.exec(session, "claim", claim, params).await;
             let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
             let jobs = Job::from_result(&result, &shared.table, shared.fence.as_ref())?;
             return Ok(match shared.dialect {
@@ -236,7 +236,7 @@ impl<H: Host> Lease<H> {
         let begin = Begin::new(shared.dialect, Some(Isolation::ReadCommitted));
         let begun = begin.send(&mut **session).await;
         begun.map_err(ClaimError::Database)?;
-        let jobs = match self.select_rows(session, values).await {
+        let jobs = match self.select_rows(session, params).await {
             Ok(jobs) => jobs,
             Err(error) => return Err(ClaimError::Database(error)),
         };
@@ -249,7 +249,7 @@ impl<H: Host> Lease<H> {
             LeaseClaim::Stamped { stamp, .. } => {
                 let stamped = match jobs.is_empty() {
                     true => 0,
-                    false => self.write_lease(session, stamp, values, &jobs).await?,
+                    false => self.write_lease(session, stamp, params, &jobs).await?,
                 };
                 match stamped {
                     0 => Vec::new(),
@@ -268,7 +268,7 @@ impl<H: Host> Lease<H> {
         if let Some(release) = release.and_then(|guard| guard.release.as_ref()) {
             // Returns 0 if the guard was not held. On error, close the connection, which also
             // releases the guard.
-            let released = shared.exec(session, "unguard", release, values).await;
+            let released = shared.exec(session, "release_guard", release, params).await;
             if released.is_err() {
                 session.close_when_dropped();
             }
@@ -283,11 +283,11 @@ impl<H: Host> Lease<H> {
         &self,
         session: &mut Pooled<H>,
         stamp: &IdListStatement,
-        values: &Params,
+        params: &Params,
         jobs: &[Job],
     ) -> Result<u64, ClaimError> {
         self.shared.pool.host().name_step("stamp");
-        let args = stamp.bind(values, jobs.iter().map(|job| job.id().clone()));
+        let args = stamp.bind(params, jobs.iter().map(|job| job.id().clone()));
         let result = session.execute(&stamp.sql(jobs.len()), &args).await;
         let affected = result.map_err(ClaimError::Database)?.affected;
         let rows = jobs.len() as u64;
@@ -303,12 +303,12 @@ impl<H: Host> Lease<H> {
     async fn select_rows(
         &self,
         session: &mut Pooled<H>,
-        values: &Params,
+        params: &Params,
     ) -> Result<Option<QueryResult>, DbError> {
         let shared = &self.shared;
         if let Some(guard) = &shared.statements.guard {
             let result = shared
-                .exec(session, "guard", &guard.acquire, values)
+                .exec(session, "guard", &guard.acquire, params)
                 .await?;
             if !is_true(&result) {
                 return Ok(None);
@@ -319,7 +319,7 @@ impl<H: Host> Lease<H> {
             LeaseClaim::Stamped { lock, .. } => lock,
         };
         shared
-            .exec(session, "claim", statement, values)
+            .exec(session, "claim", statement, params)
             .await
             .map(Some)
     }
@@ -452,11 +452,11 @@ impl<H: Host> LeaseDelivery<H> {
         let shared = Arc::clone(&self.shared);
         let lost = |_| ClaimError::LeaseLost;
         let settling = shared.slots.begin_settle_nowait(self.slot).map_err(lost)?;
-        let values = self.values(&settling, Settlement::Ack);
+        let params = self.params(&settling, Settlement::Ack);
         let statement = &shared.statements.verify;
         shared.pool.host().name_step("prove");
         match session
-            .execute(&statement.text(&values), &statement.bind(&values))
+            .execute(&statement.text(&params), &statement.bind(&params))
             .await
         {
             Ok(result) if result.rows.is_empty() => {
@@ -477,10 +477,10 @@ impl<H: Host> LeaseDelivery<H> {
         let shared = &self.shared;
         let statements = shared.statements.settle.statements(settlement)?;
         let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
-        let values = self.values(settling, settlement);
+        let params = self.params(settling, settlement);
         let host = shared.pool.host();
         let result =
-            send_settlement(host, &mut *session, statements, &values, settlement, false).await;
+            send_settlement(host, &mut *session, statements, &params, settlement, false).await;
         if !matches!(&result, Err(error) if error.is_connection_lost()) {
             session.put_back();
         }
@@ -496,22 +496,22 @@ impl<H: Host> LeaseDelivery<H> {
     ) -> Result<u64, ClaimError> {
         let shared = &self.shared;
         let statements = shared.statements.settle.statements(settlement)?;
-        let values = self.values(settling, settlement);
+        let params = self.params(settling, settlement);
         let host = shared.pool.host();
-        match run_settlement(host, session, statements, &values, settlement).await {
+        match run_settlement(host, session, statements, &params, settlement).await {
             Ok(rows) => Ok(rows.unwrap_or(1)),
             Err(error) => Err(ClaimError::from_db_error(Phase::Settle, error)),
         }
     }
 
     /// Returns the statement parameters for a settlement.
-    fn values(&self, settling: &Settling<'_>, settlement: Settlement) -> Params {
+    fn params(&self, settling: &Settling<'_>, settlement: Settlement) -> Params {
         let shared = &self.shared;
-        let mut values = shared.values(shared.pool.host().now_micros());
-        values.id = Some(settling.id.clone());
-        values.token = Some(settling.token);
-        values.set_retry_delay(settlement);
-        values
+        let mut params = shared.params(shared.pool.host().now_micros());
+        params.id = Some(settling.id.clone());
+        params.token = Some(settling.token);
+        params.set_retry_delay(settlement);
+        params
     }
 
     /// Updates the delivery from the result of a settlement and emits the matching event.
@@ -586,12 +586,12 @@ async fn release<H: Host>(shared: Arc<Shared<H>>, slot: SlotKey) {
     if let Ok(mut session) = shared.pool.acquire().await
         && let Ok([statement, ..]) = shared.statements.settle.statements(Settlement::Retry)
     {
-        let mut values = shared.values(shared.pool.host().now_micros());
-        values.id = Some(settling.id.clone());
-        values.token = Some(settling.token);
+        let mut params = shared.params(shared.pool.host().now_micros());
+        params.id = Some(settling.id.clone());
+        params.token = Some(settling.token);
         shared.pool.host().name_step("release");
         let result = session
-            .execute(&statement.text(&values), &statement.bind(&values))
+            .execute(&statement.text(&params), &statement.bind(&params))
             .await;
         if !matches!(result, Err(error) if error.class == ErrorClass::ConnectionLost) {
             session.put_back();

@@ -6,7 +6,7 @@
 //!
 //! The strategy emits these events for logs and monitors ([`Host::emit`]): `claimed` (id, attempt,
 //! null, host clock in microseconds), followed by `settled` (id, settlement) after the commit, or
-//! `left`.
+//! `left` (id, reason) if the job is released unsettled.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ pub enum ClaimIsolation {
 #[derive(Clone, Debug, Default)]
 pub struct RowLockOptions {
     /// The isolation level of the claim's transaction.
-    pub transaction: ClaimIsolation,
+    pub isolation: ClaimIsolation,
     /// The clock that decides when a row is due and timestamps its completion.
     pub clock: Clock,
     /// The group to claim from, if the table has a group column.
@@ -78,7 +78,7 @@ const SAVEPOINT: &str = "SAVEPOINT claimed";
 const ROLLBACK_TO: &str = "ROLLBACK TO SAVEPOINT claimed";
 
 impl<H: Host> Shared<H> {
-    fn values(&self) -> Params {
+    fn params(&self) -> Params {
         Params {
             timestamp_type: self.table.timestamp_type_on(self.dialect),
             now_micros: self.pool.host().now_micros(),
@@ -97,11 +97,11 @@ impl<H: Host> Shared<H> {
 /// Returns the statements that begin a claim's transaction, after validating the isolation level.
 fn begin(dialect: Dialect, options: &RowLockOptions) -> Result<Begin, DeclarationError> {
     let reject = |reason: &str| Err(DeclarationError::Invalid(reason.into()));
-    match options.transaction {
+    match options.isolation {
         // On MySQL and MariaDB, locking reads behave the same at READ UNCOMMITTED and READ
         // COMMITTED.
         ClaimIsolation::At(Isolation::ReadUncommitted) if dialect == Dialect::Postgres => reject(
-            "the row-lock strategy cannot use READ UNCOMMITTED, which postgres does not \
+            "the row-lock strategy cannot use READ UNCOMMITTED, which PostgreSQL does not \
              implement",
         ),
         ClaimIsolation::ReadCommitted | ClaimIsolation::At(Isolation::ReadCommitted) => {
@@ -124,7 +124,7 @@ impl<H: Host> RowLock<H> {
         table: Table,
         options: RowLockOptions,
     ) -> Result<RowLock<H>, ClaimError> {
-        let rules = SqlOptions {
+        let sql_options = SqlOptions {
             clock: options.clock,
             fifo: options.fifo,
             mutation: options.mutation,
@@ -132,7 +132,7 @@ impl<H: Host> RowLock<H> {
         };
         Ok(RowLock {
             shared: Arc::new(Shared {
-                statements: RowLockStatements::new(dialect, &table, rules)?,
+                statements: RowLockStatements::new(dialect, &table, sql_options)?,
                 begin: begin(dialect, &options)?,
                 dialect,
                 pool,
@@ -188,21 +188,21 @@ impl<H: Host> RowLock<H> {
         shared.pool.host().name_step("begin");
         let begun = shared.begin.send(&mut *open.session).await;
         begun.map_err(ClaimError::Database)?;
-        let mut values = shared.values();
-        values.limit = i64::from(limit);
+        let mut params = shared.params();
+        params.limit = i64::from(limit);
         if let Some(guard) = &shared.statements.guard {
             // From here on the session may hold the guard.
             open.release = guard
                 .release
                 .clone()
-                .map(|release| (release, values.clone()));
-            let take = &guard.acquire;
+                .map(|release| (release, params.clone()));
+            let acquire = &guard.acquire;
             let result = open
                 .exec(
                     Phase::Claim,
                     "guard",
-                    &take.text(&values),
-                    &take.bind(&values),
+                    &acquire.text(&params),
+                    &acquire.bind(&params),
                 )
                 .await?;
             if !is_true(&result) {
@@ -215,16 +215,16 @@ impl<H: Host> RowLock<H> {
             .exec(
                 Phase::Claim,
                 "claim",
-                &claim.text(&values),
-                &claim.bind(&values),
+                &claim.text(&params),
+                &claim.bind(&params),
             )
             .await?;
         let jobs = Job::from_result(&result, &shared.table, None)?;
         for job in &jobs {
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
-            let now = values.now_micros.into();
-            let values = [job.id().clone(), attempt, Value::Null, now];
-            shared.pool.host().emit("claimed", &values);
+            let now = params.now_micros.into();
+            let params = [job.id().clone(), attempt, Value::Null, now];
+            shared.pool.host().emit("claimed", &params);
         }
         if shared.options.undo_unless_acked && !jobs.is_empty() {
             open.exec(Phase::Claim, "savepoint", SAVEPOINT, &[]).await?;
@@ -286,7 +286,7 @@ impl<H: Host> OpenTransaction<H> {
     /// frees the guard.
     async fn put_back(mut self) {
         if let Some((release, values)) = self.release.take() {
-            self.session.host().name_step("unguard");
+            self.session.host().name_step("release_guard");
             let result = self
                 .session
                 .execute(&release.text(&values), &release.bind(&values))
@@ -333,8 +333,9 @@ impl<H: Host> RowLockBatch<H> {
     /// Settles the job at `index` in [`jobs`](Self::jobs). The settlement takes effect on commit.
     ///
     /// # Errors
-    /// Any error other than [`ClaimError::Declaration`] rolls back the transaction: every job in
-    /// the batch is redelivered, and no attempt is counted.
+    /// Returns [`ClaimError::RowGone`], leaving the transaction open, if `index` is out of range or
+    /// the job is already settled. Any other failure, except [`ClaimError::Declaration`], rolls
+    /// back the transaction: every job in the batch is redelivered, and no attempt is counted.
     pub async fn settle(&mut self, index: usize, settlement: Settlement) -> Result<(), ClaimError> {
         let Some(job) = self
             .jobs
@@ -353,9 +354,9 @@ impl<H: Host> RowLockBatch<H> {
             }
         };
         let undo = shared.options.undo_unless_acked && settlement != Settlement::Ack;
-        let mut values = shared.values();
-        values.id = Some(job.id().clone());
-        values.set_retry_delay(settlement);
+        let mut params = shared.params();
+        params.id = Some(job.id().clone());
+        params.set_retry_delay(settlement);
         // This future owns the connection while the statement runs, so cancellation closes it.
         let result = async {
             if undo {
@@ -363,7 +364,7 @@ impl<H: Host> RowLockBatch<H> {
             }
             let host = shared.pool.host();
             let session = &mut *open.session;
-            match run_settlement(host, session, statements, &values, settlement).await {
+            match run_settlement(host, session, statements, &params, settlement).await {
                 Ok(None) => Ok(false),
                 Ok(Some(1)) => Ok(true),
                 Ok(Some(rows)) => Err(ClaimError::unexpected_row_count(rows)),

@@ -146,14 +146,14 @@ pub(super) async fn run_settlement<H: Host, S: Session>(
     host: &H,
     session: &mut S,
     statements: &[Statement],
-    values: &Params,
+    params: &Params,
     settlement: Settlement,
 ) -> Result<Option<u64>, DbError> {
     let mut rows = None;
     for statement in statements {
         host.name_step(settlement.name());
         let result = session
-            .execute(&statement.text(values), &statement.bind(values))
+            .execute(&statement.text(params), &statement.bind(params))
             .await?;
         rows = Some(result.affected);
     }
@@ -170,7 +170,7 @@ pub(super) async fn send_settlement<H: Host, S: Session>(
     host: &H,
     session: &mut S,
     statements: &[Statement],
-    values: &Params,
+    params: &Params,
     settlement: Settlement,
     in_transaction: bool,
 ) -> Result<Option<u64>, ClaimError> {
@@ -187,7 +187,7 @@ pub(super) async fn send_settlement<H: Host, S: Session>(
         begun.map_err(ClaimError::Database)?;
         open = true;
     }
-    let result = run_settlement(host, session, statements, values, settlement).await;
+    let result = run_settlement(host, session, statements, params, settlement).await;
     if !open {
         return result.map_err(|error| ClaimError::from_db_error(Phase::Settle, error));
     }

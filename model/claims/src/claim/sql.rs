@@ -121,19 +121,19 @@ impl Params {
 
 impl Statement {
     /// Returns the SQL text for these values.
-    pub(super) fn text(&self, values: &Params) -> Cow<'_, str> {
+    pub(super) fn text(&self, params: &Params) -> Cow<'_, str> {
         match self.limit_at {
             None => Cow::Borrowed(&self.sql),
             Some(at) => {
                 let (before, after) = self.sql.split_at(at);
-                Cow::Owned(format!("{before}{}{after}", values.limit))
+                Cow::Owned(format!("{before}{}{after}", params.limit))
             }
         }
     }
 
     /// Returns the arguments in placeholder order.
-    pub(super) fn bind(&self, values: &Params) -> Vec<Value> {
-        self.args.iter().map(|arg| values.get(*arg)).collect()
+    pub(super) fn bind(&self, params: &Params) -> Vec<Value> {
+        self.args.iter().map(|arg| params.get(*arg)).collect()
     }
 }
 
@@ -158,10 +158,10 @@ impl IdListStatement {
     }
 
     /// Returns the arguments for the given ids.
-    pub(super) fn bind(&self, values: &Params, ids: impl Iterator<Item = Value>) -> Vec<Value> {
-        let mut args = self.before.bind(values);
+    pub(super) fn bind(&self, params: &Params, ids: impl Iterator<Item = Value>) -> Vec<Value> {
+        let mut args = self.before.bind(params);
         args.extend(ids);
-        args.extend(self.after.bind(values));
+        args.extend(self.after.bind(params));
         args
     }
 }

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_has_whole_seconds_and_one_at_least() {
+    fn lease_duration_is_a_positive_number_of_seconds() {
         assert_eq!(LeaseDuration::new(Duration::ZERO).as_micros(), SECOND);
         assert_eq!(
             LeaseDuration::new(Duration::from_millis(1)).as_micros(),

@@ -122,7 +122,7 @@ fn every_attempt_may_fail() {
 }
 
 #[test]
-fn the_first_error_decides() {
+fn first_error_determines_the_outcome() {
     let mut work = Deposit {
         swallow: true,
         ..Deposit::default()
@@ -198,7 +198,7 @@ fn ignored_conflict_is_retried_when_server_continues() {
 
 /// An earlier error that the body recovered from is not reported as the cause of a later failure.
 #[test]
-fn the_error_that_ended_the_attempt_decides() {
+fn error_that_ended_the_attempt_determines_the_outcome() {
     let mut work = Deposit {
         swallow: true,
         ..Deposit::default()
@@ -216,7 +216,7 @@ fn the_error_that_ended_the_attempt_decides() {
 }
 
 #[test]
-fn a_connection_lost_at_commit_is_ambiguous_and_before_it_is_not() {
+fn connection_loss_is_ambiguous_only_at_commit() {
     let lost = || DbError::connection_lost("reset by peer");
     let (outcome, log) = deposit(&mut Deposit::default(), move |call| {
         (call.sql == "COMMIT").then(|| Err(lost()))
@@ -312,7 +312,7 @@ fn retryable_errors_depend_on_dialect() {
 }
 
 #[test]
-fn the_detail_of_a_conflict_is_shown_and_that_of_a_constraint_is_not() {
+fn error_detail_is_shown_for_conflicts_but_not_constraints() {
     let text = |code, detail: &str| {
         let last = DbError::postgres(code, "refused").with_detail(detail);
         TransactionError::<()>::Exhausted { attempts: 2, last }.to_string()

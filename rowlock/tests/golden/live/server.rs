@@ -131,8 +131,8 @@ impl Run<'_> {
                 if matches!(expected.status, Some(Status::Done(..))) {
                     self.await_completion(session, &mut output)?;
                 }
-                let own = output.resumed.iter().position(|(other, _)| other == name);
-                output.status = Some(match own {
+                let resumed_index = output.resumed.iter().position(|(other, _)| other == name);
+                output.status = Some(match resumed_index {
                     Some(index) => output.resumed.remove(index).1,
                     None => {
                         let wait = self.waits()?.into_iter().find(|(other, _)| other == name);

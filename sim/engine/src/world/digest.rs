@@ -184,7 +184,7 @@ impl Hasher for Digest {
 
     #[inline]
     fn write_u128(&mut self, x: u128) {
-        if x >> 8 == SessionId::HASH_MARK >> 8 {
+        if x >> 8 == SessionId::HASH_TAG >> 8 {
             let session = x as u8;
             self.word(u64::from(match IS_RENAMING.get() {
                 true => RENAMING.with_borrow(|renaming| renaming.session(session)),

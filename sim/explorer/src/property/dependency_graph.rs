@@ -360,12 +360,12 @@ impl HistoryState {
                 return self.end(conn, TransactionStatus::Committed(order));
             }
             TraceEvent::RolledBack => return self.end(conn, TransactionStatus::RolledBack),
-            TraceEvent::Prepared(seat) => {
-                self.session_mut(usize::from(seat.0 - context.base)).0 =
-                    self.session_mut(conn).0.take();
+            TraceEvent::Prepared(prepared_id) => {
+                self.session_mut(usize::from(prepared_id.0 - context.base))
+                    .0 = self.session_mut(conn).0.take();
             }
             TraceEvent::ImplicitCommit
-            | TraceEvent::Began(_)
+            | TraceEvent::Started(_)
             | TraceEvent::Routed(_)
             | TraceEvent::RandomDraw(_)
             | TraceEvent::Untraced(_) => {}
@@ -412,7 +412,7 @@ impl HistoryState {
         let mut digest = Digest::new(0x6869_7333);
         (
             scan.table,
-            scan.condition.name(),
+            scan.condition.id(),
             scan.visible_commits,
             scan.sees_uncommitted,
         )

@@ -108,12 +108,12 @@ impl<'a> LivenessChecker<'a> {
         progress: &mut OnProgress<'_>,
     ) -> Result<LivenessResult, ExploreError> {
         let mark = self.global.mark();
-        let detail = self.global.trace_detail;
+        let previous_level = self.global.trace_level;
         if guarantees.contains(&Guarantee::NoStarvation) {
-            self.global.trace_detail = TraceLevel::Rows;
+            self.global.trace_level = TraceLevel::Rows;
         }
         let built = self.build(progress);
-        self.global.trace_detail = detail;
+        self.global.trace_level = previous_level;
         self.global.undo_to(mark);
         match built {
             Ok(None) => {}

@@ -71,7 +71,7 @@ pub struct CommittedState<'a> {
 
 impl std::fmt::Debug for CommittedState<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Inspect").finish_non_exhaustive()
+        f.debug_struct("CommittedState").finish_non_exhaustive()
     }
 }
 
@@ -321,7 +321,9 @@ impl<F: Fn(&Observation<'_>) -> MonitorResult> FnMonitor<F> {
 
 impl<F> Debug for FnMonitor<F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Watch").field("name", &self.name).finish()
+        f.debug_struct("FnMonitor")
+            .field("name", &self.name)
+            .finish()
     }
 }
 

@@ -45,8 +45,9 @@ type LogId = u32;
 pub(crate) struct LoggedStatement {
     pub(crate) request: u32,
     pub(crate) response: u32,
-    /// The time at which the statement started. `end_micros` is the time of its response.
+    /// The time at which the statement started.
     pub(crate) start_micros: i64,
+    /// The time of its response.
     pub(crate) end_micros: i64,
     pub(crate) volatile_inputs: VolatileInputs,
 }
@@ -303,7 +304,7 @@ impl GlobalState {
             start,
             self.actors.len(),
         )));
-        self.trace_detail = self.trace_detail.max(TraceLevel::Transactions);
+        self.trace_level = self.trace_level.max(TraceLevel::Transactions);
     }
 
     /// Records the response if the server has completed a session's request.
@@ -359,7 +360,7 @@ impl GlobalState {
                     self.log_commit(serial, at, open, false);
                 }
                 TraceEvent::Prepared(_) => return Err(unsupported("PREPARE TRANSACTION")),
-                TraceEvent::Began(micros) => open.start_micros = *micros,
+                TraceEvent::Started(micros) => open.start_micros = *micros,
                 TraceEvent::Routed(backend) => open.volatile_inputs.backend = Some(*backend),
                 TraceEvent::RandomDraw(drawn) => {
                     open.volatile_inputs.drawn = open.volatile_inputs.drawn.or(Some(*drawn))

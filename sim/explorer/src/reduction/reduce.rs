@@ -342,8 +342,8 @@ impl Reducer {
             return false;
         }
         let footprint = self.footprints.get(footprint_id);
-        let own = ExplorerObject::Process(process).id();
-        let private = footprint.writes.iter().all(|name| *name == own)
+        let process_object = ExplorerObject::Process(process).id();
+        let private = footprint.writes.iter().all(|name| *name == process_object)
             && (self.injected_bug == InjectedBug::PrivateReads
                 || footprint
                     .reads

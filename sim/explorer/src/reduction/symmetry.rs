@@ -69,13 +69,13 @@ impl CanonicalCache {
     const SIZES: (usize, usize) = (1 << 9, 1 << 17);
 
     #[inline]
-    fn find(&self, own: u128) -> Option<(u128, u32)> {
-        let at = own as usize & self.slots.len().checked_sub(1)?;
+    fn find(&self, fingerprint: u128) -> Option<(u128, u32)> {
+        let at = fingerprint as usize & self.slots.len().checked_sub(1)?;
         let (found, canonical, permutation) = self.slots[at];
-        (found == own && own != 0).then_some((canonical, permutation))
+        (found == fingerprint && fingerprint != 0).then_some((canonical, permutation))
     }
 
-    fn insert(&mut self, own: u128, canonical: u128, permutation: u32) {
+    fn insert(&mut self, fingerprint: u128, canonical: u128, permutation: u32) {
         let size = self.slots.len();
         if self.filled >= size && size < CanonicalCache::SIZES.1 {
             let larger = (size * 2).max(CanonicalCache::SIZES.0);
@@ -85,8 +85,8 @@ impl CanonicalCache {
             }
         }
         self.filled += 1;
-        let at = own as usize & (self.slots.len() - 1);
-        self.slots[at] = (own, canonical, permutation);
+        let at = fingerprint as usize & (self.slots.len() - 1);
+        self.slots[at] = (fingerprint, canonical, permutation);
     }
 }
 
@@ -181,10 +181,10 @@ fn map_ids(
         Choice::Deadlock(s) => Choice::Deadlock(session(s)),
         Choice::Expire(s) => Choice::Expire(session(s)),
         Choice::Crash(p) => Choice::Crash(process(p)),
-        Choice::Notice(s) => Choice::Notice(session(s)),
+        Choice::DetectDisconnect(s) => Choice::DetectDisconnect(session(s)),
         Choice::Kill(s) => Choice::Kill(session(s)),
-        Choice::Lose(p, r, loss) => Choice::Lose(process(p), r, loss),
-        Choice::Late(s) => Choice::Late(session(s)),
+        Choice::LoseConnection(p, r, loss) => Choice::LoseConnection(process(p), r, loss),
+        Choice::RunLate(s) => Choice::RunLate(session(s)),
         Choice::Advance(by) => Choice::Advance(by),
         Choice::Cancel(p, r) => Choice::Cancel(process(p), r),
     }
@@ -230,21 +230,21 @@ impl Symmetry {
 
     /// Returns the canonical fingerprint of the current state.
     pub(crate) fn fingerprint(&mut self, global: &mut GlobalState) -> u128 {
-        let own = global.fingerprint();
-        if let Some((canonical, permutation)) = self.cache.find(own) {
+        let fingerprint = global.fingerprint();
+        if let Some((canonical, permutation)) = self.cache.find(fingerprint) {
             self.current = permutation;
             return canonical;
         }
-        let canonical = self.canonicalize(global, own);
-        self.cache.insert(own, canonical, self.current);
+        let canonical = self.canonicalize(global, fingerprint);
+        self.cache.insert(fingerprint, canonical, self.current);
         canonical
     }
 
-    fn canonicalize(&mut self, global: &mut GlobalState, own: u128) -> u128 {
+    fn canonicalize(&mut self, global: &mut GlobalState, fingerprint: u128) -> u128 {
         for class in &self.classes {
             self.keys.clear();
-            let own = |process: &usize| SortKey::new(global.color(*process), *process);
-            self.keys.extend(class.iter().map(own));
+            let sort_key = |process: &usize| SortKey::new(global.color(*process), *process);
+            self.keys.extend(class.iter().map(sort_key));
             self.keys.sort_unstable();
             // Consult the server only to break ties.
             for ties in self
@@ -269,7 +269,7 @@ impl Symmetry {
         global.permute_connections(process, conn);
         self.intern_permutation(global);
         if self.permutation.is_identity() {
-            return own;
+            return fingerprint;
         }
         let (permutation, renaming) = &self.permutations[self.current as usize];
         global
@@ -277,7 +277,7 @@ impl Symmetry {
             .unwrap_or_else(|| {
                 self.permutation.make_identity();
                 self.intern_permutation(global);
-                own
+                fingerprint
             })
     }
 

@@ -174,7 +174,7 @@ impl ActiveExploration {
         let narrow_budget = Budget {
             crashes: used(|c| matches!(c, Choice::Crash(_))),
             kills: used(|c| matches!(c, Choice::Kill(_))),
-            losses: used(|c| matches!(c, Choice::Lose(..))),
+            losses: used(|c| matches!(c, Choice::LoseConnection(..))),
             clock: used(|c| matches!(c, Choice::Advance(_))),
             cancels: used(|c| matches!(c, Choice::Cancel(..))),
         };
@@ -267,13 +267,13 @@ impl ActiveExploration {
                 Some(Verdict::Unsupported(Box::new(unsupported)))
             }
             LivenessResult::Stopped(limit) => Some(Verdict::Incomplete(limit)),
-            LivenessResult::Violated(guarantee, detail, path, matters) => {
+            LivenessResult::Violated(guarantee, detail, path, relevant_events) => {
                 let replayed = self.global.replay(&mut self.checks, &path)?;
                 Some(Verdict::Violated(Box::new(Violation {
                     property: guarantee.name().to_owned(),
                     detail,
                     schedule: replayed.schedule,
-                    matters,
+                    relevant_events,
                 })))
             }
         })

@@ -79,9 +79,9 @@ pub(crate) struct Sampler<'a> {
     faults: ChaCha8Rng,
     scheduler: Scheduler,
     work: Vec<Choice>,
-    /// The visited states, if coverage is collected. `visit_counts` holds the number of visits to
-    /// each.
+    /// The visited states, if coverage is collected.
     visited: Option<VisitedTable>,
+    /// The number of visits to each state in `visited`.
     visit_counts: Vec<u32>,
     states_max: u64,
     depth_max: u32,
@@ -174,7 +174,7 @@ impl<'a> Sampler<'a> {
                 .filter(|n| *n == 2)
                 .count() as u64,
             distinct: visited.len() as u64,
-            is_full: visited.len() as u64 >= self.states_max,
+            limit_reached: visited.len() as u64 >= self.states_max,
             visits: self.visit_counts.iter().copied().map(u64::from).sum(),
         });
         Ok(self.result)

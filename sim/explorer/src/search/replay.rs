@@ -136,7 +136,7 @@ impl GlobalState {
             (_, Some(conn), _) => self.session_name(conn),
             (_, None, None) => "".into(),
         };
-        let sent = matches!(choice, Choice::Step(..) | Choice::Lose(..));
+        let sent = matches!(choice, Choice::Step(..) | Choice::LoseConnection(..));
         let request = happened.request.and_then(|(node, at)| {
             let process = usize::from(happened.process?);
             let trie = &self.tries[self.actors[process].trie];
@@ -220,10 +220,14 @@ impl GlobalState {
             Choice::Deadlock(s) => format!("{} finds a deadlock", session(s)),
             Choice::Expire(s) => format!("a timer of {}", session(s)),
             Choice::Crash(p) => format!("{} crashes", process(p)),
-            Choice::Notice(s) => format!("the server detects the disconnect of {}", session(s)),
+            Choice::DetectDisconnect(s) => {
+                format!("the server detects the disconnect of {}", session(s))
+            }
             Choice::Kill(s) => format!("{} is killed", session(s)),
-            Choice::Lose(p, r, loss) => format!("{} request {} lost: {loss}", process(p), r.0),
-            Choice::Late(s) => format!("the late statement of {}", session(s)),
+            Choice::LoseConnection(p, r, loss) => {
+                format!("{} request {} lost: {loss}", process(p), r.0)
+            }
+            Choice::RunLate(s) => format!("the late statement of {}", session(s)),
             Choice::Advance(by) => format!("the clock advances by {by} us"),
             Choice::Cancel(p, r) => format!("{} request {} canceled", process(p), r.0),
         }

@@ -49,7 +49,10 @@ impl GlobalState {
             .filter(|choice| {
                 matches!(
                     choice,
-                    Choice::Step(..) | Choice::Lose(..) | Choice::Cancel(..) | Choice::Continue(_)
+                    Choice::Step(..)
+                        | Choice::LoseConnection(..)
+                        | Choice::Cancel(..)
+                        | Choice::Continue(_)
                 )
             })
             .filter_map(|choice| self.process_of(*choice))

@@ -41,18 +41,18 @@ pub enum Strategy {
 #[derive(Debug)]
 pub(crate) struct Scheduler {
     strategy: Strategy,
-    /// The PCT priority of each process. `change_points` holds the remaining priority change
-    /// points.
+    /// The PCT priority of each process.
     priorities: Vec<u64>,
+    /// The remaining PCT priority change points.
     change_points: Vec<u64>,
     /// The POS priorities of the enabled steps.
     step_priorities: FxHashMap<PackedChoice, u64>,
     footprints: FootprintInterner,
     /// The last footprint of each step, used to predict its next one.
     last_footprints: FxHashMap<RequestSite, FootprintId>,
-    /// The number of steps of each process in this execution. `max_steps` holds the maximum over
-    /// earlier executions.
+    /// The number of steps of each process in this execution.
     steps_taken: Vec<u64>,
+    /// The maximum number of steps of each process over earlier executions.
     max_steps: Vec<u64>,
     steps: u64,
 }
@@ -82,9 +82,9 @@ impl Scheduler {
 
     /// Prepares for an execution of about `length` steps.
     pub(crate) fn begin(&mut self, rng: &mut impl Rng, length: u64) {
-        for (most, done) in self.max_steps.iter_mut().zip(&mut self.steps_taken) {
-            *most = (*most).max(*done);
-            *done = 0;
+        for (max, taken) in self.max_steps.iter_mut().zip(&mut self.steps_taken) {
+            *max = (*max).max(*taken);
+            *taken = 0;
         }
         self.steps = 0;
         self.step_priorities.clear();
@@ -106,13 +106,13 @@ impl Scheduler {
         &mut self,
         rng: &mut impl Rng,
         global: &GlobalState,
-        work: &[Choice],
+        enabled: &[Choice],
     ) -> Choice {
         let process = |choice: Choice| global.process_of(choice).unwrap_or(0);
         let chosen = match self.strategy {
-            Strategy::Uniform => work[random_below(rng, work.len())],
+            Strategy::Uniform => enabled[random_below(rng, enabled.len())],
             Strategy::Pct { .. } => {
-                let mut best = self.highest(work, process);
+                let mut best = self.highest(enabled, process);
                 while self
                     .change_points
                     .first()
@@ -121,12 +121,12 @@ impl Scheduler {
                     let remaining = self.change_points.len() as u64;
                     self.change_points.remove(0);
                     self.priorities[process(best)] = remaining;
-                    best = self.highest(work, process);
+                    best = self.highest(enabled, process);
                 }
                 best
             }
             Strategy::Pos => {
-                for choice in work {
+                for choice in enabled {
                     let priority = || rng.next_u64();
                     self.step_priorities
                         .entry((*choice).into())
@@ -134,10 +134,10 @@ impl Scheduler {
                 }
                 let priority =
                     |choice: &&Choice| self.step_priorities[&PackedChoice::from(**choice)];
-                *work
+                *enabled
                     .iter()
                     .max_by_key(priority)
-                    .expect("some work should be enabled")
+                    .expect("at least one choice should be enabled")
             }
             Strategy::Urw => {
                 let remaining = |choice: &Choice| {
@@ -146,10 +146,10 @@ impl Scheduler {
                         .saturating_sub(self.steps_taken[process])
                         .max(1)
                 };
-                let sum: u64 = work.iter().map(remaining).sum();
+                let sum: u64 = enabled.iter().map(remaining).sum();
                 let mut at = random_below(rng, sum as usize) as u64;
-                let mut found = work[0];
-                for choice in work {
+                let mut found = enabled[0];
+                for choice in enabled {
                     found = *choice;
                     match at.checked_sub(remaining(choice)) {
                         Some(rest) => at = rest,
@@ -164,9 +164,9 @@ impl Scheduler {
         chosen
     }
 
-    fn highest(&self, work: &[Choice], process: impl Fn(Choice) -> usize) -> Choice {
-        let mut best = work[0];
-        for choice in &work[1..] {
+    fn highest(&self, enabled: &[Choice], process: impl Fn(Choice) -> usize) -> Choice {
+        let mut best = enabled[0];
+        for choice in &enabled[1..] {
             if self.priorities[process(*choice)] > self.priorities[process(best)] {
                 best = *choice;
             }
@@ -209,14 +209,16 @@ impl Scheduler {
 /// Visit counts of states, from which the coverage of the random executions is estimated.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Coverage {
-    /// The number of states visited exactly once. `twice` counts those visited exactly twice.
+    /// The number of states visited exactly once.
     pub(crate) once: u64,
+    /// The number of states visited exactly twice.
     pub(crate) twice: u64,
-    /// The number of distinct states. `visits` is the total number of visits.
+    /// The number of distinct states.
     pub(crate) distinct: u64,
+    /// The total number of visits.
     pub(crate) visits: u64,
     /// Whether the state limit was reached, in which case rare states are missing from the counts.
-    pub(crate) is_full: bool,
+    pub(crate) limit_reached: bool,
 }
 
 impl Coverage {
@@ -240,10 +242,10 @@ impl std::fmt::Display for Coverage {
     /// if those states are rare, like the ones after a late fault.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (distinct, at_least) = (self.distinct, self.chao1());
-        if self.is_full {
+        if self.limit_reached {
             return write!(
                 f,
-                "{distinct} distinct states, which is the limit: no estimate of the rest"
+                "{distinct} distinct states (state limit reached; no coverage estimate)"
             );
         }
         write!(
@@ -251,7 +253,7 @@ impl std::fmt::Display for Coverage {
             "{distinct} distinct states; at least {at_least:.0} exist (Chao1), "
         )?;
         match self.once {
-            0 => write!(f, "and each was met more than once (Good-Turing)")?,
+            0 => write!(f, "and each was visited more than once (Good-Turing)")?,
             _ => {
                 let new = self.unseen_mass();
                 write!(
@@ -260,7 +262,7 @@ impl std::fmt::Display for Coverage {
                 )?;
             }
         }
-        write!(f, "; rare states may be many more")
+        write!(f, "; there may be many more rare states")
     }
 }
 
@@ -276,7 +278,7 @@ mod tests {
             twice: 4,
             distinct: 30,
             visits: 100,
-            is_full: false,
+            limit_reached: false,
         };
         assert!((coverage.unseen_mass() - 0.1).abs() < 1e-12);
         assert!((coverage.chao1() - 39.0).abs() < 1e-12);
@@ -287,8 +289,8 @@ mod tests {
         };
         assert_eq!(
             all.to_string(),
-            "30 distinct states; at least 30 exist (Chao1), and each was met more than once (Good-Turing); \
-             rare states may be many more"
+            "30 distinct states; at least 30 exist (Chao1), and each was visited more than once \
+             (Good-Turing); there may be many more rare states"
         );
     }
 }

@@ -41,7 +41,7 @@ impl GlobalState {
     /// being traced.
     #[inline]
     pub(crate) fn is_tracing(&self) -> bool {
-        self.trace_detail != TraceLevel::Off
+        self.trace_level != TraceLevel::Off
     }
 
     /// Applies a choice when more than the successor state is needed: a footprint, contention, a
@@ -70,7 +70,7 @@ impl GlobalState {
         if self.is_tracing()
             && let Some(tracer) = self.db.tracer()
         {
-            tracer.begin(self.trace_detail);
+            tracer.begin(self.trace_level);
         }
         let applied = self.dispatch(choice);
         let mut traced = Ok(());
@@ -130,17 +130,17 @@ impl GlobalState {
             Choice::Deadlock(s) => self.apply_server_event(s, ServerEvent::Deadlock),
             Choice::Expire(s) => self.apply_server_event(s, ServerEvent::Expire),
             Choice::Crash(ProcessId(p)) => self.crash(usize::from(p)),
-            Choice::Notice(s) => {
+            Choice::DetectDisconnect(s) => {
                 self.effects.session = Some(s.0);
                 let server = self.server_id(usize::from(s.0));
                 self.db.terminate(server);
                 Ok(())
             }
             Choice::Kill(s) => self.kill(usize::from(s.0)),
-            Choice::Lose(ProcessId(p), request, loss) => {
+            Choice::LoseConnection(ProcessId(p), request, loss) => {
                 self.lose_connection(usize::from(p), request.0, loss)
             }
-            Choice::Late(s) => self.deliver_late_request(usize::from(s.0)),
+            Choice::RunLate(s) => self.deliver_late_request(usize::from(s.0)),
             Choice::Advance(by) => {
                 self.spend_budget(None, |budget| &mut budget.clock);
                 let now = self.db.now_micros();
@@ -661,7 +661,7 @@ impl GlobalState {
         let state = self.connections[conn];
         let number = state
             .late
-            .expect("a `Late` choice should refer to a delayed statement");
+            .expect("a `RunLate` choice should refer to a delayed statement");
         self.set_connection(
             conn,
             Connection {

@@ -22,8 +22,8 @@ pub(crate) fn is_work(choice: Choice) -> bool {
             | Choice::Route(..)
             | Choice::Deadlock(_)
             | Choice::Expire(_)
-            | Choice::Notice(_)
-            | Choice::Late(_)
+            | Choice::DetectDisconnect(_)
+            | Choice::RunLate(_)
     )
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn is_work(choice: Choice) -> bool {
 pub(crate) fn is_fault(choice: Choice) -> bool {
     matches!(
         choice,
-        Choice::Crash(_) | Choice::Kill(_) | Choice::Lose(..) | Choice::Cancel(..)
+        Choice::Crash(_) | Choice::Kill(_) | Choice::LoseConnection(..) | Choice::Cancel(..)
     )
 }
 
@@ -89,7 +89,7 @@ impl GlobalState {
                             && !self.db.is_terminated(self.server_id(at));
                         if lossy {
                             for loss in [Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning] {
-                                out.push(Choice::Lose(id, request, loss));
+                                out.push(Choice::LoseConnection(id, request, loss));
                             }
                         }
                     }
@@ -148,7 +148,7 @@ impl GlobalState {
                 continue;
             }
             if conn.late.is_some() {
-                out.push(Choice::Late(id));
+                out.push(Choice::RunLate(id));
                 continue;
             }
             let process = usize::from(conn.process);
@@ -159,7 +159,7 @@ impl GlobalState {
                 // A server detects a disconnect only between statements.
                 ClientState::Lost | ClientState::Closed => {
                     if !self.db.is_busy(server) && !self.has_orphan(process, at) {
-                        out.push(Choice::Notice(id));
+                        out.push(Choice::DetectDisconnect(id));
                     }
                 }
             }

@@ -265,8 +265,9 @@ pub(crate) struct GlobalState {
     pub(crate) history: Option<Box<History>>,
     /// Whether a finished process must have released all its resources.
     pub(crate) no_leak: bool,
-    /// The level of tracing requested from the server. `traces` holds the traces of the last step.
-    pub(crate) trace_detail: TraceLevel,
+    /// The level of tracing requested from the server.
+    pub(crate) trace_level: TraceLevel,
+    /// The trace events of the last step.
     pub(crate) traces: Vec<(SessionId, TraceEvent)>,
 }
 
@@ -392,7 +393,7 @@ impl GlobalState {
             serial: None,
             history: None,
             no_leak: false,
-            trace_detail: TraceLevel::Off,
+            trace_level: TraceLevel::Off,
             traces: Vec::new(),
         };
         global.recompute_hash();
@@ -488,16 +489,16 @@ impl GlobalState {
         match choice {
             Choice::Step(ProcessId(p), _)
             | Choice::Crash(ProcessId(p))
-            | Choice::Lose(ProcessId(p), ..)
+            | Choice::LoseConnection(ProcessId(p), ..)
             | Choice::Cancel(ProcessId(p), _) => Some(usize::from(p)),
             Choice::Resume(s)
             | Choice::Continue(s)
             | Choice::Route(s, _)
             | Choice::Deadlock(s)
             | Choice::Expire(s)
-            | Choice::Notice(s)
+            | Choice::DetectDisconnect(s)
             | Choice::Kill(s)
-            | Choice::Late(s) => self
+            | Choice::RunLate(s) => self
                 .connections
                 .get(usize::from(s.0))
                 .map(|conn| usize::from(conn.process)),

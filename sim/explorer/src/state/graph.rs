@@ -41,10 +41,10 @@ impl From<Choice> for PackedChoice {
             Choice::Deadlock(s) => pack(2, s.0, 0, 0),
             Choice::Expire(s) => pack(3, s.0, 0, 0),
             Choice::Crash(p) => pack(4, p.0, 0, 0),
-            Choice::Notice(s) => pack(5, s.0, 0, 0),
+            Choice::DetectDisconnect(s) => pack(5, s.0, 0, 0),
             Choice::Kill(s) => pack(6, s.0, 0, 0),
-            Choice::Lose(p, r, loss) => pack(7, p.0, loss as u64, r.0.into()),
-            Choice::Late(s) => pack(8, s.0, 0, 0),
+            Choice::LoseConnection(p, r, loss) => pack(7, p.0, loss as u64, r.0.into()),
+            Choice::RunLate(s) => pack(8, s.0, 0, 0),
             // Clock advances are positive and below 2^60 microseconds (36,000 years).
             Choice::Advance(by) => {
                 PackedChoice(9 << KIND_SHIFT | by as u64 & ((1 << KIND_SHIFT) - 1))
@@ -72,10 +72,10 @@ impl From<PackedChoice> for Choice {
             2 => Choice::Deadlock(session),
             3 => Choice::Expire(session),
             4 => Choice::Crash(process),
-            5 => Choice::Notice(session),
+            5 => Choice::DetectDisconnect(session),
             6 => Choice::Kill(session),
-            7 => Choice::Lose(process, request, loss),
-            8 => Choice::Late(session),
+            7 => Choice::LoseConnection(process, request, loss),
+            8 => Choice::RunLate(session),
             9 => Choice::Advance((word & ((1 << KIND_SHIFT) - 1)) as i64),
             10 => Choice::Cancel(process, request),
             11 => Choice::Continue(session),
@@ -229,7 +229,7 @@ impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
     fn running_process(&self, choice: Choice) -> Option<usize> {
         match choice {
             Choice::Step(..)
-            | Choice::Lose(..)
+            | Choice::LoseConnection(..)
             | Choice::Cancel(..)
             | Choice::Continue(_)
             | Choice::Route(..)
@@ -371,12 +371,12 @@ mod tests {
             Choice::Deadlock(s),
             Choice::Expire(s),
             Choice::Crash(p),
-            Choice::Notice(s),
+            Choice::DetectDisconnect(s),
             Choice::Kill(s),
-            Choice::Lose(p, r, Loss::NotArrived),
-            Choice::Lose(p, r, Loss::ReplyLost),
-            Choice::Lose(p, r, Loss::StillRunning),
-            Choice::Late(s),
+            Choice::LoseConnection(p, r, Loss::NotArrived),
+            Choice::LoseConnection(p, r, Loss::ReplyLost),
+            Choice::LoseConnection(p, r, Loss::StillRunning),
+            Choice::RunLate(s),
             Choice::Advance(30_000_000),
             Choice::Cancel(p, r),
             Choice::Continue(s),
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_path_has_few_faults_then_few_switches() {
+    fn minimal_path_orders_by_faults_then_context_switches() {
         let step = |p, r| PackedChoice::from(Choice::Step(ProcessId(p), RequestId(r)));
         let crash = PackedChoice::from(Choice::Crash(ProcessId(0)));
         let mut graph = StateGraph::default();

@@ -325,7 +325,7 @@ impl Host for Handler<'_> {
 
     fn system_variable(&mut self, name: &str, global: bool) -> Result<Value, Stop> {
         self.journaled_value(|handler| {
-            handler.store.reads_globals();
+            handler.store.record_globals_read();
             let value =
                 crate::session::variables::get(handler.store, handler.session, name, global)?;
             Ok(value)

@@ -167,7 +167,7 @@ impl Handler<'_> {
         }
         let level = self.store.session(self.session).level;
         let in_change = scan.read_context.in_write || self.info.writes;
-        let own = self
+        let own_entry = self
             .info
             .takes_shared_locks(level, in_change, scan.read_context.in_set);
         let shared = match &self.journal.caller_context {
@@ -182,8 +182,8 @@ impl Handler<'_> {
             // Stored programs use the lock mode that the invoking statement chose when it locked
             // their tables.
             Some(caller) if self.store.flavor.is_mariadb() => caller.takes_shared_locks,
-            Some(caller) => caller.takes_shared_locks && own,
-            None => own,
+            Some(caller) => caller.takes_shared_locks && own_entry,
+            None => own_entry,
         };
         shared.then_some(Mode::S)
     }

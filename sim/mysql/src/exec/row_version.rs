@@ -127,9 +127,9 @@ impl Store {
         let is_view_fixed = !dirty && self.trx(session).keeps_view;
         if dirty {
             rowlock_engine::uncommitted::mark_observed();
-            self.reads_newest(index.id, pos);
+            self.record_newest_read(index.id, pos);
         } else if !is_view_fixed {
-            self.reads_committed(index.id, pos);
+            self.record_committed_read(index.id, pos);
         }
         let Pos::Record(key) = pos else {
             return if plan.is_reverse(range) {
@@ -151,9 +151,9 @@ impl Store {
         let clustered = plan.layout.clustered().id;
         let here = Pos::Record(row_key.clone());
         if dirty {
-            self.reads_newest(clustered, &here);
+            self.record_newest_read(clustered, &here);
         } else if !is_view_fixed {
-            self.reads_committed(clustered, &here);
+            self.record_committed_read(clustered, &here);
         }
         let view = self.trx(session).view.unwrap_or(u64::MAX);
         let record = self.records(clustered).get(&row_key);

@@ -81,9 +81,9 @@ impl Store {
             return Ok(LockGrant::AlreadyHeld);
         }
         // The conversion happens even if only the gap is requested.
-        let own = self.flavor.own_record_becomes_explicit();
-        self.make_explicit(session, layout, index, pos, own);
-        if kind == LockKind::Record && self.holds_implicitly(session, index, pos) && !own {
+        let include_own = self.flavor.own_record_becomes_explicit();
+        self.make_explicit(session, layout, index, pos, include_own);
+        if kind == LockKind::Record && self.holds_implicitly(session, index, pos) && !include_own {
             return Ok(LockGrant::AlreadyHeld);
         }
         let supremum = pos.is_supremum();
@@ -185,20 +185,20 @@ impl Store {
     }
 
     /// Converts the implicit lock of the record's active writer to an explicit one. The session's
-    /// own implicit lock is converted only if `own` is set.
+    /// own implicit lock is converted only if `include_own` is set.
     fn make_explicit(
         &mut self,
         session: SessionId,
         layout: &TableLayout,
         index: &IndexLayout,
         pos: &Pos,
-        own: bool,
+        include_own: bool,
     ) {
         let Pos::Record(key) = pos else { return };
         let Some(holder) = self.record(index.id, key).and_then(Record::holder) else {
             return;
         };
-        if holder == session && !own {
+        if holder == session && !include_own {
             return;
         }
         self.hold_explicitly(holder, layout.table.id, index, pos);

@@ -73,16 +73,16 @@ impl Store {
     }
 
     /// Records in the footprint that the step depends on the whole wait-for graph of record locks.
-    pub(crate) fn reads_row_waits(&mut self) {
+    pub(crate) fn record_row_waits_read(&mut self) {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::SESSIONS);
             for session in self.sessions() {
-                self.reads_row_wait(session);
+                self.record_row_wait_read(session);
             }
         }
     }
 
-    fn reads_row_wait(&mut self, session: SessionId) {
+    fn record_row_wait_read(&mut self, session: SessionId) {
         self.world.footprint.read(name::row_wait(session));
         if let Some(RowWait { index, pos, .. }) = self.trx(session).wait.clone() {
             self.world.footprint.read(name::locks(index, &pos));
@@ -91,14 +91,14 @@ impl Store {
 
     /// Records in the footprint that the step depends on the part of the wait-for graph that is
     /// reachable from `session`.
-    fn reads_reachable_waits(&mut self, session: SessionId) {
+    fn record_reachable_waits_read(&mut self, session: SessionId) {
         if !self.world.footprint.is_on() {
             return;
         }
         let mut seen = vec![session];
         let mut at = 0;
         while let Some(next) = seen.get(at).copied() {
-            self.reads_row_wait(next);
+            self.record_row_wait_read(next);
             let blockers = self.row_blockers(next).into_iter();
             seen.extend(blockers.filter(|b| !seen.contains(b)).collect::<Vec<_>>());
             at += 1;
@@ -180,7 +180,7 @@ impl Store {
     /// A surviving requester always goes through the resume path, even if only the victim's locks
     /// blocked it.
     pub(super) fn resolve_deadlocks(&mut self, session: SessionId) -> LockError {
-        self.reads_reachable_waits(session);
+        self.record_reachable_waits_read(session);
         while self.globals().detects_deadlocks
             && let Some(cycle) = self.find_row_wait_cycle(session)
         {

@@ -166,7 +166,7 @@ impl MdlTable {
         let Some(lock) = queue.get(at) else {
             return Vec::new();
         };
-        if queue.iter().any(|own| own.grants(lock.owner, lock.mode)) {
+        if queue.iter().any(|held| held.grants(lock.owner, lock.mode)) {
             // The session already holds this mode, only for a shorter duration.
             return Vec::new();
         }
@@ -324,14 +324,14 @@ impl Store {
                 && schema.table(name).is_none()
                 && schema.view(name).is_none()
         };
-        let own = self
+        let own_locks = self
             .metadata()
             .iter()
             .filter(|(name, lock)| lock.owner == session && is_missing(name));
-        let own: Vec<_> = own
+        let own_locks: Vec<_> = own_locks
             .map(|(name, lock)| (Arc::clone(name), lock.explicit))
             .collect();
-        for (name, explicit) in own {
+        for (name, explicit) in own_locks {
             self.unlock_metadata(session, &name, explicit);
         }
     }

@@ -77,7 +77,7 @@ impl Store {
             return Ok(());
         }
         // The pause position depends on there being no record before it.
-        self.reads_newest(index.id, pos);
+        self.record_newest_read(index.id, pos);
         cursor.pause_taken = PauseTaken::Position;
         Err(ScanStop::Paused(self.position_name(
             &plan.layout,

@@ -112,7 +112,7 @@ impl Store {
         };
         let mut candidates: Vec<usize> = (0..queue.len()).filter(|at| queue[*at].waiting).collect();
         if grant_order == GrantOrder::ContentionAware && candidates.len() > 1 {
-            self.reads_row_waits();
+            self.record_row_waits_read();
             candidates.sort_by_key(|at| {
                 std::cmp::Reverse(self.transitive_waiter_count(queue[*at].owner))
             });

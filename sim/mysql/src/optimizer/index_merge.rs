@@ -33,7 +33,7 @@ pub(crate) fn index_merge_access(
         return None;
     };
     let reads = plan.purposes[entry] == Purpose::Read;
-    let of_condition = |(at, condition): (usize, &KeyCondition)| {
+    let scan_of_condition = |(at, condition): (usize, &KeyCondition)| {
         let values = plan.constants.get(entry)?.get(at)?.clone()?;
         let mut merged = Vec::new();
         let mut parts = Vec::new();
@@ -65,7 +65,7 @@ pub(crate) fn index_merge_access(
     };
     let conditions = range.conditions.iter().enumerate();
     let mut unions = conditions.filter(|(_, condition)| condition.op == KeyOp::Union);
-    unions.find_map(of_condition)
+    unions.find_map(scan_of_condition)
 }
 
 /// Returns the comparisons of one `OR` branch with their values.

@@ -339,8 +339,8 @@ impl MySql {
             Ddl::CreateView { view, .. } => vec![Arc::clone(&view.name)],
             Ddl::DropView { name, .. } => vec![Arc::clone(name)],
             Ddl::CreateProgram { program, .. } => {
-                let own = || lock_name(program.kind(), &program.name);
-                vec![program.table.clone().unwrap_or_else(own)]
+                let program_lock = || lock_name(program.kind(), &program.name);
+                vec![program.table.clone().unwrap_or_else(program_lock)]
             }
             Ddl::DropProgram { kind, name, .. } => {
                 let stored = self.store.schema().program(*kind, name);

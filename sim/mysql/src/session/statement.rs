@@ -12,7 +12,7 @@ use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
 use rowlock_sql_mysql_sqlite::errors::commit_not_allowed;
 use rowlock_sql_mysql_sqlite::exec::Outcome;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
-use rowlock_sql_mysql_sqlite::parse::{Parsed as Tree, ast};
+use rowlock_sql_mysql_sqlite::parse::{Parsed, ast};
 use rowlock_sql_mysql_sqlite::plan::program::{IntoTarget, Locals};
 use rowlock_sql_mysql_sqlite::plan::query::{
     Body, LockStrength, LockWaitPolicy, Query, RangeEntry, RangeKind,
@@ -33,7 +33,7 @@ use crate::storage::journal::StatementJournal;
 #[derive(Debug)]
 pub(crate) struct ParsedStatement {
     /// The syntax tree.
-    pub(crate) tree: Tree,
+    pub(crate) tree: Parsed,
     /// The SQL text of this statement alone.
     pub(crate) text: Arc<str>,
     plan: RefCell<Option<CachedPlan>>,
@@ -86,7 +86,7 @@ impl From<DbError> for Interrupt {
 }
 
 impl ParsedStatement {
-    pub(crate) fn new(tree: Tree) -> ParsedStatement {
+    pub(crate) fn new(tree: Parsed) -> ParsedStatement {
         ParsedStatement {
             text: tree.statement_text().into(),
             tree,
@@ -260,7 +260,7 @@ impl MySql {
         args: &[Value],
         locals: Option<&Locals>,
     ) -> Result<Rc<PlannedStatement>, DbError> {
-        self.store.reads_schema();
+        self.store.record_schema_read();
         let stamp = self.store.schema().stamp;
         let schema = &self.store.session(session).schema;
         let owns = self

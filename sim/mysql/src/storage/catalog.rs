@@ -39,10 +39,10 @@ impl Schema {
 
     /// Returns the session's temporary table called `name`.
     pub fn temporary(&self, session: SessionId, name: &str) -> Option<&Rc<TableLayout>> {
-        let own = self
+        let temporary = self
             .temporary_tables(session)
-            .find(|(own, _)| &***own == name);
-        self.layouts.get(&own?.1)
+            .find(|(candidate, _)| &***candidate == name);
+        self.layouts.get(&temporary?.1)
     }
 
     /// Returns the session's temporary tables.
@@ -50,11 +50,11 @@ impl Schema {
         &self,
         session: SessionId,
     ) -> impl Iterator<Item = (&Arc<str>, TableId)> {
-        let own = self
+        let temporary = self
             .temporaries
             .iter()
             .filter(move |((owner, _), _)| *owner == session);
-        own.map(|((_, name), id)| (name, *id))
+        temporary.map(|((_, name), id)| (name, *id))
     }
 
     /// Adds a temporary table for a session.
@@ -137,10 +137,10 @@ impl Schema {
     /// Returns the stored program called `name`. Only trigger names are case-sensitive.
     pub fn program(&self, kind: ProgramKind, name: &str) -> Option<&Rc<StoredProgram>> {
         self.programs.iter().find(|stored| {
-            let own = &stored.program.name;
+            let stored_name = &stored.program.name;
             let same = match kind {
-                ProgramKind::Trigger => **own == *name,
-                _ => own.eq_ignore_ascii_case(name),
+                ProgramKind::Trigger => **stored_name == *name,
+                _ => stored_name.eq_ignore_ascii_case(name),
             };
             same && stored.program.kind() == kind
         })

@@ -187,7 +187,7 @@ impl Store {
         let first = self.records(index.id).iter_from(&prefix).next();
         let mut pos = first.map_or(Pos::Supremum, |(key, _)| Pos::Record(key.clone()));
         loop {
-            self.reads_newest(index.id, &pos);
+            self.record_newest_read(index.id, &pos);
             let mode = Mode::S;
             let found = match &pos {
                 Pos::Record(key) if key.starts_with(parts) => key.clone(),
@@ -331,7 +331,7 @@ impl Store {
         let first = self.records(index.id).iter_from(&Key(parts.into())).next();
         let mut pos = first.map_or(Pos::Supremum, |(key, _)| Pos::Record(key.clone()));
         loop {
-            self.reads_newest(index.id, &pos);
+            self.record_newest_read(index.id, &pos);
             let found = match &pos {
                 Pos::Record(found) if found.starts_with(parts) => found.clone(),
                 _ => {

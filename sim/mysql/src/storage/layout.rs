@@ -238,7 +238,7 @@ impl IndexLayout {
     /// Returns whether the index contains the full value of a column.
     pub fn has_full_column(&self, column: usize) -> bool {
         let mut fields = self.columns.iter().zip(&self.prefixes);
-        fields.any(|(own, prefix)| *own == column && prefix.is_none())
+        fields.any(|(field_column, prefix)| *field_column == column && prefix.is_none())
     }
 
     /// Returns whether any column is indexed by prefix only.

@@ -211,7 +211,7 @@ impl Store {
                 // The scan passes through the gap of the following position, which an earlier step
                 // may have visited.
                 let following = self.position_after(plan, pos.as_ref());
-                self.reads_newest(plan.index_layout().id, &following);
+                self.record_newest_read(plan.index_layout().id, &following);
             }
             let Some(pos) = pos else {
                 self.lock_start_of_reverse(session, plan, range, cursor, None)?;
@@ -418,7 +418,7 @@ impl Store {
         }
         let index = plan.index_layout();
         let following = &self.position_after(plan, first);
-        self.reads_newest(index.id, following);
+        self.record_newest_read(index.id, following);
         if let Some(mode) = plan.lock.filter(|_| self.locks_gaps(session)) {
             let kind = LockKind::Gap;
             self.lock_record(
@@ -447,7 +447,7 @@ impl Store {
             return Ok(self.read_consistent(session, plan, range, pos));
         };
         let (layout, index) = (&plan.layout, plan.index_layout());
-        self.reads_newest(index.id, pos);
+        self.record_newest_read(index.id, pos);
         let gaps = self.locks_gaps(session);
         let Pos::Record(key) = pos else {
             if gaps {

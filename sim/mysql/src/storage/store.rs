@@ -208,7 +208,7 @@ impl Store {
     }
 
     /// Records in the footprint that the step reads the global variables.
-    pub fn reads_globals(&mut self) {
+    pub fn record_globals_read(&mut self) {
         self.world.footprint.read(name::GLOBALS);
     }
 
@@ -245,7 +245,7 @@ impl Store {
     }
 
     /// Records in the footprint that the step reads the schema.
-    pub fn reads_schema(&mut self) {
+    pub fn record_schema_read(&mut self) {
         self.world.footprint.read(name::SCHEMA);
     }
 
@@ -335,7 +335,7 @@ impl Store {
     }
 
     /// Records a read of the committed state of a position and of the gap before it.
-    pub fn reads_committed(&mut self, index: IndexId, pos: &Pos) {
+    pub fn record_committed_read(&mut self, index: IndexId, pos: &Pos) {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::gap(index, pos));
             if let Pos::Record(key) = pos {
@@ -345,8 +345,8 @@ impl Store {
     }
 
     /// Records a read of a position and of the gap before it, including uncommitted changes.
-    pub fn reads_newest(&mut self, index: IndexId, pos: &Pos) {
-        self.reads_committed(index, pos);
+    pub fn record_newest_read(&mut self, index: IndexId, pos: &Pos) {
+        self.record_committed_read(index, pos);
         if self.world.footprint.is_on()
             && let Pos::Record(key) = pos
         {
@@ -372,7 +372,7 @@ impl Store {
         }
     }
 
-    fn writes_structure(&mut self, index: IndexId, key: &RecordKey) {
+    fn record_structure_write(&mut self, index: IndexId, key: &RecordKey) {
         if self.world.footprint.is_on() {
             let successor = self.records(index).successor(key);
             let here = Pos::Record(key.clone());
@@ -383,7 +383,7 @@ impl Store {
     }
 
     /// Records in the footprint that the number of rows in some part of the index changes.
-    pub(crate) fn writes_row_distribution(&mut self, index: IndexId) {
+    pub(crate) fn record_row_distribution_write(&mut self, index: IndexId) {
         if self.world.footprint.is_on() {
             let table = self.records(index).table;
             self.world.footprint.write(name::row_distribution(table));
@@ -392,20 +392,20 @@ impl Store {
 
     /// Inserts a record. The caller must handle the locks on the gap.
     pub(crate) fn put_record(&mut self, index: IndexId, key: RecordKey, record: Record) {
-        self.writes_structure(index, &key);
-        self.writes_row_distribution(index);
+        self.record_structure_write(index, &key);
+        self.record_row_distribution_write(index);
         self.records_mut(index).insert(key, record);
     }
 
     /// Removes a record. The caller must handle the locks on it.
     pub(crate) fn remove_record(&mut self, index: IndexId, key: &RecordKey) {
-        self.writes_structure(index, key);
+        self.record_structure_write(index, key);
         if self
             .records(index)
             .get(key)
             .is_some_and(|r| !r.newest.deleted)
         {
-            self.writes_row_distribution(index);
+            self.record_row_distribution_write(index);
         }
         self.records_mut(index).remove(key);
     }

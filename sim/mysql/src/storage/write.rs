@@ -113,7 +113,7 @@ impl Store {
         result
     }
 
-    /// Inserts a row. `check` is the lock mode for duplicate key checks.
+    /// Inserts a row. `duplicate_lock_mode` is the lock mode for duplicate key checks.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -122,7 +122,7 @@ impl Store {
         session: SessionId,
         layout: &TableLayout,
         row: &Row,
-        check: Mode,
+        duplicate_lock_mode: Mode,
         progress: &mut WriteProgress,
     ) -> Result<(), WriteError> {
         self.begin_write(session, progress);
@@ -134,10 +134,10 @@ impl Store {
             self.lock_table(session, layout.table.id, TableMode::IntentionExclusive);
         }
         while progress.steps_done < layout.indexes.len() && result.is_ok() {
-            let at = progress.steps_done;
-            result = self.check_parents_for_index(session, layout, at, row);
+            let index_no = progress.steps_done;
+            result = self.check_parents_for_index(session, layout, index_no, row);
             if result.is_ok() {
-                result = self.insert_step(session, layout, at, row, check);
+                result = self.insert_step(session, layout, index_no, row, duplicate_lock_mode);
             }
             if result.is_ok() {
                 progress.steps_done += 1;
@@ -150,14 +150,14 @@ impl Store {
         &mut self,
         session: SessionId,
         layout: &TableLayout,
-        at: usize,
+        index_no: usize,
         row: &Row,
-        check: Mode,
+        duplicate_lock_mode: Mode,
     ) -> Result<(), WriteError> {
-        if at == 0 {
-            self.insert_clustered(session, layout, row, check)
+        if index_no == 0 {
+            self.insert_clustered(session, layout, row, duplicate_lock_mode)
         } else {
-            self.insert_entry(session, layout, at, row, check)
+            self.insert_entry(session, layout, index_no, row, duplicate_lock_mode)
         }
     }
 
@@ -166,24 +166,24 @@ impl Store {
         session: SessionId,
         layout: &TableLayout,
         row: &Row,
-        check: Mode,
+        duplicate_lock_mode: Mode,
     ) -> Result<(), WriteError> {
         let index = layout.clustered();
         let key = layout.key(index, row);
-        let here = Pos::Record(key.clone());
+        let record_pos = Pos::Record(key.clone());
         let version = Version {
             row: row.clone(),
             deleted: false,
             writer: Writer::Active(session),
         };
-        self.reads_newest(index.id, &here);
+        self.record_newest_read(index.id, &record_pos);
         if self.record(index.id, &key).is_some() {
             self.lock_record(
                 session,
                 layout,
                 index,
-                &here,
-                check,
+                &record_pos,
+                duplicate_lock_mode,
                 LockKind::Record,
                 LockWaitPolicy::Wait,
             )?;
@@ -196,12 +196,12 @@ impl Store {
                     return Err(WriteError::Duplicate(0, key));
                 }
             }
-            self.lock_for_change(session, layout, index, &here)?;
+            self.lock_for_change(session, layout, index, &record_pos)?;
             self.push_version(session, layout, &key, version);
             return Ok(());
         }
         let successor = self.records(index.id).successor(&key);
-        self.reads_newest(index.id, &successor);
+        self.record_newest_read(index.id, &successor);
         self.lock_gap_for_insert(session, layout, index, &successor)?;
         self.world.trace.push(
             session,
@@ -217,7 +217,7 @@ impl Store {
             row_key: None,
         };
         self.put_record(index.id, key.clone(), record);
-        self.split_gap(layout.table.id, index, &here, &successor);
+        self.split_gap(layout.table.id, index, &record_pos, &successor);
         self.trx_mut(session).undo.push(Undo::Row {
             table: layout.table.id,
             index: index.id,
@@ -241,7 +241,7 @@ impl Store {
         let before = (!old.deleted).then(|| old.row.clone());
         record.older.insert(0, old);
         if changes_row_count {
-            self.writes_row_distribution(index);
+            self.record_row_distribution_write(index);
         }
         self.world.trace.push(
             session,
@@ -262,17 +262,17 @@ impl Store {
         &mut self,
         session: SessionId,
         layout: &TableLayout,
-        at: usize,
+        index_no: usize,
         row: &Row,
-        check: Mode,
+        duplicate_lock_mode: Mode,
     ) -> Result<(), WriteError> {
-        let index = &layout.indexes[at];
+        let index = &layout.indexes[index_no];
         let key = layout.key(index, row);
-        let null = index.declared_fields(&key).iter().any(KeyField::is_null);
-        if index.unique && !null {
-            self.check_unique(session, layout, at, &key, check)?;
+        let has_null = index.declared_fields(&key).iter().any(KeyField::is_null);
+        if index.unique && !has_null {
+            self.check_unique(session, layout, index_no, &key, duplicate_lock_mode)?;
         }
-        let here = Pos::Record(key.clone());
+        let record_pos = Pos::Record(key.clone());
         let record = Record {
             newest: Version {
                 row: layout.index_values(index, row).into(),
@@ -285,17 +285,17 @@ impl Store {
         let before = self.record(index.id, &key).cloned();
         match before {
             Some(before) => {
-                self.lock_for_change(session, layout, index, &here)?;
-                self.writes_row_distribution(index.id);
+                self.lock_for_change(session, layout, index, &record_pos)?;
+                self.record_row_distribution_write(index.id);
                 *self.record_mut(index.id, &key, false) = record;
                 self.log_entry(session, layout, index, key, Some(before));
             }
             None => {
                 let successor = self.records(index.id).successor(&key);
-                self.reads_newest(index.id, &successor);
+                self.record_newest_read(index.id, &successor);
                 self.lock_gap_for_insert(session, layout, index, &successor)?;
                 self.put_record(index.id, key.clone(), record);
-                self.split_gap(layout.table.id, index, &here, &successor);
+                self.split_gap(layout.table.id, index, &record_pos, &successor);
                 self.log_entry(session, layout, index, key, None);
             }
         }
@@ -325,18 +325,18 @@ impl Store {
         &mut self,
         session: SessionId,
         layout: &TableLayout,
-        at: usize,
+        index_no: usize,
         key: &Key,
-        check: Mode,
+        duplicate_lock_mode: Mode,
     ) -> Result<(), WriteError> {
-        let index = &layout.indexes[at];
+        let index = &layout.indexes[index_no];
         let unique_fields = index.declared_fields(key).to_vec();
         let prefix = Key(unique_fields.clone().into());
         let mut pos = match self.records(index.id).first(Bound::Included(&prefix)) {
             Some((found, _)) => Pos::Record(found.clone()),
             None => Pos::Supremum,
         };
-        self.reads_newest(index.id, &pos);
+        self.record_newest_read(index.id, &pos);
         let equal =
             |pos: &Pos| matches!(pos, Pos::Record(found) if found.starts_with(&unique_fields));
         if !equal(&pos) {
@@ -344,19 +344,20 @@ impl Store {
         }
         loop {
             // On the record after the equal ones, a plain INSERT on MySQL locks only the gap.
-            let kind =
-                if !equal(&pos) && check == Mode::S && self.flavor.duplicate_check_locks_gap_only()
-                {
-                    LockKind::Gap
-                } else {
-                    LockKind::NextKey
-                };
+            let kind = if !equal(&pos)
+                && duplicate_lock_mode == Mode::S
+                && self.flavor.duplicate_check_locks_gap_only()
+            {
+                LockKind::Gap
+            } else {
+                LockKind::NextKey
+            };
             self.lock_record(
                 session,
                 layout,
                 index,
                 &pos,
-                check,
+                duplicate_lock_mode,
                 kind,
                 LockWaitPolicy::Wait,
             )?;
@@ -372,12 +373,12 @@ impl Store {
             {
                 let row = record.row_key.clone();
                 return Err(WriteError::Duplicate(
-                    at,
+                    index_no,
                     row.unwrap_or_else(|| found.clone()),
                 ));
             }
             pos = self.records(index.id).successor(found);
-            self.reads_newest(index.id, &pos);
+            self.record_newest_read(index.id, &pos);
         }
     }
 
@@ -401,24 +402,24 @@ impl Store {
         // Each index takes two steps, one for the old record and one for the new. Child rows are
         // handled first, or between the two steps of the index that they reference.
         let steps = 2 * layout.indexes.len() + 1;
-        let children = match self.flavor.checks_foreign_keys_first() {
+        let child_check_step = match self.flavor.checks_foreign_keys_first() {
             true => 0,
             false => 2 * self.referenced_index(layout) + 1,
         };
         while progress.steps_done < steps && result.is_ok() {
-            let at = progress.steps_done - usize::from(progress.steps_done > children);
-            result = if progress.steps_done == children {
+            let step = progress.steps_done - usize::from(progress.steps_done > child_check_step);
+            result = if progress.steps_done == child_check_step {
                 self.check_children(session, layout, old, Some(new), None, progress)
-            } else if at.is_multiple_of(2) {
-                self.update_old_record(session, layout, at / 2, old, new)
+            } else if step.is_multiple_of(2) {
+                self.update_old_record(session, layout, step / 2, old, new)
             } else {
                 // A cascaded update skips the parent check, because the new parent is still being
                 // written.
                 let checks = !progress.cascaded;
-                self.insert_new_record(session, layout, at / 2, (old, new), checks)
+                self.insert_new_record(session, layout, step / 2, (old, new), checks)
             };
             if result.is_ok() {
-                progress.written |= progress.steps_done != children;
+                progress.written |= progress.steps_done != child_check_step;
                 progress.steps_done += 1;
             }
         }
@@ -429,14 +430,14 @@ impl Store {
         &mut self,
         session: SessionId,
         layout: &TableLayout,
-        at: usize,
+        index_no: usize,
         old: &Row,
         new: &Row,
     ) -> Result<(), WriteError> {
-        let index = &layout.indexes[at];
+        let index = &layout.indexes[index_no];
         let key = layout.key(index, old);
         let key_changes = key != layout.key(index, new);
-        if at > 0 {
+        if index_no > 0 {
             if key_changes {
                 self.delete_mark_entry(session, layout, index, &key)?;
             }
@@ -460,23 +461,23 @@ impl Store {
         &mut self,
         session: SessionId,
         layout: &TableLayout,
-        at: usize,
+        index_no: usize,
         (old, new): (&Row, &Row),
         checks_parents: bool,
     ) -> Result<(), WriteError> {
-        let index = &layout.indexes[at];
+        let index = &layout.indexes[index_no];
         let key = layout.key(index, new);
         if key != layout.key(index, old) {
             if checks_parents {
-                self.check_parents_for_index(session, layout, at, new)?;
+                self.check_parents_for_index(session, layout, index_no, new)?;
             }
             // `REPLACE` and `ON DUPLICATE KEY UPDATE` check for duplicates with exclusive locks.
             let duplicates = self.trx(session).handles_duplicates;
-            let check = if duplicates { Mode::X } else { Mode::S };
-            return self.insert_step(session, layout, at, new, check);
+            let duplicate_lock_mode = if duplicates { Mode::X } else { Mode::S };
+            return self.insert_step(session, layout, index_no, new, duplicate_lock_mode);
         }
         // Keys that compare equal may still store different values, such as `a` and `A`.
-        if at > 0 && layout.index_values(index, old) != layout.index_values(index, new) {
+        if index_no > 0 && layout.index_values(index, old) != layout.index_values(index, new) {
             self.lock_for_change(session, layout, index, &Pos::Record(key.clone()))?;
             let record = self.record_mut(index.id, &key, false);
             let before = record.clone();
@@ -495,7 +496,7 @@ impl Store {
         key: &Key,
     ) -> Result<(), WriteError> {
         self.lock_for_change(session, layout, index, &Pos::Record(key.clone()))?;
-        self.writes_row_distribution(index.id);
+        self.record_row_distribution_write(index.id);
         let record = self.record_mut(index.id, key, false);
         let before = record.clone();
         record.newest.deleted = true;
@@ -504,8 +505,8 @@ impl Store {
         Ok(())
     }
 
-    /// Deletes a row by delete-marking its records, which remain until they are purged. `by` is the
-    /// replacement row if the delete is part of a `REPLACE`.
+    /// Deletes a row by delete-marking its records, which remain until they are purged.
+    /// `replacement` is the new row if the delete is part of a `REPLACE`.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -514,7 +515,7 @@ impl Store {
         session: SessionId,
         layout: &TableLayout,
         old: &Row,
-        by: Option<&Row>,
+        replacement: Option<&Row>,
         progress: &mut WriteProgress,
     ) -> Result<(), WriteError> {
         self.begin_write(session, progress);
@@ -524,14 +525,14 @@ impl Store {
             // Child rows are handled before the row, or between the row and its secondary index
             // records.
             let first = self.flavor.checks_foreign_keys_first();
-            let children = usize::from(!first);
+            let child_check_step = usize::from(!first);
             result = match progress.steps_done {
-                at if at == children => {
-                    self.check_children(session, layout, old, None, by, progress)
+                step if step == child_check_step => {
+                    self.check_children(session, layout, old, None, replacement, progress)
                 }
                 0 | 1 => self.delete_mark_row(session, layout, old),
-                at => {
-                    let index = &layout.indexes[at - 1];
+                step => {
+                    let index = &layout.indexes[step - 1];
                     let key = layout.key(index, old);
                     self.delete_mark_entry(session, layout, index, &key)
                 }
@@ -568,8 +569,8 @@ impl Store {
     }
 
     /// Formats a key for a duplicate key error: its declared fields, joined by `-`.
-    pub fn key_text(&self, layout: &TableLayout, at: usize, row: &[Value]) -> String {
-        let index = &layout.indexes[at];
+    pub fn key_text(&self, layout: &TableLayout, index_no: usize, row: &[Value]) -> String {
+        let index = &layout.indexes[index_no];
         let key_values = layout.index_values(index, row);
         let fields = key_values[..index.declared_columns].iter();
         let fields: Vec<String> = fields.map(crate::errors::display_value).collect();

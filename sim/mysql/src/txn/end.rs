@@ -137,7 +137,7 @@ impl Store {
                     key,
                     before: Some(before),
                 }) => {
-                    self.writes_row_distribution(index);
+                    self.record_row_distribution_write(index);
                     *self.record_mut(index, &key, false) = *before;
                     self.server_mut().history.push((table, index, key));
                 }
@@ -172,7 +172,7 @@ impl Store {
         let undone = record.newest.deleted;
         record.newest = record.older.remove(0);
         if record.newest.deleted != undone {
-            self.writes_row_distribution(index);
+            self.record_row_distribution_write(index);
         }
         self.server_mut().history.push((table, index, key.clone()));
     }

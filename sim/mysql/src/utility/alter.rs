@@ -62,9 +62,9 @@ fn assign_row_ids(rows: &mut [(Row, u64)], new: &Table) {
     let hidden = clustered_index_position(new).is_none();
     let width = new.columns.len();
     for (at, (row, _)) in rows.iter_mut().enumerate() {
-        let own = row.iter().take(width).cloned();
+        let column_values = row.iter().take(width).cloned();
         let number = hidden.then_some(Value::Int(at as i64 + 1));
-        *row = own.chain(number).collect();
+        *row = column_values.chain(number).collect();
     }
 }
 

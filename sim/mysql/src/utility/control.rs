@@ -37,7 +37,7 @@ impl MySql {
             control,
             Control::Show(_) | Control::Analyze(_) | Control::LockTables(_)
         ) {
-            self.store.reads_schema();
+            self.store.record_schema_read();
         }
         let unsupported = |feature: &str| -> Interrupt {
             DbError::unsupported(feature, Some(parsed.tree.offset)).into()
@@ -497,7 +497,7 @@ impl MySql {
         args: &[Value],
         journal: &mut StatementJournal,
     ) -> Result<Value, Interrupt> {
-        self.store.reads_schema();
+        self.store.record_schema_read();
         let names = crate::storage::catalog::NameResolver {
             locals: journal.locals.as_deref(),
             ..self.name_resolver(session)
@@ -514,18 +514,18 @@ impl MySql {
             self.open_transaction(session);
         }
         let stored = tables.iter().filter(|(table, _)| !table.temporary);
-        let own: Vec<_> = stored
+        let table_locks: Vec<_> = stored
             .map(|(table, _)| (Arc::clone(&table.name), MdlMode::SharedRead))
             .collect();
         let program_locks = self.function_locks(session, &functions);
-        self.lock_each(session, &own, true)?;
+        self.lock_each(session, &table_locks, true)?;
         self.lock_each(session, &program_locks, true)?;
         let info = StatementInfo {
             locks_read_tables: true,
             ..StatementInfo::default()
         };
         let used = UsedTables {
-            direct: &own,
+            direct: &table_locks,
             via_programs: &program_locks,
         };
         let result = self.execute(session, args, (info, used), journal, |executor| {

@@ -166,9 +166,9 @@ impl MySql {
 
     /// Drops the temporary tables of a session that is ending.
     pub(crate) fn drop_temporaries(&mut self, session: SessionId) {
-        let own = self.store.schema().temporary_tables(session);
-        let own: Vec<TableId> = own.map(|(_, id)| id).collect();
-        for id in own {
+        let temporary_tables = self.store.schema().temporary_tables(session);
+        let temporary_tables: Vec<TableId> = temporary_tables.map(|(_, id)| id).collect();
+        for id in temporary_tables {
             let layout = self.store.layout(id);
             self.remove_table(&layout);
         }

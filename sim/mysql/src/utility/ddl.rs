@@ -198,14 +198,14 @@ impl MySql {
                 if_exists,
                 temporary,
             } => {
-                let own: Vec<_> = names
+                let own_tables: Vec<_> = names
                     .iter()
                     .filter_map(|name| self.store.schema().temporary(session, name).cloned())
                     .collect();
-                for layout in &own {
+                for layout in &own_tables {
                     self.remove_temporary(session, layout);
                 }
-                let dropped = |name: &&Arc<str>| own.iter().all(|s| s.table.name != **name);
+                let dropped = |name: &&Arc<str>| own_tables.iter().all(|s| s.table.name != **name);
                 let rest: Vec<Arc<str>> = names.iter().filter(dropped).cloned().collect();
                 self.drop_tables(session, &rest, *if_exists, *temporary, warnings)
             }

@@ -261,7 +261,7 @@ fn columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
                 | DeclaredType::Text(_)
                 | DeclaredType::Enum(_)
         );
-        let of_text = |name: &'static str| if has_set { text(name) } else { Value::Null };
+        let if_text_column = |name: &'static str| if has_set { text(name) } else { Value::Null };
         vec![
             text("def"),
             Value::Text(store.database.clone()),
@@ -278,8 +278,8 @@ fn columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
             attributes.precision,
             attributes.scale,
             attributes.fraction,
-            of_text(column.collation.charset()),
-            of_text(column.collation.name()),
+            if_text_column(column.collation.charset()),
+            if_text_column(column.collation.name()),
             text(describe_key(table, at)),
             // NULL for some integer columns derived from a query, whose exact type is unknown.
             type_text(store.flavor, column).map_or(Value::Null, text),
@@ -456,10 +456,13 @@ fn constraints(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     let foreign = table.foreign_keys.iter();
     let foreign = foreign.map(|key| row(Value::Text(key.name.clone()), "FOREIGN KEY"));
     // MariaDB names a column's `CHECK` constraint after the column.
-    let own = format!("{}.", table.name);
+    let table_prefix = format!("{}.", table.name);
     let checks = table.checks.iter().map(|check| {
         let name = check.name.as_deref().unwrap_or_default();
-        row(text(name.strip_prefix(&own).unwrap_or(name)), "CHECK")
+        row(
+            text(name.strip_prefix(&table_prefix).unwrap_or(name)),
+            "CHECK",
+        )
     });
     let documents = table.columns.iter().filter(|column| column.is_json);
     let documents = documents.map(|column| row(Value::Text(column.name.clone()), "CHECK"));

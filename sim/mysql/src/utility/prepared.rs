@@ -161,11 +161,13 @@ impl MySql {
         journal: &StatementJournal,
     ) -> Result<Value, Interrupt> {
         // Use a separate journal, because the statement's own journal starts after this.
-        let mut own = StatementJournal::new(journal.start_micros);
-        own.locals.clone_from(&journal.locals);
-        own.caller_context.clone_from(&journal.caller_context);
-        own.callers.clone_from(&journal.callers);
-        match self.eval_scalar(session, node, parsed, args, &mut own) {
+        let mut inner_journal = StatementJournal::new(journal.start_micros);
+        inner_journal.locals.clone_from(&journal.locals);
+        inner_journal
+            .caller_context
+            .clone_from(&journal.caller_context);
+        inner_journal.callers.clone_from(&journal.callers);
+        match self.eval_scalar(session, node, parsed, args, &mut inner_journal) {
             Err(Interrupt::Wait(_)) => {
                 Err(DbError::unsupported("an argument that blocks", Some(node.at)).into())
             }

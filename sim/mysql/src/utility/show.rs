@@ -124,8 +124,8 @@ impl MySql {
                 }
                 let mut names = Vec::new();
                 if self.store.flavor.lists_temporary_tables() {
-                    let own = self.store.schema().temporary_tables(session);
-                    names.extend(own.map(|(name, _)| Arc::clone(name)));
+                    let temporary_tables = self.store.schema().temporary_tables(session);
+                    names.extend(temporary_tables.map(|(name, _)| Arc::clone(name)));
                 }
                 let temporary = names.len();
                 names.extend(self.store.schema().relation_names());
@@ -179,7 +179,7 @@ impl MySql {
         like: Option<&String>,
         parsed: &ParsedStatement,
     ) -> Result<QueryResult, DbError> {
-        self.store.reads_globals();
+        self.store.record_globals_read();
         let list = crate::session::variables::list(&self.store, session, global);
         let exact = like.map(|pattern| pattern.trim_end_matches('%').to_lowercase());
         // These variables exist only in debug builds of the server.

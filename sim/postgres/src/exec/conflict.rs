@@ -133,8 +133,9 @@ impl Exec<'_> {
             }
             false
         };
-        let own = table.indexes.iter().enumerate();
-        own.filter(|(_, index)| belongs(index))
+        let table_indexes = table.indexes.iter().enumerate();
+        table_indexes
+            .filter(|(_, index)| belongs(index))
             .map(|(i, _)| i)
             .collect()
     }
@@ -252,11 +253,11 @@ impl Exec<'_> {
         {
             return Ok(());
         }
-        let own = match self.store.version(existing).creation {
+        let is_own_version = match self.store.version(existing).creation {
             Creation::InProgress { owner, .. } => owner.session == self.session,
             _ => false,
         };
-        if own {
+        if is_own_version {
             return Ok(());
         }
         Err(errors::concurrent_update().into())

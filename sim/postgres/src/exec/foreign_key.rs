@@ -24,7 +24,7 @@ use rowlock_sql_postgres::plan::column_map;
 
 use super::constraint::{format_key, output_text};
 use super::partition::{Leaf, to_ancestor_row};
-use super::trigger::{QueuedTrigger, TriggerContext, TriggerOp as Fired};
+use super::trigger::{QueuedTrigger, TriggerContext, TriggerOp};
 use super::{Exec, Stop};
 use crate::session::state::DeferredCheck;
 use crate::{
@@ -106,26 +106,32 @@ impl Exec<'_> {
         }
     }
 
-    /// Queues an update. `own` means that the same transaction created the old version, whose check
-    /// may therefore not have covered the current row.
+    /// Queues an update. `is_own_version` means that the same transaction created the old version,
+    /// whose check may therefore not have covered the current row.
     pub(super) fn queue_update(
         &mut self,
         table: &Table,
         old: Row,
         new: Row,
         version: VersionId,
-        own: bool,
+        is_own_version: bool,
     ) {
-        self.queue_event(table, RowEvent::Update(old, new), version, own);
+        self.queue_event(table, RowEvent::Update(old, new), version, is_own_version);
     }
 
-    fn queue_event(&mut self, table: &Table, event: RowEvent, version: VersionId, own: bool) {
+    fn queue_event(
+        &mut self,
+        table: &Table,
+        event: RowEvent,
+        version: VersionId,
+        is_own_version: bool,
+    ) {
         for (name, key) in std::mem::take(&mut self.rechecks) {
             self.events.push(QueuedEvent {
                 table: table.id,
                 event: RowEvent::Key(key),
                 version,
-                same_transaction: own,
+                same_transaction: is_own_version,
                 unique: Some(name),
                 moved: false,
                 trigger: None,
@@ -143,7 +149,7 @@ impl Exec<'_> {
             table: table.id,
             event,
             version,
-            same_transaction: own,
+            same_transaction: is_own_version,
             unique: None,
             moved: false,
             trigger: None,
@@ -155,7 +161,7 @@ impl Exec<'_> {
         &mut self,
         table: &Table,
         trigger: &Trigger,
-        action: super::trigger::TriggerOp,
+        action: TriggerOp,
         old: Option<&Row>,
         new: Option<&Row>,
     ) {
@@ -176,12 +182,7 @@ impl Exec<'_> {
     }
 
     /// Removes a statement-level trigger from the queue.
-    pub(super) fn unqueue_trigger(
-        &mut self,
-        table: &Table,
-        trigger: &Trigger,
-        action: super::trigger::TriggerOp,
-    ) {
+    pub(super) fn unqueue_trigger(&mut self, table: &Table, trigger: &Trigger, action: TriggerOp) {
         self.events.retain(|queued| match &queued.trigger {
             Some(other) => {
                 queued.table != table.id
@@ -377,9 +378,9 @@ impl Exec<'_> {
             let mut triggers = holder.triggers.iter().filter(|t| t.deferrable);
             if let Some(trigger) = triggers.find(|t| t.name == check.constraint) {
                 let (action, old, new) = match check.event.clone() {
-                    RowEvent::Insert(new) => (Fired::Insert, None, Some(new)),
-                    RowEvent::Update(old, new) => (Fired::Update, Some(old), Some(new)),
-                    RowEvent::Delete(old) => (Fired::Delete, Some(old), None),
+                    RowEvent::Insert(new) => (TriggerOp::Insert, None, Some(new)),
+                    RowEvent::Update(old, new) => (TriggerOp::Update, Some(old), Some(new)),
+                    RowEvent::Delete(old) => (TriggerOp::Delete, Some(old), None),
                     RowEvent::Key(_) => continue,
                 };
                 let trigger = Arc::new(trigger.clone());
@@ -515,7 +516,7 @@ impl Exec<'_> {
         }
         let mut leaves = Vec::new();
         for leaf in self.leaves(table) {
-            let own = leaf.to_leaf_columns(columns);
+            let leaf_columns = leaf.to_leaf_columns(columns);
             let direct = leaf.table.parents.first() == Some(&table.id);
             if known && direct {
                 let row: Row = leaf.to_leaf_row(row.clone()).into();
@@ -523,7 +524,7 @@ impl Exec<'_> {
                     continue;
                 }
             }
-            leaves.push((leaf, own));
+            leaves.push((leaf, leaf_columns));
         }
         Ok(leaves)
     }

@@ -32,9 +32,9 @@ pub(crate) struct PlanInfo {
     has_timestamp_constants: bool,
     /// The strength of the first `FOR` clause, if there is one.
     pub(crate) locks_rows: Option<LockStrength>,
-    /// See [`crate::plan::is_order_independent`].
+    /// See [`rowlock_sql_postgres::plan::is_order_independent`].
     pub(crate) is_order_independent: bool,
-    /// See [`crate::plan::yields_same_bag`].
+    /// See [`rowlock_sql_postgres::plan::yields_same_bag`].
     pub(crate) yields_same_bag: bool,
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
-use rowlock_sql_postgres::plan::partition::Bound as Belonging;
+use rowlock_sql_postgres::plan::partition::Bound as PartitionBound;
 use rowlock_sql_postgres::plan::query::RangeEntry;
 use rowlock_sql_postgres::plan::write::Assignment;
 use rowlock_sql_postgres::plan::{column_map, descendants};
@@ -43,13 +43,13 @@ impl Leaf {
     /// Converts a row of the ancestor to this table's columns.
     pub(super) fn to_leaf_row(&self, row: Vec<Value>) -> Vec<Value> {
         let Some(map) = &self.map else { return row };
-        let mut own = vec![Value::Null; self.table.columns.len()];
+        let mut leaf_row = vec![Value::Null; self.table.columns.len()];
         for (value, at) in row.into_iter().zip(map.iter()) {
-            if let Some(slot) = own.get_mut(*at) {
+            if let Some(slot) = leaf_row.get_mut(*at) {
                 *slot = value;
             }
         }
-        own
+        leaf_row
     }
 
     /// Converts a row of this table to the ancestor's columns.
@@ -149,16 +149,16 @@ impl Exec<'_> {
             return Ok((Leaf::identity(root), row));
         }
         let mut table = Arc::clone(root);
-        let mut own = row;
+        let mut routed_row = row;
         while table.partitioned.is_some() {
-            let as_row: Row = own.clone().into();
+            let as_row: Row = routed_row.clone().into();
             let keys = self.partition_keys(&table, &as_row)?;
             let children = self.schema.children(table.id);
             let admits = |child: &&Arc<Table>| {
                 let bound = child.partition.as_ref();
                 bound.is_some_and(|bound| bound.accepts(&keys))
             };
-            let is_default = |child: &&Arc<Table>| child.partition == Some(Belonging::Default);
+            let is_default = |child: &&Arc<Table>| child.partition == Some(PartitionBound::Default);
             let found = children.iter().find(admits);
             let Some(child) = found.or_else(|| children.iter().find(is_default)) else {
                 return Err(no_partition(&table, &keys).into());
@@ -171,14 +171,14 @@ impl Exec<'_> {
                 table: Arc::clone(child),
                 map: column_map(&table, child),
             };
-            own = leaf.to_leaf_row(own);
+            routed_row = leaf.to_leaf_row(routed_row);
             table = Arc::clone(child);
         }
         let leaf = Leaf {
             map: column_map(root, &table),
             table,
         };
-        Ok((leaf, own))
+        Ok((leaf, routed_row))
     }
 
     fn partition_keys(&mut self, table: &Table, row: &Row) -> Result<Vec<Value>, Stop> {
@@ -201,7 +201,7 @@ impl Exec<'_> {
         let row = to_ancestor_row(column_map(&parent, table).as_deref(), row);
         let keys = self.partition_keys(&parent, &row)?;
         let admitted = match bound {
-            Belonging::Default => {
+            PartitionBound::Default => {
                 let children = self.schema.children(parent.id);
                 let mut others = children.iter().filter(|c| c.id != table.id);
                 !others.any(|c| c.partition.as_ref().is_some_and(|b| b.accepts(&keys)))

@@ -11,7 +11,7 @@ use rowlock_sql_postgres::plan::write::Assignment;
 use super::bound::OuterScope;
 use super::foreign_key::{QueuedEvent, RowEvent, format_columns, format_values, same_key};
 use super::partition::Leaf;
-use super::trigger::TriggerOp as Fired;
+use super::trigger::TriggerOp;
 use super::write::RowWriteResult;
 use super::{Exec, Stop};
 use crate::{LockMode, RelId, RowLock, VersionId, errors};
@@ -29,7 +29,7 @@ impl Exec<'_> {
             RowEvent::Update(old, new) => (old, Some(new)),
             RowEvent::Insert(_) | RowEvent::Key(_) => return Ok(()),
         };
-        let changed = self.store.version(queued.version).table;
+        let parent_leaf = self.store.version(queued.version).table;
         let old_values: Vec<Value> = key.parent_columns.iter().map(|c| old[*c].clone()).collect();
         if old_values.iter().any(Value::is_null) {
             return Ok(());
@@ -45,8 +45,8 @@ impl Exec<'_> {
             {
                 self.defer(child, &key.name, queued)
             }
-            ReferentialAction::NoAction => self.no_action(child, key, old, changed),
-            ReferentialAction::Restrict => self.restrict(child, key, &old_values, changed),
+            ReferentialAction::NoAction => self.no_action(child, key, old, parent_leaf),
+            ReferentialAction::Restrict => self.restrict(child, key, &old_values, parent_leaf),
             ReferentialAction::Cascade => match new {
                 None => self.cascade_delete(child, key, &old_values),
                 Some(new) => {
@@ -77,35 +77,35 @@ impl Exec<'_> {
                     set.push((*c, value));
                 }
                 self.set_children(child, key, &old_values, set)?;
-                self.no_action(child, key, old, changed)
+                self.no_action(child, key, old, parent_leaf)
             }
         }
     }
 
-    /// NO ACTION: fails if children remain, unless another parent row now has the key. `changed` is
-    /// the table that stored the row.
+    /// NO ACTION: fails if children remain, unless another parent row now has the key.
+    /// `parent_leaf` is the table that stored the row.
     pub(super) fn no_action(
         &mut self,
         child: &Arc<Table>,
         key: &ForeignKey,
         old: &Row,
-        changed: RelId,
+        parent_leaf: RelId,
     ) -> Result<(), Stop> {
         let values: Vec<Value> = key.parent_columns.iter().map(|c| old[*c].clone()).collect();
         let parent = self.table(key.parent);
         if self.lock_parent(&parent, key, &values)? {
             return Ok(());
         }
-        self.restrict(child, key, &values, changed)
+        self.restrict(child, key, &values, parent_leaf)
     }
 
-    /// Returns 23503 if a child row has these values.
+    /// Fails with a foreign key violation (23503) if a child row has these values.
     fn restrict(
         &mut self,
         child: &Arc<Table>,
         key: &ForeignKey,
         values: &[Value],
-        changed: RelId,
+        parent_leaf: RelId,
     ) -> Result<(), Stop> {
         let leaves = self.lock_child_leaves(child, key, values, LockMode::RowShare)?;
         let found = self.nested(true, |exec| {
@@ -124,10 +124,10 @@ impl Exec<'_> {
         let columns = format_columns(&parent, &key.parent_columns);
         let formatted = format_values(&parent, &key.parent_columns, values);
         // A foreign key that references a partitioned table has one constraint per partition.
-        let parts = descendants(&*self.schema, &parent);
-        let (table, name) = match parts.iter().position(|t| t.id == changed) {
+        let partitions = descendants(&*self.schema, &parent);
+        let (table, name) = match partitions.iter().position(|t| t.id == parent_leaf) {
             Some(n) if n > 0 => (
-                Arc::clone(&parts[n].name),
+                Arc::clone(&partitions[n].name),
                 format!("{}{n}", key.name).into(),
             ),
             _ => (Arc::clone(&parent.name), Arc::clone(&key.name)),
@@ -172,7 +172,7 @@ impl Exec<'_> {
         let Some(index) = index else {
             let was_order_independent = self.store.begin_order_sensitive();
             let items = self.store.scan(child.id);
-            self.store.is_blind = was_order_independent;
+            self.store.is_order_independent = was_order_independent;
             self.record_seq_scan(child.id, &items)?;
             return Ok(items.to_vec());
         };
@@ -186,7 +186,7 @@ impl Exec<'_> {
             .collect();
         let was_order_independent = self.store.begin_order_sensitive();
         let found = self.store.index_lookup(index.id, &prefix, false);
-        self.store.is_blind = was_order_independent;
+        self.store.is_order_independent = was_order_independent;
         self.record_index_lookup(index.id, &prefix, &found)?;
         Ok(found)
     }
@@ -200,13 +200,13 @@ impl Exec<'_> {
         reject_transition_tables(child)?;
         let leaves = self.lock_child_leaves(child, key, values, LockMode::RowExclusive)?;
         self.nested(true, |exec| {
-            exec.before_statement(child, Fired::Delete, &[])?;
+            exec.before_statement(child, TriggerOp::Delete, &[])?;
             for (leaf, columns) in &leaves {
                 for version in exec.candidate_children(&leaf.table, columns, values)? {
                     exec.delete_child(&leaf.table, columns, values, version)?;
                 }
             }
-            exec.after_statement(child, Fired::Delete, &[]);
+            exec.after_statement(child, TriggerOp::Delete, &[]);
             Ok(())
         })
     }
@@ -221,7 +221,7 @@ impl Exec<'_> {
         if !self.is_child(version, columns, values)? {
             return Ok(());
         }
-        if child.has_triggers(Timing::Before, true, Fired::Delete) {
+        if child.has_triggers(Timing::Before, true, TriggerOp::Delete) {
             match self.lock_for_trigger(version, RowLock::Update)? {
                 RowWriteResult::Done(_) => {}
                 RowWriteResult::Newer(newer) if self.row_has_values(newer, columns, values) => {
@@ -270,14 +270,14 @@ impl Exec<'_> {
         reject_transition_tables(child)?;
         let leaves = self.lock_child_leaves(child, key, values, LockMode::RowExclusive)?;
         self.nested(true, |exec| {
-            exec.before_statement(child, Fired::Update, &columns_set)?;
+            exec.before_statement(child, TriggerOp::Update, &columns_set)?;
             for (leaf, columns) in &leaves {
                 let set = leaf.to_leaf_assignments(&assignments);
                 for version in exec.candidate_children(&leaf.table, columns, values)? {
                     exec.set_child(&leaf.table, columns, values, &set, version)?;
                 }
             }
-            exec.after_statement(child, Fired::Update, &columns_set);
+            exec.after_statement(child, TriggerOp::Update, &columns_set);
             Ok(())
         })
     }
@@ -298,7 +298,7 @@ impl Exec<'_> {
             return Ok(());
         }
         let assigned = super::trigger::assigned_columns(set);
-        if child.has_triggers(Timing::Before, true, Fired::Update) {
+        if child.has_triggers(Timing::Before, true, TriggerOp::Update) {
             let strength = super::write::lock_mode_for_assignments(child, set);
             match self.lock_for_trigger(version, strength)? {
                 RowWriteResult::Done(_) => {}
@@ -311,8 +311,8 @@ impl Exec<'_> {
         loop {
             let old = Row::clone(self.store.row(version));
             let row = self.apply_assignments(set, old.to_vec(), &[], outer)?;
-            let fired = Fired::Update;
-            let Some(row) = self.before_row(child, fired, &assigned, Some(&old), row)? else {
+            let op = TriggerOp::Update;
+            let Some(row) = self.before_row(child, op, &assigned, Some(&old), row)? else {
                 return Ok(());
             };
             let row = self.finish_row(child, row, outer)?;

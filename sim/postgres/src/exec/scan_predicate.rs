@@ -118,8 +118,12 @@ impl CapturedPredicate {
             return Some(row.to_vec());
         }
         let columns = References::collect(open).columns.into_iter();
-        let own = columns.filter(|(entry, _)| *entry == self.entry);
-        Some(own.filter_map(|(_, at)| row.get(at).cloned()).collect())
+        let own_columns = columns.filter(|(entry, _)| *entry == self.entry);
+        Some(
+            own_columns
+                .filter_map(|(_, at)| row.get(at).cloned())
+                .collect(),
+        )
     }
 
     /// Evaluates an expression for a row. Returns `None` if the row does not determine it. `outer`
@@ -276,9 +280,9 @@ fn scan_conditions(source: &Source, search: &ScanState) -> (Vec<Expr>, Vec<Expr>
     let here = 1u64 << search.entry;
     let (mut tests, mut others) = source.split_conditions(search.entry);
     others.extend(tests.extract_if(.., |c| c.uses & !(search.bound_entries | here) != 0));
-    let own = |all: Vec<&Conjunct>| {
-        let own = all.into_iter().filter(|c| c.uses & here != 0);
-        own.map(|c| c.expr.clone()).collect()
+    let local_exprs = |all: Vec<&Conjunct>| {
+        let local_conjuncts = all.into_iter().filter(|c| c.uses & here != 0);
+        local_conjuncts.map(|c| c.expr.clone()).collect()
     };
-    (own(tests), own(others))
+    (local_exprs(tests), local_exprs(others))
 }

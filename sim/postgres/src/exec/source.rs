@@ -171,19 +171,25 @@ impl Exec<'_> {
         let have_then = have | level.node.entries();
         // The inner levels share the cache, so the node below must not borrow it at the same time.
         let mut inner: MaterializedRows = std::mem::take(materialized);
-        let mut own: MaterializedRows = vec![None; input.source.range.len()];
-        std::mem::swap(&mut own, &mut inner);
-        let (own, inner) = (&mut own, &mut inner);
-        let result =
-            self.scan_join_node(input, level.node, have, own, bound, &mut |exec, bound| {
+        let mut swapped_rows: MaterializedRows = vec![None; input.source.range.len()];
+        std::mem::swap(&mut swapped_rows, &mut inner);
+        let (swapped_rows, inner) = (&mut swapped_rows, &mut inner);
+        let result = self.scan_join_node(
+            input,
+            level.node,
+            have,
+            swapped_rows,
+            bound,
+            &mut |exec, bound| {
                 for conjunct in &level.checks {
                     if !exec.holds(conjunct, bound, input.outer)? {
                         return Ok(Flow::Continue);
                     }
                 }
                 exec.run_join_levels(input, rest, have_then, inner, bound, sink)
-            });
-        *materialized = std::mem::take(own);
+            },
+        );
+        *materialized = std::mem::take(swapped_rows);
         result
     }
 

@@ -356,7 +356,7 @@ impl Exec<'_> {
     ) -> Result<RowWriteResult, Stop> {
         let old = Row::clone(self.store.row(version));
         let strength = update_strength(table, &old, &row);
-        let own = self.is_own_version(version);
+        let is_own_version = self.is_own_version(version);
         let outcome = self.store.update(
             self.run,
             &self.snapshot,
@@ -381,9 +381,15 @@ impl Exec<'_> {
                     self.check_exclusions(table, &row, new, false, outer)?;
                 }
                 if table.triggers.is_empty() {
-                    self.queue_update(table, old, row, new, own);
+                    self.queue_update(table, old, row, new, is_own_version);
                 } else {
-                    self.queue_update(table, Row::clone(&old), Row::clone(&row), new, own);
+                    self.queue_update(
+                        table,
+                        Row::clone(&old),
+                        Row::clone(&row),
+                        new,
+                        is_own_version,
+                    );
                     let columns = assigned_columns(set);
                     self.after_row(table, TriggerOp::Update, &columns, Some(&old), Some(&row))?;
                 }

@@ -204,8 +204,8 @@ impl Store {
             }
             // A released subtransaction does not keep the lock on its ID.
             if level.has_own_xid {
-                let own = level.xids.first();
-                all.extend(own.map(|xid| (Tag::Transaction(*xid), LockMode::Exclusive)));
+                let first_xid = level.xids.first();
+                all.extend(first_xid.map(|xid| (Tag::Transaction(*xid), LockMode::Exclusive)));
             }
         }
         if !is_dummy_session(session)

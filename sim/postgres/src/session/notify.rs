@@ -71,13 +71,13 @@ const MAX_QUEUE_PAGES: f64 = 1_048_576.0;
 fn queue_end(end: u64, channel: &str, payload: &str) -> u64 {
     let size = |texts: u64| (ENTRY_HEADER + texts + 2).div_ceil(4) * 4;
     let next_page = |at: u64| at.div_ceil(QUEUE_PAGE_SIZE) * QUEUE_PAGE_SIZE;
-    let own = size((channel.len() + payload.len()) as u64);
-    let start = if end % QUEUE_PAGE_SIZE + own > QUEUE_PAGE_SIZE {
+    let entry_size = size((channel.len() + payload.len()) as u64);
+    let start = if end % QUEUE_PAGE_SIZE + entry_size > QUEUE_PAGE_SIZE {
         next_page(end)
     } else {
         end
     };
-    let end = start + own;
+    let end = start + entry_size;
     // A page is full if the smallest entry does not fit.
     if end % QUEUE_PAGE_SIZE + size(0) > QUEUE_PAGE_SIZE {
         next_page(end)
@@ -124,10 +124,10 @@ impl Store {
     /// Queues a `LISTEN` or `UNLISTEN` in the open transaction.
     pub(crate) fn queue_listen_action(&mut self, session: SessionId, action: ListenAction) {
         let level = self.level(session);
-        let own = &self.session(session).notify;
+        let notify = &self.session(session).notify;
         let is_listen = matches!(action, ListenAction::Listen(_));
         // UNLISTEN is a no-op if the session cannot be listening.
-        if is_listen || !own.actions.is_empty() || own.has_listened {
+        if is_listen || !notify.actions.is_empty() || notify.has_listened {
             self.notify_state_mut(session).actions.push((level, action));
         }
     }
@@ -135,11 +135,11 @@ impl Store {
     /// Queues a `NOTIFY` in the open transaction.
     pub(crate) fn notify(&mut self, session: SessionId, channel: &str, payload: &str) {
         let level = self.level(session);
-        let own = &self.session(session).notify;
+        let notify = &self.session(session).notify;
         let same = |(l, c, p): &(u8, Arc<str>, Arc<str>)| {
             *l == level && &**c == channel && &**p == payload
         };
-        if !own.pending_notifications.iter().any(same) {
+        if !notify.pending_notifications.iter().any(same) {
             let pending = (level, channel.into(), payload.into());
             self.notify_state_mut(session)
                 .pending_notifications
@@ -152,26 +152,26 @@ impl Store {
         if !self.session(session).notify.is_pending() {
             return;
         }
-        let own = self.notify_state_mut(session);
-        for (at, _) in &mut own.actions {
+        let notify = self.notify_state_mut(session);
+        for (at, _) in &mut notify.actions {
             *at = (*at).min(level - 1);
         }
         let mut distinct: Vec<(u8, Arc<str>, Arc<str>)> = Vec::new();
-        for (at, channel, payload) in std::mem::take(&mut own.pending_notifications) {
+        for (at, channel, payload) in std::mem::take(&mut notify.pending_notifications) {
             let pending = (at.min(level - 1), channel, payload);
             if !distinct.contains(&pending) {
                 distinct.push(pending);
             }
         }
-        own.pending_notifications = distinct;
+        notify.pending_notifications = distinct;
     }
 
     /// Discards the pending notifications and actions at `level` and deeper.
     pub(crate) fn rollback_notify_level(&mut self, session: SessionId, level: u8) {
         if self.session(session).notify.is_pending() {
-            let own = self.notify_state_mut(session);
-            own.actions.retain(|(at, _)| *at < level);
-            own.pending_notifications.retain(|(at, ..)| *at < level);
+            let notify = self.notify_state_mut(session);
+            notify.actions.retain(|(at, _)| *at < level);
+            notify.pending_notifications.retain(|(at, ..)| *at < level);
         }
     }
 
@@ -196,16 +196,16 @@ impl Store {
             }
         }
         let end = self.world.counters().notified;
-        let own = self.notify_state_mut(session);
-        let actions = std::mem::take(&mut own.actions);
-        let pending = std::mem::take(&mut own.pending_notifications);
+        let own_state = self.notify_state_mut(session);
+        let actions = std::mem::take(&mut own_state.actions);
+        let pending = std::mem::take(&mut own_state.pending_notifications);
         let joins = actions
             .iter()
             .any(|(_, a)| matches!(a, ListenAction::Listen(_)));
-        if joins && !own.is_listener {
-            own.is_listener = true;
-            own.has_listened = true;
-            own.position = end;
+        if joins && !own_state.is_listener {
+            own_state.is_listener = true;
+            own_state.has_listened = true;
+            own_state.position = end;
             self.server_mut().listeners.push(session);
         }
         for (_, channel, payload) in pending {
@@ -221,19 +221,19 @@ impl Store {
                 inbox.push(message.clone());
             }
         }
-        let own = self.notify_state_mut(session);
+        let notify = self.notify_state_mut(session);
         for (_, action) in actions {
             match action {
                 ListenAction::Listen(channel) => {
-                    if let Err(at) = own.channels.binary_search(&channel) {
-                        own.channels.insert(at, channel);
+                    if let Err(at) = notify.channels.binary_search(&channel) {
+                        notify.channels.insert(at, channel);
                     }
                 }
-                ListenAction::Unlisten(channel) => own.channels.retain(|c| *c != channel),
-                ListenAction::UnlistenAll => own.channels.clear(),
+                ListenAction::Unlisten(channel) => notify.channels.retain(|c| *c != channel),
+                ListenAction::UnlistenAll => notify.channels.clear(),
             }
         }
-        if own.is_listener && own.channels.is_empty() {
+        if notify.is_listener && notify.channels.is_empty() {
             self.stop_listening(session);
         }
     }
@@ -244,10 +244,10 @@ impl Store {
             return;
         }
         self.world.footprint.write(name::NOTIFICATIONS);
-        let own = self.notify_state_mut(session);
-        own.is_listener = false;
-        own.channels.clear();
-        own.inbox.clear();
+        let notify = self.notify_state_mut(session);
+        notify.is_listener = false;
+        notify.channels.clear();
+        notify.inbox.clear();
         self.server_mut()
             .listeners
             .retain(|other| *other != session);
@@ -263,10 +263,14 @@ impl Store {
                 continue;
             }
             self.world.footprint.write(name::NOTIFICATIONS);
-            let own = self.notify_state_mut(listener);
-            own.position = end;
-            for message in std::mem::take(&mut own.inbox) {
-                if own.channels.binary_search(&message.channel).is_ok() {
+            let listener_state = self.notify_state_mut(listener);
+            listener_state.position = end;
+            for message in std::mem::take(&mut listener_state.inbox) {
+                if listener_state
+                    .channels
+                    .binary_search(&message.channel)
+                    .is_ok()
+                {
                     delivered.push((listener, message));
                 }
             }

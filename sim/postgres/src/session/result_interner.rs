@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_equal_results_share_a_number() {
+    fn only_equal_results_share_an_id() {
         let mut interner = ResultInterner::default();
         for _ in 0..2 {
             for (number, result) in (0..).zip(sample_results()) {

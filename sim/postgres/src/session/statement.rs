@@ -339,7 +339,7 @@ impl Postgres {
         }
         self.store.auto_advance_clock(1);
         attempt.start_micros = self.store.now_micros();
-        let began = TraceEvent::Began(attempt.start_micros);
+        let began = TraceEvent::Started(attempt.start_micros);
         self.store.world.trace.push(session, began);
         if let Some(transaction) = &mut self.store.session_mut(session).transaction {
             transaction.start_micros = attempt.start_micros;
@@ -464,12 +464,12 @@ impl Postgres {
             Rc::clone(&planned.info),
         );
         exec.slept = attempt.slept;
-        exec.store.is_blind = match self.existence_only {
+        exec.store.is_order_independent = match self.existence_only {
             true => planned.info.yields_same_bag,
             false => planned.info.is_order_independent,
         };
         let result = exec.run_plan(&planned.plan, args);
-        exec.store.is_blind = false;
+        exec.store.is_order_independent = false;
         let notices = std::mem::take(&mut exec.notices);
         let sleeps_until = exec.sleeps_until;
         let ticks = exec.ticks();

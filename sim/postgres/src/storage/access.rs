@@ -61,10 +61,10 @@ impl Store {
                     _ => !xact.snapshots.is_empty(),
                 }
         };
-        let own = run.session;
+        let own_session = run.session;
         self.record_view_read();
         let listed = run.once_value(|| {
-            let others = self.sessions().filter(|other| *other != own);
+            let others = self.sessions().filter(|other| *other != own_session);
             let listed = others.filter(|other| must_wait_for(self, *other));
             Ok(Value::text(
                 listed.map(|other| char::from(other.0)).collect::<String>(),

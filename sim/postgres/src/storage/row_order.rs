@@ -1,8 +1,8 @@
 //! Tracks the tables whose physical row order a program has observed.
 //!
-//! A statement does not observe the order if [`crate::plan::is_blind`] shows that it behaves the
-//! same under any order. Every other statement observes it when it scans a whole table, uses an
-//! index that may contain equal keys, or appends rows.
+//! A statement does not observe the order if [`rowlock_sql_postgres::plan::is_order_independent`]
+//! shows that it behaves the same under any order. Every other statement observes it when it scans
+//! a whole table, uses an index that may contain equal keys, or appends rows.
 
 use rowlock_engine::database::Abstraction;
 
@@ -26,7 +26,7 @@ impl Store {
             self.row_order,
             Abstraction::ExactTracked | Abstraction::UntilObserved
         );
-        if !self.is_blind && watches {
+        if !self.is_order_independent && watches {
             self.world.mark_order_observed(rel.0);
         }
     }
@@ -55,6 +55,6 @@ impl Store {
     /// Enters nested code that may observe row order even if the enclosing statement does not.
     /// Returns the previous flag, for the caller to restore.
     pub(crate) fn begin_order_sensitive(&mut self) -> bool {
-        std::mem::replace(&mut self.is_blind, false)
+        std::mem::replace(&mut self.is_order_independent, false)
     }
 }

@@ -77,8 +77,9 @@ pub struct Store {
     pub(crate) pauses: bool,
     /// How the fingerprint treats physical row order.
     pub(crate) row_order: Abstraction,
-    /// Whether the running code behaves the same under any row order ([`crate::plan::is_blind`]).
-    pub(crate) is_blind: bool,
+    /// Whether the running code behaves the same under any row order
+    /// ([`rowlock_sql_postgres::plan::is_order_independent`]).
+    pub(crate) is_order_independent: bool,
     pub(crate) draws: server_ids::RandomUsage,
 }
 
@@ -154,7 +155,7 @@ impl Store {
             has_timers: false,
             pauses: false,
             row_order: Abstraction::Exact,
-            is_blind: false,
+            is_order_independent: false,
             draws: server_ids::RandomUsage::default(),
         }
     }

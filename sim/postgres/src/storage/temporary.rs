@@ -16,11 +16,11 @@ impl Store {
         if schema.schemas.is_empty() {
             return Vec::new();
         }
-        let own = temporary_schema(session);
-        if !schema.schemas.contains_key(own.as_str()) {
+        let schema_name = temporary_schema(session);
+        if !schema.schemas.contains_key(schema_name.as_str()) {
             return Vec::new();
         }
-        let tables = schema.tables.values().filter(|t| *t.schema == *own);
+        let tables = schema.tables.values().filter(|t| *t.schema == *schema_name);
         tables.map(Arc::clone).collect()
     }
 

@@ -500,14 +500,14 @@ impl Store {
         key: &Key,
     ) -> Result<UniqueCheck, Stop> {
         let session = run.session;
-        let own = self.index(index).matching_entries(key).iter().find(|entry| {
+        let own_entry = self.index(index).matching_entries(key).iter().find(|entry| {
             let version = self.version(entry.version);
             let mine =
                 matches!(version.creation, Creation::InProgress { owner, .. } if owner.session == session);
             mine && version.deletion.is_none() && version.pending_modifier().is_none()
         });
-        let own = own.map(|entry| entry.version);
-        self.check_unique(run, index, key, CheckedVersion::Recheck(own))
+        let own_version = own_entry.map(|entry| entry.version);
+        self.check_unique(run, index, key, CheckedVersion::Recheck(own_version))
     }
 
     /// Completes the wait of a check that restarts after its blocking transaction has ended.

@@ -235,7 +235,7 @@ fn advisory_locks_by_session_and_by_transaction() {
 }
 
 #[test]
-fn weak_table_locks_are_seen_by_a_strong_one() {
+fn strong_table_lock_detects_weak_locks() {
     let mut fixture = Fixture::new(3, 0);
     begin(&mut fixture, &[A, B, C]);
     let table = Tag::Relation(TABLE);
@@ -383,7 +383,7 @@ fn a_cycle_over_rows_and_advisory_keys_is_a_deadlock_for_each_member() {
 }
 
 #[test]
-fn a_soft_deadlock_is_resolved_by_a_reversal() {
+fn soft_deadlock_is_resolved_by_reordering_the_queue() {
     // As in the deadlock-soft spec: d1 holds a1 and d2 holds a2 in ACCESS SHARE mode. e1 waits for
     // ACCESS EXCLUSIVE on a1, and e2 on a2. Then d1 requests a2 and d2 requests a1, both in ACCESS
     // SHARE mode.

@@ -361,7 +361,7 @@ proptest! {
     }
 
     #[test]
-    fn when_all_have_ended_only_rows_and_session_locks_are_left(steps in ops(40)) {
+    fn only_rows_and_session_locks_outlive_transactions(steps in ops(40)) {
         let mut drive = Driver::new();
         for (session, op) in steps {
             drive.apply(session, op);

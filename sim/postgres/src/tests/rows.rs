@@ -96,7 +96,7 @@ fn blocked_update_depends_on_the_first_updaters_outcome() {
 }
 
 #[test]
-fn a_lock_follows_the_chain_to_its_end() {
+fn row_lock_follows_the_update_chain() {
     let mut fixture = Fixture::new(3, 1);
     for session in [A, B, C] {
         fixture.store.begin(session);
@@ -215,7 +215,7 @@ fn releasing_a_savepoint_keeps_waiters_waiting_for_the_transaction() {
 }
 
 #[test]
-fn an_update_carries_the_key_share_lock_of_another() {
+fn update_preserves_another_transactions_key_share_lock() {
     let mut fixture = Fixture::new(3, 1);
     for session in [A, B, C] {
         fixture.store.begin(session);

@@ -20,7 +20,7 @@ use std::sync::{Arc, LazyLock};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Notice, QueryResult, Value};
 use rowlock_sql_postgres::parse::control::{
-    Constraints, Control, RelationName, Setting, TableLockMode, TransactionModes as Asked,
+    Constraints, Control, RelationName, Setting, TableLockMode, TransactionModes as RequestedModes,
 };
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
 use rowlock_sql_postgres::plan::{descendants, qualified};
@@ -246,7 +246,7 @@ impl Postgres {
         &mut self,
         session: SessionId,
         block: BlockState,
-        modes: Asked,
+        modes: RequestedModes,
         start: bool,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
@@ -274,7 +274,7 @@ impl Postgres {
         &mut self,
         session: SessionId,
         block: BlockState,
-        modes: Asked,
+        modes: RequestedModes,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
         let result = QueryResult::tag("SET");
@@ -293,7 +293,7 @@ impl Postgres {
     fn set_characteristics(
         &mut self,
         session: SessionId,
-        modes: Asked,
+        modes: RequestedModes,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
         self.open_transaction(session, attempt);
@@ -536,8 +536,8 @@ impl Postgres {
     }
 
     /// Applies the requested characteristics to the open transaction.
-    fn set_modes(&mut self, session: SessionId, requested: Asked) -> Result<(), DbError> {
-        if requested == Asked::default() {
+    fn set_modes(&mut self, session: SessionId, requested: RequestedModes) -> Result<(), DbError> {
+        if requested == RequestedModes::default() {
             return Ok(());
         }
         let state = self.store.session_mut(session);
@@ -809,9 +809,9 @@ impl Postgres {
                 Some(table) => descendants(&*schema, table),
                 None => Vec::new(),
             };
-            let own = (table, Arc::clone(&name.name));
+            let named_table = (table, Arc::clone(&name.name));
             let others = all.iter().skip(1).map(|t| (t.id, Arc::clone(&t.name)));
-            for (table, display_name) in std::iter::once(own).chain(others) {
+            for (table, display_name) in std::iter::once(named_table).chain(others) {
                 let granted = self.store.lock(
                     &mut attempt.journal,
                     Tag::Relation(table),
@@ -908,7 +908,7 @@ pub(crate) fn unsupported_statement(feature: &str, parsed: &Parsed) -> Interrupt
 
 /// Translates `SET transaction_isolation` and related settings into the equivalent
 /// `SET TRANSACTION` modes.
-fn transaction_modes(name: &str, value: &Setting) -> Result<Option<Asked>, DbError> {
+fn transaction_modes(name: &str, value: &Setting) -> Result<Option<RequestedModes>, DbError> {
     let text = match value {
         Setting::Values(values) => values.first().map_or("", |v| v).to_ascii_lowercase(),
         Setting::Default => String::new(),
@@ -921,7 +921,7 @@ fn transaction_modes(name: &str, value: &Setting) -> Result<Option<Asked>, DbErr
             format!("parameter \"{name}\" requires a Boolean value"),
         )),
     };
-    let mut requested = Asked::default();
+    let mut requested = RequestedModes::default();
     match name {
         "transaction_isolation" => {
             let level = text

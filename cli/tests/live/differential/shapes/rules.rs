@@ -25,7 +25,7 @@ pub(super) struct Shape {
 #[derive(Clone, Default)]
 struct Scope {
     level: usize,
-    own: Vec<String>,
+    local: Vec<String>,
     outer: Vec<String>,
 }
 
@@ -156,8 +156,8 @@ impl Scope {
     }
 
     fn alias(&self, rng: &mut Rng) -> &str {
-        let is_own = (rng.below(3) > 0 && !self.own.is_empty()) || self.outer.is_empty();
-        let aliases = if is_own { &self.own } else { &self.outer };
+        let is_own = (rng.below(3) > 0 && !self.local.is_empty()) || self.outer.is_empty();
+        let aliases = if is_own { &self.local } else { &self.outer };
         &aliases[rng.below(aliases.len())]
     }
 
@@ -165,11 +165,11 @@ impl Scope {
         let mut scope = self.clone();
         if let Some((_, aliases)) = placeholder.split_once(' ') {
             let named = |alias| format!("{}{alias}", self.prefix());
-            scope.own = aliases.chars().map(named).collect();
+            scope.local = aliases.chars().map(named).collect();
         }
         if placeholder.starts_with(['>', '!']) {
             scope.level += 1;
-            scope.outer.append(&mut scope.own);
+            scope.outer.append(&mut scope.local);
         }
         if placeholder.starts_with('!') {
             scope.outer.clear();

@@ -250,7 +250,7 @@ fn the_handlers_transaction_ends_before_the_lock() {
 }
 
 #[test]
-fn a_handlers_transaction_that_had_failed_stores_nothing() {
+fn failed_handler_transaction_stores_nothing() {
     let host = server(|call| (call.sql == "COMMIT").then(|| Ok(QueryResult::tag("ROLLBACK"))));
     host.run(async {
         let queue = open(&host, 1, AdvisoryOptions::default());

@@ -32,7 +32,7 @@ fn table() -> Table {
 fn steps(host: &FakeHost) -> Vec<String> {
     let kinds = [
         ("INSERT", "copy"),
-        ("RELEASE_LOCK", "unguard"),
+        ("RELEASE_LOCK", "release_guard"),
         ("AS free", "guard"),
         ("SELECT", "claim"),
         ("WITH", "claim"),
@@ -59,7 +59,7 @@ fn row_lock_claim_holds_guard_until_transaction_ends() {
         ),
         (
             Dialect::MySql,
-            &["SET", "guard", "claim", "DELETE", "COMMIT", "unguard"][..],
+            &["SET", "guard", "claim", "DELETE", "COMMIT", "release_guard"][..],
         ),
     ] {
         let host = server(true, |_| false);
@@ -98,14 +98,14 @@ fn busy_queue_yields_empty_claim() {
 #[test]
 fn a_fifo_queue_is_claimed_at_read_committed() {
     let host = server(true, |_| false);
-    for transaction in [
+    for isolation in [
         ClaimIsolation::DatabaseDefault,
         ClaimIsolation::At(rowlock_model::Isolation::RepeatableRead),
         ClaimIsolation::At(rowlock_model::Isolation::Serializable),
     ] {
         let options = RowLockOptions {
             fifo: fifo(),
-            transaction,
+            isolation,
             ..RowLockOptions::default()
         };
         let pool = Pool::new(host.clone(), 1);
@@ -130,7 +130,7 @@ fn a_lease_on_mysql_is_stamped_and_committed() {
         (None, &["SET", "claim", "UPDATE", "COMMIT"][..]),
         (
             fifo(),
-            &["SET", "guard", "claim", "UPDATE", "COMMIT", "unguard"][..],
+            &["SET", "guard", "claim", "UPDATE", "COMMIT", "release_guard"][..],
         ),
     ] {
         let host = server(true, |_| false);
@@ -146,7 +146,7 @@ fn a_lease_on_mysql_is_stamped_and_committed() {
 }
 
 #[test]
-fn rows_that_the_stamp_misses_are_not_claimed() {
+fn rows_missed_by_the_lease_update_are_not_claimed() {
     // Both rows are locked, so the update affects both or none. Any other count is an error and
     // claims nothing.
     for hit in 0..=2 {
@@ -260,8 +260,8 @@ fn lease_is_verified_in_handler_transaction() {
     host.run(async {
         let queue = lease(&host, Dialect::Postgres, None);
         let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
-        let mut own = host.connect().await.unwrap();
-        delivery.verify_in(&mut own).await.unwrap();
+        let mut handler_session = host.connect().await.unwrap();
+        delivery.verify_in(&mut handler_session).await.unwrap();
         delivery.forget();
     });
 }

@@ -247,8 +247,8 @@ fn handler_writes_are_undone_unless_acked() {
 }
 
 #[test]
-fn the_level_is_chosen_or_left_to_the_database() {
-    for (transaction, text) in [
+fn isolation_level_is_explicit_or_the_database_default() {
+    for (isolation, text) in [
         (ClaimIsolation::DatabaseDefault, "1 BEGIN"),
         (
             ClaimIsolation::At(Isolation::RepeatableRead),
@@ -258,7 +258,7 @@ fn the_level_is_chosen_or_left_to_the_database() {
         let host = server(|_| None);
         host.run(async {
             let options = RowLockOptions {
-                transaction,
+                isolation,
                 ..RowLockOptions::default()
             };
             let queue = open(&host, small_table(), options);
@@ -267,7 +267,7 @@ fn the_level_is_chosen_or_left_to_the_database() {
         assert_eq!(host.take_log()[1], text);
     }
     let options = RowLockOptions {
-        transaction: ClaimIsolation::At(Isolation::ReadUncommitted),
+        isolation: ClaimIsolation::At(Isolation::ReadUncommitted),
         ..RowLockOptions::default()
     };
     let host = server(|_| None);

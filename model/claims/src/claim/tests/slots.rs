@@ -36,7 +36,7 @@ fn settlement_uses_token_left_by_renewal() {
 }
 
 #[test]
-fn a_lost_slot_is_lost_for_every_later_use() {
+fn lost_slot_fails_every_later_use() {
     let slots = Slots::default();
     let key = slots.insert(Value::Int(1), token(10));
     slots.begin_extend(key, 20).unwrap().lost();

@@ -12,11 +12,11 @@ use crate::claim::statements::{
 
 /// Returns the SQL of a statement with a limit of seven rows.
 fn text(statement: &Statement) -> String {
-    let values = Params {
+    let params = Params {
         limit: 7,
         ..Params::default()
     };
-    statement.text(&values).into_owned()
+    statement.text(&params).into_owned()
 }
 
 fn lease(table: &Table, options: SqlOptions) -> LeaseStatements {
@@ -418,7 +418,7 @@ fn advisory(dialect: Dialect, table: &Table, probe: bool) -> AdvisoryStatements 
 }
 
 #[test]
-fn an_advisory_claim_chooses_locks_and_takes() {
+fn advisory_claim_selects_locks_and_updates_a_row() {
     let table = small_table()
         .group("kind")
         .advisory_lock("it's {tenant}-{id}");

@@ -145,9 +145,14 @@ fn every_failure_at_every_call() {
 fn cancellation_at_any_await_closes_the_connection() {
     for polls in 0.. {
         let host = server(|_| None);
-        let mut own = body(&host);
+        let mut test_body = body(&host);
         let ready = {
-            let mut work = pin!(guarded(&host, "alpha", GuardOptions::default(), &mut own));
+            let mut work = pin!(guarded(
+                &host,
+                "alpha",
+                GuardOptions::default(),
+                &mut test_body
+            ));
             let mut context = Context::from_waker(Waker::noop());
             (0..polls).any(|_| work.as_mut().poll(&mut context).is_ready())
         };
@@ -248,9 +253,9 @@ fn release_is_idempotent() {
 #[test]
 fn body_error_takes_precedence_over_cleanup_errors() {
     let host = server(|call| (call.sql == "close").then(|| Err(connection_lost())));
-    let mut own = body(&host);
-    own.fail = true;
-    let error = run(&host, &mut own).unwrap_err();
+    let mut test_body = body(&host);
+    test_body.fail = true;
+    let error = run(&host, &mut test_body).unwrap_err();
     assert_eq!(error, GuardedError::Body("the body".to_owned()));
     assert!(!host.take_log().iter().any(|line| line.contains("unlock")));
 }
@@ -258,9 +263,9 @@ fn body_error_takes_precedence_over_cleanup_errors() {
 #[test]
 fn ignored_check_failure_is_detected_on_release() {
     let host = server(|call| (call.number == 4).then(|| Err(connection_lost())));
-    let mut own = body(&host);
-    own.swallow = true;
-    let error = run(&host, &mut own).unwrap_err();
+    let mut test_body = body(&host);
+    test_body.swallow = true;
+    let error = run(&host, &mut test_body).unwrap_err();
     assert!(matches!(
         error,
         GuardedError::Unconfirmed(GuardError::Release(_))

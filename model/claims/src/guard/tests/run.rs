@@ -309,7 +309,7 @@ fn unconfirmed_run_opens_no_connection() {
 }
 
 #[test]
-fn another_schema_or_another_published_plan_is_not_written() {
+fn changed_schema_or_published_plan_prevents_the_write() {
     let env = FakeEnvironment {
         other_schema: true,
         ..FakeEnvironment::default()

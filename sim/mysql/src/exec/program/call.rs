@@ -87,7 +87,7 @@ impl MySql {
         &mut self,
         name: &TableName,
     ) -> Result<Rc<StoredProgram>, DbError> {
-        self.store.reads_schema();
+        self.store.record_schema_read();
         let user_database = &self.store.database;
         let database = name
             .schema
@@ -177,8 +177,8 @@ impl MySql {
         journal: &StatementJournal,
     ) -> Result<(), DbError> {
         let program = &stored.program;
-        let own = (program.kind(), Arc::clone(&program.name));
-        if !journal.callers.contains(&own) {
+        let program_key = (program.kind(), Arc::clone(&program.name));
+        if !journal.callers.contains(&program_key) {
             return Ok(());
         }
         if program.kind() == ProgramKind::Procedure {
@@ -218,13 +218,13 @@ impl MySql {
             .push((program.kind(), Arc::clone(&program.name)));
         let values = match program.kind() {
             ProgramKind::Trigger => {
-                let own = vec![Value::Null; program.variables.len()];
-                own.into_iter().chain(values).collect()
+                let variables = vec![Value::Null; program.variables.len()];
+                variables.into_iter().chain(values).collect()
             }
             _ => {
-                let mut own = values;
-                own.resize(program.variables.len(), Value::Null);
-                own
+                let mut variables = values;
+                variables.resize(program.variables.len(), Value::Null);
+                variables
             }
         };
         let state = self.store.session(session);

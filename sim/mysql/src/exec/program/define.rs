@@ -37,7 +37,11 @@ struct PrelockSet {
 
 impl PrelockSet {
     fn lock(&mut self, name: &Arc<str>, mode: MdlMode) {
-        match self.tables.iter_mut().find(|(own, _)| own == name) {
+        match self
+            .tables
+            .iter_mut()
+            .find(|(candidate, _)| candidate == name)
+        {
             Some((_, held)) => *held = (*held).max(mode),
             None => self.tables.push((Arc::clone(name), mode)),
         }
@@ -199,9 +203,9 @@ impl MySql {
         table: &str,
     ) -> Vec<(Arc<str>, MdlMode)> {
         let mut prelocks = PrelockSet::default();
-        let own = self.store.schema().programs();
-        let own = own.filter(|stored| stored.program.table.as_deref() == Some(table));
-        for trigger in own {
+        let triggers = self.store.schema().programs();
+        let triggers = triggers.filter(|stored| stored.program.table.as_deref() == Some(table));
+        for trigger in triggers {
             let name = Arc::clone(&trigger.program.name);
             self.collect_program_locks(session, ProgramKind::Trigger, &name, &mut prelocks);
         }
@@ -235,14 +239,14 @@ impl MySql {
         name: &Arc<str>,
         prelocks: &mut PrelockSet,
     ) {
-        let own = (kind, Arc::clone(name));
+        let program_key = (kind, Arc::clone(name));
         let Some(stored) = self.store.schema().program(kind, name) else {
             return;
         };
-        if prelocks.programs.contains(&own) {
+        if prelocks.programs.contains(&program_key) {
             return;
         }
-        prelocks.programs.push(own);
+        prelocks.programs.push(program_key);
         if kind != ProgramKind::Trigger {
             prelocks.lock(&lock_name(kind, name), MdlMode::SharedRead);
         }

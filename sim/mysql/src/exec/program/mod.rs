@@ -43,7 +43,7 @@ pub struct StoredProgram {
 impl StoredProgram {
     /// Wraps a program whose statements have not been planned yet.
     pub fn new(program: Arc<Program>) -> StoredProgram {
-        let own = |instruction: &Instruction| {
+        let prepare_statement = |instruction: &Instruction| {
             let parsed = match instruction {
                 Instruction::Statement(parsed)
                 | Instruction::Set(_, parsed)
@@ -61,7 +61,12 @@ impl StoredProgram {
             };
             Some(Rc::new(ParsedStatement::new((**parsed).clone())))
         };
-        let statements = program.code.instructions.iter().map(own).collect();
+        let statements = program
+            .code
+            .instructions
+            .iter()
+            .map(prepare_statement)
+            .collect();
         StoredProgram {
             program,
             statements,
@@ -142,9 +147,9 @@ impl Activation {
     fn stack_trace(&self, database: &str) -> Vec<String> {
         let program = &self.stored.program;
         let line = program.code.line(self.pc);
-        let own = format!("At line {line} in {database}.{}", program.name);
+        let frame_text = format!("At line {line} in {database}.{}", program.name);
         let inner = self.journal.stack_trace.iter().cloned();
-        inner.chain([own]).collect()
+        inner.chain([frame_text]).collect()
     }
 
     /// Adds the activation to the digest of a session whose statement is waiting.

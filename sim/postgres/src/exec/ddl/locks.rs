@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl};
 use rowlock_sql_postgres::plan::descendants;
-use rowlock_sql_postgres::plan::partition::Bound as Belonging;
+use rowlock_sql_postgres::plan::partition::Bound as PartitionBound;
 
 use crate::storage::catalog::Schema;
 use crate::{LockMode, RelId};
@@ -100,7 +100,7 @@ fn alter_table_locks(
         | AlterTable::SetTrigger { .. } => LockMode::ShareRowExclusive,
         _ => LockMode::AccessExclusive,
     };
-    let own = actions.iter().map(needs).max();
+    let table_mode = actions.iter().map(needs).max();
     let others = actions.iter().flat_map(|action| match action {
         AlterTable::AddForeignKey(key) => match &key.parent {
             Some(parent) => referenced_table_locks(schema, parent),
@@ -128,7 +128,7 @@ fn alter_table_locks(
         }
         _ => Vec::new(),
     });
-    std::iter::once((table.id, own.unwrap_or(LockMode::AccessExclusive)))
+    std::iter::once((table.id, table_mode.unwrap_or(LockMode::AccessExclusive)))
         .chain(others)
         .collect()
 }
@@ -163,8 +163,9 @@ fn drop_table_locks(tables: &[Arc<Table>], schema: &Schema) -> Vec<(RelId, LockM
 /// partition is added or removed.
 fn default_partition(schema: &Schema, parent: RelId) -> Option<(RelId, LockMode)> {
     let mut partitions = schema.tables.values();
-    let found = partitions
-        .find(|t| t.partition == Some(Belonging::Default) && t.parents.first() == Some(&parent))?;
+    let found = partitions.find(|t| {
+        t.partition == Some(PartitionBound::Default) && t.parents.first() == Some(&parent)
+    })?;
     Some((found.id, LockMode::AccessExclusive))
 }
 

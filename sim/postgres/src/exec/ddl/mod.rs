@@ -402,12 +402,12 @@ impl Exec<'_> {
         if **schema != *TEMPORARY {
             return Arc::clone(schema);
         }
-        let own: Arc<str> = temporary_schema(self.session).into();
-        if !self.schema.schemas.contains_key(&own) {
+        let schema_name: Arc<str> = temporary_schema(self.session).into();
+        if !self.schema.schemas.contains_key(&schema_name) {
             let id = self.new_id();
-            self.edit(Edit::Namespace(Arc::clone(&own), Some(id)));
+            self.edit(Edit::Namespace(Arc::clone(&schema_name), Some(id)));
         }
-        own
+        schema_name
     }
 
     /// Returns the newest versions of a table's live rows.

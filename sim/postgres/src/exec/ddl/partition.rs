@@ -28,20 +28,27 @@ impl Exec<'_> {
         table.parents = vec![parent.id];
         table.partition = Some(bound.clone());
         for index in indexes {
-            match table.indexes.iter_mut().find(|own| own.id == index.id) {
-                Some(own) if index.id != RelationId(0) => own.parent = index.parent,
+            match table
+                .indexes
+                .iter_mut()
+                .find(|candidate| candidate.id == index.id)
+            {
+                Some(existing) if index.id != RelationId(0) => existing.parent = index.parent,
                 _ => self.add_index(&mut table, index)?,
             }
         }
         let mut added = Vec::new();
         for key in foreign_keys {
-            let same = |own: &&mut rowlock_sql_postgres::plan::catalog::ForeignKey| {
-                own.columns == key.columns
-                    && key.parent.as_ref().is_some_and(|p| p.id == own.parent)
-                    && own.parent_columns == key.parent_columns
+            let same = |candidate: &&mut rowlock_sql_postgres::plan::catalog::ForeignKey| {
+                candidate.columns == key.columns
+                    && key
+                        .parent
+                        .as_ref()
+                        .is_some_and(|p| p.id == candidate.parent)
+                    && candidate.parent_columns == key.parent_columns
             };
-            if let Some(own) = table.foreign_keys.iter_mut().find(same) {
-                own.inherited = true;
+            if let Some(existing) = table.foreign_keys.iter_mut().find(same) {
+                existing.inherited = true;
                 continue;
             }
             let key = resolve_foreign_key(&table, key);

@@ -188,8 +188,8 @@ impl Exec<'_> {
         }
         let mut dependents = Vec::new();
         for table in tables {
-            let of_table = self.referencing_keys(table.id, |_| true, &ids);
-            if !cascade && let Some((child, key)) = of_table.first() {
+            let referencing_keys = self.referencing_keys(table.id, |_| true, &ids);
+            if !cascade && let Some((child, key)) = referencing_keys.first() {
                 return Err(DbError::postgres(
                     "2BP01",
                     format!(
@@ -203,7 +203,7 @@ impl Exec<'_> {
                 ))
                 .into());
             }
-            dependents.extend(of_table);
+            dependents.extend(referencing_keys);
         }
         let inheritors = tables
             .iter()

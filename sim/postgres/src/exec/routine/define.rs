@@ -51,7 +51,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Drops functions, and with `cascade` the triggers that call them.
+    /// Drops functions. Fails if a trigger calls one of them; `CASCADE` is unsupported in that
+    /// case.
     pub(in crate::exec) fn drop_routines(
         &mut self,
         routines: &[Arc<Routine>],

@@ -297,7 +297,7 @@ impl Exec<'_> {
             }
             Stop::Wait => Stop::Wait,
         });
-        self.store.is_blind = was_order_independent;
+        self.store.is_order_independent = was_order_independent;
         self.depth -= 1;
         result
     }

@@ -249,13 +249,15 @@ fn rows(schema: &Schema, name: &str) -> Vec<Value> {
             })
             .collect(),
         "pg_extension" => {
-            let own = std::iter::once(row([Value::text("plpgsql")]));
-            own.chain(schema.extensions.iter().map(|name| row([text(name)])))
+            let builtin = std::iter::once(row([Value::text("plpgsql")]));
+            builtin
+                .chain(schema.extensions.iter().map(|name| row([text(name)])))
                 .collect()
         }
         "pg_roles" => {
-            let own = std::iter::once(row([Value::text(crate::utility::role::SUPERUSER)]));
-            own.chain(schema.roles.keys().map(|name| row([text(name)])))
+            let builtin = std::iter::once(row([Value::text(crate::utility::role::SUPERUSER)]));
+            builtin
+                .chain(schema.roles.keys().map(|name| row([text(name)])))
                 .collect()
         }
         "information_schema.tables" => tables()

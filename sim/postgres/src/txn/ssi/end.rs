@@ -41,9 +41,9 @@ impl Store {
         let counters = self.world.counters_mut();
         counters.logical_time += 1;
         let now = counters.logical_time;
-        let own = self.ssi_mut().find_mut(me);
-        own.prepared_at = now;
-        own.phase = Phase::Prepared;
+        let own_xact = self.ssi_mut().find_mut(me);
+        own_xact.prepared_at = now;
+        own_xact.phase = Phase::Prepared;
         Ok(())
     }
 
@@ -58,13 +58,13 @@ impl Store {
         let Some(at) = ssi.xacts.iter().position(|x| x.id == me) else {
             return;
         };
-        let mut own = ssi.xacts.remove(at);
-        own.session = to;
-        own.xid = Some(xid);
+        let mut own_xact = ssi.xacts.remove(at);
+        own_xact.session = to;
+        own_xact.xid = Some(xid);
         let at = ssi
             .xacts
             .partition_point(|x| !x.is_committed() && x.session < to);
-        ssi.xacts.insert(at, own);
+        ssi.xacts.insert(at, own_xact);
     }
 
     /// Marks a prepared transaction as a writer. Whether it wrote is not retained, so it is assumed
@@ -93,17 +93,17 @@ impl Store {
         counters.logical_time += u64::from(commits);
         let now = counters.logical_time;
         let ssi = self.ssi_mut();
-        let own = ssi.find_mut(me);
-        let xmin = own.xmin;
-        own.finished_before = next;
+        let ending = ssi.find_mut(me);
+        let xmin = ending.xmin;
+        ending.finished_before = next;
         if commits {
-            own.phase = Phase::Committed;
-            own.committed_at = now;
-            own.commit_csn = committed.filter(|csn| *csn != 0);
-            own.xid = xid;
-            own.read_only |= !own.wrote;
+            ending.phase = Phase::Committed;
+            ending.committed_at = now;
+            ending.commit_csn = committed.filter(|csn| *csn != 0);
+            ending.xid = xid;
+            ending.read_only |= !ending.wrote;
         } else {
-            own.doomed = true;
+            ending.doomed = true;
         }
         if commits {
             ssi.prune_conflicts(me, now);
@@ -112,10 +112,10 @@ impl Store {
         if commits {
             // Committed transactions follow those in progress, in commit order.
             let at = ssi.xacts.iter().position(|x| x.id == me);
-            let own = ssi
+            let own_xact = ssi
                 .xacts
                 .remove(at.unwrap_or_else(|| unreachable!("the transaction was found above")));
-            ssi.xacts.push(own);
+            ssi.xacts.push(own_xact);
         } else {
             ssi.remove(me);
         }
@@ -130,8 +130,8 @@ impl Store {
 impl Ssi {
     /// Drops, at commit, the conflicts that cannot affect any future decision.
     fn prune_conflicts(&mut self, me: SxactId, now: u64) {
-        let own = self.find(me);
-        let counts = !own.read_only;
+        let xact_entry = self.find(me);
+        let counts = !xact_entry.read_only;
         let earliest = self
             .writers_of(me)
             .filter(|w| w.is_committed())
@@ -150,21 +150,24 @@ impl Ssi {
             .collect();
         self.conflicts = retained;
         if let Some(earliest) = earliest.filter(|_| counts) {
-            let own = self.find_mut(me);
-            own.conflict_out = true;
-            own.earliest_out = earliest;
+            let own_xact = self.find_mut(me);
+            own_xact.conflict_out = true;
+            own_xact.earliest_out = earliest;
         }
     }
 
     /// Updates the snapshot safety of the READ ONLY transactions that are concurrent with an ending
     /// writer.
     fn update_reader_safety(&mut self, me: SxactId, commits: bool) {
-        let own = self.find(me);
-        if own.declared_read_only {
+        let own_xact = self.find(me);
+        if own_xact.declared_read_only {
             self.possibly_unsafe.retain(|(reader, _)| *reader != me);
             return;
         }
-        let (makes_unsafe, earliest) = (commits && own.wrote && own.conflict_out, own.earliest_out);
+        let (makes_unsafe, earliest) = (
+            commits && own_xact.wrote && own_xact.conflict_out,
+            own_xact.earliest_out,
+        );
         let readers: Vec<SxactId> = self
             .possibly_unsafe
             .iter()

@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_those_of_the_server() {
+    fn hashes_match_the_server() {
         // SELECT hashint4(10), hashint8(5), hashint8(-5), hashint2(7), hashtext('a').
         let of = |value: Value| hash(&value).map(|h| h as i32);
         assert_eq!(of(Value::Int(10)), Ok(-1_547_814_713));

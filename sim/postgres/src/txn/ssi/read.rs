@@ -91,9 +91,9 @@ impl Store {
                 continue;
             }
             self.check_conflict_out(id, snapshot, *version)?;
-            let own = matches!(self.version(*version).creation,
+            let is_own_version = matches!(self.version(*version).creation,
                 Creation::InProgress { owner, .. } if owner.session == run.session);
-            if !own && self.visible(run.session, snapshot, *version) {
+            if !is_own_version && self.visible(run.session, snapshot, *version) {
                 let rel = self.version(*version).table;
                 self.acquire_predicate_lock(id, Target::Tuple(rel, *version));
             }

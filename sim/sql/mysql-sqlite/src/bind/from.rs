@@ -88,7 +88,7 @@ impl Binder<'_> {
         let right = self.table_ref(right)?;
         let mut conjuncts = Vec::new();
         if let Some(on) = on {
-            conjuncts = self.in_clause(Clause::On, |l| l.conjuncts(on))?;
+            conjuncts = self.in_clause(Clause::On, |binder| binder.conjuncts(on))?;
         }
         let end = self.level().range.len();
         let using = match using {
@@ -352,7 +352,7 @@ impl Binder<'_> {
         at: usize,
     ) -> RangeEntry {
         let id = self.next_cte();
-        if let Some(with) = self.withs.last_mut() {
+        if let Some(with) = self.cte_scopes.last_mut() {
             with.push(Cte {
                 id,
                 name: name.clone(),

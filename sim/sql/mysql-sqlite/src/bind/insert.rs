@@ -18,12 +18,12 @@ use crate::plan::{Insert, InsertSource, PlanKind, TableUse, Upsert, UpsertTarget
 impl Binder<'_> {
     pub(super) fn insert(&mut self, insert: &ast::Insert) -> Result<BoundStatement, DbError> {
         self.in_write = true;
-        self.withs.push(Vec::new());
-        let bound = self.in_level(Level::default(), |l| {
-            l.with_clause(&insert.with, insert.recursive)?;
-            l.insert_in_level(insert)
+        self.cte_scopes.push(Vec::new());
+        let bound = self.in_level(Level::default(), |binder| {
+            binder.with_clause(&insert.with, insert.recursive)?;
+            binder.insert_in_level(insert)
         });
-        let with = self.withs.pop().unwrap_or_default();
+        let with = self.cte_scopes.pop().unwrap_or_default();
         let (mut bound, columns) = bound?;
         bound.with = with;
         let tag = match insert.is_replace {
@@ -44,9 +44,9 @@ impl Binder<'_> {
             .alias
             .as_ref()
             .map_or_else(|| table.name.clone(), |a| a.name.clone());
-        let own = self.table_entry(&table, alias, insert.table.name.at);
+        let target_entry = self.table_entry(&table, alias, insert.table.name.at);
         let touched = std::mem::take(&mut self.tables);
-        let source = self.insert_source(insert, &table, width, &own);
+        let source = self.insert_source(insert, &table, width, &target_entry);
         let read = std::mem::replace(&mut self.tables, touched);
         let reads_target = read.iter().any(|(used, _)| used.id == table.id);
         for (table, usage) in &read {
@@ -62,7 +62,7 @@ impl Binder<'_> {
                 }
             }
         }
-        self.level().range.push(own);
+        self.level().range.push(target_entry);
         let mut new = self.table_entry(&table, "excluded".into(), insert.table.name.at);
         if !self.is_sqlite() {
             new.alias = "".into();
@@ -153,11 +153,11 @@ impl Binder<'_> {
         insert: &ast::Insert,
         table: &Table,
         width: usize,
-        own: &crate::plan::query::RangeEntry,
+        target_entry: &crate::plan::query::RangeEntry,
     ) -> Result<InsertSource, DbError> {
         // MySQL allows a value to refer to columns assigned earlier in the same row.
         if !self.is_sqlite() {
-            self.level().range.push(own.clone());
+            self.level().range.push(target_entry.clone());
         }
         let source = match &insert.source {
             ast::InsertSource::Defaults => InsertSource::Defaults,
@@ -234,7 +234,10 @@ impl Binder<'_> {
             None => None,
         };
         let filter = match &upsert.filter {
-            Some(filter) => Some(self.in_clause(Clause::Where, |l| l.expr(filter))?.expr),
+            Some(filter) => Some(
+                self.in_clause(Clause::Where, |binder| binder.expr(filter))?
+                    .expr,
+            ),
             None => None,
         };
         Ok(Upsert {

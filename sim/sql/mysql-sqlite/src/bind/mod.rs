@@ -167,7 +167,7 @@ struct Binder<'c> {
     levels: Vec<Level>,
     ctes: Vec<VisibleCte>,
     /// The derived tables and common table expressions of each query being bound.
-    withs: Vec<Vec<Cte>>,
+    cte_scopes: Vec<Vec<Cte>>,
     tables: Vec<(Arc<Table>, TableUse)>,
     /// See [`Plan::reads_virtual`].
     reads_virtual: bool,
@@ -206,7 +206,7 @@ impl<'c> Binder<'c> {
             param_count: parsed.params,
             levels: Vec::new(),
             ctes: Vec::new(),
-            withs: Vec::new(),
+            cte_scopes: Vec::new(),
             tables: Vec::new(),
             reads_virtual: false,
             subplans: 0,

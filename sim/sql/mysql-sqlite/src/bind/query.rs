@@ -16,10 +16,10 @@ impl Binder<'_> {
     /// Binds a query in a new level.
     pub(super) fn query(&mut self, query: &ast::Query) -> Result<Query, DbError> {
         let ctes = self.ctes.len();
-        self.withs.push(Vec::new());
-        let bound = self.in_level(Level::default(), |l| l.query_in_level(query));
+        self.cte_scopes.push(Vec::new());
+        let bound = self.in_level(Level::default(), |binder| binder.query_in_level(query));
         self.ctes.truncate(ctes);
-        let with = self.withs.pop().unwrap_or_default();
+        let with = self.cte_scopes.pop().unwrap_or_default();
         let mut bound = bound?;
         bound.with = with;
         if self.dialect == Dialect::MariaDb {
@@ -142,7 +142,7 @@ impl Binder<'_> {
                 id,
                 columns: columns.clone(),
             });
-            if let Some(with) = self.withs.last_mut() {
+            if let Some(with) = self.cte_scopes.last_mut() {
                 with.push(Cte {
                     id,
                     name: cte.name.name.clone(),
@@ -278,8 +278,8 @@ impl Binder<'_> {
                     match found {
                         Some(position) => position,
                         None => {
-                            return self.in_clause(Clause::Order, |l| {
-                                Err(l.no_such_column(name, key.expr.at))
+                            return self.in_clause(Clause::Order, |binder| {
+                                Err(binder.no_such_column(name, key.expr.at))
                             });
                         }
                     }

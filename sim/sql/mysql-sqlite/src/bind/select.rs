@@ -45,7 +45,7 @@ impl Binder<'_> {
         let filter = match &select.filter {
             Some(filter) => {
                 self.level().no_aggregates = true;
-                let filter = self.in_clause(Clause::Where, |l| l.conjuncts(filter));
+                let filter = self.in_clause(Clause::Where, |binder| binder.conjuncts(filter));
                 self.level().no_aggregates = false;
                 filter?
             }
@@ -64,7 +64,7 @@ impl Binder<'_> {
         let having = match &select.having {
             Some(having) => {
                 self.level().alias_first = Some(false);
-                let having = self.in_clause(Clause::Having, |l| l.expr(having));
+                let having = self.in_clause(Clause::Having, |binder| binder.expr(having));
                 self.level().alias_first = None;
                 Some(having?)
             }
@@ -394,7 +394,7 @@ impl Binder<'_> {
                 _ => {
                     self.level().alias_first = Some(false);
                     self.level().no_aggregates = true;
-                    let typed = self.in_clause(Clause::Group, |l| l.expr(node));
+                    let typed = self.in_clause(Clause::Group, |binder| binder.expr(node));
                     self.level().alias_first = None;
                     self.level().no_aggregates = false;
                     typed?
@@ -438,7 +438,7 @@ impl Binder<'_> {
                 }
             } else {
                 self.level().alias_first = Some(true);
-                let typed = self.in_clause(Clause::Order, |l| l.expr(&key.expr));
+                let typed = self.in_clause(Clause::Order, |binder| binder.expr(&key.expr));
                 self.level().alias_first = None;
                 let mut typed = typed?;
                 if !typed.ty.sorts_as_text() {

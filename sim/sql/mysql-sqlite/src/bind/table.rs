@@ -339,7 +339,7 @@ impl Binder<'_> {
 
     /// Binds an expression that has no column references.
     pub(super) fn constant(&mut self, node: &Node) -> Result<Expr, DbError> {
-        let typed = self.in_level(Level::default(), |l| l.expr(node))?;
+        let typed = self.in_level(Level::default(), |binder| binder.expr(node))?;
         Ok(typed.expr)
     }
 
@@ -353,7 +353,7 @@ impl Binder<'_> {
             grouped: false,
             ..Level::default()
         };
-        let typed = self.in_level(level, |l| l.expr(node))?;
+        let typed = self.in_level(level, |binder| binder.expr(node))?;
         Ok(typed.expr)
     }
 

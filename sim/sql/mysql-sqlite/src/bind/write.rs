@@ -73,7 +73,7 @@ impl Binder<'_> {
         };
         let mut found = None;
         let sqlite = self.is_sqlite();
-        let only = self.level().only_qualified.clone();
+        let qualified_only = self.level().only_qualified.clone();
         let range = &self
             .levels
             .last()
@@ -81,7 +81,7 @@ impl Binder<'_> {
             .range;
         for (i, entry) in range.iter().enumerate() {
             // SQLite assigns only to the target table.
-            if (sqlite && i > 0) || only.contains(&i) {
+            if (sqlite && i > 0) || qualified_only.contains(&i) {
                 continue;
             }
             if qualifier.last().is_some_and(|q| q.name != entry.alias) {
@@ -153,7 +153,7 @@ impl Binder<'_> {
         match filter {
             Some(filter) => {
                 self.level().no_aggregates = true;
-                let bound = self.in_clause(Clause::Where, |l| l.conjuncts(filter));
+                let bound = self.in_clause(Clause::Where, |binder| binder.conjuncts(filter));
                 self.level().no_aggregates = false;
                 bound
             }
@@ -162,19 +162,19 @@ impl Binder<'_> {
     }
 
     fn order(&mut self, order: &[ast::Order]) -> Result<Vec<SortKey>, DbError> {
-        self.in_clause(Clause::Order, |l| {
-            order.iter().map(|key| l.order_key(key)).collect()
+        self.in_clause(Clause::Order, |binder| {
+            order.iter().map(|key| binder.order_key(key)).collect()
         })
     }
 
     pub(super) fn update(&mut self, update: &ast::Update) -> Result<BoundStatement, DbError> {
         self.in_write = true;
-        self.withs.push(Vec::new());
-        let bound = self.in_level(Level::default(), |l| {
-            l.with_clause(&update.with, update.recursive)?;
-            l.update_in_level(update)
+        self.cte_scopes.push(Vec::new());
+        let bound = self.in_level(Level::default(), |binder| {
+            binder.with_clause(&update.with, update.recursive)?;
+            binder.update_in_level(update)
         });
-        let with = self.withs.pop().unwrap_or_default();
+        let with = self.cte_scopes.pop().unwrap_or_default();
         let (mut bound, columns) = bound?;
         bound.with = with;
         Ok((PlanKind::Update(Box::new(bound)), columns, "UPDATE"))
@@ -231,12 +231,12 @@ impl Binder<'_> {
 
     pub(super) fn delete(&mut self, delete: &ast::Delete) -> Result<BoundStatement, DbError> {
         self.in_write = true;
-        self.withs.push(Vec::new());
-        let bound = self.in_level(Level::default(), |l| {
-            l.with_clause(&delete.with, delete.recursive)?;
-            l.delete_in_level(delete)
+        self.cte_scopes.push(Vec::new());
+        let bound = self.in_level(Level::default(), |binder| {
+            binder.with_clause(&delete.with, delete.recursive)?;
+            binder.delete_in_level(delete)
         });
-        let with = self.withs.pop().unwrap_or_default();
+        let with = self.cte_scopes.pop().unwrap_or_default();
         let (mut bound, columns) = bound?;
         bound.with = with;
         Ok((PlanKind::Delete(Box::new(bound)), columns, "DELETE"))

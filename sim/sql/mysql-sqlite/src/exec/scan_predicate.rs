@@ -78,7 +78,7 @@ impl<S: Storage> Executor<'_, S> {
     fn capture_expr(
         &mut self,
         expr: &Expr,
-        own: usize,
+        own_entry: usize,
         table: &Table,
         frame: &Frame<'_>,
     ) -> RowExpr {
@@ -86,7 +86,7 @@ impl<S: Storage> Executor<'_, S> {
         let mut columns = Vec::new();
         let mut is_in_row = true;
         walk::expr(&mut expr, 0, &mut |e, depth| {
-            let is_own = |level: &u32, entry: &u32| *level == depth && *entry as usize == own;
+            let is_own = |level: &u32, entry: &u32| *level == depth && *entry as usize == own_entry;
             match &*e {
                 Expr::Column {
                     level,

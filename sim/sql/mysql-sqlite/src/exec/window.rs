@@ -104,7 +104,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 let peers = partition_rows.peers(i);
                 dense += i64::from(peers.start == i);
                 let args = &keys[*row].2;
-                let of_row = |at: Option<&usize>| {
+                let value_of_row = |at: Option<&usize>| {
                     let value = at.and_then(|at| keys[*at].2.first());
                     value.cloned().unwrap_or(Value::Null)
                 };
@@ -138,11 +138,11 @@ impl<'e, S: Storage> Executor<'e, S> {
                     WindowKind::CumeDist => Value::Float(peers.end as f64 / rows.len() as f64),
                     WindowKind::Lag => shifted(-number()),
                     WindowKind::Lead => shifted(number()),
-                    WindowKind::FirstValue => of_row(frame.first()),
-                    WindowKind::LastValue => of_row(frame.last()),
+                    WindowKind::FirstValue => value_of_row(frame.first()),
+                    WindowKind::LastValue => value_of_row(frame.last()),
                     WindowKind::NthValue => {
                         let index = usize::try_from(number() - 1).ok();
-                        of_row(index.and_then(|index| frame.get(index)))
+                        value_of_row(index.and_then(|index| frame.get(index)))
                     }
                     WindowKind::Aggregate(aggregate) => {
                         let samples = frame.iter().filter_map(|r| keys[*r].3.clone());

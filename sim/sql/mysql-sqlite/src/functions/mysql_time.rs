@@ -9,7 +9,8 @@ use super::{Function, temporal};
 use crate::exec::storage::Stop;
 use crate::value::{as_datetime, as_decimal, as_int_truncated, mysql_text};
 
-/// Evaluates one of these functions.
+/// Evaluates `TIME`, `MICROSECOND`, `TIMESTAMP`, `DATE_FORMAT` or a calendar function such as
+/// `LAST_DAY`.
 ///
 /// # Errors
 /// Returns `unsupported` for format specifiers that are not modeled.
@@ -45,7 +46,7 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
         Function::DayOfYear => Value::Int(days - civil::days(year, 1, 1) + 1),
         Function::DayOfWeek => Value::Int((weekday + 1) % 7 + 1),
         Function::Weekday => Value::Int(weekday),
-        // Day 1 is 0000-01-01.
+        // `TO_DAYS('1970-01-01')` is 719,528.
         Function::ToDays => Value::Int(days + 719_528),
         _ => return format(micros, &mysql_text(&args[1])),
     })
@@ -125,7 +126,7 @@ pub(crate) fn timestamp_diff(args: &[Value]) -> Value {
     })
 }
 
-/// Extracts a part of a date or time.
+/// Extracts a part of a date or time. Also evaluates `UNIX_TIMESTAMP` and `DATEDIFF`.
 pub(crate) fn extract_part(function: Function, args: &[Value]) -> Value {
     let is_time_part = matches!(
         function,

@@ -64,8 +64,10 @@ impl Parser<'_> {
         let names = self.list(Self::ident)?;
         let ty = self.type_name()?;
         for (at, name) in names.iter().enumerate() {
-            let own = &self.draft().scope.names[outer..];
-            let is_declared = own.iter().any(|(n, _)| n.eq_ignore_ascii_case(&name.name));
+            let block_names = &self.draft().scope.names[outer..];
+            let is_declared = block_names
+                .iter()
+                .any(|(n, _)| n.eq_ignore_ascii_case(&name.name));
             let twice = |other: &Ident| other.name.eq_ignore_ascii_case(&name.name);
             if is_declared || names[..at].iter().any(twice) {
                 let message = format!("Duplicate variable: {}", name.name);
@@ -94,8 +96,8 @@ impl Parser<'_> {
         self.advance();
         self.expect_word("FOR")?;
         let condition = self.condition()?;
-        let mut own = self.draft().conditions[outer..].iter();
-        if own.any(|(n, _)| n.eq_ignore_ascii_case(&name.name)) {
+        let mut block_conditions = self.draft().conditions[outer..].iter();
+        if block_conditions.any(|(n, _)| n.eq_ignore_ascii_case(&name.name)) {
             let message = format!("Duplicate condition: {}", name.name);
             return Err(errors::mysql(1332, "42000", message).at(name.at));
         }
@@ -106,8 +108,8 @@ impl Parser<'_> {
     fn declare_cursor(&mut self, outer: usize) -> Result<(), DbError> {
         let name = self.ident()?;
         self.advance();
-        let mut own = self.draft().cursors[outer..].iter();
-        if own.any(|c| c.name.eq_ignore_ascii_case(&name.name)) {
+        let mut block_cursors = self.draft().cursors[outer..].iter();
+        if block_cursors.any(|c| c.name.eq_ignore_ascii_case(&name.name)) {
             let message = format!("Duplicate cursor: {}", name.name);
             return Err(errors::mysql(1333, "42000", message).at(name.at));
         }
@@ -204,7 +206,7 @@ impl Parser<'_> {
         let name = self.ident()?;
         let conditions = self.draft.as_ref().map_or(&[][..], |d| &d.conditions);
         let mut conditions = conditions.iter().rev();
-        let found = conditions.find(|(own, _)| own.eq_ignore_ascii_case(&name.name));
+        let found = conditions.find(|(declared, _)| declared.eq_ignore_ascii_case(&name.name));
         found
             .map(|(_, condition)| condition.clone())
             .ok_or_else(|| {

@@ -173,11 +173,11 @@ impl Lexer<'_> {
     /// Returns the offset of the body of an executable comment (`/*!40101 SET ..*/`), if this
     /// server version runs it.
     fn executable_comment_start(&self, rest: &str) -> Option<usize> {
-        let own = self.dialect == Dialect::MariaDb && rest.starts_with("/*M!");
-        if self.is_sqlite() || !(own || rest.starts_with("/*!")) {
+        let is_mariadb_comment = self.dialect == Dialect::MariaDb && rest.starts_with("/*M!");
+        if self.is_sqlite() || !(is_mariadb_comment || rest.starts_with("/*!")) {
             return None;
         }
-        let begin = 3 + usize::from(own);
+        let begin = 3 + usize::from(is_mariadb_comment);
         let text = &rest[begin..];
         let digits = text.bytes().take(6).take_while(u8::is_ascii_digit).count();
         if digits < 5 {
@@ -186,7 +186,7 @@ impl Lexer<'_> {
         let version: u32 = text[..digits].parse().ok()?;
         let runs = match self.dialect {
             // MariaDB skips comments that target MySQL 5.7 or later.
-            Dialect::MariaDb => own && version <= 101_100 || version < 50_700,
+            Dialect::MariaDb => is_mariadb_comment && version <= 101_100 || version < 50_700,
             _ => version <= 90_704,
         };
         runs.then_some(begin + digits)

@@ -184,12 +184,12 @@ impl Parser<'_> {
         let first_handler = draft.handlers.len();
         self.begin_label(label.as_ref(), None);
         self.declarations(outer)?;
-        let own = first_handler..self.draft().handlers.len();
+        let block_handlers = first_handler..self.draft().handlers.len();
         let begin = self.next_address();
         self.program_statements(&["END"])?;
         self.expect_word("END")?;
         let end = self.next_address();
-        for at in own {
+        for at in block_handlers {
             // Handlers declared inside a handler's body already have their ranges.
             let handler = &mut self.draft().handlers[at];
             if handler.covers.end == UNPATCHED {
@@ -449,8 +449,8 @@ impl Parser<'_> {
 
 impl Label {
     fn has_name(&self, name: &str) -> bool {
-        let own = self.name.as_ref();
-        own.is_some_and(|own| own.eq_ignore_ascii_case(name))
+        let own_name = self.name.as_ref();
+        own_name.is_some_and(|own_name| own_name.eq_ignore_ascii_case(name))
     }
 }
 

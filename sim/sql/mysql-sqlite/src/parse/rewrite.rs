@@ -124,13 +124,13 @@ impl<'t> Tokens<'t> {
         !["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN"].contains(&&*self.word(start))
     }
 
-    /// Finds the references to a column in an expression or name list within `span`. `own` is true
-    /// if the text defines the column's table; otherwise only foreign key references to `table`
-    /// count.
+    /// Finds the references to a column in an expression or name list within `span`.
+    /// `defines_column` is true if the text defines the column's table; otherwise only foreign key
+    /// references to `table` count.
     fn column_references(
         &self,
         span: (usize, usize),
-        own: bool,
+        defines_column: bool,
         table: &str,
         column: &str,
     ) -> Vec<usize> {
@@ -152,7 +152,11 @@ impl<'t> Tokens<'t> {
             }
             let before = self.word(Self::before(at));
             let is_other = before == "CONSTRAINT" || before == "COLLATE";
-            if own && self.is_name(at, column) && !is_other && !self.is_symbol(at + 1, "(") {
+            if defines_column
+                && self.is_name(at, column)
+                && !is_other
+                && !self.is_symbol(at + 1, "(")
+            {
                 positions.push(at);
             }
             at += 1;
@@ -220,11 +224,11 @@ pub fn rename_table(text: &str, old: &str, new: &str) -> Option<String> {
     Some(tokens.replace_tokens(&positions, new, true))
 }
 
-/// Renames a column in the text of a table. `own` is true if this table has the column; otherwise
-/// only foreign keys that reference `table` are changed.
+/// Renames a column in the text of a table. `defines_column` is true if this table has the column;
+/// otherwise only foreign keys that reference `table` are changed.
 pub fn rename_column(
     text: &str,
-    own: bool,
+    defines_column: bool,
     table: &str,
     (old, new): (&str, &str),
     always_quoted: bool,
@@ -236,7 +240,7 @@ pub fn rename_column(
         let after = starts.get(i + 1).map_or(end, |next| next - 1);
         let mut from = *start;
         if tokens.is_column(*start) {
-            if own && tokens.is_name(*start, old) {
+            if defines_column && tokens.is_name(*start, old) {
                 positions.push(*start);
             }
             from += 1;
@@ -244,7 +248,7 @@ pub fn rename_column(
                 from += 1;
             }
         }
-        positions.extend(tokens.column_references((from, after), own, table, old));
+        positions.extend(tokens.column_references((from, after), defines_column, table, old));
     }
     tokens.replace_tokens(&positions, new, always_quoted)
 }

@@ -120,7 +120,7 @@ impl Scope {
     /// Returns the number of the named variable.
     pub fn find(&self, name: &str) -> Option<usize> {
         let mut names = self.names.iter().rev();
-        let found = names.find(|(own, _)| own.eq_ignore_ascii_case(name));
+        let found = names.find(|(declared, _)| declared.eq_ignore_ascii_case(name));
         found.map(|(_, variable)| *variable)
     }
 }
@@ -254,8 +254,8 @@ impl Condition {
     pub fn matches(&self, number: u16, state: &str) -> Option<u8> {
         let class = state.get(..2).unwrap_or_default();
         let (fits, rank) = match self {
-            Condition::Number(own) => (*own == number, 2),
-            Condition::State(own) => (**own == *state, 1),
+            Condition::Number(handled) => (*handled == number, 2),
+            Condition::State(handled) => (**handled == *state, 1),
             Condition::Warning => (class == "01", 0),
             Condition::NotFound => (class == "02", 0),
             Condition::Exception => (!matches!(class, "00" | "01" | "02"), 0),

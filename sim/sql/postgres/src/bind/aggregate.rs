@@ -140,17 +140,21 @@ impl Binder<'_> {
     /// Rejects an aggregate that references only outer columns. It would belong to the outer query,
     /// which is not modeled.
     fn reject_outer_aggregate(&self, args: &[Typed], at: usize) -> Result<(), DbError> {
-        let (mut own, mut outer) = (false, false);
+        let (mut uses_own_level, mut outer) = (false, false);
         for arg in args {
             walk::expr(&mut arg.expr.clone(), 0, &mut |e, depth| {
                 if let Expr::Column { level, .. } = e {
-                    own |= *level == depth;
+                    uses_own_level |= *level == depth;
                     outer |= *level > depth;
                 }
                 true
             });
         }
-        reject_if(outer && !own, "an aggregate of an outer query", at)
+        reject_if(
+            outer && !uses_own_level,
+            "an aggregate of an outer query",
+            at,
+        )
     }
 
     fn aggregate_function(

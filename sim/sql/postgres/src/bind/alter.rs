@@ -196,7 +196,7 @@ impl Binder<'_> {
         let in_hierarchy = !new.table.parents.is_empty()
             || new.table.partitioned.is_some()
             || !self.catalog.children(new.table.id).is_empty();
-        let own = matches!(
+        let is_supported = matches!(
             operation,
             AlterTableOperation::AttachPartitionOf { .. }
                 | AlterTableOperation::DetachPartitionOf { .. }
@@ -205,7 +205,7 @@ impl Binder<'_> {
                 | AlterTableOperation::RenameTable { .. }
         );
         reject_if(
-            in_hierarchy && !own,
+            in_hierarchy && !is_supported,
             "this ALTER TABLE action on a table with parents or children",
             at,
         )?;

@@ -1,7 +1,7 @@
 //! Binds array constructors, subscripts and field selection.
 
 use rowlock_model::{DbError, Value};
-use sqlparser::ast::{self, Expr as Tree};
+use sqlparser::ast;
 
 use super::expr::strip_parens;
 use super::{Binder, Typed, error, ident, reject_if, unsupported};
@@ -14,7 +14,7 @@ impl Binder<'_> {
     pub(super) fn array(&mut self, array: &ast::Array, at: usize) -> Result<Typed, DbError> {
         let ast::Array { elem, named } = array;
         reject_if(!named, "an array without ARRAY", at)?;
-        if let [Tree::Subquery(query)] = elem.as_slice() {
+        if let [ast::Expr::Subquery(query)] = elem.as_slice() {
             let plan = self.subplan(query, SubqueryKind::Rows)?;
             return self.array_subquery(plan, at);
         }
@@ -50,12 +50,12 @@ impl Binder<'_> {
     /// Binds field selections, array subscripts and array slices.
     pub(super) fn indirection(
         &mut self,
-        root: &Tree,
+        root: &ast::Expr,
         chain: &[ast::AccessExpr],
         at: usize,
     ) -> Result<Typed, DbError> {
         // If `t` is a `FROM` item, `(t).column` means `t.column`.
-        if let (Tree::Identifier(name), [ast::AccessExpr::Dot(Tree::Identifier(field))]) =
+        if let (ast::Expr::Identifier(name), [ast::AccessExpr::Dot(ast::Expr::Identifier(field))]) =
             (strip_parens(root), chain)
             && self.is_whole_row_ref(&ident(name))
         {
@@ -64,10 +64,10 @@ impl Binder<'_> {
         let mut whole = self.expr(root)?;
         // `TG_ARGV` is indexed from 0, unlike all other arrays.
         let from_zero =
-            matches!(strip_parens(root), Tree::Identifier(name) if ident(name) == "tg_argv");
+            matches!(strip_parens(root), ast::Expr::Identifier(name) if ident(name) == "tg_argv");
         for access in chain {
             whole = match access {
-                ast::AccessExpr::Dot(Tree::Identifier(name)) => {
+                ast::AccessExpr::Dot(ast::Expr::Identifier(name)) => {
                     super::row::field(whole, &ident(name), at)?
                 }
                 ast::AccessExpr::Subscript(subscript) => {

@@ -193,14 +193,14 @@ impl Binder<'_> {
             "MATCH PARTIAL",
             at,
         )?;
-        let mut own = Vec::new();
+        let mut own_constraints = Vec::new();
         if let Some(column) = column {
-            own.push(column);
+            own_constraints.push(column);
         }
         for name in columns {
             let column = KeyColumn::Named(ident(name), start_of(name.span));
             match self.key_column(new, &column) {
-                Ok(index) => own.push(index),
+                Ok(index) => own_constraints.push(index),
                 Err(_) => {
                     return error(
                         "42703",
@@ -223,13 +223,16 @@ impl Binder<'_> {
         };
         let target: &Table = parent.as_deref().unwrap_or(&new.table);
         let (parent_columns, parent_index) =
-            self.parent_key(target, referred_columns, own.len())?;
+            self.parent_key(target, referred_columns, own_constraints.len())?;
         let base = {
-            let names: Vec<&str> = own.iter().map(|c| &*new.table.columns[*c].name).collect();
+            let names: Vec<&str> = own_constraints
+                .iter()
+                .map(|c| &*new.table.columns[*c].name)
+                .collect();
             format!("{}_{}_fkey", new.table.name, names.join("_"))
         };
         let name = name.or(own_name.as_ref().map(ident));
-        for (child, parent) in own.iter().zip(&parent_columns) {
+        for (child, parent) in own_constraints.iter().zip(&parent_columns) {
             let (a, b) = (&new.table.columns[*child], &target.columns[*parent]);
             let comparable = a.declared.ty == b.declared.ty
                 || can_coerce(a.declared.ty, b.declared.ty, Context::Implicit)
@@ -256,7 +259,7 @@ impl Binder<'_> {
         };
         new.foreign_keys.push(NewForeignKey {
             name: name.into(),
-            columns: own,
+            columns: own_constraints,
             parent,
             parent_columns,
             parent_index,

@@ -2,7 +2,7 @@
 //! `CASE` and subqueries.
 
 use rowlock_model::{DbError, Value};
-use sqlparser::ast::{self, BinaryOperator, Expr as Tree, Spanned, UnaryOperator};
+use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
 use super::literal::number;
 use super::{Binder, Typed, constant, end_offset, error, reject_if, start_offset, unsupported};
@@ -15,36 +15,36 @@ use crate::plan::walk;
 
 impl Binder<'_> {
     /// Binds an expression of any type.
-    pub(super) fn expr(&mut self, tree: &Tree) -> Result<Typed, DbError> {
+    pub(super) fn expr(&mut self, tree: &ast::Expr) -> Result<Typed, DbError> {
         let at = start_offset(tree, self.begin);
         match tree {
-            Tree::Identifier(name) => match self.column(name) {
+            ast::Expr::Identifier(name) => match self.column(name) {
                 Ok(typed) => Ok(typed),
                 Err(error) => self.identifier_function(name).ok_or(error),
             },
-            Tree::CompoundIdentifier(parts) => self.qualified_column(parts),
-            Tree::QualifiedWildcard(name, _) => self.starred_variable(name),
-            Tree::Nested(inner) => self.expr(inner),
-            Tree::Value(value) => self.literal(value),
-            Tree::Prefixed { prefix, .. } => {
+            ast::Expr::CompoundIdentifier(parts) => self.qualified_column(parts),
+            ast::Expr::QualifiedWildcard(name, _) => self.starred_variable(name),
+            ast::Expr::Nested(inner) => self.expr(inner),
+            ast::Expr::Value(value) => self.literal(value),
+            ast::Expr::Prefixed { prefix, .. } => {
                 unsupported(format!("a literal with prefix {prefix}"), at)
             }
-            Tree::TypedString(typed) => self.typed_string(typed),
-            Tree::Interval(interval) => self.interval(interval, at),
-            Tree::Function(function) => self.function(function),
-            Tree::UnaryOp { op, expr } => self.unary(*op, expr, at),
-            Tree::BinaryOp { left, op, right } => self.binary(left, op, right, at),
-            Tree::IsNull(inner) => self.is_null(inner, false),
-            Tree::IsNotNull(inner) => self.is_null(inner, true),
-            Tree::IsTrue(inner) => self.is_bool(inner, true, false, at),
-            Tree::IsNotTrue(inner) => self.is_bool(inner, true, true, at),
-            Tree::IsFalse(inner) => self.is_bool(inner, false, false, at),
-            Tree::IsNotFalse(inner) => self.is_bool(inner, false, true, at),
-            Tree::IsUnknown(inner) => self.is_unknown(inner, false, at),
-            Tree::IsNotUnknown(inner) => self.is_unknown(inner, true, at),
-            Tree::IsDistinctFrom(left, right) => self.is_distinct(left, right, true, at),
-            Tree::IsNotDistinctFrom(left, right) => self.is_distinct(left, right, false, at),
-            Tree::In {
+            ast::Expr::TypedString(typed) => self.typed_string(typed),
+            ast::Expr::Interval(interval) => self.interval(interval, at),
+            ast::Expr::Function(function) => self.function(function),
+            ast::Expr::UnaryOp { op, expr } => self.unary(*op, expr, at),
+            ast::Expr::BinaryOp { left, op, right } => self.binary(left, op, right, at),
+            ast::Expr::IsNull(inner) => self.is_null(inner, false),
+            ast::Expr::IsNotNull(inner) => self.is_null(inner, true),
+            ast::Expr::IsTrue(inner) => self.is_bool(inner, true, false, at),
+            ast::Expr::IsNotTrue(inner) => self.is_bool(inner, true, true, at),
+            ast::Expr::IsFalse(inner) => self.is_bool(inner, false, false, at),
+            ast::Expr::IsNotFalse(inner) => self.is_bool(inner, false, true, at),
+            ast::Expr::IsUnknown(inner) => self.is_unknown(inner, false, at),
+            ast::Expr::IsNotUnknown(inner) => self.is_unknown(inner, true, at),
+            ast::Expr::IsDistinctFrom(left, right) => self.is_distinct(left, right, true, at),
+            ast::Expr::IsNotDistinctFrom(left, right) => self.is_distinct(left, right, false, at),
+            ast::Expr::In {
                 expr,
                 target,
                 negated,
@@ -53,13 +53,13 @@ impl Binder<'_> {
                 reject_if(*global, "GLOBAL IN", at)?;
                 self.in_target(expr, target, *negated, at)
             }
-            Tree::Between {
+            ast::Expr::Between {
                 expr,
                 negated,
                 low,
                 high,
             } => self.between(expr, *negated, low, high, at),
-            Tree::Like {
+            ast::Expr::Like {
                 negated,
                 any,
                 expr,
@@ -69,7 +69,7 @@ impl Binder<'_> {
                 reject_if(*any, "LIKE ANY", at)?;
                 self.like(expr, pattern, escape_char.as_deref(), (false, *negated), at)
             }
-            Tree::ILike {
+            ast::Expr::ILike {
                 negated,
                 any,
                 expr,
@@ -79,18 +79,18 @@ impl Binder<'_> {
                 reject_if(*any, "ILIKE ANY", at)?;
                 self.like(expr, pattern, escape_char.as_deref(), (true, *negated), at)
             }
-            Tree::AnyOp {
+            ast::Expr::AnyOp {
                 left,
                 compare_op,
                 right,
                 is_some: _,
             } => self.quantified(left, compare_op, right, false, at),
-            Tree::AllOp {
+            ast::Expr::AllOp {
                 left,
                 compare_op,
                 right,
             } => self.quantified(left, compare_op, right, true, at),
-            Tree::Cast {
+            ast::Expr::Cast {
                 kind,
                 expr,
                 data_type,
@@ -105,40 +105,40 @@ impl Binder<'_> {
                 };
                 self.cast(expr, data_type, at, operator)
             }
-            Tree::AtTimeZone { .. }
-            | Tree::Extract { .. }
-            | Tree::Ceil { .. }
-            | Tree::Floor { .. }
-            | Tree::Position { .. }
-            | Tree::Substring { .. }
-            | Tree::Trim { .. } => self.keyword_call(tree, at),
-            Tree::Case {
+            ast::Expr::AtTimeZone { .. }
+            | ast::Expr::Extract { .. }
+            | ast::Expr::Ceil { .. }
+            | ast::Expr::Floor { .. }
+            | ast::Expr::Position { .. }
+            | ast::Expr::Substring { .. }
+            | ast::Expr::Trim { .. } => self.keyword_call(tree, at),
+            ast::Expr::Case {
                 case_token: _,
                 end_token: _,
                 operand,
                 conditions,
                 else_result,
             } => self.case(operand.as_deref(), conditions, else_result.as_deref(), at),
-            Tree::Exists { subquery, negated } => self.exists(subquery, *negated, at),
-            Tree::Subquery(query) => self.scalar_subquery(query, self.parenthesis_before(at)),
-            Tree::Tuple(items) => {
-                let items: Vec<&Tree> = items.iter().collect();
+            ast::Expr::Exists { subquery, negated } => self.exists(subquery, *negated, at),
+            ast::Expr::Subquery(query) => self.scalar_subquery(query, self.parenthesis_before(at)),
+            ast::Expr::Tuple(items) => {
+                let items: Vec<&ast::Expr> = items.iter().collect();
                 let fields = self.fields(&items)?;
                 Ok(Typed::new(Expr::Record(fields), Type::Record, at))
             }
-            Tree::Array(array) => self.array(array, at),
-            Tree::CompoundFieldAccess { root, access_chain } => {
+            ast::Expr::Array(array) => self.array(array, at),
+            ast::Expr::CompoundFieldAccess { root, access_chain } => {
                 self.indirection(root, access_chain, at)
             }
-            Tree::Collate { expr, collation } => self.collate(expr, collation, at),
+            ast::Expr::Collate { expr, collation } => self.collate(expr, collation, at),
             other => unsupported(describe_node(other), at),
         }
     }
 
     /// Binds a function call that has its own syntax, such as `EXTRACT(field FROM value)`.
-    fn keyword_call(&mut self, tree: &Tree, at: usize) -> Result<Typed, DbError> {
+    fn keyword_call(&mut self, tree: &ast::Expr, at: usize) -> Result<Typed, DbError> {
         match tree {
-            Tree::AtTimeZone {
+            ast::Expr::AtTimeZone {
                 timestamp,
                 time_zone,
             } => {
@@ -146,7 +146,7 @@ impl Binder<'_> {
                 let value = self.expr(timestamp)?;
                 self.call("timezone", vec![zone, value], at)
             }
-            Tree::Extract {
+            ast::Expr::Extract {
                 field,
                 syntax: _,
                 expr,
@@ -156,24 +156,24 @@ impl Binder<'_> {
                 let value = self.expr(expr)?;
                 self.call("extract", vec![field, value], at)
             }
-            Tree::Ceil { expr, field } | Tree::Floor { expr, field } => {
+            ast::Expr::Ceil { expr, field } | ast::Expr::Floor { expr, field } => {
                 let plain = matches!(
                     field,
                     ast::CeilFloorKind::DateTimeField(ast::DateTimeField::NoDateTime)
                 );
                 reject_if(!plain, "CEIL and FLOOR TO", at)?;
-                let name = if matches!(tree, Tree::Ceil { .. }) {
+                let name = if matches!(tree, ast::Expr::Ceil { .. }) {
                     "ceil"
                 } else {
                     "floor"
                 };
                 self.unary_call(name, expr, at)
             }
-            Tree::Position { expr, r#in } => {
+            ast::Expr::Position { expr, r#in } => {
                 let (part, whole) = (self.expr(expr)?, self.expr(r#in)?);
                 self.call("position", vec![whole, part], at)
             }
-            Tree::Substring {
+            ast::Expr::Substring {
                 expr,
                 substring_from,
                 substring_for,
@@ -185,7 +185,7 @@ impl Binder<'_> {
                 substring_for.as_deref(),
                 at,
             ),
-            Tree::Trim {
+            ast::Expr::Trim {
                 trim_where,
                 trim_what,
                 expr,
@@ -218,7 +218,7 @@ impl Binder<'_> {
     /// Binds `COLLATE`. Only collations that sort like `C` are supported.
     fn collate(
         &mut self,
-        expr: &Tree,
+        expr: &ast::Expr,
         collation: &ast::ObjectName,
         at: usize,
     ) -> Result<Typed, DbError> {
@@ -253,10 +253,10 @@ impl Binder<'_> {
     }
 
     /// Returns the byte offset of the `::` that follows an expression.
-    fn cast_offset(&self, inner: &Tree, at: usize) -> usize {
+    fn cast_offset(&self, inner: &ast::Expr, at: usize) -> usize {
         let mut earlier = 0;
         let mut tree = inner;
-        while let Tree::Cast {
+        while let ast::Expr::Cast {
             kind: ast::CastKind::DoubleColon,
             expr,
             ..
@@ -275,7 +275,7 @@ impl Binder<'_> {
     /// keyword.
     fn cast(
         &mut self,
-        inner: &Tree,
+        inner: &ast::Expr,
         ty: &ast::DataType,
         at: usize,
         operator: usize,
@@ -286,14 +286,14 @@ impl Binder<'_> {
         });
         let declared = self.data_type(ty, named)?;
         // Parse a numeric literal directly as a float, so that any magnitude is accepted.
-        if let (Tree::Value(value), Type::Float4 | Type::Float8) = (inner, declared.ty)
+        if let (ast::Expr::Value(value), Type::Float4 | Type::Float8) = (inner, declared.ty)
             && let ast::Value::Number(text, false) = &value.value
         {
             let value = input::parse(text, declared.ty).map_err(|e| e.at(at))?;
             return Ok(constant(value, declared.ty, at));
         }
         // In `ARRAY[..]::t[]`, the cast determines the element type.
-        if let (Tree::Array(array), Type::Array(element)) = (inner, declared.ty) {
+        if let (ast::Expr::Array(array), Type::Array(element)) = (inner, declared.ty) {
             let mut items = Vec::with_capacity(array.elem.len());
             for item in &array.elem {
                 let typed = self.expr(item)?;
@@ -323,7 +323,7 @@ impl Binder<'_> {
         }
     }
 
-    fn unary(&mut self, op: UnaryOperator, inner: &Tree, at: usize) -> Result<Typed, DbError> {
+    fn unary(&mut self, op: UnaryOperator, inner: &ast::Expr, at: usize) -> Result<Typed, DbError> {
         match op {
             UnaryOperator::Not => {
                 let typed = self.expr(inner)?;
@@ -332,7 +332,7 @@ impl Binder<'_> {
             }
             UnaryOperator::Minus => {
                 // The sign is part of a numeric literal: -9223372036854775808 is a bigint.
-                if let Tree::Value(value) = inner
+                if let ast::Expr::Value(value) = inner
                     && let ast::Value::Number(text, false) = &value.value
                 {
                     return number(&format!("-{text}"), at);
@@ -360,9 +360,9 @@ impl Binder<'_> {
 
     fn binary(
         &mut self,
-        left: &Tree,
+        left: &ast::Expr,
         op: &BinaryOperator,
-        right: &Tree,
+        right: &ast::Expr,
         at: usize,
     ) -> Result<Typed, DbError> {
         match op {
@@ -392,9 +392,9 @@ impl Binder<'_> {
     /// Binds AND or OR, flattening nested occurrences.
     fn and_or(
         &mut self,
-        left: &Tree,
+        left: &ast::Expr,
         op: &BinaryOperator,
-        right: &Tree,
+        right: &ast::Expr,
         at: usize,
     ) -> Result<Typed, DbError> {
         let and = *op == BinaryOperator::And;
@@ -418,7 +418,12 @@ impl Binder<'_> {
     /// Returns the byte offset of an operator: the last of its `spellings` before the right
     /// operand. The syntax tree records neither operator positions nor, for some nodes, the end of
     /// the left operand.
-    pub(super) fn operator_offset(&self, spellings: &[&str], left: &Tree, right: &Tree) -> usize {
+    pub(super) fn operator_offset(
+        &self,
+        spellings: &[&str],
+        left: &ast::Expr,
+        right: &ast::Expr,
+    ) -> usize {
         let from = start_offset(left, self.begin);
         let to = start_offset(right, self.text.len()).max(from);
         let between = self
@@ -442,9 +447,9 @@ impl Binder<'_> {
 
     fn case(
         &mut self,
-        operand: Option<&Tree>,
+        operand: Option<&ast::Expr>,
         conditions: &[ast::CaseWhen],
-        otherwise: Option<&Tree>,
+        otherwise: Option<&ast::Expr>,
         at: usize,
     ) -> Result<Typed, DbError> {
         let operand = match operand {
@@ -486,9 +491,9 @@ impl Binder<'_> {
 
     fn substring(
         &mut self,
-        value: &Tree,
-        from: Option<&Tree>,
-        count: Option<&Tree>,
+        value: &ast::Expr,
+        from: Option<&ast::Expr>,
+        count: Option<&ast::Expr>,
         at: usize,
     ) -> Result<Typed, DbError> {
         let mut args = vec![self.expr(value)?];
@@ -508,8 +513,8 @@ impl Binder<'_> {
     fn trim(
         &mut self,
         side: Option<ast::TrimWhereField>,
-        characters: Option<&Tree>,
-        value: &Tree,
+        characters: Option<&ast::Expr>,
+        value: &ast::Expr,
         at: usize,
     ) -> Result<Typed, DbError> {
         let end = match side {
@@ -561,22 +566,22 @@ fn coerces_to_text(ty: Type) -> bool {
 }
 
 /// Removes enclosing parentheses.
-pub(super) fn strip_parens(tree: &Tree) -> &Tree {
+pub(super) fn strip_parens(tree: &ast::Expr) -> &ast::Expr {
     match tree {
-        Tree::Nested(inner) => strip_parens(inner),
+        ast::Expr::Nested(inner) => strip_parens(inner),
         other => other,
     }
 }
 
 /// Returns whether the node is a row constructor: `(a, b)` or `ROW(a, b)`.
-pub(super) fn is_row(tree: &Tree) -> bool {
+pub(super) fn is_row(tree: &ast::Expr) -> bool {
     row_items(tree).is_some()
 }
 
-pub(super) fn row_items(tree: &Tree) -> Option<Vec<&Tree>> {
+pub(super) fn row_items(tree: &ast::Expr) -> Option<Vec<&ast::Expr>> {
     match tree {
-        Tree::Tuple(items) => Some(items.iter().collect()),
-        Tree::Function(f) if f.name.to_string().eq_ignore_ascii_case("row") => match &f.args {
+        ast::Expr::Tuple(items) => Some(items.iter().collect()),
+        ast::Expr::Function(f) if f.name.to_string().eq_ignore_ascii_case("row") => match &f.args {
             ast::FunctionArguments::List(list) => list
                 .args
                 .iter()
@@ -645,7 +650,7 @@ pub(super) fn spellings(symbol: &str) -> Vec<&str> {
 }
 
 /// Describes a node for an `unsupported` error.
-fn describe_node(tree: &Tree) -> String {
+fn describe_node(tree: &ast::Expr) -> String {
     let text = format!("{tree:?}");
     let name = text.split([' ', '(', '{']).next().unwrap_or("this");
     let _ = tree.span();

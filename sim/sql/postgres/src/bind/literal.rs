@@ -1,7 +1,7 @@
 //! Binds literals and parameters.
 
 use rowlock_model::{DbError, Value};
-use sqlparser::ast::{self, Expr as Tree};
+use sqlparser::ast;
 
 use super::{Binder, Typed, constant, error, reject_if, unsupported};
 use crate::parse::tokens::{has_location, start_of};
@@ -84,7 +84,7 @@ impl Binder<'_> {
             || last_field.is_some()
             || fractional_seconds_precision.is_some();
         reject_if(has_range, "an interval with a range of fields", at)?;
-        let Tree::Value(literal) = &**value else {
+        let ast::Expr::Value(literal) = &**value else {
             return unsupported("INTERVAL followed by an expression", at);
         };
         let typed = self.literal(literal)?;

@@ -635,14 +635,14 @@ impl Binder<'_> {
         }
         let string = |t: Type| category(t) == Category::String;
         let other = |t: Type| !string(t) && t != Type::Unknown;
-        let own = |t: Type| matches!(t, Type::Bytea | Type::Jsonb);
-        if own(left.ty) && own(right.ty) {
+        let has_own_operator = |t: Type| matches!(t, Type::Bytea | Type::Jsonb);
+        if has_own_operator(left.ty) && has_own_operator(right.ty) {
             return Ok(None);
         }
         let mixed = (string(left.ty) && other(right.ty))
             || (other(left.ty) && string(right.ty))
-            || (left.ty == Type::Unknown && other(right.ty) && !own(right.ty))
-            || (other(left.ty) && !own(left.ty) && right.ty == Type::Unknown);
+            || (left.ty == Type::Unknown && other(right.ty) && !has_own_operator(right.ty))
+            || (other(left.ty) && !has_own_operator(left.ty) && right.ty == Type::Unknown);
         if !mixed {
             return Ok(None);
         }

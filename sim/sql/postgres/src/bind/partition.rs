@@ -493,14 +493,14 @@ impl Binder<'_> {
             .with_detail("The new partition may contain only the columns present in parent."));
         }
         for column in parent.columns.iter().filter(|c| !c.dropped) {
-            let Some(own) = table.column(&column.name) else {
+            let Some(own_position) = table.column(&column.name) else {
                 return Err(DbError::postgres(
                     "42804",
                     format!("child table is missing column \"{}\"", column.name),
                 ));
             };
-            let own = &table.columns[own];
-            if own.declared != column.declared {
+            let own_column = &table.columns[own_position];
+            if own_column.declared != column.declared {
                 return Err(DbError::postgres(
                     "42804",
                     format!(
@@ -509,7 +509,7 @@ impl Binder<'_> {
                     ),
                 ));
             }
-            if column.not_null && !own.not_null {
+            if column.not_null && !own_column.not_null {
                 return Err(DbError::postgres(
                     "42804",
                     format!(
@@ -544,14 +544,14 @@ impl Binder<'_> {
                 .iter()
                 .map(|k| k.column.map(|c| map[c]))
                 .collect();
-            let same = table.indexes.iter().find(|own| {
-                own.parent.is_none()
-                    && !taken.contains(&own.id)
-                    && own.unique == index.unique
-                    && own.constraint == index.constraint
-                    && own.primary == index.primary
-                    && own.predicate.is_none() == index.predicate.is_none()
-                    && own
+            let same = table.indexes.iter().find(|candidate| {
+                candidate.parent.is_none()
+                    && !taken.contains(&candidate.id)
+                    && candidate.unique == index.unique
+                    && candidate.constraint == index.constraint
+                    && candidate.primary == index.primary
+                    && candidate.predicate.is_none() == index.predicate.is_none()
+                    && candidate
                         .keys
                         .iter()
                         .map(|k| k.column)
@@ -559,11 +559,11 @@ impl Binder<'_> {
                     && required.iter().all(Option::is_some)
             });
             match same {
-                Some(own) => {
-                    taken.push(own.id);
-                    let mut own = own.clone();
-                    own.parent = Some(index.id);
-                    indexes.push(own);
+                Some(existing) => {
+                    taken.push(existing.id);
+                    let mut attached = existing.clone();
+                    attached.parent = Some(index.id);
+                    indexes.push(attached);
                 }
                 None => indexes.push(self.partition_index(&mut new, index, &map)),
             }

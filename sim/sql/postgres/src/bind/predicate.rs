@@ -1,7 +1,7 @@
 //! Binds predicates: `IS`, `IN`, `BETWEEN`, `LIKE`, `ANY`, `ALL` and row comparisons.
 
 use rowlock_model::{DbError, Value};
-use sqlparser::ast::{self, BinaryOperator, Expr as Tree, InTarget};
+use sqlparser::ast::{self, BinaryOperator, InTarget};
 
 use super::expr::{is_row, row_items, spellings, strip_parens, symbol};
 use super::{Binder, Typed, end_offset, error, start_offset, unsupported};
@@ -11,10 +11,10 @@ use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
 
 impl Binder<'_> {
-    pub(super) fn is_null(&mut self, inner: &Tree, negated: bool) -> Result<Typed, DbError> {
+    pub(super) fn is_null(&mut self, inner: &ast::Expr, negated: bool) -> Result<Typed, DbError> {
         let at = start_offset(inner, self.begin);
         // A row `IS NULL` if all its fields are null, and `IS NOT NULL` if none is.
-        if let Tree::Tuple(items) = inner {
+        if let ast::Expr::Tuple(items) = inner {
             let mut parts = Vec::with_capacity(items.len());
             for item in items {
                 let typed = self.expr(item)?;
@@ -43,7 +43,7 @@ impl Binder<'_> {
 
     pub(super) fn is_bool(
         &mut self,
-        inner: &Tree,
+        inner: &ast::Expr,
         value: bool,
         negated: bool,
         at: usize,
@@ -65,7 +65,7 @@ impl Binder<'_> {
 
     pub(super) fn is_unknown(
         &mut self,
-        inner: &Tree,
+        inner: &ast::Expr,
         negated: bool,
         at: usize,
     ) -> Result<Typed, DbError> {
@@ -84,8 +84,8 @@ impl Binder<'_> {
 
     pub(super) fn is_distinct(
         &mut self,
-        left: &Tree,
-        right: &Tree,
+        left: &ast::Expr,
+        right: &ast::Expr,
         distinct: bool,
         at: usize,
     ) -> Result<Typed, DbError> {
@@ -105,7 +105,7 @@ impl Binder<'_> {
 
     pub(super) fn in_target(
         &mut self,
-        left: &Tree,
+        left: &ast::Expr,
         target: &InTarget,
         negated: bool,
         at: usize,
@@ -124,7 +124,12 @@ impl Binder<'_> {
         })
     }
 
-    fn in_list(&mut self, left: &Tree, items: &[Tree], at: usize) -> Result<Typed, DbError> {
+    fn in_list(
+        &mut self,
+        left: &ast::Expr,
+        items: &[ast::Expr],
+        at: usize,
+    ) -> Result<Typed, DbError> {
         if is_row(left) {
             let mut parts = Vec::with_capacity(items.len());
             for item in items {
@@ -170,10 +175,10 @@ impl Binder<'_> {
 
     pub(super) fn between(
         &mut self,
-        value: &Tree,
+        value: &ast::Expr,
         negated: bool,
-        low: &Tree,
-        high: &Tree,
+        low: &ast::Expr,
+        high: &ast::Expr,
         at: usize,
     ) -> Result<Typed, DbError> {
         let (low_op, high_op) = if negated { ("<", ">") } else { (">=", "<=") };
@@ -192,9 +197,9 @@ impl Binder<'_> {
 
     pub(super) fn like(
         &mut self,
-        value: &Tree,
-        pattern: &Tree,
-        escape: Option<&Tree>,
+        value: &ast::Expr,
+        pattern: &ast::Expr,
+        escape: Option<&ast::Expr>,
         (fold, negated): (bool, bool),
         at: usize,
     ) -> Result<Typed, DbError> {
@@ -229,16 +234,16 @@ impl Binder<'_> {
     /// Binds `x op ANY (..)` and `x op ALL (..)`.
     pub(super) fn quantified(
         &mut self,
-        left: &Tree,
+        left: &ast::Expr,
         op: &BinaryOperator,
-        right: &Tree,
+        right: &ast::Expr,
         all: bool,
         at: usize,
     ) -> Result<Typed, DbError> {
         let Some(compare) = symbol(op).and_then(super::operator::parse_comparison) else {
             return unsupported(format!("{op} with ANY or ALL"), at);
         };
-        if let Tree::Subquery(query) = strip_parens(right) {
+        if let ast::Expr::Subquery(query) = strip_parens(right) {
             return self.any_of_rows(left, compare, all, query, at);
         }
         let error_at = self.operator_offset(&spellings(compare.symbol()), left, right);
@@ -304,7 +309,7 @@ impl Binder<'_> {
     /// Binds `(a, b) op ANY (SELECT ..)`.
     fn any_of_rows(
         &mut self,
-        left: &Tree,
+        left: &ast::Expr,
         op: Compare,
         all: bool,
         query: &ast::Query,
@@ -314,8 +319,8 @@ impl Binder<'_> {
         let keyword = self.text.get(error_at..).unwrap_or_default();
         let error_at = error_at + keyword.len() - keyword.trim_start().len();
         let mut plan = self.subplan(query, SubqueryKind::Rows)?;
-        let sides: Vec<&Tree> = match strip_parens(left) {
-            Tree::Tuple(items) => items.iter().collect(),
+        let sides: Vec<&ast::Expr> = match strip_parens(left) {
+            ast::Expr::Tuple(items) => items.iter().collect(),
             one => vec![one],
         };
         let columns = plan.query.columns.len();
@@ -356,9 +361,9 @@ impl Binder<'_> {
     /// Binds `(a, b) op (c, d)`.
     pub(super) fn compare_rows(
         &mut self,
-        left: &Tree,
+        left: &ast::Expr,
         op: Compare,
-        right: &Tree,
+        right: &ast::Expr,
         at: usize,
     ) -> Result<Typed, DbError> {
         let (Some(left), Some(right)) = (row_items(left), row_items(right)) else {

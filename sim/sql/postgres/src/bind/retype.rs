@@ -76,8 +76,8 @@ impl Binder<'_> {
             let message = format!("{subject} cannot be cast automatically to type {ty}");
             Err(DbError::postgres("42804", message))
         };
-        let own = ast::Expr::Identifier(ast::Ident::with_quote('"', &*definition.name));
-        let typed = self.row_expr(table, "transform expressions", using.unwrap_or(&own))?;
+        let column_ref = ast::Expr::Identifier(ast::Ident::with_quote('"', &*definition.name));
+        let typed = self.row_expr(table, "transform expressions", using.unwrap_or(&column_ref))?;
         let Some(value) = self.coerce(typed, declared, Context::Assignment)? else {
             return cannot_cast(
                 &format!("column \"{}\"", definition.name),
@@ -106,24 +106,24 @@ impl Binder<'_> {
     }
 }
 
-/// If `value` leaves the stored bytes of column `at`, which has type `own`, unchanged, returns the
-/// expression's type and modifier.
+/// If `value` leaves the stored bytes of column `at`, which has type `column_type`, unchanged,
+/// returns the expression's type and modifier.
 fn type_without_rewrite(
     value: &Expr,
     at: usize,
-    own: DeclaredType,
+    column_type: DeclaredType,
 ) -> Option<(Type, Option<Modifier>)> {
     use Modifier::{Decimal, Fraction, Length};
     let (expr, to, modifier) = match value {
         Expr::Column { column, .. } if *column as usize == at => {
-            return Some((own.ty, own.modifier));
+            return Some((column_type.ty, column_type.modifier));
         }
         Expr::Cast {
             expr, to, modifier, ..
         } => (expr, *to, *modifier),
         _ => return None,
     };
-    let (from, before) = type_without_rewrite(expr, at, own)?;
+    let (from, before) = type_without_rewrite(expr, at, column_type)?;
     let fits = match (before, modifier) {
         (_, None) => true,
         (Some(Length(old)), Some(Length(new))) if to == Type::Varchar => old <= new,

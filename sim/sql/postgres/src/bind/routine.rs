@@ -85,7 +85,7 @@ impl Binder<'_> {
 
     /// Returns whether the statement uses the keyword `PROCEDURE`.
     fn is_procedure(&self) -> bool {
-        parse::procedure::is_procedure(self.text.get(self.begin..).unwrap_or_default())
+        parse::procedure::is_procedure_ddl(self.text.get(self.begin..).unwrap_or_default())
     }
 
     fn argument(

@@ -18,7 +18,7 @@ fn procedure_keyword_index(word: impl Fn(usize, &str) -> bool) -> Option<usize> 
 }
 
 /// Returns whether a statement creates or drops a procedure.
-pub fn is_procedure(text: &str) -> bool {
+pub fn is_procedure_ddl(text: &str) -> bool {
     let words: Vec<&str> = text.split_ascii_whitespace().take(4).collect();
     let word = |i: usize, w: &str| {
         words
@@ -34,7 +34,7 @@ pub(super) fn rewrite_as_function(tokens: &mut Vec<TokenWithSpan>) {
     let Some(at) = procedure_keyword_index(word) else {
         return;
     };
-    let is_new = word(0, "CREATE");
+    let is_create = word(0, "CREATE");
     tokens[at].token = Token::make_keyword("FUNCTION");
     let mut depth = 0;
     let end = tokens.iter().position(|t| {
@@ -45,7 +45,7 @@ pub(super) fn rewrite_as_function(tokens: &mut Vec<TokenWithSpan>) {
         };
         depth == 0
     });
-    if let Some(end) = end.filter(|_| is_new) {
+    if let Some(end) = end.filter(|_| is_create) {
         let span = tokens[end].span;
         let returns = ["RETURNS", "void"].map(Token::make_keyword);
         let returns = returns.map(|token| TokenWithSpan { token, span });

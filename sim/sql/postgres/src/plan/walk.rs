@@ -177,10 +177,10 @@ pub fn source(s: &mut Source, depth: u32, visit: &mut Visit<'_>) {
             | RangeKind::Sequence(_)
             | RangeKind::Cte(_) => {}
         }
-        let own = std::iter::once(&mut entry.access).chain(&mut entry.paths);
+        let entry_paths = std::iter::once(&mut entry.access).chain(&mut entry.paths);
         let members = entry.members.iter_mut().flatten();
-        let of_members = members.flat_map(|m| std::iter::once(&mut m.access).chain(&mut m.paths));
-        for path in own.chain(of_members) {
+        let member_paths = members.flat_map(|m| std::iter::once(&mut m.access).chain(&mut m.paths));
+        for path in entry_paths.chain(member_paths) {
             if let Access::Index { keys, .. } = path {
                 for key in keys {
                     expr(&mut key.operand, depth, visit);

@@ -85,8 +85,8 @@ impl RowBuilder {
             Json::Object(members) => {
                 for (key, item) in members {
                     let full = format!("{path}{}", format_leg(key));
-                    let own = (offset, parent);
-                    self.add_row(Value::text(key.as_str()), item, own, &full, path);
+                    let position = (offset, parent);
+                    self.add_row(Value::text(key.as_str()), item, position, &full, path);
                     let label = size(&Json::String(key.clone()));
                     if self.deep {
                         self.add_children(item, offset, offset + label, &full);

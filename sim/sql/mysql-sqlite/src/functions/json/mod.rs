@@ -713,7 +713,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_print_as_each_product_prints_them() {
+    fn documents_print_in_each_dialects_format() {
         // The expected values come from MySQL 9.7, MariaDB 10.11 and SQLite 3.51.
         let text = Value::text("{\"b\":1, \"a\":[1,2.50,1e3]}");
         for (dialect, expected) in [

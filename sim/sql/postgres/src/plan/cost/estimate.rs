@@ -189,8 +189,8 @@ impl Path {
     }
 
     /// Adds a full sort on the requested keys.
-    fn sort(self, keys: usize, request: &ScanRequirements) -> Path {
-        let (startup, run) = sort_costs(self.rows, request);
+    fn sort(self, keys: usize, requirements: &ScanRequirements) -> Path {
+        let (startup, run) = sort_costs(self.rows, requirements);
         Path {
             startup: self.total + startup,
             total: self.total + startup + run,
@@ -207,39 +207,41 @@ impl Path {
         paths: &AccessPaths,
         sizes: &Sizes,
         keys: usize,
-        request: &ScanRequirements,
+        requirements: &ScanRequirements,
     ) -> Path {
         let rows = self.rows.max(2.0);
         let groups = paths
             .estimate_groups(self.sorted_keys, sizes, self.rows)
             .min(rows);
         let run = self.total - self.startup;
-        let (first, rest) = sort_costs(rows / groups, request);
-        let startup = first + self.startup + run / groups;
-        let more = groups - 1.0;
-        let mut after = rest + (rest + first) * more + run / groups * more;
-        after += (CPU_TUPLE + COMPARISON) * rows + 2.0 * CPU_TUPLE * groups;
+        let (group_startup, group_run) = sort_costs(rows / groups, requirements);
+        let startup = group_startup + self.startup + run / groups;
+        let remaining_groups = groups - 1.0;
+        let mut run_cost = group_run
+            + (group_run + group_startup) * remaining_groups
+            + run / groups * remaining_groups;
+        run_cost += (CPU_TUPLE + COMPARISON) * rows + 2.0 * CPU_TUPLE * groups;
         Path {
             startup,
-            total: startup + after,
+            total: startup + run_cost,
             sorted_keys: keys,
             ..self
         }
     }
 
     /// Adds row locking, `OFFSET` and `LIMIT` on top of the path.
-    fn limit(mut self, request: &ScanRequirements) -> Path {
-        if request.locks_rows {
+    fn limit(mut self, requirements: &ScanRequirements) -> Path {
+        if requirements.locks_rows {
             self.total += CPU_TUPLE * self.rows;
         }
         let rows = self.rows;
         let run = self.total - self.startup;
-        if request.offset > 0.0 {
-            let skipped = request.offset.min(rows);
+        if requirements.offset > 0.0 {
+            let skipped = requirements.offset.min(rows);
             self.startup += run * skipped / rows;
             self.rows = (self.rows - skipped).max(1.0);
         }
-        if let Some(limit) = request.limit {
+        if let Some(limit) = requirements.limit {
             let count = limit.max(1.0).min(self.rows);
             self.total = self.startup + run * count / rows;
             self.rows = count;
@@ -249,10 +251,10 @@ impl Path {
 }
 
 /// Returns the startup cost and the run cost of sorting `rows` rows.
-fn sort_costs(rows: f64, request: &ScanRequirements) -> (f64, f64) {
+fn sort_costs(rows: f64, requirements: &ScanRequirements) -> (f64, f64) {
     let rows = rows.max(2.0);
-    let retained_rows = match request.limit {
-        Some(limit) if limit + request.offset < rows => limit.max(1.0) + request.offset,
+    let retained_rows = match requirements.limit {
+        Some(limit) if limit + requirements.offset < rows => limit.max(1.0) + requirements.offset,
         _ => rows,
     };
     let compared = match rows > 2.0 * retained_rows {
@@ -266,7 +268,7 @@ impl AccessPaths {
     /// Estimates the number of groups that the first `keys` sort keys form among `rows` rows.
     fn estimate_groups(&self, keys: usize, sizes: &Sizes, rows: f64) -> f64 {
         let mut product = 1.0;
-        let mut most: f64 = 1.0;
+        let mut max_distinct: f64 = 1.0;
         let mut counted = 0;
         for n_distinct in &self.sort_keys[..keys] {
             let values = match n_distinct {
@@ -275,12 +277,12 @@ impl AccessPaths {
                 NDistinct::Unknown => DISTINCT.min(sizes.rows),
             };
             product *= values;
-            most = most.max(values);
+            max_distinct = max_distinct.max(values);
             counted += 1;
         }
         let mut limit = sizes.rows;
         if counted > 1 {
-            limit = (limit * 0.1).max(most).min(sizes.rows);
+            limit = (limit * 0.1).max(max_distinct).min(sizes.rows);
         }
         let mut values = product.min(limit);
         if rows < sizes.rows {
@@ -307,10 +309,10 @@ enum CostComparison {
 }
 
 impl PathList {
-    pub(super) fn new(startup: bool) -> PathList {
+    pub(super) fn new(consider_startup: bool) -> PathList {
         PathList {
             list: Vec::with_capacity(4),
-            consider_startup: startup,
+            consider_startup,
         }
     }
 
@@ -393,7 +395,7 @@ impl PathList {
         paths: &AccessPaths,
         sizes: &Sizes,
         keys: usize,
-        request: &ScanRequirements,
+        requirements: &ScanRequirements,
     ) -> PathList {
         let mut sorted = PathList::new(self.consider_startup);
         let cheapest = self.cheapest_total().scan_kind;
@@ -403,22 +405,22 @@ impl PathList {
                 continue;
             }
             if path.scan_kind == cheapest {
-                sorted.add(path.sort(keys, request));
+                sorted.add(path.sort(keys, requirements));
             }
             if path.sorted_keys > 0 {
-                sorted.add(path.incremental_sort(paths, sizes, keys, request));
+                sorted.add(path.incremental_sort(paths, sizes, keys, requirements));
             }
         }
         sorted
     }
 
     /// Returns the paths with row locking and `LIMIT` added on top.
-    pub(super) fn with_limit(self, request: &ScanRequirements) -> PathList {
-        let mut last = PathList::new(self.consider_startup);
+    pub(super) fn with_limit(self, requirements: &ScanRequirements) -> PathList {
+        let mut limited = PathList::new(self.consider_startup);
         for path in self.list {
-            last.add(path.limit(request));
+            limited.add(path.limit(requirements));
         }
-        last
+        limited
     }
 
     /// Returns the cheapest path for fetching `fraction` of the rows. A value of 1 or more is a row
