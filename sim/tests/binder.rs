@@ -129,7 +129,7 @@ impl Host for Schema {
         Err(DbError::unsupported(format!("{function:?}"), None))
     }
     fn subquery_rows(&mut self, _: &SubPlan, _: &Scope<'_>) -> Result<Arc<[Row]>, DbError> {
-        Err(DbError::unsupported("a sub-select", None))
+        Err(DbError::unsupported("a subquery", None))
     }
     fn read_system_column(
         &mut self,

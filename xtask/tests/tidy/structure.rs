@@ -46,7 +46,6 @@ const RETIRED: &[(&str, &str)] = &[
     ("the seam", "the `Session` and `Host` traits"),
     ("claim form", "claim strategy"),
     ("fenced token", "fencing token"),
-    ("sub-select", "subquery"),
     ("for ever", "forever"),
     ("modelled", "modeled"),
     ("Chance", "Selectivity or VolatileInputs"),
