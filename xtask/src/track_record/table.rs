@@ -41,6 +41,10 @@ impl Scenario<'_> {
                 .trim_start_matches(&**number)
                 .trim_start_matches([',', ' ', ':']);
         }
+        // A title such as "D1 to D10 on InnoDB" does not read well without its first number.
+        if rest.starts_with("to ") || rest.starts_with("and ") {
+            rest = title;
+        }
         (numbers.join(", "), rest)
     }
 

@@ -268,7 +268,7 @@ impl<H: Host> Lease<H> {
         if let Some(release) = release.and_then(|guard| guard.release.as_ref()) {
             // Returns 0 if the guard was not held. On error, close the connection, which also
             // releases the guard.
-            let released = shared.exec(session, "release_guard", release, params).await;
+            let released = shared.exec(session, "unguard", release, params).await;
             if released.is_err() {
                 session.close_when_dropped();
             }

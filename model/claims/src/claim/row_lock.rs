@@ -286,7 +286,7 @@ impl<H: Host> OpenTransaction<H> {
     /// frees the guard.
     async fn put_back(mut self) {
         if let Some((release, values)) = self.release.take() {
-            self.session.host().name_step("release_guard");
+            self.session.host().name_step("unguard");
             let result = self
                 .session
                 .execute(&release.text(&values), &release.bind(&values))

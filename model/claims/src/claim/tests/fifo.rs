@@ -32,7 +32,7 @@ fn table() -> Table {
 fn steps(host: &FakeHost) -> Vec<String> {
     let kinds = [
         ("INSERT", "copy"),
-        ("RELEASE_LOCK", "release_guard"),
+        ("RELEASE_LOCK", "unguard"),
         ("AS free", "guard"),
         ("SELECT", "claim"),
         ("WITH", "claim"),
@@ -59,7 +59,7 @@ fn row_lock_claim_holds_guard_until_transaction_ends() {
         ),
         (
             Dialect::MySql,
-            &["SET", "guard", "claim", "DELETE", "COMMIT", "release_guard"][..],
+            &["SET", "guard", "claim", "DELETE", "COMMIT", "unguard"][..],
         ),
     ] {
         let host = server(true, |_| false);
@@ -130,7 +130,7 @@ fn a_lease_on_mysql_is_stamped_and_committed() {
         (None, &["SET", "claim", "UPDATE", "COMMIT"][..]),
         (
             fifo(),
-            &["SET", "guard", "claim", "UPDATE", "COMMIT", "release_guard"][..],
+            &["SET", "guard", "claim", "UPDATE", "COMMIT", "unguard"][..],
         ),
     ] {
         let host = server(true, |_| false);
