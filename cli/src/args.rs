@@ -152,8 +152,6 @@ pub(crate) struct Check {
     /// (repeatable)
     #[arg(long, value_name = "DATABASE")]
     pub(crate) on: Vec<String>,
-    #[command(flatten)]
-    pub(crate) limits: Limits,
     /// State-space reductions to apply: `all` (everything except `relative-times`), `none`, or a
     /// comma-separated list of `sleep-sets`, `invisible-steps`, `symmetry`, `row-order`,
     /// `repeated-statements` and `relative-times`
@@ -210,6 +208,8 @@ pub(crate) struct Check {
     /// Write each counterexample to a schedule file in this directory
     #[arg(long, value_name = "DIR")]
     pub(crate) write_schedules: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) limits: Limits,
     #[command(flatten)]
     pub(crate) report: Report,
 }
@@ -368,9 +368,9 @@ pub(crate) struct Mysqltest {
 /// Options that select the server to run on.
 #[derive(Clone, clap::Args)]
 pub(crate) struct Target {
-    /// Where to run: sim (the simulator); postgres, mysql, mariadb (or a version, such as
-    /// mariadb:11.8) or sqlite (a temporary real server; postgres uses ROWLOCK_POSTGRES_URL if it
-    /// is set); or the URL of a disposable database
+    /// Where to run: sim or sim:DATABASE (the simulator); postgres, mysql, mariadb (or a version,
+    /// such as mariadb:11.8), sqlite or sqlite:wal (a temporary real server; postgres uses
+    /// ROWLOCK_POSTGRES_URL if it is set); or the URL of a disposable database
     #[arg(
         long,
         value_name = "SERVER",

@@ -1,9 +1,9 @@
 //! Creates the harnesses that run schedules, on the simulator or on a live server.
 
-use rowlock::internals::mysql::MySql;
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::sim::harness::SimHarness;
 use rowlock::live::LiveHarness;
+use rowlock::servers::MySql;
 use rowlock::{DbError, Dialect};
 
 use crate::config::Target;

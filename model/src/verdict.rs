@@ -35,7 +35,8 @@ pub struct Limits {
     pub states: u64,
     /// The maximum estimated memory use, in bytes.
     pub memory_bytes: u64,
-    /// The maximum wall-clock time, in milliseconds. 0 means unlimited.
+    /// The maximum wall-clock time, in milliseconds. 0 means unlimited. Only the command and
+    /// `rowlock::run` enforce it, because the explorer itself has no clock.
     pub time_ms: u64,
     /// The maximum number of events on one path.
     pub depth: u32,

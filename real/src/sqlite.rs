@@ -24,7 +24,8 @@ use crate::statement::{TransactionTracker, command_tag, has_command};
 /// SQLite's journal mode, which is a property of the database file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Journal {
-    /// A rollback journal (`journal_mode = DELETE`), the default: readers block the writer's commit.
+    /// A rollback journal (`journal_mode = DELETE`), the default: readers block the writer's
+    /// commit.
     #[default]
     Rollback,
     /// A write-ahead log: readers and the writer do not block each other.

@@ -10,21 +10,34 @@ pub use database::sqlite;
 pub use database::{mariadb, mysql};
 #[cfg(feature = "postgres")]
 pub use database::{pooled_postgres, postgres};
-pub use rowlock_engine::database::{Engine, Response};
-pub use rowlock_explorer::runtime::{SimHost, SimSession};
+pub use rowlock_engine::database::{BoxedEngine, Engine, Response};
+pub use rowlock_explorer::runtime::{SimHost, SimSession, SimTask};
 pub use rowlock_explorer::{
-    CommittedState, Control, ExploreError, Explorer, Failure, FnMonitor, Monitor, MonitorResult,
-    Observation, ObservationKind, ProcessSpec, Progress, Random, Reductions, Strategy, Worker,
+    CommittedState, Control, DetailedExploration, ExploreError, Explorer, Failure, FnMonitor,
+    Monitor, MonitorResult, Observation, ObservationKind, OnProgress, ProcessResult, ProcessSpec,
+    Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
 };
 pub use rowlock_model::schedule::{Choice, Event, Granularity, ProcessId, Schedule, SessionId};
 pub use rowlock_model::verdict::{
-    Bounds, Counts, Exploration, Limits, Unsupported, Verdict, Violation,
+    Bounds, Counts, Exploration, Interleavings, Limits, Unsupported, Verdict, Violation,
 };
 pub use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Guarantee, Host, Isolation, Notice,
     Outcome, QueryResult, Row, Session, Task, TransactionStatus, Value,
 };
 pub use verify::Verify;
+
+/// The types of the simulated servers, for options that `postgres()` and the other constructors
+/// do not offer. For example, `MySql::new(Flavor::MARIADB_11_8)` simulates MariaDB 11.8.
+pub mod servers {
+    pub use rowlock_engine::pooler::Pooler;
+    #[cfg(feature = "mysql")]
+    pub use rowlock_mysql::{MySql, flavor::Flavor};
+    #[cfg(feature = "postgres")]
+    pub use rowlock_postgres::Postgres;
+    #[cfg(feature = "sqlite")]
+    pub use rowlock_sqlite::Sqlite;
+}
 
 /// Production code for job queues, advisory-lock guards and transaction retries.
 ///

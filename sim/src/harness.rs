@@ -64,8 +64,8 @@ fn convert_response(response: database::Response) -> StatementResult {
 }
 
 impl SimHarness {
-    /// Creates a harness that calls `fresh` for a new database on each [`Harness::reset`]. `version`
-    /// appears in reports, for example `simulated PostgreSQL 15`.
+    /// Creates a harness that calls `fresh` for a new database on each [`Harness::reset`].
+    /// `version` appears in reports, for example `simulated PostgreSQL 15`.
     pub fn new<D: Engine>(
         version: impl Into<String>,
         mut create: impl FnMut() -> D + 'static,

@@ -1,7 +1,7 @@
 //! The workload as a plain stateright model: workers claim rows and skip locked ones.
 //!
-//! Its steps have the same semantics as the statements of [`rowlock::internals::explorer::toy`], so that state
-//! counts are directly comparable.
+//! Its steps have the same semantics as the statements of [`rowlock::internals::explorer::toy`], so
+//! that state counts are directly comparable.
 
 use stateright::{Checker, Model, Property};
 

@@ -10,8 +10,8 @@
 //! * [`tower`]: acknowledgments that race with closing a channel. An index of the acknowledgments
 //!   is also cached in memory.
 //!
-//! This is ordinary service code that runs through [`retry::transaction`](rowlock_claims::retry) and is
-//! checked by the explorer. Variants are selected by values, not by separate code.
+//! This is ordinary service code that runs through [`retry::transaction`](rowlock_claims::retry)
+//! and is checked by the explorer. Variants are selected by values, not by separate code.
 //!
 //! [`Touch`] is the dummy write that makes two transactions conflict when each reads data that the
 //! other writes.

@@ -1,4 +1,4 @@
-//! Checks scenario files. `rowlock check` is a thin layer over this module.
+//! Model-checks the cases of a scenario file, as `rowlock check` does.
 //!
 //! ```
 //! use std::ops::ControlFlow;
@@ -97,7 +97,7 @@ pub enum CaseOutcome {
 /// Model-checks one case of a scenario on the simulated server that the case names.
 ///
 /// `on_progress` is called periodically. If it returns `Break(reason)`, the search stops and the
-/// verdict is `incomplete` with that reason. The time limit in `mode` is enforced as well.
+/// verdict is `incomplete` with that reason. The time limit in `options` is enforced as well.
 pub fn check_case(
     scenario: &Scenario,
     case: &Case,
@@ -349,7 +349,7 @@ impl Monitor for InvalidSqlMonitor {
     type State = ();
 
     fn name(&self) -> &str {
-        "the SQL is right"
+        "the SQL is valid"
     }
 
     fn initial_state(&self) {}

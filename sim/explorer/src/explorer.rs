@@ -203,7 +203,8 @@ impl Explorer {
         self
     }
 
-    /// Sets the resource limits of the search.
+    /// Sets the resource limits of the search. The time limit has no effect here; to stop a search
+    /// after some time, use the callback of [`run_with`](Self::run_with).
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Explorer {
         self.limits = limits;

@@ -2,8 +2,8 @@
 //! mutex and pool, runs on a simulated PostgreSQL under random and PCT scheduling. A failure is
 //! saved as a shuttle schedule and must fail again when replayed.
 //!
-//! `cargo test --release -p rowlock-sim --test sim -- shuttle --ignored` runs each passing test 20,000
-//! times.
+//! `cargo test --release -p rowlock-sim --test sim -- shuttle --ignored` runs each passing test
+//! 20,000 times.
 
 mod host;
 

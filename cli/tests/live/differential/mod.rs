@@ -13,7 +13,7 @@
 //!
 //! Tests whose names end with `_deep` run many more inputs and must be requested by name:
 //! `cargo test -p rowlock-cli --test live -- --ignored expressions::mysql_deep`. `ROWLOCK_SEED`
-//! sets the seed and `ROWLOCK_QUESTIONS` the number of inputs. Such runs have no pin file, so they
+//! sets the seed and `ROWLOCK_INPUTS` the number of inputs. Such runs have no pin file, so they
 //! are checked against [`Bounds`]. `docs/compatibility.md` describes the known differences.
 
 mod expressions;
@@ -225,7 +225,7 @@ fn env_number(variable: &str) -> Option<u64> {
 /// Returns all differential tests.
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let seed = env_number("ROWLOCK_SEED").unwrap_or(DEFAULT_SEED);
-    let requested = env_number("ROWLOCK_QUESTIONS");
+    let requested = env_number("ROWLOCK_INPUTS");
     let mut trials = Vec::new();
     for test in GENERATED {
         for &(server, pinned_count, bounds) in test.servers {

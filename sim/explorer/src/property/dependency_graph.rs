@@ -1,8 +1,8 @@
 //! Records the transaction history of the current path: the row versions that each transaction read
 //! and wrote. The history is checked for Adya's dependency cycles among committed transactions.
 //!
-//! A version is identified by its row image (see [`rowlock_engine::trace`]), and the versions of a row form
-//! a chain in write order. This yields three kinds of dependencies:
+//! A version is identified by its row image (see [`rowlock_engine::trace`]), and the versions of a
+//! row form a chain in write order. This yields three kinds of dependencies:
 //!
 //! * *ww*: a transaction replaced another transaction's version.
 //! * *wr*: it read another transaction's version, or its scan saw a write that made a row start or

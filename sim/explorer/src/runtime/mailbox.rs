@@ -42,7 +42,8 @@ pub(crate) enum HostResponse {
     Exec(Result<QueryResult, DbError>),
     /// The response to [`HostRequest::Batch`].
     Batch(Result<BatchResult, DbError>),
-    /// The response to [`HostRequest::Connect`]. The new session takes the process's next free index.
+    /// The response to [`HostRequest::Connect`]. The new session takes the process's next free
+    /// index.
     Connected(Result<(), DbError>),
     /// The response to [`HostRequest::Sleep`].
     Slept,

@@ -37,8 +37,8 @@ pub(crate) struct ProcessState {
     pub(crate) phase: Phase,
     /// The number of rounds started. Counted only if rounds are bounded.
     pub(crate) rounds: u32,
-    /// A copy of [`Node::sole_request`](super::trie::Node::sole_request) for its node, cached because every state
-    /// reads it.
+    /// A copy of [`Node::sole_request`](super::trie::Node::sole_request) for its node, cached
+    /// because every state reads it.
     pub(crate) sole_request: Option<u32>,
 }
 

@@ -1,10 +1,10 @@
 //! Execution of stored programs: procedures, functions and triggers.
 //!
 //! A running program ([`Activation`]) consists of a program counter into flat code and the values
-//! of its variables. Each of its statements has its own journal ([`StatementJournal`]). A `CALL` stores the
-//! activation in its journal. So does a statement that fires a trigger or calls a function: it
-//! stops as if it were waiting, the program runs to completion, and the statement is replayed up to
-//! that point. A program can therefore wait anywhere.
+//! of its variables. Each of its statements has its own journal ([`StatementJournal`]). A `CALL`
+//! stores the activation in its journal. So does a statement that fires a trigger or calls a
+//! function: it stops as if it were waiting, the program runs to completion, and the statement is
+//! replayed up to that point. A program can therefore wait anywhere.
 //!
 //! | Topic | Module |
 //! | --- | --- |

@@ -266,12 +266,8 @@ fn rows(schema: &Schema, name: &str) -> Vec<Value> {
                     Some(_) => "VIEW",
                     None => "BASE TABLE",
                 };
-                row([
-                    database(),
-                    text(&t.schema),
-                    text(&t.name),
-                    Value::text(kind),
-                ])
+                let kind = Value::text(kind);
+                row([database(), text(&t.schema), text(&t.name), kind])
             })
             .collect(),
         "information_schema.columns" => tables()

@@ -112,8 +112,8 @@ pub struct SourcePlan<'p> {
     pub source: &'p Source,
     /// How each entry is used.
     pub purposes: &'p [Purpose],
-    /// For each entry and each of its [`RangeEntry::conditions`]: the values of the operands, if the
-    /// condition is constant.
+    /// For each entry and each of its [`RangeEntry::conditions`]: the values of the operands, if
+    /// the condition is constant.
     pub constants: &'p [Vec<Option<Vec<Value>>>],
     /// The `ORDER BY` keys, if no grouping, `DISTINCT` or window function intervenes. Keys on a
     /// [`super::query::SortBy::Target`] are resolved to their expressions.
@@ -146,8 +146,8 @@ pub struct AccessPath {
     /// The index to scan: a position in [`Table::indexes`], or `None` for SQLite's rowid tree or a
     /// hidden clustered index.
     pub index: Option<usize>,
-    /// The conditions that bound the scan: positions in [`RangeEntry::conditions`]. Empty for a scan of
-    /// the whole index.
+    /// The conditions that bound the scan: positions in [`RangeEntry::conditions`]. Empty for a
+    /// scan of the whole index.
     pub conditions: Vec<usize>,
     /// Whether the scan runs backward.
     pub reverse: bool,
@@ -185,8 +185,8 @@ pub struct Scan<'p> {
     pub table: &'p Arc<Table>,
     /// The access path that [`Storage::choose`] selected.
     pub access: &'p AccessPath,
-    /// The values of the operands of each condition in [`AccessPath::conditions`]; a NULL operand of a
-    /// comparison other than [`crate::plan::query::KeyOp::Is`] matches nothing.
+    /// The values of the operands of each condition in [`AccessPath::conditions`]; a NULL operand
+    /// of a comparison other than [`crate::plan::query::KeyOp::Is`] matches nothing.
     pub bounds: Vec<Vec<Value>>,
     /// How the rows are used.
     pub purpose: Purpose,

@@ -90,8 +90,8 @@ pub fn bind(
 }
 
 /// Like [`bind`], for a statement that is sent with parameter values. The values are used for
-/// partition pruning ([`Plan::is_parameter_specific`]). If there are no values, the statement uses the simple
-/// query protocol and cannot have parameters.
+/// partition pruning ([`Plan::is_parameter_specific`]). If there are no values, the statement uses
+/// the simple query protocol and cannot have parameters.
 ///
 /// # Errors
 /// See [`bind`]. Also returns 42P02 or 08P01 for a parameter without a value.

@@ -46,8 +46,8 @@ pub struct Statement {
 pub enum StatementKind {
     /// A session or transaction control statement.
     Control(control::Control),
-    /// A query, DML or DDL statement, to be passed to [`crate::plan::bind()`]. Spans in the tree are
-    /// byte offsets ([`tokens::start_of`]).
+    /// A query, DML or DDL statement, to be passed to [`crate::plan::bind()`]. Spans in the tree
+    /// are byte offsets ([`tokens::start_of`]).
     Data(Box<sqlparser::ast::Statement>),
     /// `DO`.
     Do(DoBlock),

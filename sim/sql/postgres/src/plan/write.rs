@@ -26,7 +26,8 @@ pub struct Merge {
     pub with: Vec<Cte>,
     /// The target, at index 0 of `source.range`.
     pub table: Arc<Table>,
-    /// The source, joined with the target: a left join if there is an action for rows that do not match.
+    /// The source, joined with the target: a left join if there is an action for rows that do not
+    /// match.
     pub source: Source,
     /// `WHEN`, in order.
     pub actions: Vec<MergeWhen>,
