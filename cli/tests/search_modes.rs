@@ -265,7 +265,7 @@ fn every_search_mode_respects_its_limits() {
     assert_eq!(code, Some(3), "{text}");
     let (text, _) = run(&["check", scenario, "--random=3", "--max-states=10"]);
     assert!(
-        text.contains("no estimate") && !text.contains("Chao1"),
+        text.contains("no coverage estimate") && !text.contains("Chao1"),
         "{text}"
     );
 }

@@ -1,7 +1,7 @@
 //! Implements [`Harness`] for live servers.
 //!
 //! The server reports whether a session is blocked; it is never inferred from elapsed time. After a
-//! statement is sent, [`settle`](Stage::settle) waits until every busy session has either responded
+//! statement is sent, [`settle`](Harness::settle) waits until every busy session has either responded
 //! or is reported as blocked. A slow statement that is not blocked is awaited.
 
 mod gate;

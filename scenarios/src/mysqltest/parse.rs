@@ -33,7 +33,7 @@ pub(super) struct Block {
     pub(super) body: Vec<Node>,
 }
 
-/// The supported commands, implemented in [`super::run`].
+/// The supported commands, implemented in [`mod@super::run`].
 const COMMANDS: &[&str] = &[
     "connect",
     "connection",

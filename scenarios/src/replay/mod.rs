@@ -1,7 +1,7 @@
 //! Replays a pinned schedule or a schedule file on a [`Harness`], and compares each step with its
 //! expected outcome, including which sessions block which.
 //!
-//! The same code drives the simulator and live servers, so [`mirror`] can run a schedule on both
+//! The same code drives the simulator and live servers, so [`mirror()`] can run a schedule on both
 //! and find their first difference.
 
 mod branch;

@@ -435,7 +435,7 @@ pub trait Reduce {
     fn exposes_session_ids(&self) -> bool;
 
     /// Whether a search memoizes the steps of this server instead of executing them again in an
-    /// equal state. This requires that the [`fingerprint`](Self::fingerprint) determines the
+    /// equal state. This requires that the [`fingerprint`](Backtrack::fingerprint) determines the
     /// response, the successor state and the footprint of a step, including the footprint's
     /// identifiers. It pays off only if executing a statement costs more than a lookup.
     fn is_memoizable(&self) -> bool;
@@ -449,7 +449,7 @@ pub trait Reduce {
     /// actually executed.
     fn memo_stats(&self) -> (u64, u64);
 
-    /// Like [`submit`](Self::submit), but a server with few distinct responses may return an
+    /// Like [`Database::submit`], but a server with few distinct responses may return an
     /// interned one by number. A caller that has seen the number before need not inspect the
     /// response again.
     fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult;

@@ -337,6 +337,12 @@ pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, F
         _ => &MYSQL,
     };
     let mut pair = server.pair("")?;
+    if !matches!(server, Server::Sqlite) {
+        // The result of a multi-table `UPDATE` can depend on the join order, so the statistics must
+        // not change in the background.
+        pair.real
+            .execute("SET GLOBAL innodb_stats_auto_recalc = OFF")??;
+    }
     let mut rng = Rng::new(seed);
     let mut report = Report::default();
     // The statements that have run since the tables were last filled.

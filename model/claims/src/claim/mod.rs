@@ -10,7 +10,7 @@
 //! | [`Advisory`] | a session-level advisory lock on the row's key | the connection closes |
 //!
 //! A [`Table`] describes the columns, and each strategy generates its SQL from that description
-//! once. The code is generic over [`crate::Host`] and [`crate::Session`] and does not depend on an
+//! once. The code is generic over `Host` and `Session` and does not depend on an
 //! async runtime.
 //!
 //! Delivery is *at least once*: no row is lost and each row is settled once, but a handler may run

@@ -102,7 +102,7 @@ pub struct ColumnPredicate {
     /// The operand values.
     pub values: Option<Vec<Value>>,
     /// The branches of a [`KeyOp::Or`]; see
-    /// [`KeyCondition::arms`](rowlock_loose::query::KeyCondition::arms).
+    /// [`KeyCondition::arms`](rowlock_sql_mysql_sqlite::plan::query::KeyCondition::arms).
     pub arms: Vec<Vec<(KeyOp, usize)>>,
 }
 
@@ -143,7 +143,7 @@ pub struct KeyFilter {
     pub op: KeyOp,
     /// The operands.
     pub parts: Vec<KeyField>,
-    /// See [`Bound::arms`].
+    /// See [`ColumnPredicate::arms`].
     pub arms: Vec<Vec<(KeyOp, usize)>>,
 }
 

@@ -253,7 +253,7 @@ pub struct NameResolver<'s> {
     pub session: SessionId,
     /// The local names of the running stored program, if any.
     pub locals: Option<&'s Locals>,
-    /// See [`Catalog::division_digits`].
+    /// See [`Catalog::div_precision_increment`].
     pub division_digits: u8,
 }
 

@@ -2,7 +2,7 @@
 //! after a wait.
 //!
 //! A statement that must wait stops with [`Stop::Wait`]. When the wait ends, the executor runs it
-//! again from the start. Calls to [`Storage`](rowlock_loose::storage::Storage) that already
+//! again from the start. Calls to [`Storage`](rowlock_sql_mysql_sqlite::exec::storage::Storage) that already
 //! completed are replayed from the journal, and the first incomplete call continues from its saved
 //! position. The statement has no snapshot: from there on it sees the latest state.
 

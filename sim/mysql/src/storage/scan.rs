@@ -103,7 +103,7 @@ pub struct ScannedRow {
     pub key: Key,
     /// The values, including hidden columns.
     pub row: Row,
-    /// Whether the row is not locked yet; see [`Plan::semi_consistent`].
+    /// Whether the row is not locked yet; see [`ScanPlan::semi_consistent`].
     pub tentative: bool,
 }
 
@@ -184,7 +184,7 @@ impl Store {
     /// Returns the next row of a scan.
     ///
     /// # Errors
-    /// See [`ScanStop`]. After [`Lock::Wait`], the same call resumes where it waited: at the
+    /// See [`ScanStop`]. After a lock wait, the same call resumes where it waited: at the
     /// record if it still exists, or else at the next one.
     pub fn scan_next(
         &mut self,

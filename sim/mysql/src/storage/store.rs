@@ -308,7 +308,7 @@ impl Store {
     }
 
     /// Returns the records of an index. The caller must record its reads with
-    /// [`reads`](Self::reads) or a related method.
+    /// [`Self::record_committed_read`] or a related method.
     pub fn records(&self, index: IndexId) -> &Records {
         match self.world.read(self.slot(Key::Records(index))) {
             Object::Records(records) => records,
@@ -514,22 +514,22 @@ impl Store {
 
     // --- marks
 
-    /// See [`rowlock_engine::database::Database::mark`].
+    /// See [`rowlock_engine::database::Backtrack::mark`].
     pub fn mark(&self) -> Mark {
         self.world.mark()
     }
 
-    /// See [`rowlock_engine::database::Database::undo_to`].
+    /// See [`rowlock_engine::database::Backtrack::undo_to`].
     pub fn undo_to(&mut self, mark: Mark) {
         self.world.undo_to(mark);
     }
 
-    /// See [`rowlock_engine::database::Database::fingerprint`].
+    /// See [`rowlock_engine::database::Backtrack::fingerprint`].
     pub fn fingerprint(&mut self) -> u128 {
         self.world.fingerprint()
     }
 
-    /// See [`rowlock_engine::database::Database::begin_footprint`].
+    /// See [`rowlock_engine::database::Backtrack::begin_footprint`].
     pub fn begin_footprint(&mut self) {
         self.world.footprint.begin();
         if self.views_observed {
@@ -537,17 +537,17 @@ impl Store {
         }
     }
 
-    /// See [`rowlock_engine::database::Database::end_footprint`].
+    /// See [`rowlock_engine::database::Backtrack::end_footprint`].
     pub fn end_footprint(&mut self) {
         self.world.footprint.stop();
     }
 
-    /// See [`rowlock_engine::database::Database::footprint`].
+    /// See [`rowlock_engine::database::Backtrack::footprint`].
     pub fn footprint(&self) -> Footprint {
         self.world.footprint.footprint()
     }
 
-    /// See [`rowlock_engine::database::Database::committed_version`].
+    /// See [`rowlock_engine::database::Audit::committed_version`].
     pub fn committed_version(&self) -> u64 {
         self.world.counters().committed
     }

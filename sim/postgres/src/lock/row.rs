@@ -80,7 +80,7 @@ impl Follow {
     }
 
     /// The options for locking the newest version after
-    /// [`WriteOutcome::Updated`](super::WriteOutcome::Updated).
+    /// [`WriteOutcome::Updated`](crate::WriteOutcome::Updated).
     pub const RECHECK: Follow = Follow {
         to_newest: true,
         lock_newer_versions: false,

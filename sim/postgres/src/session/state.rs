@@ -246,7 +246,7 @@ impl SessionState {
     }
 
     /// Adds all state that affects the session's future behavior to `digest`. Versions are
-    /// identified by [`Store::rank`](super::Store::rank), so that equal states have equal digests.
+    /// identified by [`Store::rank`](crate::Store::rank), so that equal states have equal digests.
     pub fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         if let Some(error) = &self.terminated {
             digest.word(1);

@@ -1,7 +1,7 @@
 //! Executes transaction control statements, `SET`, `SHOW`, `LOCK TABLE` and other session-level
 //! commands.
 //!
-//! The transaction block is a small state machine ([`Block`]). As on the server, each command
+//! The transaction block is a small state machine ([`BlockState`]). As on the server, each command
 //! behaves as follows in each state:
 //!
 //! | | idle | implicit | open | failed |

@@ -188,7 +188,7 @@ struct Binder<'c> {
     scope: Option<Arc<Scope>>,
     /// See [`Plan::functions`].
     functions: Vec<Arc<Program>>,
-    /// See [`Plan::early`]. Each subquery is paired with its nesting depth.
+    /// See [`Plan::const_subqueries`]. Each subquery is paired with its nesting depth.
     const_subqueries: Vec<(usize, SubPlan)>,
     /// The table of the trigger that the statement belongs to (SQLite).
     trigger: Option<Arc<Table>>,

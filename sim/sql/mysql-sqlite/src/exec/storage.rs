@@ -1,4 +1,4 @@
-//! The interface that a storage engine implements for the executor ([`super::run`]).
+//! The interface that a storage engine implements for the executor.
 //!
 //! # Protocol
 //!
@@ -32,7 +32,7 @@
 //! results. An engine that journals a statement's results (including those of [`Host`] calls) can
 //! therefore replay the repeated calls from the journal and resume real execution where it stopped.
 //!
-//! [`LIMIT`]: super::query::Query::limit
+//! [`LIMIT`]: crate::plan::query::Query::limit
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -116,7 +116,7 @@ pub struct SourcePlan<'p> {
     /// the condition is constant.
     pub constants: &'p [Vec<Option<Vec<Value>>>],
     /// The `ORDER BY` keys, if no grouping, `DISTINCT` or window function intervenes. Keys on a
-    /// [`super::query::SortBy::Target`] are resolved to their expressions.
+    /// [`crate::plan::query::SortBy::Target`] are resolved to their expressions.
     pub order: &'p [SortKey],
     /// `LIMIT` plus `OFFSET`, if later rows are not needed and nothing but sorting intervenes.
     pub limit: Option<u64>,
@@ -156,7 +156,7 @@ pub struct AccessPath {
     /// Whether the sort order relies on the clustered key columns appended to the index.
     pub uses_index_extension: bool,
     /// For an index merge: the index for each disjunct of the only condition in `conditions`
-    /// ([`KeyCondition::union`](super::query::KeyCondition::union)). Empty otherwise.
+    /// ([`KeyCondition::union`](crate::plan::query::KeyCondition::union)). Empty otherwise.
     pub merge_indexes: Vec<Option<usize>>,
 }
 

@@ -102,7 +102,7 @@ pub enum Function {
     /// `ELT(n, ..)`.
     Elt,
     /// `TIMESTAMPDIFF(unit, a, b)`. The first argument is the unit's ordinal in
-    /// [`crate::expr::IntervalUnit`].
+    /// [`crate::plan::expr::IntervalUnit`].
     TimestampDiff,
     /// `UNIX_TIMESTAMP(x)`.
     UnixTimestamp,

@@ -11,7 +11,7 @@ use crate::value::{as_float, parse_numeric_prefix, sqlite_text};
 const EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
 
 /// Evaluates one of these functions. An integer time value too large for a Julian day is the clock
-/// value from [`super::expr::HostFunction::JulianNow`].
+/// value from [`crate::plan::expr::HostFunction::JulianNow`].
 ///
 /// # Errors
 /// Returns `unsupported` for modifiers that are not modeled.

@@ -1,4 +1,4 @@
-//! Compiles the body of a stored program to a flat instruction list (see [`crate::program`]).
+//! Compiles the body of a stored program to a flat instruction list.
 
 use std::sync::Arc;
 

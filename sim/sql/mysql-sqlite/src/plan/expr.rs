@@ -1,5 +1,5 @@
 //! Bound expressions. Names are resolved and the comparison and arithmetic rules are fixed, so
-//! [`super::eval`] only has to execute them.
+//! [`crate::exec::eval`] only has to execute them.
 
 use std::sync::Arc;
 

@@ -23,7 +23,7 @@ pub enum ScanKind {
     Sequential,
     /// An index scan, which returns rows in index order.
     Index {
-        /// The position of the index path in [`AccessPaths::list`].
+        /// The position of the index path in [`AccessPaths::index_paths`].
         path: usize,
         /// Whether the index is scanned backward.
         backward: bool,

@@ -88,7 +88,7 @@ pub struct Sizes {
     pub pages: f64,
     /// The number of rows that the planner assumes.
     pub rows: f64,
-    /// The number of index pages for each path in [`AccessPaths::list`].
+    /// The number of index pages for each path in [`AccessPaths::index_paths`].
     pub index_pages: Vec<f64>,
 }
 

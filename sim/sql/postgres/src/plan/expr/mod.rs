@@ -1,7 +1,7 @@
 //! Bound expressions, and the trait through which they access the server.
 //!
 //! Names, types and operators are already resolved, so an expression describes only the
-//! computation. Evaluation ([`eval`], [`test()`]) reads rows through a [`Scope`] and calls a
+//! computation. Evaluation ([`eval()`], [`test()`]) reads rows through a [`Scope`] and calls a
 //! [`Host`] for anything that is not a pure function of those rows.
 
 use std::sync::Arc;
