@@ -10,6 +10,7 @@
 //! * [`dialect`] names the database products and isolation levels.
 //! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
 //!   check.
+//! * [`plan`] describes the alternative query plans of a statement.
 //! * [`outcome`] is the one-line result of a step, as written in scenario and schedule files.
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
 //!   claim library maintains.
@@ -23,6 +24,7 @@ pub mod error;
 pub mod guarantee;
 pub mod invariants;
 pub mod outcome;
+pub mod plan;
 pub mod schedule;
 pub mod server_id;
 pub mod session;

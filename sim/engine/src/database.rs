@@ -7,6 +7,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
 
@@ -291,6 +292,22 @@ pub trait Configure {
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError>;
 }
 
+/// The query plans that a server may choose instead of its default ones.
+pub trait Plans {
+    /// Returns the alternative plans of the statements that sessions have executed since the last
+    /// call to [`use_plans`](Self::use_plans), in a deterministic order. Not affected by undo.
+    ///
+    /// A plan is listed only if the real server picks it unforced at some table size. It may be
+    /// omitted if it would have behaved like the plan in use in every execution so far. The queries
+    /// of [`Audit::query`] contribute nothing.
+    fn alternative_plans(&self) -> Vec<PlanChoice>;
+
+    /// Makes the listed statements use the named plans, and all others their default plans. Not
+    /// affected by undo, so no statement may be in progress. A server lists no alternative plans
+    /// before the first call, which is made after the setup.
+    fn use_plans(&mut self, plans: &[PlanChoice]);
+}
+
 /// Read access for properties: committed data, held resources, and traces of reads and writes.
 pub trait Audit {
     /// Returns whether the session has an open transaction block, whose work is neither committed
@@ -458,18 +475,20 @@ pub trait Reduce {
     fn interned_response(&self, number: u32) -> Response;
 }
 
-/// A complete simulated server. It is implemented for every type that has all five traits.
+/// A complete simulated server. It is implemented for every type that has all six traits.
 ///
 /// None of those traits has a default method, so a wrapper that forgets to forward one does not
 /// compile.
-pub trait Engine: Database + Configure + Audit + Backtrack + Reduce + Debug + 'static {
+pub trait Engine:
+    Database + Configure + Plans + Audit + Backtrack + Reduce + Debug + 'static
+{
     /// Returns a copy of the server as a trait object.
     fn clone_boxed(&self) -> BoxedEngine;
 }
 
 impl<T> Engine for T
 where
-    T: Database + Configure + Audit + Backtrack + Reduce + Clone + Debug + 'static,
+    T: Database + Configure + Plans + Audit + Backtrack + Reduce + Clone + Debug + 'static,
 {
     fn clone_boxed(&self) -> BoxedEngine {
         Box::new(self.clone())

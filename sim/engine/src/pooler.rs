@@ -14,13 +14,15 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Row, TransactionStatus, Value};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::database::{
     Abstraction, Audit, Backtrack, Configure, Database, Engine, Footprint, Mark, MemoMode, Pause,
-    Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+    Plans, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult,
+    Wait,
 };
 use crate::trace::{TraceEvent, Tracer, VolatileInputs};
 
@@ -535,6 +537,16 @@ impl<D: Poolable> Configure for Pooler<D> {
 
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
         self.db.set_granularity(granularity)
+    }
+}
+
+impl<D: Poolable> Plans for Pooler<D> {
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        self.db.alternative_plans()
+    }
+
+    fn use_plans(&mut self, plans: &[PlanChoice]) {
+        self.db.use_plans(plans);
     }
 }
 

@@ -18,10 +18,11 @@
 use std::sync::Arc;
 
 use rowlock_engine::database::{
-    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Progress,
-    Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
+    Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
 };
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Isolation, QueryResult, Row, Session, TransactionStatus,
@@ -550,6 +551,14 @@ impl Configure for Toy {
             )),
         }
     }
+}
+
+impl Plans for Toy {
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        Vec::new()
+    }
+
+    fn use_plans(&mut self, _: &[PlanChoice]) {}
 }
 
 impl Audit for Toy {

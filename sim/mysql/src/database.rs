@@ -5,11 +5,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{
-    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Progress,
-    Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
+    Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
     query_committed,
 };
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
 use rowlock_sql_mysql_sqlite::parse;
@@ -755,6 +756,14 @@ impl Configure for MySql {
         self.store.set_pauses(granularity == Granularity::Row);
         Ok(())
     }
+}
+
+impl Plans for MySql {
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        Vec::new()
+    }
+
+    fn use_plans(&mut self, _: &[PlanChoice]) {}
 }
 
 impl Audit for MySql {

@@ -4,10 +4,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{
-    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Progress,
-    Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
+    Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
 };
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
 use rowlock_sql_mysql_sqlite::exec::Executor;
@@ -405,6 +406,14 @@ impl Configure for Sqlite {
             )),
         }
     }
+}
+
+impl Plans for Sqlite {
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        Vec::new()
+    }
+
+    fn use_plans(&mut self, _: &[PlanChoice]) {}
 }
 
 impl Audit for Sqlite {

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use rowlock_engine::database::{
-    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Progress,
-    Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
+    Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
     query_committed,
 };
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, QueryResult, Row, Session as _, Value};
 
@@ -160,6 +161,14 @@ impl Configure for Registers {
             )),
         }
     }
+}
+
+impl Plans for Registers {
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        Vec::new()
+    }
+
+    fn use_plans(&mut self, _: &[PlanChoice]) {}
 }
 
 impl Audit for Registers {

@@ -19,10 +19,11 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{
     Abstraction, Audit, Backtrack, BoxedEngine, Configure, Database, Footprint, Mark, MemoMode,
-    Pause, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult,
-    Wait,
+    Pause, Plans, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId,
+    SubmitResult, Wait,
 };
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Row, Value};
 
@@ -204,6 +205,16 @@ impl Configure for Memoized {
         self.0
             .get_mut()
             .configure(|db| db.set_granularity(granularity))
+    }
+}
+
+impl Plans for Memoized {
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        self.0.borrow().db.alternative_plans()
+    }
+
+    fn use_plans(&mut self, plans: &[PlanChoice]) {
+        self.0.get_mut().configure(|db| db.use_plans(plans));
     }
 }
 

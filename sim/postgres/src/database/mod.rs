@@ -10,9 +10,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{
-    Configure, Database, Pause, Progress, Request, Response, ServerEvent, StatementId, Wait,
+    Configure, Database, Pause, Plans, Progress, Request, Response, ServerEvent, StatementId, Wait,
 };
 use rowlock_engine::pooler::Poolable;
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Notice, QueryResult, TransactionStatus, Value};
 use rowlock_sql_postgres::parse;
@@ -595,6 +596,14 @@ impl Configure for Postgres {
         self.store.set_pauses(granularity == Granularity::Row);
         Ok(())
     }
+}
+
+impl Plans for Postgres {
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        Vec::new()
+    }
+
+    fn use_plans(&mut self, _: &[PlanChoice]) {}
 }
 
 /// Returns whether an SQL text may distinguish sessions. The test is conservative: a false positive

@@ -1,0 +1,38 @@
+//! Query plans as a source of nondeterminism.
+//!
+//! A server chooses the plan of a statement from the size and statistics of its tables, so the plan
+//! in production may differ from the plan for the few rows of a test. The plan decides which rows
+//! are locked, in which order, and the order of rows that SQL leaves unspecified.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+/// A plan other than the default one that the server may choose for a statement.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PlanChoice {
+    /// The text of the statement, as the client sends it.
+    pub sql: Arc<str>,
+    /// The name of the plan among those of the statement, in the server's terms, such as
+    /// `sequential scan on job`. It depends only on the statement and the schema, so schedule files
+    /// can refer to it.
+    pub name: String,
+    /// How to make a real server use the plan, or `None` if that is impossible, as for the order of
+    /// rows with equal sort keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forcing: Option<PlanForcing>,
+}
+
+/// The SQL that makes a real server use a plan. A replay sends it in the statement's session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlanForcing {
+    /// Statements to run once after the setup, in a separate session.
+    pub setup: Vec<String>,
+    /// Statements to send before the statement, such as `SET enable_seqscan = off`.
+    pub before: Vec<String>,
+    /// The text to send instead of the statement, such as the statement with an index hint.
+    pub sql: Option<String>,
+    /// Statements that undo `before`, sent once the statement has finished.
+    pub after: Vec<String>,
+}
