@@ -190,6 +190,10 @@ pub(crate) struct Check {
     /// to small programs and to cross-checking
     #[arg(long, conflicts_with_all = ["random", "iterative"])]
     pub(crate) dpor: bool,
+    /// Where statements can be preempted: `row` (inside statements, the default) or `statement`
+    /// (only when they block, which is faster but misses races)
+    #[arg(long, value_name = "LEVEL")]
+    pub(crate) granularity: Option<rowlock::Granularity>,
     /// Save search progress to this file periodically, and resume from it if it exists (single case
     /// only)
     #[arg(long, value_name = "FILE", conflicts_with_all = ["random", "iterative", "dpor"])]

@@ -28,6 +28,7 @@ pub(crate) struct Check {
     pub(crate) guarantees: Vec<Guarantee>,
     pub(crate) iterative: bool,
     pub(crate) dpor: bool,
+    pub(crate) granularity: Option<rowlock::Granularity>,
     pub(crate) checkpoint: Option<Checkpoint>,
     pub(crate) jobs: usize,
     pub(crate) write_schedules: Option<PathBuf>,
@@ -69,6 +70,7 @@ impl Check {
             coverage: !args.no_coverage,
             iterative: args.iterative,
             dpor: args.dpor,
+            granularity: args.granularity,
             checkpoint: parse_checkpoint(args.checkpoint, &args.checkpoint_every)?,
             jobs: usize::from(args.jobs),
             guarantees: Guarantee::parse_list(args.guarantee.as_deref().unwrap_or_default())

@@ -11,6 +11,7 @@
 //! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
 //!   check.
 //! * [`plan`] describes the alternative query plans of a statement.
+//! * [`preemption`] names the points inside a statement at which other sessions can run.
 //! * [`outcome`] is the one-line result of a step, as written in scenario and schedule files.
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
 //!   claim library maintains.
@@ -25,6 +26,7 @@ pub mod guarantee;
 pub mod invariants;
 pub mod outcome;
 pub mod plan;
+pub mod preemption;
 pub mod schedule;
 pub mod server_id;
 pub mod session;

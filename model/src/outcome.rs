@@ -16,7 +16,7 @@ use crate::{DbError, QueryResult};
 /// | `0 rows`, `1 row (1, x)`, `2 rows (1) (2)` | the rows returned, in order |
 /// | `error 23505` | failed with this code |
 /// | `waits` | blocked on a lock |
-/// | `pauses` | yielded before taking a row lock, at row granularity |
+/// | `pauses` | preempted in the middle of the statement |
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Outcome {
     /// The statement completed.
@@ -25,8 +25,8 @@ pub enum Outcome {
     Failed(DbError),
     /// The statement is blocked by these sessions (sorted labels; empty if unknown).
     Waits(Vec<String>),
-    /// The statement yielded before locking this row, given as table and position, such as
-    /// `job (0,2)` (empty if unknown).
+    /// The statement was preempted before this [point](crate::preemption::PreemptionPoint), such
+    /// as `job (0,2)` (empty if unknown).
     Pauses(String),
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::preemption::PreemptionPoint;
 use crate::{Outcome, Value};
 
 /// Identifies a process by its index in the exploration.
@@ -54,9 +55,10 @@ pub enum Loss {
 #[serde(rename_all = "kebab-case")]
 pub enum Granularity {
     /// Only when it blocks.
-    #[default]
     Statement,
-    /// Also before it locks a row that it does not already hold. The statement *pauses* there.
+    /// Also at each [preemption point](crate::preemption::PointKind), such as before it locks a
+    /// row. The statement *pauses* there. SQLite has no such points.
+    #[default]
     Row,
 }
 
@@ -92,8 +94,7 @@ pub enum Choice {
     /// Resumes a session whose lock was granted. If the server does not define the wake-up order of
     /// several waiters, each is a separate choice.
     Resume(SessionId),
-    /// Continues a statement that paused before a row lock, until its next pause or its end
-    /// ([`Granularity::Row`]).
+    /// Continues a statement that was preempted.
     Continue(SessionId),
     /// The pooler assigns a session's new transaction to the server connection with this zero-based
     /// index.
@@ -120,6 +121,62 @@ pub enum Choice {
     Advance(i64),
     /// The task that is waiting for a request is canceled at its await.
     Cancel(ProcessId, RequestId),
+    /// Runs a statement only until its preemption point with this number, counted from 1.
+    ///
+    /// A [`Schedule`] records this as the plain choice with the outcome [`Outcome::Pauses`], which
+    /// names the point in a way that a real server can follow too.
+    Preempt(Run, u16),
+}
+
+/// A choice in which a session executes SQL, and which can therefore be preempted. The variants are
+/// those of [`Choice`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Run {
+    /// See [`Choice::Step`].
+    Step(ProcessId, RequestId),
+    /// See [`Choice::Resume`].
+    Resume(SessionId),
+    /// See [`Choice::Continue`].
+    Continue(SessionId),
+    /// See [`Choice::Route`].
+    Route(SessionId, u8),
+    /// See [`Choice::RunLate`].
+    Late(SessionId),
+}
+
+impl From<Run> for Choice {
+    fn from(run: Run) -> Choice {
+        match run {
+            Run::Step(process, request) => Choice::Step(process, request),
+            Run::Resume(session) => Choice::Resume(session),
+            Run::Continue(session) => Choice::Continue(session),
+            Run::Route(session, backend) => Choice::Route(session, backend),
+            Run::Late(session) => Choice::RunLate(session),
+        }
+    }
+}
+
+impl Choice {
+    /// Returns the choice as a [`Run`], if it is of a kind that can execute SQL.
+    pub fn as_run(self) -> Option<Run> {
+        match self {
+            Choice::Step(process, request) => Some(Run::Step(process, request)),
+            Choice::Resume(session) => Some(Run::Resume(session)),
+            Choice::Continue(session) => Some(Run::Continue(session)),
+            Choice::Route(session, backend) => Some(Run::Route(session, backend)),
+            Choice::RunLate(session) => Some(Run::Late(session)),
+            _ => None,
+        }
+    }
+
+    /// Returns the same choice without its preemption, if it has one.
+    pub fn uninterrupted(self) -> Choice {
+        match self {
+            Choice::Preempt(run, _) => run.into(),
+            choice => choice,
+        }
+    }
 }
 
 /// One entry in a schedule: a choice, with the details needed to display it.
@@ -154,6 +211,25 @@ pub struct Statement {
 pub struct Schedule {
     /// The events, in order.
     pub events: Vec<Event>,
+}
+
+impl Schedule {
+    /// Returns the coarsest granularity at which the schedule can run.
+    pub fn granularity(&self) -> Granularity {
+        match self.preemptions() {
+            0 => Granularity::Statement,
+            _ => Granularity::Row,
+        }
+    }
+
+    /// Returns the number of events at which a statement is preempted.
+    pub fn preemptions(&self) -> u32 {
+        let is_preempted = |event: &&Event| match &event.outcome {
+            Some(Outcome::Pauses(point)) => PreemptionPoint::parse(point).is_some(),
+            _ => false,
+        };
+        self.events.iter().filter(is_preempted).count() as u32
+    }
 }
 
 impl fmt::Display for Loss {

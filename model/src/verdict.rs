@@ -10,7 +10,7 @@ use crate::schedule::Schedule;
 
 /// The fault budget and iteration limit of an exploration. Bounds are part of the specification: a
 /// verdict applies only *within* them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Bounds {
     /// The maximum number of process crashes.
@@ -26,6 +26,23 @@ pub struct Bounds {
     /// The maximum number of times that each process runs its steps, including retries and polling
     /// rounds. 0 means unbounded.
     pub rounds: u32,
+    /// The maximum number of times per run that a statement is preempted although it is not
+    /// blocked (Musuvathi and Qadeer, PLDI 2007). 0 makes statements atomic.
+    pub preemptions: u32,
+}
+
+impl Default for Bounds {
+    fn default() -> Bounds {
+        Bounds {
+            crashes: 0,
+            kills: 0,
+            losses: 0,
+            clock: 0,
+            cancels: 0,
+            rounds: 0,
+            preemptions: 1,
+        }
+    }
 }
 
 /// Resource limits of an exploration. Reaching one results in [`Verdict::Incomplete`].
@@ -186,4 +203,10 @@ pub struct Exploration {
     pub bounds: Bounds,
     /// The search statistics.
     pub counts: Counts,
+}
+
+impl AsMut<Exploration> for Exploration {
+    fn as_mut(&mut self) -> &mut Exploration {
+        self
+    }
 }

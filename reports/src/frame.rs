@@ -28,7 +28,7 @@ pub enum EventKind {
     Step,
     /// A session resumes after its lock was granted.
     Resume,
-    /// A statement continues after pausing before a row lock.
+    /// A statement that was preempted continues.
     Continue,
     /// The pooler assigns a transaction to the server connection with this zero-based index.
     Route(u8),
@@ -100,6 +100,7 @@ impl EventKind {
     /// Returns the event kind of a choice.
     pub fn from_choice(choice: &Choice) -> EventKind {
         match *choice {
+            Choice::Preempt(run, _) => EventKind::from_choice(&run.into()),
             Choice::Step(..) => EventKind::Step,
             Choice::Resume(_) => EventKind::Resume,
             Choice::Continue(_) => EventKind::Continue,

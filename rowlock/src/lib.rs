@@ -17,7 +17,9 @@ pub use rowlock_explorer::{
     Monitor, MonitorResult, Observation, ObservationKind, OnProgress, ProcessResult, ProcessSpec,
     Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
 };
-pub use rowlock_model::schedule::{Choice, Event, Granularity, ProcessId, Schedule, SessionId};
+pub use rowlock_model::schedule::{
+    Choice, Event, Granularity, ProcessId, Run, Schedule, SessionId,
+};
 pub use rowlock_model::verdict::{
     Bounds, Counts, Exploration, Interleavings, Limits, Unsupported, Verdict, Violation,
 };

@@ -131,7 +131,7 @@ impl ScheduleMetadata {
                 database,
                 isolation: rowlock_scenarios::scenario::default_isolation(database),
                 bounds: explorer.fault_bounds().clone(),
-                granularity: explorer.current_granularity(),
+                granularity: Schedule::default().granularity(),
                 pooler: explorer.database().pool_size(),
                 found_rows: explorer.database().counts_found_rows(),
                 processes: processes.collect(),
@@ -147,6 +147,7 @@ impl ScheduleMetadata {
     fn failure_message(mut self, violation: &Violation, test: &TestName) -> String {
         self.file.property = violation.property.as_str().into();
         self.file.detail = violation.detail.as_str().into();
+        self.file.granularity = violation.schedule.granularity();
         self.file.schedule = violation.schedule.clone();
         self.file
             .relevant_events

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult};
@@ -46,13 +47,12 @@ pub struct Blocked {
     pub object: String,
 }
 
-/// A session that is paused before a row lock
-/// ([`Granularity::Row`](rowlock_model::schedule::Granularity)).
+/// A session that was preempted, or that waits for the pooler to choose a server connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Paused {
     /// The session.
     pub session: SessionId,
-    /// The row that it will lock next, such as `job (0,2)`, or empty if unknown.
+    /// What it will do next, such as the preemption point `job (0,2)`, or empty if unknown.
     pub before: String,
 }
 
@@ -152,9 +152,8 @@ pub trait Harness {
         None
     }
 
-    /// Makes statements pause before they lock a row that their transaction does not hold yet. Must
-    /// be called after [`reset`](Self::reset) and before the first statement, and lasts until the
-    /// next reset.
+    /// Prepares the server for the preemptions of a schedule. Must be called after
+    /// [`reset`](Self::reset) and before the first statement, and lasts until the next reset.
     ///
     /// # Errors
     /// Fails if this server cannot pause statements.
@@ -163,6 +162,17 @@ pub trait Harness {
         Err(HarnessError {
             message: "this server cannot pause statements between row locks".to_owned(),
         })
+    }
+
+    /// Selects the point at which each of these sessions pauses when it next executes SQL, whether
+    /// it starts, resumes or continues a statement. All other sessions run until they finish or
+    /// block. Replaces the previous selection.
+    ///
+    /// # Errors
+    /// Fails if the server cannot be reached.
+    fn set_pauses(&mut self, pauses: &[(SessionId, PauseAt)]) -> Result<(), HarnessError> {
+        let _ = pauses;
+        Ok(())
     }
 
     /// Returns the sessions that are currently paused, in ascending order.

@@ -21,7 +21,7 @@ pub struct Pinned {
     pub span: Range<usize>,
     /// The default isolation level of the sessions.
     pub isolation: Isolation,
-    /// Whether statements pause before row locks.
+    /// Whether statements are preempted where the outcomes say `pauses`.
     pub granularity: Granularity,
     /// The participating processes, in connection order. They are either the case's processes or
     /// the schedule's own, and always consist of steps rather than actors.
@@ -97,7 +97,7 @@ pub enum PinnedAction {
     Expire(SessionRef),
     /// A session whose lock became available resumes ahead of other waiters.
     Resume(SessionRef),
-    /// A statement paused before a row lock continues.
+    /// A statement that was preempted continues.
     Continue(SessionRef),
     /// The pooler assigns the server connection with this zero-based index to a waiting session.
     Route(SessionRef, u8),
@@ -124,7 +124,7 @@ pub enum Expected {
     /// The statement blocks. If session labels are given (sorted), exactly those sessions must
     /// block it.
     Waits(Option<Vec<Arc<str>>>),
-    /// The statement pauses before a row lock, optionally on a specific row.
+    /// The statement is preempted at the named point, or else before its next row.
     Pauses(Option<Arc<str>>),
     /// The connection is lost.
     Lost,

@@ -4,7 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use rowlock_engine::database::{self, BoxedEngine, Engine, Progress, Request, ServerEvent};
-use rowlock_model::schedule::{Granularity, SessionId, Statement};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{DbError, Dialect, Isolation, QueryResult};
 use rowlock_scenarios::harness::{
@@ -39,6 +40,8 @@ pub struct SimHarness {
     victims: Vec<SessionId>,
     /// The sessions that must not resume yet.
     held: Vec<SessionId>,
+    /// The point at which each session pauses in its next step.
+    pauses: Vec<(SessionId, PauseAt)>,
 }
 
 impl fmt::Debug for SimHarness {
@@ -84,6 +87,7 @@ impl SimHarness {
             decisions: Vec::new(),
             victims: Vec::new(),
             held: Vec::new(),
+            pauses: Vec::new(),
         }
     }
 
@@ -102,6 +106,15 @@ impl SimHarness {
     fn harness_id(&self, id: SessionId) -> Option<SessionId> {
         let at = self.sessions.iter().position(|slot| slot.id == id)?;
         Some(SessionId(at as u8))
+    }
+
+    /// Runs one step of a session, until the point that was selected for it if there is one.
+    fn step(&mut self, session: SessionId, run: impl FnOnce(&mut BoxedEngine) -> Progress) {
+        let selected = self.pauses.iter().find(|(other, _)| *other == session);
+        self.db.set_pause(selected.map(|(_, at)| at.clone()));
+        let progress = run(&mut self.db);
+        self.db.set_pause(None);
+        self.handle_progress(session, progress);
     }
 
     fn handle_progress(&mut self, session: SessionId, progress: Progress) {
@@ -231,6 +244,7 @@ impl Harness for SimHarness {
         self.decisions.clear();
         self.victims.clear();
         self.held.clear();
+        self.pauses.clear();
         for script in setup {
             let session = self.db.connect(None);
             let done = self
@@ -280,8 +294,7 @@ impl Harness for SimHarness {
                 Request::Exec(prepared, statement.args.as_slice().into())
             }
         };
-        let progress = self.db.submit(id, &request);
-        self.handle_progress(session, progress);
+        self.step(session, |db| db.submit(id, &request));
         Ok(())
     }
 
@@ -291,8 +304,7 @@ impl Harness for SimHarness {
             if Some(session) == first {
                 first = None;
             }
-            let progress = self.db.apply_event(internal);
-            self.handle_progress(session, progress);
+            self.step(session, |db| db.apply_event(internal));
         }
         Ok(std::mem::take(&mut self.completions))
     }
@@ -336,8 +348,7 @@ impl Harness for SimHarness {
             return Err(failure(format!("session {} is not deadlocked", victim.0)));
         }
         let (session, internal) = checks[self.choose_alternative(checks.len())];
-        let progress = self.db.apply_event(internal);
-        self.handle_progress(session, progress);
+        self.step(session, |db| db.apply_event(internal));
         self.settle(None)
     }
 
@@ -359,9 +370,18 @@ impl Harness for SimHarness {
     }
 
     fn pause_at(&mut self, _: &PausePlan) -> Result<(), HarnessError> {
-        self.db
-            .set_granularity(Granularity::Row)
-            .map_err(|error| failure(error.message.to_string()))
+        match self.db.is_preemptible() {
+            true => Ok(()),
+            false => Err(failure(format!(
+                "{} statements cannot be preempted",
+                self.db.dialect()
+            ))),
+        }
+    }
+
+    fn set_pauses(&mut self, pauses: &[(SessionId, PauseAt)]) -> Result<(), HarnessError> {
+        self.pauses = pauses.to_vec();
+        Ok(())
     }
 
     fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
@@ -381,8 +401,7 @@ impl Harness for SimHarness {
         if !self.pending().contains(&(session, event)) {
             return Err(failure(format!("session {} is not paused", session.0)));
         }
-        let progress = self.db.apply_event(event);
-        self.handle_progress(session, progress);
+        self.step(session, |db| db.apply_event(event));
         Ok(())
     }
 
@@ -413,8 +432,7 @@ impl Harness for SimHarness {
             );
             return Err(failure(message));
         }
-        let progress = self.db.apply_event(event);
-        self.handle_progress(session, progress);
+        self.step(session, |db| db.apply_event(event));
         Ok(())
     }
 

@@ -126,6 +126,7 @@ fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
         guarantees: config.guarantees.clone(),
         iterative: config.iterative,
         dpor: config.dpor,
+        granularity: config.granularity,
         checkpoint: config.checkpoint.clone(),
     }
 }

@@ -38,7 +38,7 @@ use std::ops::{ControlFlow, Range};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use rowlock_model::schedule::ProcessId;
+use rowlock_model::schedule::{Granularity, ProcessId};
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
 use rowlock_model::{DbError, Guarantee};
 use rowlock_reports::Diagnostic;
@@ -65,6 +65,8 @@ pub struct ExploreOptions {
     pub limits: Limits,
     /// The state-space reductions to apply.
     pub reductions: Reductions,
+    /// Overrides the granularity of every case.
+    pub granularity: Option<Granularity>,
     /// The seed of the random mode.
     pub seed: u64,
     /// If set, runs this many random schedules instead of an exhaustive search.
@@ -124,6 +126,9 @@ pub fn check_case(
     let invalid = Rc::default();
     let record = Rc::new(RefCell::new(Coverage::new(case)));
     let mut explorer = explorer.limits(options.limits.clone());
+    if let Some(granularity) = options.granularity {
+        explorer = explorer.granularity(granularity);
+    }
     for guarantee in &options.guarantees {
         explorer = explorer.guarantee(*guarantee);
     }

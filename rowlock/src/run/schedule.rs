@@ -27,7 +27,7 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
         database: case.database,
         isolation: case.isolation,
         bounds: case.bounds.clone(),
-        granularity: case.granularity,
+        granularity: violation.schedule.granularity(),
         pooler: case.pooler,
         found_rows: case.found_rows,
         processes: processes.collect(),

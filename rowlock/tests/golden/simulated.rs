@@ -3,6 +3,7 @@
 use goldenscript::{Command, Context, Runner};
 use rowlock::{Dialect, Engine, Granularity, Isolation, SessionId};
 use rowlock_engine::database::{Configure, Progress, Request, Response, ServerEvent};
+use rowlock_model::preemption::PauseAt;
 use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
 use rowlock_postgres::Postgres;
@@ -34,9 +35,8 @@ pub(crate) fn check(script: &Script) -> Result<()> {
     if engine.fingerprint_rules() == rules && engine.fingerprint() != empty {
         return Err("undoing the script does not restore the fingerprint".into());
     }
-    // These settings are not part of the state, so undo does not restore them.
+    // This setting is not part of the state, so undo does not restore it.
     engine.set_found_rows(false);
-    engine.set_granularity(Granularity::Statement)?;
     let mut again = Simulator {
         database: server.database,
         ..Simulator::new(script.dialect)
@@ -109,6 +109,8 @@ struct Simulator {
     database: SimulatedDatabase,
     /// The isolation level of new sessions.
     level: Option<Isolation>,
+    /// Whether statements pause before each row.
+    pauses: bool,
     /// The sessions, in connection order.
     sessions: Vec<(String, SessionId)>,
     /// The blocked sessions, longest-waiting first.
@@ -174,7 +176,7 @@ impl Simulator {
                     true => Request::Batch(statement.sql.clone()),
                     false => Request::Exec(engine.prepare(&statement.sql), [].into()),
                 };
-                let progress = engine.submit(session, &request);
+                let progress = self.step(|engine| engine.submit(session, &request));
                 output.status = Some(self.record(session, progress));
             }
             Action::Continue(name) => {
@@ -183,7 +185,8 @@ impl Simulator {
                 if !engine.pauses().iter().any(|pause| pause.session == session) {
                     return Err(format!("{name} is not paused").into());
                 }
-                let progress = engine.apply_event(ServerEvent::Continue(session));
+                let progress =
+                    self.step(|engine| engine.apply_event(ServerEvent::Continue(session)));
                 output.status = Some(self.record(session, progress));
             }
             Action::Kill(name) => {
@@ -197,9 +200,7 @@ impl Simulator {
             }
             Action::Level(level) => self.level = Some(*level),
             Action::FoundRows => self.database.engine_mut().set_found_rows(true),
-            Action::Granularity(granularity) => {
-                self.database.engine_mut().set_granularity(*granularity)?;
-            }
+            Action::Granularity(granularity) => self.pauses = *granularity == Granularity::Row,
             Action::Waits => {
                 let waits = self.database.engine().waits().into_iter();
                 let waits = waits.map(|wait| (self.name(wait.session), self.wait(wait.session)));
@@ -208,6 +209,15 @@ impl Simulator {
             Action::Locks => output.locks = self.locks()?,
         }
         Ok(output)
+    }
+
+    /// Runs one step, which ends before the next row if the script has asked for that.
+    fn step(&mut self, run: impl FnOnce(&mut dyn Engine) -> Progress) -> Progress {
+        let engine = self.database.engine_mut();
+        engine.set_pause(self.pauses.then_some(PauseAt::NextRow));
+        let progress = run(engine);
+        engine.set_pause(None);
+        progress
     }
 
     /// Updates the queue of blocked sessions with the progress of a statement.
@@ -276,7 +286,7 @@ impl Simulator {
         while let Some((session, event)) = self.next_event(step) {
             // An idle session that is terminated gets the error with its next statement.
             let was_blocked = self.waiting.contains(&session);
-            let progress = self.database.engine_mut().apply_event(event);
+            let progress = self.step(|engine| engine.apply_event(event));
             let status = self.record(session, progress);
             if was_blocked && !matches!(status, Status::Blocked(_)) {
                 resumed.push((self.name(session), status));

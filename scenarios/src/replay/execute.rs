@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{Choice, Event, Granularity, Loss, SessionId};
 use rowlock_model::{DbError, Outcome};
 
@@ -58,8 +59,13 @@ pub(super) fn perform(
     session_table: &mut SessionTable<'_>,
     operation: Operation,
     first: Option<usize>,
+    pauses: Vec<(usize, PauseAt)>,
     early_responses: &mut VecDeque<Response>,
 ) -> Result<Effects, ReplayError> {
+    if let Operation::Send(slot, _) = &operation {
+        session_table.ensure_connected(*slot)?;
+    }
+    session_table.set_pauses(pauses)?;
     if let Operation::Observe(sql) = &operation {
         return Ok(Effects {
             own_outcome: Some(Outcome::from_result(&session_table.query(sql)?)),
@@ -172,7 +178,8 @@ pub(super) fn pause_plan(
     granularity: Granularity,
     pauses: Vec<(String, String)>,
 ) -> Option<PausePlan> {
-    if granularity == Granularity::Statement {
+    let is_preemption = |(_, point): &(String, String)| PauseAt::parse(point).is_some();
+    if granularity == Granularity::Statement || !pauses.iter().any(is_preemption) {
         return None;
     }
     let mut plan = PausePlan::default();

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::Outcome;
-use rowlock_model::schedule::{Choice, Event, Granularity, Statement};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::schedule::{Choice, Event, Statement};
 
 use super::compare::{describe, outcomes_match};
 use super::execute::{
@@ -149,10 +150,10 @@ impl FileRun<'_, '_> {
     }
 
     /// Returns the blocked sessions that the schedule resumes only at some point after event
-    /// `number`. Returns none if statements pause, because the pauses then determine the order.
+    /// `number`. Returns none with a pooler, whose choices then determine the order.
     fn late_waiters(&self, number: usize) -> Vec<usize> {
         let file = self.file;
-        if file.granularity != Granularity::Statement || file.pooler > 0 {
+        if file.pooler > 0 {
             return Vec::new();
         }
         let members = self.session_table.entries.iter().enumerate();
@@ -163,6 +164,21 @@ impl FileRun<'_, '_> {
                 && matches!(next, Some((1.., event)) if matches!(event.choice, Choice::Resume(_)))
         });
         late.map(|(index, _)| index).collect()
+    }
+
+    /// Returns the sessions whose next step, from event `number` on, ends at a preemption point.
+    fn next_pauses(&self, number: usize) -> Vec<(usize, PauseAt)> {
+        let next_pause = |label: &str| {
+            let mut events = self.file.schedule.events[number..].iter();
+            let runs = |event: &&Event| *event.actor == *label && event.choice.as_run().is_some();
+            match &events.find(runs)?.outcome {
+                Some(Outcome::Pauses(point)) => PauseAt::parse(point),
+                _ => None,
+            }
+        };
+        let entries = self.session_table.entries.iter().enumerate();
+        let pauses = entries.filter_map(|(slot, entry)| Some((slot, next_pause(&entry.label)?)));
+        pauses.collect()
     }
 
     /// Returns whether a session resumes at this event and blocks again, and the next event is also
@@ -188,10 +204,12 @@ impl FileRun<'_, '_> {
         let held = self.late_waiters(number);
         self.session_table.hold(&held)?;
         let operation = self.plan_event(event, number)?;
+        let pauses = self.next_pauses(number);
         let mut done = perform(
             &mut self.session_table,
             operation,
             first,
+            pauses,
             &mut self.early_responses,
         )?;
         if self.is_unobservable_wait(number)
@@ -228,7 +246,8 @@ impl FileRun<'_, '_> {
             Some(statement) => Some(to_in_flight(event, &self.translate_ids(statement, number)?)),
             None => None,
         };
-        Ok(match (event.choice, sent_now) {
+        Ok(match (event.choice.uninterrupted(), sent_now) {
+            (Choice::Preempt(..), _) => unreachable!("the preemption was removed above"),
             (Choice::Step(process, _), Some(sent)) => {
                 let slot = self.slot(&event.actor, Some(usize::from(process.0)));
                 check_idle(&self.session_table, slot, number)?;
@@ -337,7 +356,7 @@ fn to_in_flight(event: &Event, statement: &Statement) -> InFlight {
 fn token(event: &Event) -> Arc<str> {
     let operation = match event.choice {
         Choice::Advance(micros) => return format!("+{}ms", micros / 1000).into(),
-        Choice::Step(..) => "",
+        Choice::Step(..) | Choice::Preempt(..) => "",
         Choice::Resume(_) => "resumes ",
         Choice::Continue(_) => "continues ",
         Choice::Route(..) => "routed ",

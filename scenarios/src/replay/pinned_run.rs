@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rowlock_model::Outcome;
+use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId, SessionId, Statement};
 
 use super::execute::{
@@ -12,7 +13,9 @@ use super::execute::{
 use super::session_table::{InFlight, Response, ResponseKind, SessionConfig, SessionTable};
 use super::{FinalQuery, Replay, ReplayError, Step, StepVerdict};
 use crate::harness::{self, Harness};
-use crate::pinned::{Expected, Pinned, PinnedAction, SessionRef, session_label, sessions};
+use crate::pinned::{
+    Expected, Pinned, PinnedAction, PinnedEvent, SessionRef, session_label, sessions,
+};
 use crate::scenario::Case;
 use crate::script::{Action, ActionResult, Script, ScriptState};
 
@@ -43,10 +46,10 @@ fn pinned_pauses(pinned: &Pinned, scripts: &[Script]) -> Vec<(String, String)> {
         for (step, outcome) in
             std::iter::once((own_step, &event.expected.own_outcome)).chain(others)
         {
-            if let (Some((process, step)), Expected::Pauses(Some(row))) = (step, outcome)
+            if let (Some((process, step)), Expected::Pauses(row)) = (step, outcome)
                 && let Some(sql) = text(process, step)
             {
-                pauses.push((sql, row.to_string()));
+                pauses.push((sql, row.as_deref().unwrap_or_default().to_owned()));
             }
         }
     }
@@ -146,6 +149,45 @@ impl PinnedRun<'_, '_> {
         found.unwrap_or(0)
     }
 
+    /// Returns the sessions whose next step, from event `number` on, ends at a preemption point.
+    fn next_pauses(&self, number: usize) -> Vec<(usize, PauseAt)> {
+        let outcome_in = |event: &'_ PinnedEvent, session: SessionRef| {
+            let runs = match event.action {
+                PinnedAction::Step(process, step) => {
+                    let step = &self.pinned.processes[process].steps()[step];
+                    session
+                        == SessionRef {
+                            process,
+                            session: step.session,
+                        }
+                }
+                PinnedAction::Continue(of)
+                | PinnedAction::Resume(of)
+                | PinnedAction::Late(of)
+                | PinnedAction::Route(of, _) => of == session,
+                _ => false,
+            };
+            let mut resumed = event.expected.resumed.iter();
+            let outcome = match runs {
+                true => &event.expected.own_outcome,
+                false => &resumed.find(|(of, ..)| *of == session)?.2,
+            };
+            Some(match outcome {
+                Expected::Pauses(point) => PauseAt::parse(point.as_deref().unwrap_or_default()),
+                _ => None,
+            })
+        };
+        let next_pause = |(slot, session): (usize, &SessionRef)| {
+            let mut events = self.pinned.events[number..].iter();
+            Some((slot, events.find_map(|event| outcome_in(event, *session))??))
+        };
+        self.refs
+            .iter()
+            .enumerate()
+            .filter_map(next_pause)
+            .collect()
+    }
+
     fn run_event(&mut self, number: usize) -> Result<Step, ReplayError> {
         let pinned = self.pinned;
         let event = &pinned.events[number];
@@ -160,10 +202,12 @@ impl PinnedRun<'_, '_> {
         };
         let (operation, choice, sent) = self.plan_event(number)?;
         let actor = self.actor(&choice, sent.as_ref());
+        let pauses = self.next_pauses(number);
         let done = perform(
             &mut self.session_table,
             operation,
             first,
+            pauses,
             &mut self.early_responses,
         )?;
         let own_outcome = done.own_outcome.clone().unwrap_or_else(ok);
@@ -209,6 +253,7 @@ impl PinnedRun<'_, '_> {
     fn actor(&self, choice: &Choice, sent: Option<&InFlight>) -> Arc<str> {
         let label = match choice {
             Choice::Advance(_) => return "".into(),
+            Choice::Preempt(run, _) => return self.actor(&(*run).into(), sent),
             Choice::Crash(p)
             | Choice::Step(p, _)
             | Choice::LoseConnection(p, ..)

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{Loss, SessionId, Statement};
 use rowlock_model::{BatchResult, DbError, Isolation, Outcome, QueryResult};
 
@@ -183,10 +184,7 @@ impl<'a> SessionTable<'a> {
         request: InFlight,
         first: Option<usize>,
     ) -> Result<Vec<Response>, ReplayError> {
-        let id = match self.entries[member].id {
-            Some(id) => id,
-            None => self.connect(member)?,
-        };
+        let id = self.ensure_connected(member)?;
         self.harness.send(id, &request.statement)?;
         self.entries[member].in_flight = Some(request);
         self.settle(first)
@@ -252,6 +250,27 @@ impl<'a> SessionTable<'a> {
             self.harness.route(id, backend)?;
         }
         self.settle(first)
+    }
+
+    /// Selects the points at which these sessions pause in their next steps.
+    pub(super) fn set_pauses(&mut self, pauses: Vec<(usize, PauseAt)>) -> Result<(), ReplayError> {
+        if !self.can_pause {
+            return Ok(());
+        }
+        let mut selected = Vec::new();
+        for (slot, at) in pauses {
+            selected.extend(self.id(slot).map(|id| (id, at)));
+        }
+        self.harness.set_pauses(&selected)?;
+        Ok(())
+    }
+
+    /// Opens a session unless it is open already.
+    pub(super) fn ensure_connected(&mut self, slot: usize) -> Result<SessionId, ReplayError> {
+        match self.entries[slot].id {
+            Some(id) => Ok(id),
+            None => self.connect(slot),
+        }
     }
 
     /// Prevents these sessions from resuming, even if their locks become available.

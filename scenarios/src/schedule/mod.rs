@@ -40,7 +40,7 @@ pub struct ScheduleFile {
     pub isolation: Isolation,
     /// The faults that the exploration was allowed to inject.
     pub bounds: Bounds,
-    /// Whether statements pause before row locks.
+    /// Whether the schedule preempts statements.
     pub granularity: Granularity,
     /// The number of server connections in the pooler, or 0 for no pooler.
     pub pooler: u8,

@@ -87,7 +87,7 @@ impl fmt::Display for ScheduleFile {
 impl ScheduleFile {
     fn event(&self, f: &mut fmt::Formatter<'_>, event: &Event) -> fmt::Result {
         let mut line = String::new();
-        match event.choice {
+        match event.choice.uninterrupted() {
             Choice::Advance(micros) => {
                 line.push_str(&duration(micros));
                 if !event.actor.is_empty() || event.step.is_some() {
@@ -132,6 +132,7 @@ impl ScheduleFile {
             }
             Choice::Kill(session) => line += &self.session_event(event, verb::KILLED, session),
             Choice::RunLate(session) => line += &self.session_event(event, verb::LATE, session),
+            Choice::Preempt(..) => unreachable!("the preemption was removed above"),
         }
         if let Some(statement) = &event.statement {
             if statement.batch {
@@ -223,7 +224,10 @@ fn bounds(bounds: &Bounds) -> String {
         ("rounds", bounds.rounds),
     ];
     let nonzero = all.iter().filter(|(_, n)| *n != 0);
-    let nonzero: Vec<String> = nonzero.map(|(key, n)| format!("{key} {n}")).collect();
+    let mut nonzero: Vec<String> = nonzero.map(|(key, n)| format!("{key} {n}")).collect();
+    if bounds.preemptions != Bounds::default().preemptions {
+        nonzero.push(format!("preemptions {}", bounds.preemptions));
+    }
     nonzero.join(", ")
 }
 

@@ -8,7 +8,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::schedule::{Granularity, SessionId};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::schedule::SessionId;
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
 
 use crate::trace::{Tracer, VolatileInputs};
@@ -59,7 +60,7 @@ pub enum Progress {
     Done(Response),
     /// The session is blocked. It may appear in [`Database::pending`] later.
     Blocked,
-    /// The session is paused before a row lock ([`Granularity::Row`]) and can continue at any time.
+    /// The session was preempted, or waits for the pooler to choose a server connection.
     Paused,
 }
 
@@ -78,7 +79,7 @@ pub enum ServerEvent {
     /// A blocked session whose lock was granted resumes. If several are ready, their order is
     /// nondeterministic.
     Resume(SessionId),
-    /// A session paused before a row lock continues. This event is never forced to happen next.
+    /// A session that was preempted continues. This event is never forced to happen next.
     Continue(SessionId),
     /// The pooler assigns this session's transaction to the server connection with this zero-based
     /// index.
@@ -108,7 +109,7 @@ pub struct Wait {
 pub struct Pause {
     /// The paused session.
     pub session: SessionId,
-    /// A human-readable description of the row that the session will lock next: `job (0,1)`.
+    /// What the session will do next, such as the preemption point `job (0,1)`.
     pub before: String,
 }
 
@@ -285,11 +286,13 @@ pub trait Configure {
     /// maintains the data, or if a statement that reads the views is prepared.
     fn enable_system_views(&mut self);
 
-    /// Sets whether statements pause between two row locks. Not affected by undo.
-    ///
-    /// # Errors
-    /// Fails if the engine does not support row granularity.
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError>;
+    /// Returns whether statements have preemption points.
+    fn is_preemptible(&self) -> bool;
+
+    /// Selects the point at which the next call to [`Database::submit`] or
+    /// [`Database::apply_event`] pauses. The caller resets it to `None` after that call. Not
+    /// affected by undo.
+    fn set_pause(&mut self, at: Option<PauseAt>);
 }
 
 /// The query plans that a server may choose instead of its default ones.

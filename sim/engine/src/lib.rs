@@ -5,6 +5,7 @@
 //!   and footprints.
 //! * [`clock`] tracks whether a statement depends on absolute time.
 //! * [`uncommitted`] tracks whether a statement observes uncommitted state.
+//! * [`preemption`] decides where a statement pauses.
 //! * [`trace`] records the rows that statements read and write.
 //! * [`server_ids`] defines the ranges of server-assigned identifiers and random values.
 //! * [`hash`] implements the SQL hash functions whose exact values programs rely on.
@@ -20,6 +21,7 @@ pub mod hash;
 pub mod json;
 pub mod like;
 pub mod pooler;
+pub mod preemption;
 pub mod server_ids;
 pub mod splitmix;
 pub mod stamp;

@@ -15,7 +15,8 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::schedule::{Granularity, SessionId};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, Isolation, Row, TransactionStatus, Value};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -535,8 +536,12 @@ impl<D: Poolable> Configure for Pooler<D> {
         self.db.enable_system_views();
     }
 
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        self.db.set_granularity(granularity)
+    fn is_preemptible(&self) -> bool {
+        self.db.is_preemptible()
+    }
+
+    fn set_pause(&mut self, at: Option<PauseAt>) {
+        self.db.set_pause(at);
     }
 }
 

@@ -80,6 +80,12 @@ pub struct DetailedExploration {
     pub server_steps: (u64, u64),
 }
 
+impl AsMut<Exploration> for DetailedExploration {
+    fn as_mut(&mut self) -> &mut Exploration {
+        &mut self.exploration
+    }
+}
+
 impl Debug for Explorer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Explorer")
@@ -109,7 +115,7 @@ impl Explorer {
             contention_expected: true,
             detect_crashes_immediately: false,
             allow_blocked_forever: false,
-            granularity: Granularity::Statement,
+            granularity: Granularity::default(),
             reductions: Reductions::default(),
             injected_bug: InjectedBug::Nothing,
             shuffled: None,
@@ -287,8 +293,9 @@ impl Explorer {
         self
     }
 
-    /// Sets where a statement can be preempted. With [`Granularity::Row`], context switches between
-    /// two row locks of one statement are explored too.
+    /// Sets where a statement can be preempted. By default, other sessions can run in the middle
+    /// of a statement, up to [`Bounds::preemptions`] times per run. [`Granularity::Statement`] makes
+    /// statements atomic, which is faster but misses the races inside them.
     #[must_use]
     pub fn granularity(mut self, granularity: Granularity) -> Explorer {
         self.granularity = granularity;
@@ -361,7 +368,7 @@ impl Explorer {
     ) -> Result<DetailedExploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
-            Ok(run) => run.search(&limits, progress, detailed),
+            Ok(mut run) => run.in_passes(0, &mut |run| run.search(&limits, progress, detailed)),
             Err(exploration) => Ok(without_details(exploration)),
         }
     }
@@ -380,6 +387,7 @@ impl Explorer {
             Ok(run) => run,
             Err(exploration) => return Ok(exploration),
         };
+        run.global.set_preemptions(run.bounds.preemptions);
         let sampler = Sampler::new(&mut run.global, &mut run.checks, random, &limits);
         let sampled = sampler.run(random.executions, progress)?;
         let mut counts = run.counts();
@@ -412,9 +420,8 @@ impl Explorer {
     /// Returns [`ExploreError::Schedule`] for the first event that is not enabled. For other
     /// errors, see [`run`](Self::run).
     pub fn replay(self, schedule: &Schedule) -> Result<ReplayResult, ExploreError> {
-        let choices: Vec<Choice> = schedule.events.iter().map(|event| event.choice).collect();
         match self.start()? {
-            Ok(mut run) => run.global.replay(&mut run.checks, &choices),
+            Ok(mut run) => run.global.replay_schedule(&mut run.checks, schedule),
             Err(exploration) => Ok(match exploration.verdict {
                 Verdict::Violated(violation) => ReplayResult {
                     violation: Some((violation.property, violation.detail)),
@@ -431,6 +438,9 @@ impl Explorer {
     /// Runs the setup and starts the processes. The inner `Err` is the final result if a violation
     /// or an unsupported feature occurs before the first choice.
     pub(crate) fn start(mut self) -> Result<Result<ActiveExploration, Exploration>, ExploreError> {
+        if self.granularity == Granularity::Statement || !self.db.is_preemptible() {
+            self.bounds.preemptions = 0;
+        }
         let conclude = |abort, bounds| {
             let verdict = match abort {
                 PathAbort::Error(error) => return Err(error),
@@ -464,12 +474,7 @@ impl Explorer {
         // SQLite has no server. The operating system releases the locks of a dead process.
         let prompt = self.detect_crashes_immediately || self.db.dialect() == Dialect::Sqlite;
         let global = GlobalState::new(self.db, &self.specs, &self.bounds, self.monitors, prompt);
-        let granularity = self.granularity;
         let started = global.and_then(|mut global| {
-            // Set this late, so that the processes' statements yield but session initialization
-            // does not.
-            let set = global.db.set_granularity(granularity);
-            set.map_err(|error| PathAbort::from_sql_error("the granularity".to_owned(), error))?;
             global.memo_mode = match self.reductions.memo_mode(self.injected_bug) {
                 MemoMode::On if self.verifies_memoization => MemoMode::Verified,
                 mode => mode,
@@ -518,11 +523,6 @@ impl Explorer {
         &self.specs
     }
 
-    /// Returns the granularity at which statements can be preempted.
-    pub fn current_granularity(&self) -> Granularity {
-        self.granularity
-    }
-
     /// Returns the fault budgets.
     pub fn fault_bounds(&self) -> &Bounds {
         &self.bounds
@@ -567,7 +567,7 @@ fn run_setup(db: &mut BoxedEngine, sql: &str) -> Result<(), PathAbort> {
 pub(crate) struct ActiveExploration {
     pub(crate) global: GlobalState,
     pub(crate) checks: PropertyChecker,
-    bounds: Bounds,
+    pub(crate) bounds: Bounds,
     contention_expected: bool,
     pub(crate) guarantees: Vec<Guarantee>,
     pub(crate) reductions: Reductions,
@@ -584,23 +584,25 @@ impl ActiveExploration {
         }
     }
 
-    pub(crate) fn exploration(self, verdict: Verdict, counts: Counts) -> Exploration {
+    pub(crate) fn exploration(&self, verdict: Verdict, counts: Counts) -> Exploration {
         Exploration {
             verdict,
-            bounds: self.bounds,
+            bounds: self.bounds.clone(),
             counts,
         }
     }
 
     /// Runs the exhaustive search.
     pub(crate) fn search(
-        mut self,
+        &mut self,
         limits: &Limits,
         progress: &mut OnProgress<'_>,
         detailed: bool,
     ) -> Result<DetailedExploration, ExploreError> {
         let reducer = self.reducer(self.reductions, self.injected_bug);
         let reduced = reducer.is_some();
+        self.global.rules.prunes_preemptions =
+            reducer.as_ref().is_some_and(|r| r.enabled.sleep_sets);
         // Skip the state graph, which is needed only for detailed statistics and counterexamples.
         let quick = reduced || !detailed;
         let until = match quick {
@@ -674,7 +676,7 @@ impl ActiveExploration {
 
     /// Reports a violation whose smallest counterexample was not found within the limits.
     fn conclude_witness(
-        mut self,
+        &mut self,
         witness: Vec<Choice>,
         found: &SearchResult,
     ) -> Result<DetailedExploration, ExploreError> {
@@ -686,7 +688,7 @@ impl ActiveExploration {
     }
 
     fn conclude_search(
-        mut self,
+        &mut self,
         found: SearchResult,
         detailed: bool,
     ) -> Result<DetailedExploration, ExploreError> {

@@ -11,7 +11,9 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::schedule::{Granularity, SessionId};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::preemption::{PointKind, PreemptionPoint};
+use rowlock_model::schedule::SessionId;
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
 use rowlock_sql_mysql_sqlite::parse;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
@@ -383,6 +385,7 @@ impl MySql {
                 }
             };
             active.results.append(&mut active.journal.results);
+            self.store.preemptor.record_progress();
             match self.record_outcome(session, &active.journal, result) {
                 Ok(query_result) => active.results.push(query_result),
                 Err(error) => {
@@ -426,6 +429,17 @@ impl MySql {
         let mut journal = pending.journal;
         journal.rewind();
         journal.innermost().timed_out = timed_out;
+        let paused = match &pending.waiting {
+            WaitReason::Pause(point) => Some(point.kind),
+            _ => None,
+        };
+        self.store.preemptor.record_resume(paused);
+        if let Some(kind @ (PointKind::Call | PointKind::Statement)) = paused {
+            // No lock was granted, and a statement that paused at its start has yet to begin.
+            let journal = journal.innermost();
+            journal.granted = false;
+            journal.resumed = kind != PointKind::Statement;
+        }
         let active = ActiveRequest {
             request: pending.request,
             statement: pending.statement,
@@ -435,8 +449,8 @@ impl MySql {
         self.run_request(session, active)
     }
 
-    /// Returns a description of the record lock before which the session is paused.
-    fn pause_point(&self, session: SessionId) -> Option<&str> {
+    /// Returns the point at which the session was preempted.
+    fn pause_point(&self, session: SessionId) -> Option<&PreemptionPoint> {
         match &self.store.session(session).pending.as_ref()?.waiting {
             WaitReason::Pause(before) => Some(before),
             _ => None,
@@ -523,7 +537,7 @@ impl MySql {
             },
             WaitReason::Sleep => "sleep".to_owned(),
             WaitReason::Flush => "tables in use".to_owned(),
-            WaitReason::Pause(before) => before.clone(),
+            WaitReason::Pause(point) => point.to_string(),
             WaitReason::Aborted(_) => "nothing".to_owned(),
         }
     }
@@ -672,7 +686,7 @@ impl Database for MySql {
 
     fn pauses(&self) -> Vec<Pause> {
         let pauses = self.store.sessions().filter_map(|session| {
-            let before = self.pause_point(session)?.to_owned();
+            let before = self.pause_point(session)?.to_string();
             Some(Pause { session, before })
         });
         pauses.collect()
@@ -752,9 +766,12 @@ impl Configure for MySql {
 
     fn enable_system_views(&mut self) {}
 
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        self.store.set_pauses(granularity == Granularity::Row);
-        Ok(())
+    fn is_preemptible(&self) -> bool {
+        true
+    }
+
+    fn set_pause(&mut self, at: Option<PauseAt>) {
+        self.store.preemptor.set(at);
     }
 }
 

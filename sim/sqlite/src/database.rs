@@ -9,7 +9,8 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::schedule::{Granularity, SessionId};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::schedule::SessionId;
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
@@ -397,15 +398,11 @@ impl Configure for Sqlite {
 
     fn enable_system_views(&mut self) {}
 
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        match granularity {
-            Granularity::Statement => Ok(()),
-            Granularity::Row => Err(DbError::unsupported(
-                format!("row granularity on {}", self.dialect()),
-                None,
-            )),
-        }
+    fn is_preemptible(&self) -> bool {
+        false
     }
+
+    fn set_pause(&mut self, _: Option<PauseAt>) {}
 }
 
 impl Plans for Sqlite {

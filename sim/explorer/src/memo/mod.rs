@@ -24,7 +24,8 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::schedule::{Granularity, SessionId};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, Isolation, Row, Value};
 
 use self::server::{LazyServer, Operation, Outcome, union_footprints};
@@ -201,10 +202,16 @@ impl Configure for Memoized {
         self.0.get_mut().configure(|db| db.enable_system_views());
     }
 
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        self.0
-            .get_mut()
-            .configure(|db| db.set_granularity(granularity))
+    fn is_preemptible(&self) -> bool {
+        self.0.borrow().db.is_preemptible()
+    }
+
+    fn set_pause(&mut self, at: Option<PauseAt>) {
+        let server = self.0.get_mut();
+        match server.is_on() {
+            true => server.pause = at,
+            false => server.db.set_pause(at),
+        }
     }
 }
 

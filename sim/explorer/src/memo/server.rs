@@ -7,6 +7,7 @@ use rowlock_engine::database::{
     BoxedEngine, Footprint, Mark, MemoMode, Progress, Request, Response, ServerEvent, StatementId,
 };
 use rowlock_engine::uncommitted;
+use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 use rustc_hash::FxHashMap;
@@ -28,6 +29,8 @@ pub(super) enum Operation {
     ServerEvent(ServerEvent),
     Terminate(SessionId),
     SetNow(i64),
+    /// A request or server event that pauses at a preemption point.
+    Preempted(Box<(PauseAt, Operation)>),
 }
 
 /// The result of an operation.
@@ -112,6 +115,8 @@ struct PathStep {
 pub(super) struct LazyServer {
     pub(super) db: BoxedEngine,
     mode: MemoMode,
+    /// The preemption point at which the next operation pauses.
+    pub(super) pause: Option<PauseAt>,
     /// The fingerprint rules under which the memo table is valid.
     rules: u64,
     pub(super) table: MemoTable,
@@ -140,6 +145,7 @@ impl LazyServer {
         LazyServer {
             db,
             mode: MemoMode::Off,
+            pause: None,
             rules: 0,
             table: MemoTable::default(),
             path: Vec::new(),
@@ -302,6 +308,10 @@ impl LazyServer {
     /// Applies an operation, using the memoized result if there is one.
     pub(super) fn apply(&mut self, act: Operation) -> Outcome {
         self.steps.0 += 1;
+        let act = match self.pause.take() {
+            Some(at) => Operation::Preempted(Box::new((at, act))),
+            None => act,
+        };
         if self.abandoned {
             self.steps.1 += 1;
             return execute(self.begin_direct_step(), &act);
@@ -527,6 +537,13 @@ fn execute(db: &mut BoxedEngine, act: &Operation) -> Outcome {
         Operation::SetNow(now_micros) => {
             db.set_now_micros(*now_micros);
             Outcome::Nothing
+        }
+        Operation::Preempted(preempted) => {
+            let (at, act) = &**preempted;
+            db.set_pause(Some(at.clone()));
+            let outcome = execute(db, act);
+            db.set_pause(None);
+            outcome
         }
     }
 }

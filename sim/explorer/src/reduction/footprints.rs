@@ -48,6 +48,7 @@ pub(crate) enum Fault {
     Kill,
     Loss,
     Cancel,
+    Preemption,
 }
 
 const EXPLORER_PREFIX: u64 = 0xf0f0_f0f0;

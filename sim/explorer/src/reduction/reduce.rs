@@ -292,9 +292,10 @@ impl Reducer {
                 return Err(Restart);
             }
         }
-        // The times to which the clock may advance depend on all stored data.
+        // The times to which the clock may advance depend on all stored data, and the enabled
+        // preemptions on the steps of all processes.
         Ok(match choice {
-            Choice::Advance(_) => FootprintId::EVERYTHING,
+            Choice::Advance(_) | Choice::Preempt(..) => FootprintId::EVERYTHING,
             _ => id,
         })
     }

@@ -13,7 +13,7 @@
 //! processes.
 
 use rowlock_engine::database::Renaming;
-use rowlock_model::schedule::{Choice, ProcessId, SessionId};
+use rowlock_model::schedule::{Choice, ProcessId, Run, SessionId};
 use rustc_hash::FxHashMap;
 
 use crate::state::global::{Connection, GlobalState, ProcessState, Timer};
@@ -187,6 +187,16 @@ fn map_ids(
         Choice::RunLate(s) => Choice::RunLate(session(s)),
         Choice::Advance(by) => Choice::Advance(by),
         Choice::Cancel(p, r) => Choice::Cancel(process(p), r),
+        Choice::Preempt(run, point) => {
+            let run = match run {
+                Run::Step(p, r) => Run::Step(process(p), r),
+                Run::Resume(s) => Run::Resume(session(s)),
+                Run::Continue(s) => Run::Continue(session(s)),
+                Run::Route(s, backend) => Run::Route(session(s), backend),
+                Run::Late(s) => Run::Late(session(s)),
+            };
+            Choice::Preempt(run, point)
+        }
     }
 }
 

@@ -31,35 +31,10 @@ impl Explorer {
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
         let limits = self.limits.clone();
-        let mut run = match self.start()? {
-            Ok(run) => run,
-            Err(exploration) => return Ok(exploration),
-        };
-        for bound in delay_bounded::BOUNDS {
-            let mut search = DelayBoundedSearch::new(&mut run.global, &mut run.checks, &limits);
-            let found = search.run(bound, progress);
-            let (states, transitions) = (search.states(), search.transitions);
-            let verdict = match found {
-                Ok(BoundedResult::NoViolation) => continue,
-                Ok(BoundedResult::Stopped(limit)) => {
-                    Verdict::Incomplete(format!("{limit}, with {bound} delays"))
-                }
-                Ok(BoundedResult::Violated(path)) => run.shrunk_verdict(path)?,
-                Err(PathAbort::Error(error)) => return Err(error),
-                Err(PathAbort::Unsupported(unsupported)) => {
-                    Verdict::Unsupported(Box::new(unsupported))
-                }
-                Err(PathAbort::Violation { .. }) => {
-                    unreachable!("violations are recorded, not propagated")
-                }
-            };
-            let mut counts = run.counts();
-            counts.states = states;
-            counts.transitions = transitions;
-            return Ok(run.exploration(verdict, counts));
+        match self.start()? {
+            Ok(mut run) => run.in_passes(0, &mut |run| run.delay_bounded_pass(&limits, progress)),
+            Err(exploration) => Ok(exploration),
         }
-        let detailed = run.search(&limits, progress, true)?;
-        Ok(detailed.exploration)
     }
 
     /// Like [`run_with`](Self::run_with), but with checkpoints. `from` is a checkpoint that an
@@ -74,36 +49,32 @@ impl Explorer {
         checkpoints: &mut Checkpoints<'_>,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        let (limits, symmetry) = (self.limits.clone(), self.reductions.symmetry);
+        let limits = self.limits.clone();
         let mut run = match self.start()? {
             Ok(run) => run,
             Err(exploration) => return Ok(exploration),
         };
-        let search = CheckpointedSearch::new(&mut run.global, &mut run.checks, &limits, symmetry);
-        let found = search.run(from, checkpoints, progress)?;
-        let mut counts = run.counts();
-        counts.states = found.states;
-        counts.transitions = found.transitions;
-        counts.terminal_states = found.terminal_states;
-        let verdict = if let Some(path) = found.violation {
-            run.shrunk_verdict(path)?
-        } else if let Some(unsupported) = found.unsupported {
-            Verdict::Unsupported(Box::new(unsupported))
-        } else if let Some(limit) = found.stopped {
-            Verdict::Incomplete(limit)
-        } else if let Some(verdict) = run.check_liveness(&limits, progress)? {
-            verdict
-        } else {
-            match run.vacuity_reason(found.ends) {
-                Some(reason) => Verdict::Vacuous(reason),
-                None => Verdict::Holds,
+        // A checkpoint starts with the preemption bound of its pass.
+        let (first, mut from) = match from.map(<[u8]>::split_first_chunk) {
+            None => (0, None),
+            Some(Some((bound, rest))) if u32::from_le_bytes(*bound) <= run.bounds.preemptions => {
+                (u32::from_le_bytes(*bound), Some(rest))
+            }
+            Some(_) => {
+                let reason = "it is damaged or has a different preemption bound";
+                return Err(ExploreError::Checkpoint(reason.to_owned()));
             }
         };
-        Ok(run.exploration(verdict, counts))
+        run.in_passes(first, &mut |run| {
+            let bound = run.global.budget.preemptions.to_le_bytes();
+            let mut checkpoints = Checkpoints {
+                due: &mut *checkpoints.due,
+                save: &mut |bytes| (checkpoints.save)(&[&bound, bytes].concat()),
+            };
+            run.checkpointed_pass(&limits, from.take(), &mut checkpoints, progress)
+        })
     }
-}
 
-impl Explorer {
     /// Like [`run_with`](Self::run_with), but uses stateless DPOR: one execution per ordering of
     /// the dependent steps, storing only the current execution. Suitable for small programs and for
     /// cross-checking the stateful search. The state limit applies to the number of executions.
@@ -112,13 +83,85 @@ impl Explorer {
     /// See [`run`](Self::run).
     pub fn run_dpor(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
         let limits = self.limits.clone();
-        let mut run = match self.start()? {
-            Ok(run) => run,
-            Err(exploration) => return Ok(exploration),
+        match self.start()? {
+            Ok(mut run) => run.in_passes(0, &mut |run| run.dpor_pass(&limits, progress)),
+            Err(exploration) => Ok(exploration),
+        }
+    }
+}
+
+impl ActiveExploration {
+    fn delay_bounded_pass(
+        &mut self,
+        limits: &Limits,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
+        for bound in delay_bounded::BOUNDS {
+            let mut search = DelayBoundedSearch::new(&mut self.global, &mut self.checks, limits);
+            let found = search.run(bound, progress);
+            let (states, transitions) = (search.states(), search.transitions);
+            let verdict = match found {
+                Ok(BoundedResult::NoViolation) => continue,
+                Ok(BoundedResult::Stopped(limit)) => {
+                    Verdict::Incomplete(format!("{limit}, with {bound} delays"))
+                }
+                Ok(BoundedResult::Violated(path)) => self.shrunk_verdict(path)?,
+                Err(PathAbort::Error(error)) => return Err(error),
+                Err(PathAbort::Unsupported(unsupported)) => {
+                    Verdict::Unsupported(Box::new(unsupported))
+                }
+                Err(PathAbort::Violation { .. }) => {
+                    unreachable!("violations are recorded, not propagated")
+                }
+            };
+            let mut counts = self.counts();
+            counts.states = states;
+            counts.transitions = transitions;
+            return Ok(self.exploration(verdict, counts));
+        }
+        let detailed = self.search(limits, progress, true)?;
+        Ok(detailed.exploration)
+    }
+
+    fn checkpointed_pass(
+        &mut self,
+        limits: &Limits,
+        from: Option<&[u8]>,
+        checkpoints: &mut Checkpoints<'_>,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
+        let symmetry = self.reductions.symmetry;
+        let search = CheckpointedSearch::new(&mut self.global, &mut self.checks, limits, symmetry);
+        let found = search.run(from, checkpoints, progress)?;
+        let mut counts = self.counts();
+        counts.states = found.states;
+        counts.transitions = found.transitions;
+        counts.terminal_states = found.terminal_states;
+        let verdict = if let Some(path) = found.violation {
+            self.shrunk_verdict(path)?
+        } else if let Some(unsupported) = found.unsupported {
+            Verdict::Unsupported(Box::new(unsupported))
+        } else if let Some(limit) = found.stopped {
+            Verdict::Incomplete(limit)
+        } else if let Some(verdict) = self.check_liveness(limits, progress)? {
+            verdict
+        } else {
+            match self.vacuity_reason(found.ends) {
+                Some(reason) => Verdict::Vacuous(reason),
+                None => Verdict::Holds,
+            }
         };
-        let order = run.global.db.row_order();
-        if run.reductions.row_order {
-            run.global.db.set_row_order(Abstraction::ExactTracked);
+        Ok(self.exploration(verdict, counts))
+    }
+
+    fn dpor_pass(
+        &mut self,
+        limits: &Limits,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
+        let order = self.global.db.row_order();
+        if self.reductions.row_order {
+            self.global.db.set_row_order(Abstraction::ExactTracked);
         }
         let until = dpor::StopConditions {
             transitions: u64::MAX,
@@ -128,32 +171,30 @@ impl Explorer {
             violation: true,
         };
         let test_options = dpor::TestOptions::default();
-        let dpor_search = DporSearch::new(&mut run.global, &mut run.checks, until, test_options);
+        let dpor_search = DporSearch::new(&mut self.global, &mut self.checks, until, test_options);
         let runs = dpor_search.run(progress)?;
-        run.global.db.set_row_order(order);
-        let mut counts = run.counts();
+        self.global.db.set_row_order(order);
+        let mut counts = self.counts();
         counts.transitions = runs.outcomes.transitions;
         counts.executions = runs.outcomes.states;
         counts.terminal_states = runs.outcomes.exact.len() as u64;
         let verdict = if let Some(path) = runs.violation {
-            run.shrunk_verdict(path)?
+            self.shrunk_verdict(path)?
         } else if let Some(unsupported) = runs.unsupported {
             Verdict::Unsupported(Box::new(unsupported))
         } else if let Some(limit) = runs.stopped {
             Verdict::Incomplete(limit)
-        } else if let Some(verdict) = run.check_liveness(&limits, progress)? {
+        } else if let Some(verdict) = self.check_liveness(limits, progress)? {
             verdict
         } else {
-            match run.vacuity_reason(runs.ends) {
+            match self.vacuity_reason(runs.ends) {
                 Some(reason) => Verdict::Vacuous(reason),
                 None => Verdict::Holds,
             }
         };
-        Ok(run.exploration(verdict, counts))
+        Ok(self.exploration(verdict, counts))
     }
-}
 
-impl ActiveExploration {
     /// Shrinks a violating path and returns its verdict.
     pub(crate) fn shrunk_verdict(&mut self, path: Vec<Choice>) -> Result<Verdict, ExploreError> {
         let property = self.counterexample(&path)?.property;
@@ -177,6 +218,7 @@ impl ActiveExploration {
             losses: used(|c| matches!(c, Choice::LoseConnection(..))),
             clock: used(|c| matches!(c, Choice::Advance(_))),
             cancels: used(|c| matches!(c, Choice::Cancel(..))),
+            preemptions: used(|c| matches!(c, Choice::Preempt(..))),
         };
         // A fault may be replaceable by one of another kind, or by a clock advance, which costs
         // less.
@@ -190,6 +232,7 @@ impl ActiveExploration {
                 losses: all.losses.min(faults),
                 clock: all.clock,
                 cancels: all.cancels.min(faults),
+                preemptions: narrow_budget.preemptions,
             },
         };
         let mut found = self.smallest_within(wide)?;

@@ -282,6 +282,7 @@ impl<'a> Sampler<'a> {
             budget.losses,
             budget.clock,
             budget.cancels,
+            budget.preemptions,
         ];
         let total: usize = all.iter().map(|n| *n as usize).sum();
         if total == 0 {

@@ -29,6 +29,29 @@ impl GlobalState {
         checks: &mut PropertyChecker,
         choices: &[Choice],
     ) -> Result<ReplayResult, ExploreError> {
+        let steps: Vec<_> = choices.iter().map(|choice| (*choice, None)).collect();
+        self.replay_steps(checks, &steps)
+    }
+
+    /// Like [`replay`](Self::replay), for a schedule, which names its preemption points.
+    pub(crate) fn replay_schedule(
+        &mut self,
+        checks: &mut PropertyChecker,
+        schedule: &Schedule,
+    ) -> Result<ReplayResult, ExploreError> {
+        let steps = schedule.events.iter().map(|event| match &event.outcome {
+            Some(Outcome::Pauses(point)) => (event.choice, Some(point.as_str())),
+            _ => (event.choice, None),
+        });
+        self.set_preemptions(self.budget.preemptions.max(schedule.preemptions()));
+        self.replay_steps(checks, &steps.collect::<Vec<_>>())
+    }
+
+    fn replay_steps(
+        &mut self,
+        checks: &mut PropertyChecker,
+        choices: &[(Choice, Option<&str>)],
+    ) -> Result<ReplayResult, ExploreError> {
         let mark = self.mark();
         self.recording = true;
         let result = self.replay_from_here(checks, choices);
@@ -50,13 +73,13 @@ impl GlobalState {
     fn replay_from_here(
         &mut self,
         checks: &mut PropertyChecker,
-        choices: &[Choice],
+        choices: &[(Choice, Option<&str>)],
     ) -> Result<ReplayResult, PathAbort> {
         let mut replayed = ReplayResult::default();
         let mut histories = vec![self.monitor_states.clone()];
         let mut enabled = Vec::new();
         let mut abort = checks.check_state(self).err();
-        for (at, choice) in choices.iter().enumerate() {
+        for (at, (choice, point)) in choices.iter().enumerate() {
             if abort.is_some() {
                 break;
             }
@@ -70,8 +93,13 @@ impl GlobalState {
                 }));
             }
             let committed = self.db.committed_version();
-            abort = self.apply(*choice).err();
-            replayed.schedule.events.push(self.last_event(*choice));
+            let preempted = choice.as_run().zip(*point);
+            let preempted = preempted.and_then(|(run, point)| self.preemption_named(run, point));
+            abort = self.apply(preempted.unwrap_or(*choice)).err();
+            replayed
+                .schedule
+                .events
+                .push(self.last_event(choice.uninterrupted()));
             histories.push(self.monitor_states.clone());
             if abort.is_none() {
                 abort = checks.check_after_step(self, Some(committed)).err();
@@ -230,6 +258,9 @@ impl GlobalState {
             Choice::RunLate(s) => format!("the late statement of {}", session(s)),
             Choice::Advance(by) => format!("the clock advances by {by} us"),
             Choice::Cancel(p, r) => format!("{} request {} canceled", process(p), r.0),
+            Choice::Preempt(run, point) => {
+                format!("{} until point {point}", self.describe(run.into()))
+            }
         }
     }
 

@@ -48,7 +48,7 @@ impl GlobalState {
             .iter()
             .filter(|choice| {
                 matches!(
-                    choice,
+                    choice.uninterrupted(),
                     Choice::Step(..)
                         | Choice::LoseConnection(..)
                         | Choice::Cancel(..)

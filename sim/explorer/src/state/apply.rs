@@ -3,7 +3,8 @@
 use rowlock_engine::database::{Footprint, Progress, Request, Response, ServerEvent, SubmitResult};
 use rowlock_engine::trace::{TraceLevel, Tracer};
 use rowlock_model::ErrorClass;
-use rowlock_model::schedule::{Choice, Loss, ProcessId, SessionId};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::schedule::{Choice, Loss, ProcessId, Run, SessionId};
 use rowlock_model::verdict::Unsupported;
 
 use super::global::{
@@ -85,7 +86,8 @@ impl GlobalState {
         // monitors.
         applied?;
         traced?;
-        if !self.monitors.is_empty() {
+        // Monitors see a preempted statement when it finishes or blocks, like any other.
+        if !self.monitors.is_empty() && !matches!(choice, Choice::Preempt(..)) {
             self.notify_monitors(choice)?;
         }
         Ok(())
@@ -153,7 +155,17 @@ impl GlobalState {
                 self.record_request(process, request.0);
                 self.deliver(process, ProcessInput::Cancel(request.0))
             }
+            Choice::Preempt(run, point) => self.preempt(run, point),
         }
+    }
+
+    #[inline(never)]
+    fn preempt(&mut self, run: Run, point: u16) -> Result<(), PathAbort> {
+        self.spend_budget(Some(Fault::Preemption), |budget| &mut budget.preemptions);
+        self.db.set_pause(Some(PauseAt::Nth(point)));
+        let result = self.dispatch(run.into());
+        self.db.set_pause(None);
+        result
     }
 
     #[inline]

@@ -11,8 +11,8 @@ use super::trie::Action;
 /// else becomes due.
 pub(crate) const JUST_AFTER_MICROS: i64 = 1_000;
 
-/// Returns whether a choice makes progress. The other choices, faults and clock advances, are
-/// optional.
+/// Returns whether a choice makes progress. The other choices (faults, clock advances and
+/// preemptions) are optional.
 pub(crate) fn is_work(choice: Choice) -> bool {
     matches!(
         choice,
@@ -65,6 +65,9 @@ impl GlobalState {
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.budget.clock > 0 {
             self.clock_choices(out);
+        }
+        if self.budget.preemptions > 0 {
+            self.preemption_choices(out, start);
         }
         work
     }

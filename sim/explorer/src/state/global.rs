@@ -76,7 +76,7 @@ pub(crate) struct Timer {
     pub(crate) due: i64,
 }
 
-/// The remaining budgets for faults and clock advances.
+/// The remaining budgets for faults, clock advances and preemptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Budget {
     pub(crate) crashes: u32,
@@ -84,6 +84,7 @@ pub(crate) struct Budget {
     pub(crate) losses: u32,
     pub(crate) clock: u32,
     pub(crate) cancels: u32,
+    pub(crate) preemptions: u32,
 }
 
 /// The previous state of a process or connection, with its index and hash. Nearly every step
@@ -202,6 +203,8 @@ pub(crate) struct Rules {
     pub(crate) detect_crashes_immediately: bool,
     /// The maximum number of rounds per process, or 0 for no limit.
     pub(crate) rounds: u32,
+    /// Whether a statement is preempted only if its prefix conflicts with another enabled choice.
+    pub(crate) prunes_preemptions: bool,
 }
 
 /// The state of the whole system: the server, the processes, their connections and the monitors.
@@ -248,6 +251,8 @@ pub(crate) struct GlobalState {
     /// The number of statements that blocked.
     pub(crate) waits: u64,
     pub(crate) contention: Contention,
+    /// Whether a preemption has been enabled in some state.
+    pub(crate) found_preemption: bool,
     /// Whether a process identity has been observed, which rules out symmetry reduction.
     pub(crate) identity_observed: bool,
     /// Whether a process has read its clock and the server has been informed.
@@ -358,6 +363,8 @@ impl GlobalState {
                 losses: bounds.losses,
                 clock: bounds.clock,
                 cancels: bounds.cancels,
+                // Each pass of the search sets this.
+                preemptions: 0,
             },
             monitor_states: vec![0; monitors.len()],
             occurred: vec![false; monitors.len()],
@@ -365,6 +372,7 @@ impl GlobalState {
             rules: Rules {
                 detect_crashes_immediately,
                 rounds: bounds.rounds,
+                prunes_preemptions: false,
             },
             first_session: base.unwrap_or(0),
             late_requests: Vec::new(),
@@ -384,6 +392,7 @@ impl GlobalState {
             statements: 0,
             waits: 0,
             contention: Contention::default(),
+            found_preemption: false,
             identity_observed: false,
             clock_observed: false,
             tracks_footprints: false,
@@ -503,6 +512,7 @@ impl GlobalState {
                 .get(usize::from(s.0))
                 .map(|conn| usize::from(conn.process)),
             Choice::Advance(_) => None,
+            Choice::Preempt(run, _) => self.process_of(run.into()),
         }
     }
 
@@ -809,6 +819,7 @@ impl Budget {
             self.losses,
             self.clock,
             self.cancels,
+            self.preemptions,
         ];
         let part = |kind: usize| mix(BUDGET, kind as u64, 0).wrapping_mul(counts[kind].into());
         part(0)
@@ -816,6 +827,7 @@ impl Budget {
             .wrapping_add(part(2))
             .wrapping_add(part(3))
             .wrapping_add(part(4))
+            .wrapping_add(part(5))
     }
 }
 

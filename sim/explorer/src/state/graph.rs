@@ -15,6 +15,8 @@ pub(crate) struct PackedChoice(u64);
 const KIND_SHIFT: u32 = 60;
 const ACTOR_SHIFT: u32 = 52;
 const LOSS_SHIFT: u32 = 48;
+/// The position of the preemption point, which is 0 for a choice that is not preempted.
+const POINT_SHIFT: u32 = 32;
 
 impl PackedChoice {
     /// Returns the raw bits.
@@ -52,6 +54,10 @@ impl From<Choice> for PackedChoice {
             Choice::Cancel(p, r) => pack(10, p.0, 0, r.0.into()),
             Choice::Continue(s) => pack(11, s.0, 0, 0),
             Choice::Route(s, backend) => pack(12, s.0, 0, backend.into()),
+            Choice::Preempt(run, point) => {
+                let PackedChoice(word) = Choice::from(run).into();
+                PackedChoice(word | u64::from(point) << POINT_SHIFT)
+            }
         }
     }
 }
@@ -66,7 +72,7 @@ impl From<PackedChoice> for Choice {
             1 => Loss::ReplyLost,
             _ => Loss::StillRunning,
         };
-        match word >> KIND_SHIFT {
+        let choice = match word >> KIND_SHIFT {
             0 => Choice::Step(process, request),
             1 => Choice::Resume(session),
             2 => Choice::Deadlock(session),
@@ -80,6 +86,10 @@ impl From<PackedChoice> for Choice {
             10 => Choice::Cancel(process, request),
             11 => Choice::Continue(session),
             _ => Choice::Route(session, word as u8),
+        };
+        match (choice.as_run(), (word >> POINT_SHIFT) as u16) {
+            (Some(run), point @ 1..) => Choice::Preempt(run, point),
+            _ => choice,
         }
     }
 }
@@ -227,7 +237,7 @@ struct PathSearch<'a, F> {
 impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
     /// Returns the running process after a choice, or `None` if the choice does not determine it.
     fn running_process(&self, choice: Choice) -> Option<usize> {
-        match choice {
+        match choice.uninterrupted() {
             Choice::Step(..)
             | Choice::LoseConnection(..)
             | Choice::Cancel(..)
@@ -249,7 +259,7 @@ impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
         {
             cost += 1 << SWITCHES;
         }
-        if self.overtakes[from as usize] && !matches!(choice, Choice::Resume(_)) {
+        if self.overtakes[from as usize] && !matches!(choice.uninterrupted(), Choice::Resume(_)) {
             cost += 1 << OVERTAKES;
         }
         if matches!(choice, Choice::Advance(_)) {
@@ -380,6 +390,7 @@ mod tests {
             Choice::Advance(30_000_000),
             Choice::Cancel(p, r),
             Choice::Continue(s),
+            Choice::Preempt(rowlock_model::schedule::Run::Step(p, r), 300),
             Choice::Route(s, 7),
         ];
         for choice in choices {

@@ -4,6 +4,7 @@
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::{server_ids, uncommitted};
 use rowlock_model::Value;
+use rowlock_model::preemption::PointKind;
 use rowlock_sql_mysql_sqlite::errors::illegal_type;
 use rowlock_sql_mysql_sqlite::exec::storage::{Host, Stop};
 use rowlock_sql_mysql_sqlite::functions::temporal::truncate;
@@ -125,6 +126,7 @@ impl Handler<'_> {
             Ok(timeout) => timeout,
             Err(value) => return Ok(value.unwrap_or(Value::Null)),
         };
+        self.preemption_point(PointKind::Call, "GET_LOCK")?;
         if std::mem::take(&mut self.journal.granted) {
             if std::mem::take(&mut self.journal.interrupted) {
                 return Ok(Value::Null);

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_model::preemption::PointKind;
 use rowlock_model::{Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop};
@@ -73,7 +74,7 @@ impl Handler<'_> {
         if let Some(entry) = self.journal.replay() {
             return Ok(entry);
         }
-        self.pause_before_insert(layout, row)?;
+        self.preemption_point(PointKind::Insert, &layout.table.name)?;
         let entry = self.insert_live(layout, row, or, upserts)?;
         self.journal.record(entry.clone());
         Ok(entry)

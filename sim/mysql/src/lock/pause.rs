@@ -1,20 +1,24 @@
-//! Row granularity: preemption points between the record locks of one statement.
+//! The preemption points of a statement.
 //!
 //! A real server takes the record locks of a statement one at a time, and other sessions run in
-//! between. With row granularity, the statement pauses there as if it were waiting, until the
-//! explorer continues it. It pauses:
+//! between. A preempted statement is suspended as if it were waiting, until the explorer continues
+//! it. It can pause:
 //!
 //! * before each position that a locking scan visits and its transaction has not locked yet,
 //!   including the position after the last record (READ COMMITTED locks nothing there, but finds
 //!   rows that others inserted during the pause),
 //! * between a secondary index record and its row in the clustered index,
-//! * before each row that it inserts.
+//! * before each position of a READ UNCOMMITTED scan, which has no read view,
+//! * before each row that it inserts, and before `GET_LOCK`,
+//! * before the next statement of a trigger, a routine or a multi-statement request,
+//! * before it commits in autocommit mode.
 //!
 //! A paused scan is positioned *after* the last record that it visited, so a record inserted
 //! between there and the pause position comes next. The work that follows a row's lock (waiting for
 //! it, other index records, duplicate and foreign key checks) is not subdivided.
 
 use rowlock_model::Isolation;
+use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 
@@ -42,11 +46,6 @@ pub enum PauseTaken {
 }
 
 impl Store {
-    /// Sets whether statements pause before record locks.
-    pub(crate) fn set_pauses(&mut self, pauses: bool) {
-        self.pauses = pauses;
-    }
-
     /// Pauses a locking scan once before its next position.
     ///
     /// # Errors
@@ -59,11 +58,39 @@ impl Store {
         cursor: &mut Cursor,
         pos: &Pos,
     ) -> Result<(), ScanStop> {
-        if !self.pauses || cursor.pause_taken != PauseTaken::Nothing || cursor.must_lock {
+        if !self.preemptor.is_armed() {
             return Ok(());
         }
-        let Some(mode) = plan.lock else { return Ok(()) };
         let index = plan.index_layout();
+        let is_point = cursor.pause_taken == PauseTaken::Nothing
+            && !cursor.must_lock
+            && self.is_point_before(session, plan, range, cursor, pos);
+        if !is_point {
+            self.preemptor.record_progress();
+            return Ok(());
+        }
+        // The pause position depends on there being no record before it.
+        self.record_newest_read(index.id, pos);
+        let name = self.position_name(&plan.layout, index, pos);
+        let Some(point) = self.preemptor.reach(PointKind::Row, &name) else {
+            return Ok(());
+        };
+        cursor.pause_taken = PauseTaken::Position;
+        Err(ScanStop::Paused(point))
+    }
+
+    /// Returns whether other sessions can affect what a scan finds or does at `pos`.
+    fn is_point_before(
+        &mut self,
+        session: SessionId,
+        plan: &ScanPlan,
+        range: &KeyRange,
+        cursor: &Cursor,
+        pos: &Pos,
+    ) -> bool {
+        let Some(mode) = plan.lock else {
+            return self.trx(session).level == Isolation::ReadUncommitted;
+        };
         let takes_lock = self.trx(session).level > Isolation::ReadCommitted
             || match (pos, range) {
                 (Pos::Supremum, _) => false,
@@ -73,17 +100,7 @@ impl Store {
         // A scan that waited for a position is already on it.
         let waited = matches!(cursor.at, CursorPosition::On(_));
         let nothing = !takes_lock && cursor.first;
-        if waited || nothing || self.holds_record_lock(session, index, pos, mode) {
-            return Ok(());
-        }
-        // The pause position depends on there being no record before it.
-        self.record_newest_read(index.id, pos);
-        cursor.pause_taken = PauseTaken::Position;
-        Err(ScanStop::Paused(self.position_name(
-            &plan.layout,
-            index,
-            pos,
-        )))
+        !waited && !nothing && !self.holds_record_lock(session, plan.index_layout(), pos, mode)
     }
 
     /// Pauses a locking scan once between a secondary index record and its row.
@@ -99,18 +116,27 @@ impl Store {
         mode: Mode,
     ) -> Result<(), ScanStop> {
         let index = plan.layout.clustered();
-        if !self.pauses
+        if !self.preemptor.is_armed()
             || cursor.pause_taken == PauseTaken::Row
             || self.holds_record_lock(session, index, pos, mode)
         {
             return Ok(());
         }
+        let name = self.position_name(&plan.layout, index, pos);
+        let Some(point) = self.preemptor.reach(PointKind::Row, &name) else {
+            return Ok(());
+        };
         cursor.pause_taken = PauseTaken::Row;
-        Err(ScanStop::Paused(self.position_name(
-            &plan.layout,
-            index,
-            pos,
-        )))
+        Err(ScanStop::Paused(point))
+    }
+
+    /// Returns the point before the commit of an autocommit statement if the statement pauses there.
+    /// There is no point if the transaction holds no row locks.
+    pub(crate) fn pause_before_commit(&mut self, session: SessionId) -> Option<PreemptionPoint> {
+        let trx = self.trx(session);
+        let holds_locks = !trx.undo.is_empty() || !trx.locks.is_empty();
+        let commits = holds_locks && !self.session(session).in_transaction;
+        commits.then(|| self.preemptor.reach(PointKind::Commit, ""))?
     }
 
     /// Returns whether the transaction already holds an explicit or implicit lock on a record.
@@ -147,32 +173,27 @@ impl Store {
 }
 
 impl Handler<'_> {
-    /// Pauses the statement once before it inserts a row.
+    /// Marks the preemption point before an insert or a call, which the journal records next.
     ///
     /// # Errors
     /// Returns [`Stop::Wait`] if the statement pauses. The next pass continues from here.
-    pub(crate) fn pause_before_insert(
-        &mut self,
-        layout: &TableLayout,
-        row: &rowlock_model::Row,
-    ) -> Result<(), Stop> {
-        if !self.store.pauses || self.journal.insert_pause_taken {
+    pub(crate) fn preemption_point(&mut self, kind: PointKind, object: &str) -> Result<(), Stop> {
+        if std::mem::replace(&mut self.journal.is_past_point, true) {
             return Ok(());
         }
-        self.journal.insert_pause_taken = true;
-        let index = layout.clustered();
-        let values: Vec<String> = layout
-            .index_values(index, row)
-            .iter()
-            .map(crate::errors::display_value)
-            .collect();
-        let name = format!(
-            "{}.{} ({})",
-            layout.table.name,
-            index.name,
-            values.join(", ")
-        );
-        self.waiting = Some(WaitReason::Pause(name));
+        let Some(point) = self.store.preemptor.reach(kind, object) else {
+            return Ok(());
+        };
+        self.waiting = Some(WaitReason::Pause(point));
         Err(Stop::Wait)
     }
+}
+
+/// Returns whether a statement may read the clock, whose value is fixed when the statement starts.
+/// A false positive only adds a preemption point.
+pub(crate) fn may_read_clock(sql: &str) -> bool {
+    let sql = sql.to_ascii_lowercase();
+    ["now", "timestamp", "curtime", "current_time", "localtime"]
+        .iter()
+        .any(|name| sql.contains(name))
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{Request, Response};
 use rowlock_engine::world::Digest;
+use rowlock_model::preemption::PreemptionPoint;
 use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus, Value};
 
 use crate::flavor::Flavor;
@@ -129,8 +130,8 @@ pub enum WaitReason {
     Sleep,
     /// It waits for statements that use tables (`FLUSH TABLES WITH READ LOCK`).
     Flush,
-    /// With row granularity, it is paused before the described record lock.
-    Pause(String),
+    /// It was preempted at this point.
+    Pause(PreemptionPoint),
     /// It was aborted from outside, and this response is yet to be delivered.
     Aborted(Box<Response>),
 }
@@ -320,9 +321,9 @@ impl SessionState {
                 WaitReason::UserLock => digest.word(3),
                 WaitReason::Sleep => digest.word(4),
                 WaitReason::Flush => digest.word(6),
-                WaitReason::Pause(before) => {
+                WaitReason::Pause(point) => {
                     digest.word(5);
-                    before.hash(digest);
+                    (point.kind, &point.object).hash(digest);
                 }
                 WaitReason::Aborted(response) => response.hash(digest),
             }

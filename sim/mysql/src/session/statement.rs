@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Dialect, Isolation, Notice, QueryResult, Value};
 use rowlock_sql_mysql_sqlite::bind;
@@ -26,6 +27,7 @@ use crate::errors;
 use crate::exec::execute::UsedTables;
 use crate::exec::handler::StatementInfo;
 use crate::lock::mdl::MdlMode;
+use crate::lock::pause::may_read_clock;
 use crate::storage::catalog::NameResolver;
 use crate::storage::journal::StatementJournal;
 
@@ -317,6 +319,9 @@ impl MySql {
         args: &[Value],
         journal: &mut StatementJournal,
     ) -> Result<QueryResult, Interrupt> {
+        if let Some(result) = journal.uncommitted.take() {
+            return self.finish_statement(session, journal, Ok(result));
+        }
         if !journal.resumed {
             journal.text = Arc::clone(&parsed.text);
         }
@@ -330,6 +335,9 @@ impl MySql {
             return Err(commit_not_allowed(self.store.flavor.dialect()).into());
         }
         if let ast::Statement::Control(control) = &parsed.tree.tree {
+            if parsed.tree.tree.ends_transaction() {
+                self.pause_before_statement(journal)?;
+            }
             return self.control(session, control, parsed, args, journal);
         }
         let planned = self.plan_statement(session, parsed, args, journal.locals.as_deref());
@@ -340,6 +348,9 @@ impl MySql {
                 return self.finish_statement(session, journal, opened.and(Err(error.into())));
             }
         };
+        if planned.uses_tables {
+            self.pause_before_statement(journal)?;
+        }
         journal.uses_tables = planned.uses_tables;
         if !journal.resumed && !planned.plan.warnings.is_empty() {
             journal
@@ -347,7 +358,10 @@ impl MySql {
                 .extend(planned.plan.warnings.iter().cloned());
         }
         if let PlanKind::Ddl(ddl) = &planned.plan.kind {
+            // DDL has no preemption points.
+            let preemptor = std::mem::take(&mut self.store.preemptor);
             let result = self.ddl(session, ddl, &planned, journal);
+            self.store.preemptor = preemptor;
             return self.finish_statement(session, journal, result);
         }
         let into = match &parsed.tree.tree {
@@ -355,7 +369,30 @@ impl MySql {
             _ => &[],
         };
         let result = self.run_dml(session, &planned, args, into, journal);
+        if let Ok(result) = &result
+            && self.store.preemptor.is_armed()
+            && journal.caller_context.is_none()
+            && let Some(point) = self.store.pause_before_commit(session)
+        {
+            journal.uncommitted = Some(result.clone());
+            return Err(Interrupt::Wait(WaitReason::Pause(point)));
+        }
         self.finish_statement(session, journal, result)
+    }
+
+    /// Marks the preemption point before a statement that follows another one in the same step.
+    fn pause_before_statement(&mut self, journal: &StatementJournal) -> Result<(), Interrupt> {
+        let preemptor = &mut self.store.preemptor;
+        if journal.resumed || !preemptor.is_armed() {
+            return Ok(());
+        }
+        if let Some(point) = preemptor.reach(PointKind::Statement, "") {
+            return Err(Interrupt::Wait(WaitReason::Pause(point)));
+        }
+        if may_read_clock(&journal.text) {
+            preemptor.record_progress();
+        }
+        Ok(())
     }
 
     /// Returns the error for a statement whose wait ended in a deadlock or a timeout.

@@ -129,8 +129,10 @@ pub struct StatementJournal {
     pub interrupted: bool,
     /// Whether the statement failed with a user lock deadlock, which rolls back nothing.
     pub user_deadlock: bool,
-    /// With row granularity, whether the pause before the current insert has been taken.
-    pub insert_pause_taken: bool,
+    /// Whether the statement has passed the preemption point before the current insert or call.
+    pub is_past_point: bool,
+    /// The result of a statement that has finished and is paused before its commit.
+    pub uncommitted: Option<rowlock_model::QueryResult>,
     /// The number of rows that the current row of a `REPLACE` has deleted. It may wait after each.
     pub replaced: u64,
     /// The deadline of the wait that is starting, if it overrides the default timeout.
@@ -207,7 +209,8 @@ impl StatementJournal {
             uses_tables: false,
             text: empty_text(),
             user_deadlock: false,
-            insert_pause_taken: false,
+            is_past_point: false,
+            uncommitted: None,
             replaced: 0,
             interrupted: false,
             deadline_micros: None,
@@ -281,7 +284,7 @@ impl StatementJournal {
         self.entries.push(entry);
         self.replay_position += 1;
         self.granted = false;
-        self.insert_pause_taken = false;
+        self.is_past_point = false;
         self.replaced = 0;
         self.progress = WriteProgress::default();
     }
@@ -304,6 +307,9 @@ impl StatementJournal {
 
     /// Adds the journal to the digest of a session whose statement is waiting.
     pub fn digest(&self, digest: &mut Digest) {
+        if let Some(result) = &self.uncommitted {
+            result.hash(digest);
+        }
         digest.word(self.entries.len() as u64);
         for entry in &self.entries {
             std::mem::discriminant(entry).hash(digest);
@@ -333,7 +339,7 @@ impl StatementJournal {
             scan.digest(digest);
         }
         self.progress.hash(digest);
-        self.insert_pause_taken.hash(digest);
+        self.is_past_point.hash(digest);
         self.replaced.hash(digest);
         self.start_micros.hash(digest);
         self.undo_start.hash(digest);

@@ -10,6 +10,7 @@ use std::ops::Bound;
 use std::rc::Rc;
 
 use rowlock_engine::world::Digest;
+use rowlock_model::preemption::PreemptionPoint;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Row};
 
@@ -92,7 +93,7 @@ pub struct Cursor {
     found_end_key: bool,
     /// Whether the last candidate must now be locked, waiting if necessary.
     pub(crate) must_lock: bool,
-    /// The pause already taken at this position, with row granularity.
+    /// The pause already taken at this position.
     pub(crate) pause_taken: PauseTaken,
 }
 
@@ -114,8 +115,8 @@ pub enum ScanStop {
     Lock(LockError),
     /// Under snapshot isolation, a record is newer than the read view.
     RecordChanged,
-    /// The scan pauses before the described position.
-    Paused(String),
+    /// The scan was preempted at this point.
+    Paused(PreemptionPoint),
 }
 
 impl From<LockError> for ScanStop {

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use rowlock_engine::database::{Footprint, Mark};
+use rowlock_engine::preemption::Preemptor;
 use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::world::{Renaming, Slot, World};
 use rowlock_model::schedule::SessionId;
@@ -34,8 +35,8 @@ pub struct Store {
     schema: Slot,
     metadata: Slot,
     user_locks: Slot,
-    /// Whether statements pause before record locks. Not part of the state.
-    pub(crate) pauses: bool,
+    /// Decides where the current step pauses. Not part of the state.
+    pub(crate) preemptor: Preemptor,
     /// Whether the current step ended a reason to keep garbage from an earlier purge. Not part of
     /// the state.
     pub(crate) frees_garbage: bool,
@@ -77,7 +78,7 @@ impl Store {
             schema,
             metadata,
             user_locks,
-            pauses: false,
+            preemptor: Preemptor::default(),
             frees_garbage: false,
             views_observed: false,
             draws: RandomUsage::default(),

@@ -14,7 +14,8 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::pooler::Poolable;
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::schedule::{Granularity, SessionId};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, Isolation, Notice, QueryResult, TransactionStatus, Value};
 use rowlock_sql_postgres::parse;
 use rowlock_sql_postgres::plan::types::Type;
@@ -514,10 +515,10 @@ impl Database for Postgres {
     fn pauses(&self) -> Vec<Pause> {
         let pause = |session: SessionId| {
             let pending = self.store.session(session).pending.as_ref()?;
-            match pending.waiting {
-                WaitReason::Pause(version) => Some(Pause {
+            match &pending.waiting {
+                WaitReason::Pause(point) => Some(Pause {
                     session,
-                    before: self.store.row_name(version),
+                    before: point.to_string(),
                 }),
                 _ => None,
             }
@@ -592,9 +593,12 @@ impl Configure for Postgres {
         self.store.track_views();
     }
 
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        self.store.set_pauses(granularity == Granularity::Row);
-        Ok(())
+    fn is_preemptible(&self) -> bool {
+        true
+    }
+
+    fn set_pause(&mut self, at: Option<PauseAt>) {
+        self.store.preemptor.set(at);
     }
 }
 

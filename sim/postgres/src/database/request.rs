@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use rowlock_engine::database::{Progress, Request, Response, StatementId};
+use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{BatchResult, DbError, QueryResult, Value};
 
@@ -54,6 +55,7 @@ impl Postgres {
             stamp: attempt.stamp,
             notices_sent: attempt.notices_sent,
             insert_targets: std::mem::take(&mut attempt.insert_targets),
+            uncommitted: attempt.uncommitted.take(),
         };
         self.store.set_pending(session, Some(Rc::new(pending)));
         match pauses {
@@ -195,6 +197,13 @@ impl Postgres {
             }
             // All statements of a message share one `statement_timestamp()`.
             attempt.reset(session, attempt.start_micros);
+            // A leading `BEGIN` does nothing that other sessions could notice.
+            if results.last().is_some_and(|result| &*result.tag != "BEGIN") {
+                self.store.preemptor.record_progress();
+            }
+            if !last && let Some(point) = self.store.preemptor.reach(PointKind::Statement, "") {
+                return Err(WaitReason::Pause(point));
+            }
         }
         self.leave_implicit(session);
         let results = std::mem::take(results);
@@ -274,19 +283,27 @@ impl Postgres {
             self.mark_idle(session);
             return Progress::Done(*response);
         }
+        let paused = match &pending.waiting {
+            WaitReason::Pause(point) => Some(point.kind),
+            _ => None,
+        };
+        self.store.preemptor.record_resume(paused);
         let mut run = pending.journal;
+        // Between the statements of a message, the next one has not started.
+        let fresh = paused == Some(PointKind::Statement) && run.suspended_state().is_none();
         run.rewind();
         let mut work = ActiveRequest {
             request: &pending.request,
             results: pending.results,
             attempt: &mut Attempt {
                 journal: run,
-                fresh: false,
+                fresh,
                 slept: matches!(pending.waiting, WaitReason::Sleep(_)),
                 start_micros: pending.start_micros,
                 stamp: pending.stamp,
                 notices_sent: pending.notices_sent,
                 insert_targets: Vec::new(),
+                uncommitted: pending.uncommitted,
             },
         };
         self.drive_request(session, &mut work)

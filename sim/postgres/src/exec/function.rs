@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rowlock_engine::server_ids::{random, random_uuid};
 use rowlock_engine::uncommitted;
+use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence};
@@ -23,6 +24,20 @@ fn void() -> Value {
     Value::Text("".into())
 }
 
+/// Returns the name of the preemption point before a function whose effect other sessions see at
+/// once.
+fn preemptible_name(function: HostFunction) -> Option<&'static str> {
+    match function {
+        HostFunction::NextVal => Some("nextval"),
+        HostFunction::SetVal => Some("setval"),
+        HostFunction::AdvisoryLock { .. } => Some("an advisory lock function"),
+        HostFunction::AdvisoryUnlock { .. } | HostFunction::AdvisoryUnlockAll => {
+            Some("an advisory unlock function")
+        }
+        _ => None,
+    }
+}
+
 impl Exec<'_> {
     /// Calls a stateful function.
     pub(super) fn function(
@@ -33,6 +48,10 @@ impl Exec<'_> {
         use HostFunction as F;
         if !function.reads_clock() {
             uncommitted::mark_observed();
+        }
+        if let Some(name) = preemptible_name(function) {
+            self.store
+                .preemption_point(self.run, PointKind::Call, name)?;
         }
         match function {
             F::TransactionTimestamp => {

@@ -7,6 +7,7 @@
 //! session inserts concurrently causes a unique violation: unlike `ON CONFLICT`, `MERGE` does not
 //! insert speculatively.
 
+use rowlock_model::preemption::PointKind;
 use rowlock_model::{DbError, Row};
 use rowlock_sql_postgres::plan::catalog::Timing;
 use rowlock_sql_postgres::plan::expr;
@@ -197,6 +198,8 @@ impl Exec<'_> {
             return Ok(());
         };
         let row = self.finish_row(&leaf.table, row, outer)?;
+        self.store
+            .preemption_point(self.run, PointKind::Insert, &leaf.table.name)?;
         self.store_row(&leaf.table, &row, outer)?;
         *affected += 1;
         Ok(())

@@ -1,7 +1,8 @@
 //! Executes a plan as one statement: acquires table locks, takes the snapshot, runs the plan and
 //! fires the queued triggers.
 
-use rowlock_model::{Row, Value};
+use rowlock_model::preemption::PointKind;
+use rowlock_model::{Isolation, Row, Value};
 use rowlock_sql_postgres::plan::query::Query;
 use rowlock_sql_postgres::plan::write::Write;
 use rowlock_sql_postgres::plan::{Plan, PlanKind};
@@ -38,7 +39,7 @@ impl Exec<'_> {
                 self.lock_relation(table, mode)?;
             }
         }
-        self.take_snapshot();
+        self.take_snapshot(plan)?;
         let outer_ctx = OuterScope {
             params,
             outer: None,
@@ -46,7 +47,7 @@ impl Exec<'_> {
         let done = match &plan.kind {
             PlanKind::Query(query) => self.top_query(query, outer_ctx)?,
             PlanKind::Write(write) => self.top_write(write, outer_ctx)?,
-            PlanKind::Ddl(ddl) => self.ddl(ddl)?,
+            PlanKind::Ddl(ddl) => self.atomically(|exec| exec.ddl(ddl))?,
             PlanKind::Do(routine) => {
                 self.run_do(routine)?;
                 ExecResult::default()
@@ -62,10 +63,16 @@ impl Exec<'_> {
 
     /// Sets the statement's snapshot. READ COMMITTED takes a new one. REPEATABLE READ uses the
     /// transaction's snapshot, which is also journaled because nested statements advance the
-    /// command ID.
-    fn take_snapshot(&mut self) {
+    /// command ID. At SERIALIZABLE, a preemption point follows.
+    fn take_snapshot(&mut self, plan: &Plan) -> Result<(), Stop> {
+        let scans = || plan.locks.iter().any(|lock| lock.locks_indexes);
         match self.run.replay() {
-            Some(Entry::Snapshot(recorded)) => self.snapshot = recorded,
+            Some(Entry::Snapshot(recorded)) => {
+                self.snapshot = recorded;
+                if !self.run.is_paused_before(PointKind::Read) {
+                    return Ok(());
+                }
+            }
             Some(other) => {
                 panic!("expected a snapshot at the start of the statement journal, found {other:?}")
             }
@@ -74,8 +81,27 @@ impl Exec<'_> {
                     self.snapshot = self.store.take_snapshot(self.session);
                 }
                 self.run.record(Entry::Snapshot(self.snapshot));
+                if !self.store.preemptor.is_armed() || !scans() {
+                    return Ok(());
+                }
+                if self.context.modes.isolation != Isolation::Serializable {
+                    if !self.uses_transaction_snapshot() {
+                        self.store.preemptor.record_progress();
+                    }
+                    return Ok(());
+                }
             }
         }
+        self.store.preemption_point(self.run, PointKind::Read, "")
+    }
+
+    /// Runs `action` without preemption points.
+    pub(super) fn atomically<R>(&mut self, action: impl FnOnce(&mut Self) -> R) -> R {
+        let preemptor = std::mem::take(&mut self.store.preemptor);
+        let result = action(self);
+        self.store.preemptor = preemptor;
+        self.store.preemptor.record_progress();
+        result
     }
 
     fn top_query(&mut self, query: &Query, outer_ctx: OuterScope<'_>) -> Result<ExecResult, Stop> {

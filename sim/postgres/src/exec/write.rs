@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use rowlock_engine::uncommitted;
+use rowlock_model::preemption::PointKind;
 use rowlock_model::{Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Table, Timing};
 use rowlock_sql_postgres::plan::expr::Host as _;
@@ -107,6 +108,8 @@ impl Exec<'_> {
         };
         let row = self.finish_row(&leaf.table, row, outer)?;
         self.open_indexes(&leaf.table);
+        self.store
+            .preemption_point(self.run, PointKind::Insert, &leaf.table.name)?;
         let written = match &insert.conflict {
             None => Some(self.store_row(&leaf.table, &row, outer)?),
             Some(conflict) => {

@@ -1,39 +1,97 @@
-//! Preemption points for row granularity: a statement yields before it locks a row.
+//! The preemption points of a statement.
 //!
-//! A server acquires a statement's row locks one at a time, and other sessions can run in between.
-//! At row granularity, the statement suspends at each of these points as if it were waiting, and
-//! resumes when it is scheduled again. It pauses before locking any row that is visible to its
-//! snapshot and not yet locked by its transaction. This covers the rows of `SELECT .. FOR ..`,
-//! `UPDATE` and `DELETE`, and the rows that foreign key checks look up. The consequences of a lock
-//! request (waiting, locking the newest version instead, `ON CONFLICT`) are not split further.
+//! Reads under a snapshot do not depend on when they happen. Everything else that a statement does
+//! can interleave with other sessions, so the statement can pause before it
+//!
+//! * locks, updates or deletes a row that it does not hold yet, including the rows that foreign key
+//!   checks look up,
+//! * inserts a row,
+//! * calls a sequence or advisory lock function,
+//! * runs the next statement of a function, a trigger or a multi-statement message,
+//! * reads under a new SERIALIZABLE snapshot, because these reads take SIREAD locks, or
+//! * commits, unless the client sent a `COMMIT` that has nothing else to do.
+//!
+//! A paused statement is suspended like one that waits, and continues by being rerun. DDL and the
+//! consequences of one lock request (waiting, locking the newest version instead, the index entries
+//! of the row) are not split further.
 
+use rowlock_model::Isolation;
+use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
 
-use crate::{Snapshot, StatementJournal, Stop, Store, Suspended, VersionId};
+use crate::{Snapshot, StatementJournal, Stop, Store, Suspended, Tag, VersionId};
 
 impl Store {
-    /// Sets whether statements pause before row locks.
-    pub(crate) fn set_pauses(&mut self, pauses: bool) {
-        self.pauses = pauses;
-    }
-
-    /// Pauses the statement before it first locks a row, if pausing is enabled.
+    /// Marks a preemption point inside a statement. The action that follows must record an entry in
+    /// the journal, so that a rerun can tell this point from the next one of its kind.
     ///
     /// # Errors
     /// Returns [`Stop::Wait`] if the statement pauses. The rerun continues from this point.
-    pub(crate) fn pause_before(
-        &self,
+    #[inline]
+    pub(crate) fn preemption_point(
+        &mut self,
+        run: &mut StatementJournal,
+        kind: PointKind,
+        object: &str,
+    ) -> Result<(), Stop> {
+        if run.is_replaying() {
+            return Ok(());
+        }
+        match run.suspended_state() {
+            Some(Suspended::Pause(point, _)) if point.kind == kind => run.clear_wait(),
+            // The rerun has not reached the place where the statement was suspended.
+            Some(_) => {}
+            None => {
+                if let Some(point) = self.preemptor.reach(kind, object) {
+                    return Err(run.suspend(Suspended::Pause(point, None)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks the preemption point before a statement first locks a row.
+    ///
+    /// # Errors
+    /// Returns [`Stop::Wait`] if the statement pauses. The rerun continues from this point.
+    #[inline]
+    pub(crate) fn pause_before_row(
+        &mut self,
         run: &mut StatementJournal,
         snapshot: &Snapshot,
         version: VersionId,
     ) -> Result<(), Stop> {
-        let pauses = self.pauses
-            && self.visible(run.session, snapshot, version)
-            && !self.is_held_by(run.session, version);
-        match pauses {
-            true => Err(run.suspend(Suspended::Pause(version))),
-            false => Ok(()),
+        if !self.preemptor.is_armed() {
+            return Ok(());
         }
+        // Whether there is a point depends on who holds the row.
+        self.read_row_lock(version);
+        if !self.visible(run.session, snapshot, version) || self.is_held_by(run.session, version) {
+            self.preemptor.record_progress();
+            return Ok(());
+        }
+        let name = self.row_name(version);
+        match self.preemptor.reach(PointKind::Row, &name) {
+            Some(point) => Err(run.suspend(Suspended::Pause(point, Some(version)))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the point before a commit if the transaction pauses there. There is no point if
+    /// other sessions cannot tell whether the transaction has ended.
+    pub(crate) fn pause_before_commit(&mut self, session: SessionId) -> Option<PreemptionPoint> {
+        if !self.preemptor.is_armed() {
+            return None;
+        }
+        let is_advisory = |(tag, _): &(Tag, _)| matches!(tag, Tag::Advisory(_));
+        let mut levels = self.xact(session).levels.iter();
+        let holds_locks =
+            levels.any(|level| !level.xids.is_empty() || level.locks.iter().any(is_advisory));
+        let is_serializable = self
+            .session(session)
+            .transaction
+            .is_some_and(|t| t.modes.isolation == Isolation::Serializable && t.snapshot.is_some());
+        (holds_locks || is_serializable).then(|| self.preemptor.reach(PointKind::Commit, ""))?
     }
 
     fn is_held_by(&self, session: SessionId, version: VersionId) -> bool {

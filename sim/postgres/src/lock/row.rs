@@ -258,11 +258,11 @@ impl Store {
         let mut state = match run.take_suspended()? {
             None => {
                 if follow.lock_newer_versions {
-                    self.pause_before(run, snapshot, version)?;
+                    self.pause_before_row(run, snapshot, version)?;
                 }
                 RowLockState::new(version)
             }
-            Some(Suspended::Pause(_)) => RowLockState::new(version),
+            Some(Suspended::Pause(..)) => RowLockState::new(version),
             Some(Suspended::RowLock(mut state)) => {
                 let wait = self.finish_wait(run.session);
                 if let LockStage::LockNewer(newer) = state.stage

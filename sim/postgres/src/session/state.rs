@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{Request, Response};
 use rowlock_engine::world::{Digest, World};
+use rowlock_model::preemption::PreemptionPoint;
 use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus};
 
 use super::notify::NotifyState;
 use super::settings::{SettingStack, Settings};
 use crate::utility::cursor::Cursor;
-use crate::{Object, RelId, Snapshot, StatementJournal, VersionId};
+use crate::{Object, RelId, Snapshot, StatementJournal};
 
 /// The state of a session's transaction block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -86,8 +87,8 @@ pub(crate) enum WaitReason {
     Lock,
     /// It waits for a safe snapshot (`SERIALIZABLE READ ONLY DEFERRABLE`).
     SafeSnapshot,
-    /// It is paused before locking this row.
-    Pause(VersionId),
+    /// It was preempted at this point.
+    Pause(PreemptionPoint),
     /// It sleeps in `pg_sleep` until this time.
     Sleep(i64),
     /// Another session canceled or terminated it. This response is returned on resume.
@@ -115,6 +116,8 @@ pub(crate) struct PendingRequest {
     pub(crate) notices_sent: usize,
     /// The tables that the statement inserts into, whose indexes it has locked.
     pub(crate) insert_targets: Vec<RelId>,
+    /// The result of a statement that has finished and is paused before its implicit commit.
+    pub(crate) uncommitted: Option<QueryResult>,
 }
 
 /// Session details that `pg_stat_activity` shows but that do not affect execution.
@@ -328,7 +331,10 @@ impl PendingRequest {
             WaitReason::Lock => digest.write_u8(0),
             WaitReason::SafeSnapshot => digest.write_u8(3),
             // The journal's digest already identifies the row.
-            WaitReason::Pause(_) => digest.write_u8(4),
+            WaitReason::Pause(point) => {
+                digest.write_u8(4);
+                (point.kind, &self.uncommitted).hash(digest);
+            }
             WaitReason::Sleep(until) => {
                 digest.write_u8(1);
                 digest.timestamp(*until);

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::trace::TraceEvent;
+use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Isolation, QueryResult, Value};
 use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
@@ -70,6 +71,8 @@ pub(crate) struct Attempt {
     pub(crate) notices_sent: usize,
     /// The tables that the statement has started to insert into.
     pub(crate) insert_targets: Vec<RelId>,
+    /// The result of the statement while it is paused before its implicit commit.
+    pub(crate) uncommitted: Option<QueryResult>,
 }
 
 /// The reason why a statement did not produce a result.
@@ -98,6 +101,7 @@ impl Attempt {
             stamp: 0,
             notices_sent: 0,
             insert_targets: Vec::new(),
+            uncommitted: None,
         }
     }
 
@@ -112,7 +116,9 @@ impl Attempt {
             stamp,
             notices_sent: sent,
             insert_targets: opened,
+            uncommitted,
         } = self;
+        *uncommitted = None;
         run.reset(session);
         opened.clear();
         (*fresh, *slept, *start_micros, *stamp, *sent) = (true, false, micros, 0, 0);
@@ -253,6 +259,10 @@ impl Postgres {
         attempt: &mut Attempt,
         last: bool,
     ) -> Result<QueryResult, Interrupt> {
+        if let Some(result) = attempt.uncommitted.take() {
+            self.commit(session, attempt)?;
+            return Ok(result);
+        }
         if attempt.fresh && self.store.session(session).block == BlockState::Failed {
             let accepted = match &parsed.statement.kind {
                 StatementKind::Control(c) => control::is_allowed_in_failed_transaction(c),
@@ -285,8 +295,16 @@ impl Postgres {
             BlockState::Implicit => last,
             BlockState::Open | BlockState::Failed => false,
         };
-        if ends && state.transaction.is_some() {
-            self.commit(session, attempt)?;
+        if ends
+            && state.transaction.is_some()
+            && let Err(interrupt) = self.commit(session, attempt)
+        {
+            if let Interrupt::Wait(WaitReason::Pause(point)) = &interrupt
+                && point.kind == PointKind::Commit
+            {
+                attempt.uncommitted = Some(result);
+            }
+            return Err(interrupt);
         }
         Ok(result)
     }
@@ -448,6 +466,10 @@ impl Postgres {
         }
         if attempt.fresh && planned.info.writes && planned.info.reads_clock {
             self.ensure_distinct_start_time(session, attempt);
+            if self.store.session(session).block == BlockState::Idle {
+                // Time may pass between reading the clock and storing the value.
+                self.store.preemptor.record_progress();
+            }
         }
         let modes = self.modes(session);
         if modes.read_only {
@@ -580,6 +602,7 @@ impl Postgres {
             None if keeps => {
                 let snapshot = self.store.take_snapshot(session);
                 self.store.record_long_lived_snapshot();
+                self.store.preemptor.record_progress();
                 Some(snapshot)
             }
             None => None,
@@ -648,6 +671,16 @@ impl Postgres {
         session: SessionId,
         attempt: &mut Attempt,
     ) -> Result<(), Interrupt> {
+        if self.store.preemptor.is_armed() {
+            let checked = self.run_deferred(session, attempt, |_| true);
+            self.abort_on_error(session, checked)?;
+            if let Some(point) = self.store.pause_before_commit(session) {
+                // Only the commit remains, so nothing needs to be replayed.
+                attempt.journal.reset(session);
+                self.store.end_statement(session);
+                return Err(Interrupt::Wait(WaitReason::Pause(point)));
+            }
+        }
         self.pre_commit_checks(session, attempt, |_| Ok(()))?;
         self.store.commit_block(session);
         Ok(())
@@ -678,8 +711,16 @@ impl Postgres {
             .run_deferred(session, attempt, |_| true)
             .and_then(|()| Ok(self.store.ssi_prepare(session)?))
             .and_then(|()| Ok(last(&mut self.store)?));
+        self.abort_on_error(session, checked)
+    }
+
+    /// Rolls back and ends the block if a pre-commit check has failed.
+    fn abort_on_error(
+        &mut self,
+        session: SessionId,
+        checked: Result<(), Interrupt>,
+    ) -> Result<(), Interrupt> {
         if let Err(Interrupt::Error(_)) = &checked {
-            // A failed commit rolls back and ends the block.
             self.store.abort_block(session);
         }
         checked
@@ -743,7 +784,11 @@ impl Postgres {
             ..Attempt::first(session, attempt.start_micros)
         };
         let before = self.store.xact(session).snapshots.len();
-        let result = self.run_data_statement(session, &statement, &[], &mut inner)?;
+        // The journal is discarded, so the evaluation must not pause either.
+        let preemptor = std::mem::take(&mut self.store.preemptor);
+        let result = self.run_data_statement(session, &statement, &[], &mut inner);
+        self.store.preemptor = preemptor;
+        let result = result?;
         let retained = self.store.session(session).transaction;
         let retained = usize::from(retained.is_some_and(|t| t.snapshot.is_some()));
         self.store.keep_snapshots(session, before.max(retained));
@@ -755,7 +800,7 @@ fn to_interrupt(stop: Stop, sleeps_until: Option<i64>, run: &StatementJournal) -
     match stop {
         Stop::Wait => Interrupt::Wait(match (sleeps_until, run.suspended_state()) {
             (Some(until), _) => WaitReason::Sleep(until),
-            (None, Some(crate::Suspended::Pause(version))) => WaitReason::Pause(*version),
+            (None, Some(crate::Suspended::Pause(point, _))) => WaitReason::Pause(point.clone()),
             (None, _) => WaitReason::Lock,
         }),
         Stop::Error(error) => Interrupt::Error(error),

@@ -15,6 +15,7 @@ use std::hash::Hash;
 use std::rc::Rc;
 
 use rowlock_engine::world::{Digest, World};
+use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
 
@@ -78,8 +79,8 @@ pub enum Suspended {
     Write(WriteState),
     /// In [`Store::index_insert`] or [`Store::probe_unique`].
     Unique(UniqueState),
-    /// Paused at row granularity, before one of these primitives locks a row.
-    Pause(VersionId),
+    /// Preempted at this point, which may be before this row.
+    Pause(PreemptionPoint, Option<VersionId>),
 }
 
 /// The journal of a statement and the replay position of the current execution.
@@ -301,6 +302,11 @@ impl StatementJournal {
         self.suspended.as_ref()
     }
 
+    /// Returns whether the statement was preempted at a point of this kind.
+    pub(crate) fn is_paused_before(&self, kind: PointKind) -> bool {
+        matches!(&self.suspended, Some(Suspended::Pause(point, _)) if point.kind == kind)
+    }
+
     /// Takes the saved state if the current primitive is the one that was suspended. Returns the
     /// error if the wait failed.
     #[inline(always)]
@@ -359,9 +365,10 @@ impl StatementJournal {
                 digest.word(4);
                 state.digest(world, digest);
             }
-            Some(Suspended::Pause(version)) => {
+            Some(Suspended::Pause(point, version)) => {
                 digest.word(5);
-                digest.word(rank(*version));
+                point.kind.hash(digest);
+                digest.word(version.map_or(u64::MAX, rank));
             }
         }
     }

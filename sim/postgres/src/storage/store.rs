@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{Abstraction, Footprint, Mark};
+use rowlock_engine::preemption::Preemptor;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::{Digest, Renaming, Slot, World};
 use rowlock_engine::{server_ids, stamp};
@@ -73,8 +74,8 @@ pub struct Store {
     pub(crate) tracks_views: bool,
     /// Whether any session had a timeout configured at the end of a statement.
     pub(crate) has_timers: bool,
-    /// Whether statements pause before row locks.
-    pub(crate) pauses: bool,
+    /// Decides where the current step pauses.
+    pub(crate) preemptor: Preemptor,
     /// How the fingerprint treats physical row order.
     pub(crate) row_order: Abstraction,
     /// Whether the running code behaves the same under any row order
@@ -153,7 +154,7 @@ impl Store {
             function_plans: FxHashMap::default(),
             tracks_views: false,
             has_timers: false,
-            pauses: false,
+            preemptor: Preemptor::default(),
             row_order: Abstraction::Exact,
             is_order_independent: false,
             draws: server_ids::RandomUsage::default(),

@@ -186,12 +186,12 @@ impl Store {
         }
         let mut state = match run.take_suspended()? {
             None => {
-                self.pause_before(run, snapshot, version)?;
+                self.pause_before_row(run, snapshot, version)?;
                 // The transaction ID is assigned before any wait, regardless of the outcome.
                 self.ensure_xid(run.session);
                 WriteState::default()
             }
-            Some(Suspended::Pause(_)) => {
+            Some(Suspended::Pause(..)) => {
                 self.ensure_xid(run.session);
                 WriteState::default()
             }

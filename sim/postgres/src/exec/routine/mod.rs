@@ -30,6 +30,7 @@ mod step;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_model::preemption::PointKind;
 use rowlock_model::{DbError, Notice, Row, Value};
 
 pub(crate) use self::frame::State;
@@ -504,6 +505,13 @@ impl Exec<'_> {
             return self.nested_ddl(planned, ddl);
         }
         self.lock_tables(&planned.plan.locks)?;
+        if matches!(mode, SnapshotMode::Own) && !plan.locks.is_empty() {
+            self.store
+                .preemption_point(self.run, PointKind::Statement, "")?;
+            if plan.locks.iter().any(|lock| lock.locks_indexes) && !self.run.is_replaying() {
+                self.store.preemptor.record_progress();
+            }
+        }
         let outer = OuterScope {
             params,
             outer: None,
@@ -554,7 +562,7 @@ impl Exec<'_> {
         }
         self.nested_ran = true;
         self.in_statement(Rc::clone(&planned.info), |exec| {
-            exec.nested(false, |exec| exec.ddl(ddl))
+            exec.nested(false, |exec| exec.atomically(|exec| exec.ddl(ddl)))
         })?;
         self.close_frame(&start, FrameResult::Value(Value::Null));
         Ok(0)

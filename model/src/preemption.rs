@@ -1,0 +1,138 @@
+//! The points inside a statement at which other sessions can run.
+
+use std::fmt;
+use std::sync::Arc;
+
+/// The action before which a statement is preempted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum PointKind {
+    /// The first read under a snapshot that was just taken.
+    Read,
+    /// Locking a row or an index position.
+    Row,
+    /// Inserting a row.
+    Insert,
+    /// Calling a function that other sessions can observe, such as `nextval`.
+    Call,
+    /// The next statement of a trigger, a function or a script.
+    Statement,
+    /// The commit of a statement that runs outside a transaction block, or of a transaction whose
+    /// deferred checks have run.
+    Commit,
+}
+
+/// A preemption point. Its `Display` form follows `pauses before` in schedules.
+///
+/// | Kind | Text |
+/// | --- | --- |
+/// | `Read` | `its first read` |
+/// | `Row` | `job (0,2)` in PostgreSQL, `job.PRIMARY (2)` in InnoDB |
+/// | `Insert` | `inserting into job` |
+/// | `Call` | `calling nextval` |
+/// | `Statement` | `its next statement` |
+/// | `Commit` | `its commit` |
+///
+/// If one step passes equal points, the later ones have a suffix: `inserting into job #2`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PreemptionPoint {
+    /// The action that comes next.
+    pub kind: PointKind,
+    /// The row, table or function of that action. Empty for the other kinds.
+    pub object: Arc<str>,
+    /// The number of equal points that the step has reached, including this one.
+    pub occurrence: u16,
+}
+
+const READ: &str = "its first read";
+const INSERT: &str = "inserting into ";
+const CALL: &str = "calling ";
+const STATEMENT: &str = "its next statement";
+const COMMIT: &str = "its commit";
+
+impl PreemptionPoint {
+    /// Parses the `Display` form. Returns `None` if `text` names no point inside a statement.
+    pub fn parse(text: &str) -> Option<PreemptionPoint> {
+        let numbered = text.rsplit_once(" #");
+        let numbered = numbered.and_then(|(text, n)| Some((text, n.parse().ok()?)));
+        let (text, occurrence) = numbered.unwrap_or((text, 1));
+        let (kind, object) = match text {
+            READ => (PointKind::Read, ""),
+            STATEMENT => (PointKind::Statement, ""),
+            COMMIT => (PointKind::Commit, ""),
+            _ if text.ends_with(')') => (PointKind::Row, text),
+            _ => match text.strip_prefix(INSERT) {
+                Some(table) => (PointKind::Insert, table),
+                None => (PointKind::Call, text.strip_prefix(CALL)?),
+            },
+        };
+        Some(PreemptionPoint {
+            kind,
+            object: object.into(),
+            occurrence,
+        })
+    }
+}
+
+impl fmt::Display for PreemptionPoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let prefix = match self.kind {
+            PointKind::Read => READ,
+            PointKind::Row => "",
+            PointKind::Insert => INSERT,
+            PointKind::Call => CALL,
+            PointKind::Statement => STATEMENT,
+            PointKind::Commit => COMMIT,
+        };
+        write!(f, "{prefix}{}", self.object)?;
+        match self.occurrence {
+            1 => Ok(()),
+            n => write!(f, " #{n}"),
+        }
+    }
+}
+
+/// Selects the preemption point at which a step pauses. A step that does not reach it runs until
+/// its statement finishes or blocks.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum PauseAt {
+    /// The point with this number, counted from 1. A point is not counted if the step has done
+    /// nothing before it that another session could affect or observe, because pausing there is the
+    /// same as starting the step later.
+    Nth(u16),
+    /// The next point before a row lock or an insert.
+    NextRow,
+    /// This point.
+    Point(PreemptionPoint),
+}
+
+impl PauseAt {
+    /// Interprets the text after `pauses before` in a schedule. Empty text selects the next row.
+    pub fn parse(text: &str) -> Option<PauseAt> {
+        match text {
+            "" => Some(PauseAt::NextRow),
+            _ => PreemptionPoint::parse(text).map(PauseAt::Point),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_form_round_trips() {
+        for (text, kind) in [
+            ("its first read", PointKind::Read),
+            ("job (0,2)", PointKind::Row),
+            ("job.by_name ('a #2')", PointKind::Row),
+            ("inserting into job #2", PointKind::Insert),
+            ("calling nextval", PointKind::Call),
+            ("its next statement #3", PointKind::Statement),
+            ("its commit", PointKind::Commit),
+        ] {
+            let point = PreemptionPoint::parse(text).unwrap();
+            assert_eq!((point.kind, point.to_string().as_str()), (kind, text));
+        }
+        assert_eq!(PreemptionPoint::parse("a server connection"), None);
+    }
+}

@@ -1,0 +1,115 @@
+//! Decides at which preemption point a step pauses.
+//!
+//! A server reports each point that a statement reaches to its [`Preemptor`]. The preemptor is
+//! configured for one step at a time, so it is not part of the server's state.
+
+use std::sync::Arc;
+
+use rowlock_model::preemption::{PauseAt, PointKind, PreemptionPoint};
+
+/// Tracks the preemption points of the current step.
+#[derive(Clone, Debug, Default)]
+pub struct Preemptor {
+    target: Option<PauseAt>,
+    /// Whether the step has done something that another session could affect or observe.
+    has_progressed: bool,
+    /// The number of points that count toward [`PauseAt::Nth`].
+    counted: u16,
+    reached: Vec<(PointKind, Arc<str>)>,
+}
+
+impl Preemptor {
+    /// Selects the point at which the next step pauses.
+    pub fn set(&mut self, target: Option<PauseAt>) {
+        *self = Preemptor {
+            target,
+            ..Preemptor::default()
+        };
+    }
+
+    /// Returns whether the current step may pause. If not, its points need not be reported.
+    #[inline]
+    pub fn is_armed(&self) -> bool {
+        self.target.is_some()
+    }
+
+    /// Records that the step has done something that another session could affect or observe, such
+    /// as taking a snapshot. Passing a point implies this for the action that follows it.
+    #[inline]
+    pub fn record_progress(&mut self) {
+        self.has_progressed = true;
+    }
+
+    /// Records that the step resumes a statement that was blocked, or that paused before `paused`.
+    #[inline]
+    pub fn record_resume(&mut self, paused: Option<PointKind>) {
+        self.has_progressed = !matches!(paused, Some(PointKind::Statement | PointKind::Commit));
+    }
+
+    /// Reports that the step has reached a point before an action on `object`. Returns the point if
+    /// the step must pause there.
+    pub fn reach(&mut self, kind: PointKind, object: &str) -> Option<PreemptionPoint> {
+        let target = self.target.as_ref()?;
+        // The start of a statement is not an action, so the next point adds nothing to this one.
+        let counts = std::mem::replace(&mut self.has_progressed, kind != PointKind::Statement);
+        if !counts && matches!(kind, PointKind::Statement | PointKind::Commit) {
+            return None;
+        }
+        self.counted = self.counted.saturating_add(u16::from(counts));
+        let key = (kind, Arc::from(object));
+        let earlier = self.reached.iter().filter(|other| **other == key).count();
+        let point = PreemptionPoint {
+            kind,
+            object: Arc::clone(&key.1),
+            occurrence: u16::try_from(earlier + 1).unwrap_or(u16::MAX),
+        };
+        self.reached.push(key);
+        let pauses = match target {
+            PauseAt::Nth(n) => counts && self.counted == *n,
+            PauseAt::NextRow => matches!(kind, PointKind::Row | PointKind::Insert),
+            PauseAt::Point(wanted) => *wanted == point,
+        };
+        if pauses {
+            self.target = None;
+        }
+        pauses.then_some(point)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns where a statement that locks a row and inserts two pauses.
+    fn pause(at: PauseAt, has_snapshot: bool) -> Option<String> {
+        let mut preemptor = Preemptor::default();
+        preemptor.set(Some(at));
+        if has_snapshot {
+            preemptor.record_progress();
+        }
+        let points = [
+            (PointKind::Row, "a (0,1)"),
+            (PointKind::Insert, "b"),
+            (PointKind::Insert, "b"),
+            (PointKind::Commit, ""),
+        ];
+        let mut reached = points.iter().map(|(kind, on)| preemptor.reach(*kind, on));
+        reached.find_map(|point| Some(point?.to_string()))
+    }
+
+    #[test]
+    fn first_point_counts_only_after_progress() {
+        assert_eq!(pause(PauseAt::Nth(1), true).unwrap(), "a (0,1)");
+        assert_eq!(pause(PauseAt::Nth(1), false).unwrap(), "inserting into b");
+        assert_eq!(pause(PauseAt::Nth(3), false).unwrap(), "its commit");
+        assert_eq!(pause(PauseAt::Nth(4), false), None);
+    }
+
+    #[test]
+    fn every_point_can_be_named() {
+        for name in ["a (0,1)", "inserting into b #2", "its commit"] {
+            let at = PauseAt::parse(name).unwrap();
+            assert_eq!(pause(at, false).unwrap(), name);
+        }
+    }
+}

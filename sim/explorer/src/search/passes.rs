@@ -1,0 +1,56 @@
+//! Iterative context bounding (Musuvathi and Qadeer, PLDI 2007): searches with atomic statements
+//! first, and then with one more preemption per run in each pass. A bug therefore gets a schedule
+//! with as few preemptions as possible.
+
+use rowlock_model::verdict::{Exploration, Verdict};
+
+use crate::error::ExploreError;
+use crate::explorer::ActiveExploration;
+use crate::state::global::{Budget, GlobalState};
+
+impl GlobalState {
+    /// Sets the number of preemptions that a run from the current state may use.
+    pub(crate) fn set_preemptions(&mut self, preemptions: u32) {
+        self.set_budget(Budget {
+            preemptions,
+            ..self.budget
+        });
+    }
+}
+
+impl ActiveExploration {
+    /// Calls `search` once for each preemption bound from `first` on, until a pass finds a violation
+    /// or cannot finish. Returns the result of the last pass, which covers the earlier ones.
+    pub(crate) fn in_passes<T: AsMut<Exploration>>(
+        &mut self,
+        first: u32,
+        search: &mut dyn FnMut(&mut Self) -> Result<T, ExploreError>,
+    ) -> Result<T, ExploreError> {
+        let mut bound = first;
+        loop {
+            self.global.set_preemptions(bound);
+            self.global.found_preemption = false;
+            (self.global.statements, self.global.waits) = (0, 0);
+            let mut result = search(self)?;
+            let has_more =
+                bound < self.bounds.preemptions && (bound == 0 || self.global.found_preemption);
+            match &mut result.as_mut().verdict {
+                // A `sometimes` condition may need a preemption.
+                Verdict::Holds | Verdict::Vacuous(_) if has_more => bound += 1,
+                Verdict::Incomplete(limit) if bound > 0 => {
+                    *limit = format!("{limit}; no violation with {}", covered(bound - 1));
+                    return Ok(result);
+                }
+                _ => return Ok(result),
+            }
+        }
+    }
+}
+
+fn covered(preemptions: u32) -> String {
+    match preemptions {
+        0 => "atomic statements".to_owned(),
+        1 => "up to 1 preemption".to_owned(),
+        n => format!("up to {n} preemptions"),
+    }
+}

@@ -1,0 +1,186 @@
+//! Finds the points at which the enabled statements can be preempted.
+//!
+//! A preemption is a choice with a budget, like a fault. Which points a statement has depends on the
+//! state, so they are found by running the statement on the server and undoing it.
+//!
+//! A preemption splits a step into a prefix and a rest. If the prefix commutes with everything else
+//! that is enabled, the preemption is left out: any schedule that uses it is equivalent to one that
+//! runs the prefix later, right before a conflicting step or together with the rest (Lipton, "A
+//! method of proving properties of parallel programs", 1975).
+
+use rowlock_engine::database::{BoxedEngine, Footprint, Progress, Request, ServerEvent};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::schedule::{Choice, Run, SessionId};
+
+use super::global::{ClientState, GlobalState};
+use super::trie::Action;
+
+/// What a choice asks the server to do.
+enum ServerStep {
+    Submit(SessionId, Request),
+    Event(SessionId, ServerEvent),
+}
+
+impl ServerStep {
+    fn run(&self, db: &mut BoxedEngine, at: Option<PauseAt>) -> (SessionId, Progress) {
+        db.set_pause(at);
+        let done = match self {
+            ServerStep::Submit(session, request) => (*session, db.submit(*session, request)),
+            ServerStep::Event(session, event) => (*session, db.apply_event(*event)),
+        };
+        db.set_pause(None);
+        done
+    }
+}
+
+/// The effects of running a step on the server, which have been undone.
+struct Probe {
+    is_preempted: bool,
+    /// Empty unless preemptions are pruned.
+    footprint: Footprint,
+    /// Whether the step committed, moved the clock or enabled a server event of another session.
+    /// Footprints do not show these effects.
+    is_visible: bool,
+}
+
+/// An enabled choice that executes SQL, with the prefixes at which it can be preempted.
+struct Candidate {
+    run: Run,
+    prefixes: Vec<Probe>,
+    footprint: Footprint,
+}
+
+impl GlobalState {
+    /// Appends a preemption for each point of the choices in `out[start..]`.
+    #[inline(never)]
+    pub(super) fn preemption_choices(&mut self, out: &mut Vec<Choice>, start: usize) {
+        let mut candidates = Vec::new();
+        let mut others = Vec::new();
+        for choice in &out[start..] {
+            match choice.as_run().and_then(|run| self.candidate(run)) {
+                Some(candidate) => candidates.push(candidate),
+                None => others.push(*choice),
+            }
+        }
+        for candidate in &candidates {
+            let process = self.process_of(candidate.run.into());
+            let keeps_all = !self.rules.prunes_preemptions
+                || others
+                    .iter()
+                    .any(|other| self.may_interfere(*other, process));
+            for (point, prefix) in (1..).zip(&candidate.prefixes) {
+                let conflicts = |other: &Candidate| {
+                    other.run != candidate.run && other.footprint.conflicts(&prefix.footprint)
+                };
+                if keeps_all || prefix.is_visible || candidates.iter().any(conflicts) {
+                    out.push(Choice::Preempt(candidate.run, point));
+                    self.found_preemption = true;
+                }
+            }
+        }
+    }
+
+    /// Returns whether it may matter that a statement of `process` has started before `other`, a
+    /// choice that has no footprint here.
+    fn may_interfere(&self, other: Choice, process: Option<usize>) -> bool {
+        let is_own = self.process_of(other) == process;
+        match other {
+            Choice::Crash(_) => is_own || self.rules.detect_crashes_immediately,
+            // These do no more on the server than the step that they replace.
+            Choice::LoseConnection(..) | Choice::Cancel(..) => is_own,
+            _ => true,
+        }
+    }
+
+    /// Finds the preemption points of `run`. Returns `None` if it does not reach the server.
+    fn candidate(&mut self, run: Run) -> Option<Candidate> {
+        let step = self.server_step(run)?;
+        let mut prefixes = Vec::new();
+        loop {
+            let point = u16::try_from(prefixes.len() + 1).ok();
+            let probe = self.probe(&step, point.map(PauseAt::Nth));
+            if !probe.is_preempted {
+                return Some(Candidate {
+                    run,
+                    prefixes,
+                    footprint: probe.footprint,
+                });
+            }
+            prefixes.push(probe);
+        }
+    }
+
+    fn server_step(&self, run: Run) -> Option<ServerStep> {
+        let server = |session: SessionId| self.server_id(usize::from(session.0));
+        let event = |session, event: &dyn Fn(SessionId) -> ServerEvent| {
+            ServerStep::Event(server(session), event(server(session)))
+        };
+        Some(match run {
+            Run::Step(process, request) => {
+                let process = usize::from(process.0);
+                let (_, pending) = self.node(process).find(request.0)?;
+                let Action::Run(local, sent) = &pending.action else {
+                    return None;
+                };
+                let conn = self.find_connection(process, *local);
+                match self.connections[conn].client {
+                    ClientState::Lost => return None,
+                    ClientState::Closed if !pending.orphan => return None,
+                    _ => ServerStep::Submit(self.server_id(conn), sent.clone()),
+                }
+            }
+            Run::Late(session) => {
+                let late = self.connections[usize::from(session.0)].late?;
+                ServerStep::Submit(server(session), self.late_requests[late as usize].clone())
+            }
+            Run::Resume(session) => event(session, &ServerEvent::Resume),
+            Run::Continue(session) => event(session, &ServerEvent::Continue),
+            Run::Route(session, backend) => event(session, &|s| ServerEvent::Route(s, backend)),
+        })
+    }
+
+    fn probe(&mut self, step: &ServerStep, at: Option<PauseAt>) -> Probe {
+        let db = &mut self.db;
+        let mark = db.mark();
+        let before = (db.committed_version(), db.now_micros());
+        if self.rules.prunes_preemptions {
+            db.begin_footprint();
+        }
+        let (session, progress) = step.run(db, at);
+        let mut footprint = Footprint::default();
+        if self.rules.prunes_preemptions {
+            db.footprint_into(&mut footprint);
+            db.end_footprint();
+        }
+        let mut events = Vec::new();
+        if progress == Progress::Paused {
+            db.pending(&mut events);
+        }
+        // A session that waits for the pooler is paused too, but cannot continue by itself.
+        let own = ServerEvent::Continue(session);
+        let is_new = |event: &ServerEvent| *event != own && !self.server_events.contains(event);
+        let probe = Probe {
+            is_preempted: events.contains(&own),
+            footprint,
+            is_visible: (db.committed_version(), db.now_micros()) != before
+                || events.iter().any(is_new),
+        };
+        db.undo_to(mark);
+        probe
+    }
+
+    /// Returns the preemption of `run` at the point that a schedule names, if it has that point.
+    pub(crate) fn preemption_named(&mut self, run: Run, name: &str) -> Option<Choice> {
+        let step = self.server_step(run)?;
+        let points = self.candidate(run)?.prefixes.len();
+        let point = (1..).take(points).find(|point| {
+            let mark = self.db.mark();
+            let (session, _) = step.run(&mut self.db, Some(PauseAt::Nth(*point)));
+            let mut pauses = self.db.pauses().into_iter();
+            let is_named = pauses.any(|pause| pause.session == session && pause.before == name);
+            self.db.undo_to(mark);
+            is_named
+        })?;
+        Some(Choice::Preempt(run, point))
+    }
+}
