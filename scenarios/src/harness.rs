@@ -65,24 +65,6 @@ pub struct Decision {
     pub alternatives: u16,
 }
 
-/// The information that a harness needs in advance to pause statements before row locks.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PausePlan {
-    /// The tables whose rows the schedule pauses at, as far as it names them.
-    pub tables: Vec<String>,
-    /// The statements that pause.
-    pub statements: Vec<PausingStatement>,
-}
-
-/// A statement that pauses before row locks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PausingStatement {
-    /// The statement text, as sent.
-    pub sql: String,
-    /// The tables whose rows it locks.
-    pub tables: Vec<String>,
-}
-
 /// A server whose sessions are scheduled by the caller. Sessions are numbered from 0 in connection
 /// order.
 ///
@@ -157,10 +139,10 @@ pub trait Harness {
     ///
     /// # Errors
     /// Fails if this server cannot pause statements.
-    fn pause_at(&mut self, plan: &PausePlan) -> Result<(), HarnessError> {
-        let _ = plan;
+    fn prepare_pauses(&mut self, points: &[PauseAt]) -> Result<(), HarnessError> {
+        let _ = points;
         Err(HarnessError {
-            message: "this server cannot pause statements between row locks".to_owned(),
+            message: "this server cannot preempt statements".to_owned(),
         })
     }
 
@@ -183,7 +165,7 @@ pub trait Harness {
         Ok(Vec::new())
     }
 
-    /// Resumes a paused session until its next pause or the end of its statement. Use
+    /// Continues a paused session until its selected point or the end of its statement. Use
     /// [`settle`](Self::settle) to wait for that.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{DbError, Dialect, Isolation, QueryResult};
 use rowlock_scenarios::harness::{
-    Blocked, Completion, Decision, Harness, HarnessError, PausePlan, Paused, StatementResult,
+    Blocked, Completion, Decision, Harness, HarnessError, Paused, StatementResult,
 };
 
 /// A session opened through the harness.
@@ -369,7 +369,7 @@ impl Harness for SimHarness {
         self.decisions.clone()
     }
 
-    fn pause_at(&mut self, _: &PausePlan) -> Result<(), HarnessError> {
+    fn prepare_pauses(&mut self, _: &[PauseAt]) -> Result<(), HarnessError> {
         match self.db.is_preemptible() {
             true => Ok(()),
             false => Err(failure(format!(

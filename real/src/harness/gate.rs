@@ -1,380 +1,329 @@
-//! Implements row granularity on a live PostgreSQL server by pausing statements before they lock a
-//! row.
+//! Holds a statement on a real server at a preemption point.
 //!
-//! The server cannot pause between two row locks of a statement, so the replay inserts an obstacle.
-//! After setup, each table at which the schedule pauses is moved to a separate schema and replaced
-//! by a view that filters rows through a volatile function, the *gate*. The planner evaluates the
-//! gate after all other predicates on the table, so it is called for exactly the rows that the
-//! statement is about to lock, in order. The gate waits for an advisory lock held by a session of
-//! the replay (the *keeper*), which lets one row through at a time.
+//! A server cannot be asked to pause inside a statement, so the replay adds *gates* to the schema.
+//! A gate briefly takes an advisory lock that is named after the session and the point. To pause a
+//! statement, another session of the replay (the *keeper*) takes that lock first.
 //!
-//! This works when rows flow from the scan directly into the node that locks them. It does not work
-//! when they are materialized first (by a sort or a hash), or for locks that do not come from a
-//! scan of the statement (foreign key checks, `ON CONFLICT`). In those cases the replay fails with
-//! an explanation.
+//! | Point | PostgreSQL | MySQL and MariaDB |
+//! | --- | --- | --- |
+//! | Before a row lock | A view that filters the table's rows through the gate | A trigger after the first row that is updated or deleted |
+//! | Before an insert | A `BEFORE INSERT` trigger | A `BEFORE INSERT` trigger |
+//!
+//! A gate may hold a statement earlier or later than the simulator did, or miss it, for example
+//! when a plan sorts rows before it locks them. That cannot confirm a false finding, because the
+//! server's results are compared in any case. The [`split`](super::split) module handles the points
+//! that need no gate.
 
 use std::fmt::Write as _;
+use std::time::{Duration, Instant};
 
-use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{Session, Value};
-use rowlock_scenarios::harness::{HarnessError, PausePlan, Paused};
+use rowlock_model::preemption::{PointKind, PreemptionPoint};
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{Dialect, QueryResult, Session, Value};
+use rowlock_scenarios::harness::{HarnessError, Paused};
 
-use super::{harness_error, with_context};
-use crate::postgres::{PostgresConn, PostgresTarget};
-use crate::session::{DriverConnection, LiveSession};
+use super::with_context;
+use crate::session::LiveSession;
 
-/// The first half of a gate's advisory key. The second half is twice the session number, plus one
-/// for every second row.
-const GATE: i64 = 1_380_000_000;
-/// The base of the advisory key with which a session publishes the row at which it is paused. The
-/// first half is this value plus 64 times the session number plus the table number. The second half
-/// is the row's `ctid`.
-const MARK: i64 = 1_380_010_000;
-/// The maximum number of gated tables.
-const MAX_TABLES: usize = 64;
+/// The maximum time that a session may take to leave a gate that was opened.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The plan nodes that consume all their input before returning the first row.
-const MATERIALIZING_NODES: [&str; 9] = [
-    "Sort",
-    "Incremental Sort",
-    "Hash",
-    "HashAggregate",
-    "Aggregate",
-    "GroupAggregate",
-    "Materialize",
-    "Memoize",
-    "Unique",
-];
+/// The gate functions. `counted` numbers the calls within one statement.
+const POSTGRES_FUNCTIONS: &str = r"
+CREATE SCHEMA rowlock_gate;
+CREATE FUNCTION rowlock_gate.pass(name text) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
+    PERFORM pg_advisory_lock_shared(-pg_backend_pid(), hashtext(name));
+    RETURN pg_advisory_unlock_shared(-pg_backend_pid(), hashtext(name));
+END $$;
+CREATE FUNCTION rowlock_gate.row(tab oid, place tid) RETURNS boolean LANGUAGE plpgsql COST 10 AS $$
+BEGIN
+    RETURN rowlock_gate.pass(
+        (SELECT regexp_replace(relname, '^rowlock_gated_', '') FROM pg_class WHERE oid = tab)
+        || ' ' || place);
+END $$;
+CREATE FUNCTION rowlock_gate.counted() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    setting text := 'rowlock.gate_' || TG_RELID;
+    seen text[] := string_to_array(current_setting(setting, true), '|');
+    n int := CASE WHEN seen[1] = statement_timestamp()::text THEN seen[2]::int + 1 ELSE 1 END;
+BEGIN
+    PERFORM set_config(setting, statement_timestamp() || '|' || n, false);
+    PERFORM rowlock_gate.pass(TG_ARGV[0] || ' #' || n);
+    RETURN NEW;
+END $$;
+GRANT USAGE ON SCHEMA rowlock_gate TO PUBLIC;
+";
+
+/// Generates the view for the table `$1`, or for the root of its partition hierarchy.
+const POSTGRES_VIEW: &str = "
+SELECT format('ALTER TABLE %1$I.%2$I RENAME TO %3$I; CREATE VIEW %1$I.%2$I AS SELECT * \
+FROM %1$I.%3$I gated WHERE rowlock_gate.row(gated.tableoid, gated.ctid); \
+GRANT ALL ON %1$I.%2$I TO PUBLIC', n.nspname, root.relname, 'rowlock_gated_' || root.relname)
+FROM pg_class c JOIN pg_class root ON root.oid = coalesce(pg_partition_root(c.oid), c.oid)
+JOIN pg_namespace n ON n.oid = root.relnamespace
+WHERE c.relname = $1 AND c.relkind = 'r' AND root.relname NOT LIKE 'rowlock\\_gated\\_%'";
+
+/// Generates the insert trigger for the table `$1`. Its name makes it fire after the user's.
+const POSTGRES_TRIGGER: &str = "
+SELECT format('CREATE TRIGGER \"~rowlock_gate\" BEFORE INSERT ON %s FOR EACH ROW \
+EXECUTE FUNCTION rowlock_gate.counted(%L)', oid::regclass, $2::text)
+FROM pg_class WHERE relname = $1 AND relkind = 'r'";
+
+/// A gate that the keeper has closed for one session.
+#[derive(Debug)]
+struct ClosedGate {
+    session: SessionId,
+    backend: i64,
+    point: PreemptionPoint,
+    /// The name of the advisory lock.
+    lock: String,
+    /// Whether the session is waiting at the gate.
+    is_reached: bool,
+}
 
 /// The gates of one run.
 #[derive(Debug)]
 pub(super) struct Gates {
-    plan: PausePlan,
-    lock_holder: PostgresConn,
-    /// The number of rows that each session's current statement has been allowed to pass.
-    passes: Vec<u32>,
+    keeper: LiveSession,
+    closed: Vec<ClosedGate>,
+    /// The points at which the sessions' current statements have paused so far.
+    passed: Vec<(SessionId, PreemptionPoint)>,
+}
+
+/// Returns whether a gate implements the point.
+pub(super) fn has_gate(point: &PreemptionPoint) -> bool {
+    matches!(point.kind, PointKind::Row | PointKind::Insert)
+}
+
+/// Returns the table of a point that has a gate.
+fn table(dialect: Dialect, point: &PreemptionPoint) -> &str {
+    let object = &*point.object;
+    let index = object.split_once(" (").map_or(object, |(name, _)| name);
+    match (dialect, point.kind) {
+        (Dialect::MySql | Dialect::MariaDb, PointKind::Row) => {
+            index.rsplit_once('.').map_or(index, |(table, _)| table)
+        }
+        _ => index,
+    }
+}
+
+/// Returns the name of a trigger's gate, without the number of the call.
+fn counted_name(dialect: Dialect, point: &PreemptionPoint) -> String {
+    format!("{:?} {}", point.kind, table(dialect, point))
 }
 
 impl Gates {
-    /// Installs gates on the tables listed in `plan`.
+    /// Adds the gates for `points` to the schema.
     pub(super) async fn install(
-        target: &PostgresTarget,
-        plan: &PausePlan,
+        keeper: LiveSession,
+        points: &[PreemptionPoint],
     ) -> Result<Gates, HarnessError> {
-        let mut lock_holder = target
-            .with_application_name("rowlock keeper")
-            .connect()
-            .await
-            .map_err(with_context("the gate keeper cannot connect"))?;
-        if plan.tables.len() > MAX_TABLES {
-            return Err(harness_error("too many gated tables"));
-        }
-        let mut script = format!("CREATE SCHEMA rowlock_gated;\n{}", gate_function());
-        for (number, table) in plan.tables.iter().enumerate() {
-            let (columns, key) = columns_and_key(&mut lock_holder, table).await?;
-            let name = quoted(table);
-            let _ = write!(
-                script,
-                "ALTER TABLE public.{name} SET SCHEMA rowlock_gated;\n\
-                 CREATE VIEW public.{name} AS SELECT {columns} FROM rowlock_gated.{name} AS gated \
-                 WHERE rowlock_gated.gate({number}, gated.ctid, gated.xmax, ({key})::text);\n"
-            );
-        }
-        let batch = lock_holder.batch_execute(&script).await;
-        match batch.map(|batch| batch.error) {
-            Ok(None) => {}
-            Ok(Some(error)) | Err(error) => {
-                return Err(with_context("cannot install gates on the tables")(error));
-            }
-        }
+        let dialect = keeper.dialect();
         let mut gates = Gates {
-            plan: plan.clone(),
-            lock_holder,
-            passes: Vec::new(),
+            keeper,
+            closed: Vec::new(),
+            passed: Vec::new(),
         };
-        for statement in &plan.statements {
-            gates.check_plan(&statement.sql).await?;
+        let mut points: Vec<&PreemptionPoint> = points.iter().filter(|p| has_gate(p)).collect();
+        // Triggers first, because a view takes over the name of its table.
+        points.sort_by_key(|point| (point.kind == PointKind::Row, counted_name(dialect, point)));
+        points.dedup_by_key(|point| counted_name(dialect, point));
+        if dialect == Dialect::Postgres {
+            gates.run_script(POSTGRES_FUNCTIONS).await?;
+        }
+        for (number, point) in points.into_iter().enumerate() {
+            match dialect {
+                Dialect::Postgres => gates.install_on_postgres(point).await?,
+                _ => {
+                    gates
+                        .run_script(&innodb_triggers(dialect, point, number))
+                        .await?
+                }
+            }
         }
         Ok(gates)
     }
 
-    /// Configures a newly connected session for the gates.
-    pub(super) async fn configure_session(
+    async fn install_on_postgres(&mut self, point: &PreemptionPoint) -> Result<(), HarnessError> {
+        let table = Value::text(table(Dialect::Postgres, point));
+        let name = Value::text(counted_name(Dialect::Postgres, point));
+        let scripts = match point.kind {
+            PointKind::Row => self.query(POSTGRES_VIEW, &[table]).await?,
+            _ => self.query(POSTGRES_TRIGGER, &[table, name]).await?,
+        };
+        for script in scripts.rows.iter().filter_map(|row| row[0].as_str()) {
+            self.run_script(script).await?;
+        }
+        Ok(())
+    }
+
+    async fn run_script(&mut self, script: &str) -> Result<(), HarnessError> {
+        match self.keeper.batch_execute(script).await.map(|b| b.error) {
+            Ok(None) => Ok(()),
+            Ok(Some(error)) | Err(error) => Err(HarnessError::cannot_force(format!(
+                "the statement cannot be paused on this schema: {error}"
+            ))),
+        }
+    }
+
+    async fn query(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, HarnessError> {
+        let result = self.keeper.execute(sql, args).await;
+        result.map_err(with_context("the session that holds the gates failed"))
+    }
+
+    /// Calls a lock function of the server on a gate's lock.
+    async fn call(&mut self, function: LockFunction, at: usize) -> Result<bool, HarnessError> {
+        let ClosedGate { backend, lock, .. } = &self.closed[at];
+        let (id, name) = (*backend, [Value::text(lock.as_str())]);
+        let sql = match self.keeper.dialect() {
+            Dialect::Postgres => {
+                let key = format!("-{id}, hashtext($1)");
+                match function {
+                    LockFunction::Close => format!("pg_try_advisory_lock({key})"),
+                    LockFunction::Open => format!("pg_advisory_unlock({key})"),
+                    LockFunction::IsReached => {
+                        format!("pg_backend_pid() = ANY (pg_blocking_pids({id})) AND $1 <> ''")
+                    }
+                }
+            }
+            _ => {
+                let lock = format!("CONCAT('rowlock ', {id}, ' ', CRC32(?))");
+                match function {
+                    LockFunction::Close => format!("GET_LOCK({lock}, 0)"),
+                    LockFunction::Open => format!("RELEASE_LOCK({lock})"),
+                    LockFunction::IsReached => {
+                        format!("IS_USED_LOCK(CONCAT({lock}, ' reached')) IS NOT NULL")
+                    }
+                }
+            }
+        };
+        let result = self.query(&format!("SELECT {sql}"), &name).await?;
+        Ok(matches!(
+            result.scalar(),
+            Some(Value::Bool(true) | Value::Int(1))
+        ))
+    }
+
+    /// Records that a session starts a new statement.
+    pub(super) fn begin_statement(&mut self, session: SessionId) {
+        self.passed.retain(|(other, _)| *other != session);
+    }
+
+    /// Closes the gates for these points, each given with its session and backend ID, and opens all
+    /// others at which no session is waiting.
+    pub(super) async fn select(
         &mut self,
-        id: SessionId,
-        session: &mut LiveSession,
+        selected: &[(SessionId, i64, &PreemptionPoint)],
     ) -> Result<(), HarnessError> {
-        let number = usize::from(id.0);
-        let sql = format!(
-            "SET search_path = public, rowlock_gated; SET rowlock.gate = '{number}'; \
-             SET rowlock.passed = 'off'"
-        );
-        let batch = session.batch_execute(&sql).await;
-        match batch.map(|batch| batch.error) {
-            Ok(None) => {}
-            Ok(Some(error)) | Err(error) => {
-                return Err(with_context("cannot configure the session for the gates")(
-                    error,
-                ));
+        for at in (0..self.closed.len()).rev() {
+            if !self.closed[at].is_reached {
+                self.call(LockFunction::Open, at).await?;
+                self.closed.remove(at);
             }
         }
-        if self.passes.len() <= number {
-            self.passes.resize(number + 1, 0);
-        }
-        for odd in 0..2 {
-            self.call_lock_function(number, odd, "pg_advisory_lock")
+        for (session, backend, point) in selected {
+            self.closed.push(ClosedGate {
+                session: *session,
+                backend: *backend,
+                point: (*point).clone(),
+                lock: self.lock_name(*session, point),
+                is_reached: false,
+            });
+            self.call(LockFunction::Close, self.closed.len() - 1)
                 .await?;
         }
         Ok(())
     }
 
-    async fn call_lock_function(
-        &mut self,
-        number: usize,
-        odd: u32,
-        function: &str,
-    ) -> Result<(), HarnessError> {
-        let sql = format!("SELECT {function}({GATE}, {})", number as u32 * 2 + odd);
-        self.lock_holder
-            .execute(&sql, &[])
-            .await
-            .map_err(with_context("the gate keeper's connection was lost"))?;
-        Ok(())
-    }
-
-    /// Before a statement is sent, closes the gates on the tables whose rows it locks and opens all
-    /// others.
-    pub(super) async fn prepare(
-        &mut self,
-        id: SessionId,
-        session: &mut LiveSession,
-        statement: &Statement,
-    ) {
-        let planned = self.plan.statements.iter();
-        let planned = planned.into_iter().find(|p| *p.sql == *statement.sql);
-        let sql = match planned {
-            None => "SET rowlock.passed = 'off'".to_owned(),
-            Some(planned) => {
-                let numbers: Vec<String> = planned
-                    .tables
-                    .iter()
-                    .filter_map(|table| self.plan.tables.iter().position(|t| t == table))
-                    .map(|number| number.to_string())
-                    .collect();
-                format!(
-                    "SET rowlock.passed = ''; SET rowlock.tables = ',{},'",
-                    numbers.join(",")
-                )
-            }
-        };
-        self.passes[usize::from(id.0)] = 0;
-        // In an aborted transaction this fails, as will the statement itself.
-        let _ = session.batch_execute(&sql).await;
-    }
-
-    /// Lets a session pass its gate once.
-    pub(super) async fn pass(&mut self, id: SessionId) -> Result<(), HarnessError> {
-        let number = usize::from(id.0);
-        let odd = self.passes[number] % 2;
-        self.passes[number] += 1;
-        // The session acquires the lock and releases it immediately. Locking it again closes the
-        // gate.
-        self.call_lock_function(number, odd, "pg_advisory_unlock")
-            .await?;
-        self.call_lock_function(number, odd, "pg_advisory_lock")
-            .await
-    }
-
-    /// Rejects a statement whose plan materializes rows before locking them.
-    async fn check_plan(&mut self, sql: &str) -> Result<(), HarnessError> {
-        if sql.contains("$1") {
-            // The plan depends on the arguments, so any problem will show up during the run.
-            return Ok(());
+    fn lock_name(&self, session: SessionId, point: &PreemptionPoint) -> String {
+        let dialect = self.keeper.dialect();
+        if dialect == Dialect::Postgres && point.kind == PointKind::Row {
+            return point.object.to_string();
         }
-        let explain = format!("EXPLAIN (COSTS OFF) {sql}");
-        let Ok(result) = self.lock_holder.execute(&explain, &[]).await else {
-            // The statement cannot be planned here, perhaps because it needs a session setting.
-            return Ok(());
-        };
-        let lines: Vec<&str> = result
-            .rows
+        // A point is numbered within its step, but a trigger counts within the statement.
+        let name = counted_name(dialect, point);
+        let earlier = self
+            .passed
             .iter()
-            .filter_map(|row| row[0].as_str())
-            .collect();
-        match find_materializing_node(&lines) {
-            None => Ok(()),
-            Some(node) => Err(harness_error(format!(
-                "cannot replay at row granularity: the server's plan for `{sql}` \
-                 materializes the rows ({node}) before locking them, so the statement \
-                 cannot be paused between row locks"
-            ))),
-        }
+            .filter(|(other, earlier)| *other == session && counted_name(dialect, earlier) == name);
+        let earlier: u16 = earlier.map(|(_, point)| point.occurrence).sum();
+        format!("{name} #{}", earlier + point.occurrence)
     }
-}
 
-/// Finds a node in `EXPLAIN` output that materializes rows between a gate and the node that locks
-/// them.
-fn find_materializing_node<'a>(lines: &[&'a str]) -> Option<&'a str> {
-    // The indentation and name of each ancestor of the current line.
-    let mut above: Vec<(usize, &str)> = Vec::new();
-    for line in lines {
-        let indent = line.len() - line.trim_start().len();
-        let text = line.trim_start();
-        let is_detail = text.contains("Filter:") && text.contains("gate(");
-        if is_detail {
-            let stops = above.iter().rposition(|(_, node)| is_locking_node(node))?;
-            let found = above[stops..].iter().find(|(_, node)| {
-                let name = node.split(" on ").next().unwrap_or(node).trim();
-                MATERIALIZING_NODES.contains(&name)
-            });
-            if let Some((_, node)) = found {
-                return Some(node);
+    /// Returns the sessions that are waiting at a gate.
+    pub(super) async fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
+        let mut paused: Vec<Paused> = Vec::new();
+        for at in 0..self.closed.len() {
+            let session = self.closed[at].session;
+            if paused.iter().any(|earlier| earlier.session == session) {
+                continue;
             }
-            continue;
+            if !self.closed[at].is_reached && self.call(LockFunction::IsReached, at).await? {
+                self.closed[at].is_reached = true;
+                self.passed.push((session, self.closed[at].point.clone()));
+            }
+            if self.closed[at].is_reached {
+                let before = self.closed[at].point.to_string();
+                paused.push(Paused { session, before });
+            }
         }
-        let is_node = text.starts_with("->") || above.is_empty();
-        if is_node {
-            above.retain(|(other, _)| *other < indent);
-            above.push((indent, text.trim_start_matches("->").trim()));
-        }
+        Ok(paused)
     }
-    None
+
+    /// Opens the gate at which a session is waiting, if there is one. Returns whether there is.
+    pub(super) async fn open(&mut self, session: SessionId) -> Result<bool, HarnessError> {
+        let is_waiting = |gate: &ClosedGate| gate.session == session && gate.is_reached;
+        let Some(at) = self.closed.iter().position(is_waiting) else {
+            return Ok(false);
+        };
+        self.call(LockFunction::Open, at).await?;
+        // MySQL reports the session as blocked until it has actually woken up.
+        let deadline = Instant::now() + LEAVE_TIMEOUT;
+        while self.keeper.dialect() != Dialect::Postgres
+            && self.call(LockFunction::IsReached, at).await?
+            && Instant::now() < deadline
+        {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        self.closed.remove(at);
+        Ok(true)
+    }
 }
 
-fn is_locking_node(node: &str) -> bool {
-    ["LockRows", "Update", "Delete"]
-        .iter()
-        .any(|name| node.starts_with(name))
+/// An operation of the keeper on the lock of a gate.
+#[derive(Clone, Copy)]
+enum LockFunction {
+    Close,
+    Open,
+    IsReached,
 }
 
-/// Returns the column list and the primary key of a table as SQL fragments.
-async fn columns_and_key(
-    lock_holder: &mut PostgresConn,
-    table: &str,
-) -> Result<(String, String), HarnessError> {
-    let sql = "SELECT string_agg('gated.' || quote_ident(a.attname), ', ' ORDER BY a.attnum), \
-               (SELECT string_agg('gated.' || quote_ident(k.attname), ', ' ORDER BY k.attnum) \
-                FROM pg_index i JOIN pg_attribute k ON k.attrelid = i.indrelid \
-                AND k.attnum = ANY (i.indkey) WHERE i.indrelid = c.oid AND i.indisprimary) \
-               FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid \
-               WHERE c.relnamespace = 'public'::regnamespace AND c.relkind = 'r' AND c.relname = $1 \
-               AND a.attnum > 0 AND NOT a.attisdropped GROUP BY c.oid";
-    let result = lock_holder
-        .execute(sql, &[Value::text(table)])
-        .await
-        .map_err(with_context("cannot look up the table"))?;
-    let Some(row) = result.rows.first() else {
-        return Err(harness_error(format!(
-            "cannot replay at row granularity: there is no ordinary table `{table}`"
-        )));
+/// Returns the script that creates the triggers for a point on MySQL or MariaDB.
+fn innodb_triggers(dialect: Dialect, point: &PreemptionPoint, number: usize) -> String {
+    let events: &[&str] = match point.kind {
+        PointKind::Insert => &["BEFORE INSERT"],
+        _ => &["AFTER UPDATE", "AFTER DELETE"],
     };
-    match (row[0].as_str(), row[1].as_str()) {
-        (Some(columns), Some(key)) => Ok((columns.to_owned(), format!("ROW({key})"))),
-        _ => Err(harness_error(format!(
-            "cannot replay at row granularity: table `{table}` has no primary key to \
-             identify its rows"
-        ))),
+    let table = table(dialect, point).replace('`', "``");
+    let name = counted_name(dialect, point).replace('\'', "''");
+    let (count, start) = (
+        format!("@rowlock_count_{number}"),
+        format!("@rowlock_start_{number}"),
+    );
+    let mut script = String::new();
+    for (at, event) in events.iter().enumerate() {
+        let _ = write!(
+            script,
+            "CREATE TRIGGER rowlock_gate_{number}_{at} {event} ON `{table}` FOR EACH ROW BEGIN
+                DECLARE gate VARCHAR(64);
+                SET {count} = IF({start} <=> CONCAT(NOW(6)), {count} + 1, 1), {start} = CONCAT(NOW(6));
+                SET gate = CONCAT('rowlock ', CONNECTION_ID(), ' ', CRC32(CONCAT('{name} #', {count})));
+                IF IS_USED_LOCK(gate) IS NOT NULL THEN
+                    DO GET_LOCK(CONCAT(gate, ' reached'), 0), GET_LOCK(gate, 3600);
+                    DO RELEASE_LOCK(gate), RELEASE_LOCK(CONCAT(gate, ' reached'));
+                END IF;
+            END;"
+        );
     }
-}
-
-/// Returns the definition of the gate function. It pauses once per row and statement, unless the
-/// transaction already holds the row's lock.
-fn gate_function() -> String {
-    format!(
-        r"CREATE FUNCTION rowlock_gated.gate(tab int, place tid, locker xid, key text) RETURNS boolean
-LANGUAGE plpgsql VOLATILE COST 10 AS $gate$
-DECLARE
-    passed text := current_setting('rowlock.passed', true);
-    mark text := '|' || tab || ':' || key || '|';
-    spot point := place::text::point;
-    me int;
-    odd int;
-    at int;
-BEGIN
-    IF passed IS NULL OR passed = 'off' OR position(mark IN passed) > 0
-        OR position(',' || tab || ',' IN current_setting('rowlock.tables')) = 0
-        OR locker = pg_current_xact_id_if_assigned()::xid
-    THEN
-        RETURN true;
-    END IF;
-    me := current_setting('rowlock.gate')::int;
-    odd := (length(passed) - length(replace(passed, '|', ''))) / 2 % 2;
-    PERFORM set_config('rowlock.passed', passed || mark, false);
-    at := (spot[0]::int << 16) | spot[1]::int;
-    PERFORM pg_advisory_lock({MARK} + me * {MAX_TABLES} + tab, at);
-    PERFORM pg_advisory_lock({GATE}, me * 2 + odd);
-    PERFORM pg_advisory_unlock({GATE}, me * 2 + odd);
-    PERFORM pg_advisory_unlock({MARK} + me * {MAX_TABLES} + tab, at);
-    RETURN true;
-END
-$gate$;
-"
-    )
-}
-
-/// Returns a query for the sessions paused at their gates: the process ID, the table number and the
-/// row's `ctid`.
-pub(super) fn paused_sessions_query() -> String {
-    format!(
-        "SELECT g.pid, (m.classid::bigint - {MARK}) % {MAX_TABLES}, \
-         m.objid::bigint >> 16, m.objid::bigint & 65535 \
-         FROM pg_locks g JOIN pg_locks m ON m.pid = g.pid AND m.granted \
-         AND m.locktype = 'advisory' AND m.objsubid = 2 AND m.classid::bigint >= {MARK} \
-         AND m.classid::bigint < {MARK} + 256 * {MAX_TABLES} \
-         WHERE NOT g.granted AND g.locktype = 'advisory' AND g.objsubid = 2 \
-         AND g.classid::bigint = {GATE} \
-         AND g.database = (SELECT oid FROM pg_database WHERE datname = current_database()) ORDER BY 1"
-    )
-}
-
-/// Converts a row of [`paused_sessions_query`] to the position at which a session is paused.
-pub(super) fn parse_paused(
-    row: &[Value],
-    all: &[(SessionId, i64)],
-    gates: &Gates,
-) -> Option<Paused> {
-    let pid = row[0].as_int()?;
-    let (session, _) = all.iter().find(|(_, p)| *p == pid)?;
-    let table = gates
-        .plan
-        .tables
-        .get(usize::try_from(row[1].as_int()?).ok()?)?;
-    Some(Paused {
-        session: *session,
-        before: format!("{table} ({},{})", row[2], row[3]),
-    })
-}
-
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sort_between_scan_and_lock_materializes_rows() {
-        let plan = [
-            "LockRows",
-            "  ->  Sort",
-            "        Sort Key: gated.id",
-            "        ->  Seq Scan on account gated",
-            "              Filter: rowlock_gated.gate(0, ctid, xmax, (ROW(id))::text)",
-        ];
-        assert_eq!(find_materializing_node(&plan), Some("Sort"));
-    }
-
-    #[test]
-    fn nested_loop_does_not_materialize_rows() {
-        let plan = [
-            "Update on account gated",
-            "  ->  Nested Loop",
-            "        ->  Values Scan on \"*VALUES*\"",
-            "        ->  Index Scan using account_pkey on account gated",
-            "              Index Cond: (id = \"*VALUES*\".column1)",
-            "              Filter: rowlock_gated.gate(0, ctid, xmax, (ROW(id))::text)",
-        ];
-        assert_eq!(find_materializing_node(&plan), None);
-    }
+    script
 }

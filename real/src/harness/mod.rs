@@ -8,6 +8,7 @@ mod gate;
 mod mysql;
 mod pooled;
 pub(crate) mod postgres;
+mod split;
 mod sqlite;
 mod suspend;
 
@@ -15,20 +16,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::select_all;
+use rowlock_model::preemption::{PauseAt, PreemptionPoint};
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value,
 };
 use rowlock_scenarios::harness::{
-    Blocked, Completion, Harness, HarnessError, PausePlan, Paused, StatementResult,
+    Blocked, Completion, Harness, HarnessError, Paused, StatementResult,
 };
 use tokio::runtime::Runtime;
 
 use crate::server::{MySqlServer, PostgresServer};
 use crate::session::{DriverConnection, LiveSession, Pending, session_closed_error};
 use crate::target::Target;
+use gate::Gates;
 use mysql::MySqlHarness;
 use postgres::PostgresHarness;
+use split::SplitStatement;
 use sqlite::SqliteHarness;
 
 /// The maximum time that a session may run without responding or blocking.
@@ -67,6 +71,9 @@ impl Default for DeadlockTimeouts {
 pub struct LiveHarness {
     // Field order matters: the sessions and the server must be dropped before the runtime.
     sessions: Vec<SessionSlot>,
+    gates: Option<Gates>,
+    /// The point at which each session pauses in its next step.
+    pauses: Vec<(SessionId, PreemptionPoint)>,
     /// Whether a statement in flight may terminate other sessions.
     may_terminate: bool,
     /// The backends that are known to have exited.
@@ -93,6 +100,9 @@ macro_rules! on {
     };
 }
 
+// Declared here because it uses the macro.
+mod preempt;
+
 /// A session of the harness.
 #[derive(Debug)]
 struct SessionSlot {
@@ -101,6 +111,18 @@ struct SessionSlot {
     busy: Option<InFlightRequest>,
     /// Whether the client has disconnected, so that responses are discarded.
     disconnected: bool,
+    /// The statement that is being sent in parts, if any.
+    split: Option<SplitStatement>,
+}
+
+impl SessionSlot {
+    fn start(&mut self, statement: &Statement) {
+        self.busy = Some(if statement.batch {
+            InFlightRequest::Batch(self.session.start_batch(&statement.sql))
+        } else {
+            InFlightRequest::Exec(self.session.start_exec(&statement.sql, &statement.args))
+        });
+    }
 }
 
 /// A request in flight.
@@ -227,6 +249,8 @@ impl LiveHarness {
     fn from_parts(server: Server, runtime: Runtime) -> LiveHarness {
         LiveHarness {
             sessions: Vec::new(),
+            gates: None,
+            pauses: Vec::new(),
             may_terminate: false,
             exited_backends: Vec::new(),
             server,
@@ -279,12 +303,7 @@ impl LiveHarness {
 
     /// Sends a statement without waiting for the response.
     fn start(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError> {
-        let slot = self.slot(session)?;
-        slot.busy = Some(if statement.batch {
-            InFlightRequest::Batch(slot.session.start_batch(&statement.sql))
-        } else {
-            InFlightRequest::Exec(slot.session.start_exec(&statement.sql, &statement.args))
-        });
+        self.slot(session)?.start(statement);
         Ok(())
     }
 
@@ -325,15 +344,15 @@ impl LiveHarness {
             let Some((i, result)) = first else {
                 break;
             };
-            let slot = &mut self.sessions[i];
-            slot.busy = None;
-            if !slot.disconnected {
+            self.sessions[i].busy = None;
+            let result = self.advance_split(session_id(i), Some(result));
+            if let Some(result) = result.filter(|_| !self.sessions[i].disconnected) {
                 out.push(Completion {
                     session: session_id(i),
                     result,
                 });
             } else {
-                // The response is discarded, but the completion still counts as progress.
+                // The client gets no response, but the completion still counts as progress.
                 return true;
             }
             time = Duration::ZERO;
@@ -375,7 +394,11 @@ impl LiveHarness {
     /// Returns the sessions in `busy` that are neither reported as blocked nor suspended.
     fn running(&mut self, busy: &[(SessionId, i64)]) -> Result<Vec<SessionId>, HarnessError> {
         let all = self.backends();
-        on!(&mut self.server, server => self.runtime.block_on(server.running(busy, &all)))
+        let mut running =
+            on!(&mut self.server, server => self.runtime.block_on(server.running(busy, &all)))?;
+        let paused = self.paused_sessions()?;
+        running.retain(|session| paused.iter().all(|paused| paused.session != *session));
+        Ok(running)
     }
 
     /// Waits, for a limited time, until as many sessions have exited as the responses report
@@ -481,6 +504,8 @@ impl Harness for LiveHarness {
             server.resume_all();
         }
         self.sessions.clear();
+        self.gates = None;
+        self.pauses.clear();
         self.may_terminate = false;
         self.exited_backends.clear();
         on!(&mut self.server, server => self.runtime.block_on(server.reset(setup)))
@@ -502,6 +527,7 @@ impl Harness for LiveHarness {
             label: label.to_owned(),
             busy: None,
             disconnected: false,
+            split: None,
         });
         Ok(id)
     }
@@ -510,11 +536,6 @@ impl Harness for LiveHarness {
         let slot = self.slot(session)?;
         if slot.busy.is_some() {
             return Err(harness_error(format!("session `{}` is busy", slot.label)));
-        }
-        if let Server::Postgres(server) = &mut self.server {
-            let slot = &mut self.sessions[usize::from(session.0)];
-            self.runtime
-                .block_on(server.before_send(session, &mut slot.session, statement));
         }
         self.may_terminate |= statement.sql.contains("pg_terminate_backend");
         if let Server::Postgres(server) = &mut self.server
@@ -528,7 +549,7 @@ impl Harness for LiveHarness {
                 return Ok(());
             }
         }
-        self.start(session, statement)
+        self.start_preemptible(session, statement)
     }
 
     fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
@@ -575,9 +596,15 @@ impl Harness for LiveHarness {
     fn blocked(&mut self) -> Result<Vec<Blocked>, HarnessError> {
         let (busy, all) = (self.busy(), self.backends());
         let labels: Vec<&str> = self.sessions.iter().map(|s| s.label.as_str()).collect();
-        on!(&mut self.server, server => {
+        let mut blocked = on!(&mut self.server, server => {
             self.runtime.block_on(server.blocked(&busy, &all, &labels))
-        })
+        })?;
+        // A session at a gate waits for a lock too.
+        if let Some(gates) = &mut self.gates {
+            let paused = self.runtime.block_on(gates.paused())?;
+            blocked.retain(|blocked| paused.iter().all(|p| p.session != blocked.session));
+        }
+        Ok(blocked)
     }
 
     fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, HarnessError> {
@@ -604,48 +631,20 @@ impl Harness for LiveHarness {
         })
     }
 
-    fn pause_at(&mut self, plan: &PausePlan) -> Result<(), HarnessError> {
-        let sessions = self.sessions.iter_mut().enumerate();
-        let open = sessions
-            .map(|(i, slot)| (session_id(i), &mut slot.session))
-            .collect();
-        match &mut self.server {
-            Server::Postgres(server) => self.runtime.block_on(server.pause_at(plan, open)),
-            server => {
-                let dialect = on!(server, server => server.dialect());
-                let reason = match dialect {
-                    Dialect::Sqlite => "it has no row locks",
-                    _ => {
-                        "InnoDB evaluates the predicate only after locking the row, and \
-                         either waits for or skips another session's lock, so a statement \
-                         cannot be paused right before a record lock"
-                    }
-                };
-                Err(harness_error(format!(
-                    "cannot replay at row granularity on a live {dialect}: {reason}"
-                )))
-            }
-        }
+    fn prepare_pauses(&mut self, points: &[PauseAt]) -> Result<(), HarnessError> {
+        self.install_gates(points)
+    }
+
+    fn set_pauses(&mut self, pauses: &[(SessionId, PauseAt)]) -> Result<(), HarnessError> {
+        self.select_pauses(pauses)
     }
 
     fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
-        let all = self.backends();
-        match &mut self.server {
-            Server::Postgres(server) => self.runtime.block_on(server.paused(&all)),
-            _ => Ok(Vec::new()),
-        }
+        self.paused_sessions()
     }
 
     fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
-        let paused = self.paused()?;
-        if !paused.iter().any(|paused| paused.session == session) {
-            let label = &self.slot(session)?.label;
-            return Err(harness_error(format!("session `{label}` is not paused")));
-        }
-        match &mut self.server {
-            Server::Postgres(server) => self.runtime.block_on(server.proceed(session)),
-            _ => Ok(()),
-        }
+        self.continue_session(session)
     }
 
     fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {

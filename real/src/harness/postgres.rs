@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value};
-use rowlock_scenarios::harness::{Blocked, HarnessError, PausePlan, Paused};
+use rowlock_scenarios::harness::{Blocked, HarnessError};
 
-use super::gate::{self, Gates};
 use super::pooled::PoolController;
 use super::suspend::SuspendedBackends;
 use super::{DeadlockTimeouts, harness_error, with_context};
@@ -50,7 +49,6 @@ pub(crate) struct PostgresHarness {
     is_superuser: bool,
     victims: Vec<SessionId>,
     version: String,
-    gates: Option<Gates>,
     /// The number of server connections in the pool, or 0 for no pooler.
     pool_size: u8,
     /// The pooler, started when the first session connects.
@@ -82,7 +80,6 @@ impl PostgresHarness {
             is_superuser: true,
             victims: Vec::new(),
             version,
-            gates: None,
             pool_size: 0,
             pooled: None,
         })
@@ -133,7 +130,6 @@ impl PostgresHarness {
             timeouts,
             is_superuser: row[1].as_bool().unwrap_or(false),
             victims: Vec::new(),
-            gates: None,
             pool_size: 0,
             pooled: None,
         })
@@ -154,7 +150,6 @@ impl PostgresHarness {
 
     pub(crate) async fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
         self.victims.clear();
-        self.gates = None;
         self.pool_size = 0;
         self.pooled = None;
         match &mut self.ownership {
@@ -266,11 +261,7 @@ impl PostgresHarness {
             .connect()
             .await
             .map_err(with_context(&format!("session `{label}` cannot connect")))?;
-        let mut session = LiveSession::from_postgres(link);
-        if let Some(gates) = &mut self.gates {
-            gates.configure_session(id, &mut session).await?;
-        }
-        Ok(session)
+        Ok(LiveSession::from_postgres(link))
     }
 
     /// Suspends exactly these backends, which must be waiting for a lock. Does nothing if backends
@@ -307,10 +298,10 @@ impl PostgresHarness {
     }
 
     /// Returns whether backends can be suspended. This requires a throwaway server on which they
-    /// wait only for locks, so neither a pooler nor gates may be in use.
+    /// wait only for locks, so no pooler may be in use.
     fn can_suspend(&self) -> bool {
         let ours = matches!(self.ownership, Ownership::Server { .. });
-        ours && self.pool_size == 0 && self.gates.is_none()
+        ours && self.pool_size == 0
     }
 
     /// Routes sessions opened later through a pooler with `size` server connections.
@@ -441,63 +432,6 @@ impl PostgresHarness {
         Ok(())
     }
 
-    /// Installs gates on the tables at whose rows statements must pause.
-    pub(super) async fn pause_at(
-        &mut self,
-        plan: &PausePlan,
-        open: Vec<(SessionId, &mut LiveSession)>,
-    ) -> Result<(), HarnessError> {
-        let mut gates = Gates::install(&self.target, plan).await?;
-        for (id, session) in open {
-            gates.configure_session(id, session).await?;
-        }
-        self.gates = Some(gates);
-        Ok(())
-    }
-
-    /// Configures the gates, if any, for a statement that is about to be sent.
-    pub(super) async fn before_send(
-        &mut self,
-        id: SessionId,
-        session: &mut LiveSession,
-        statement: &Statement,
-    ) {
-        if let Some(gates) = &mut self.gates {
-            gates.prepare(id, session, statement).await;
-        }
-    }
-
-    /// Returns the sessions that are paused at a gate or before the choice of a server connection.
-    pub(super) async fn paused(
-        &mut self,
-        all: &[(SessionId, i64)],
-    ) -> Result<Vec<Paused>, HarnessError> {
-        if let Some(pooled) = &self.pooled {
-            return Ok(pooled.paused());
-        }
-        if self.gates.is_none() {
-            return Ok(Vec::new());
-        }
-        let result = self.observer_query(&gate::paused_sessions_query()).await?;
-        let Some(gates) = &self.gates else {
-            return Ok(Vec::new());
-        };
-        let rows = result.rows.iter();
-        let mut paused: Vec<Paused> = rows
-            .filter_map(|row| gate::parse_paused(row, all, gates))
-            .collect();
-        paused.sort_by_key(|paused| paused.session);
-        Ok(paused)
-    }
-
-    /// Lets a session pass its gate.
-    pub(super) async fn proceed(&mut self, id: SessionId) -> Result<(), HarnessError> {
-        match &mut self.gates {
-            Some(gates) => gates.pass(id).await,
-            None => Err(harness_error("no session is paused")),
-        }
-    }
-
     /// Returns the sessions in `busy` that are neither suspended nor reported as blocked by a
     /// session in `all`.
     pub(super) async fn running(
@@ -515,16 +449,12 @@ impl PostgresHarness {
             self.possible_blockers(all)
         );
         let result = self.observer_query(&sql).await?;
-        let mut running: Vec<i64> = result
+        let running: Vec<i64> = result
             .rows
             .iter()
             .filter_map(|row| row[0].as_int())
             .filter(|pid| !self.suspended.contains(*pid) && !self.deferred.contains(*pid))
             .collect();
-        for paused in self.paused(all).await? {
-            let pid = all.iter().find(|(s, _)| *s == paused.session);
-            running.retain(|other| pid.is_none_or(|(_, pid)| pid != other));
-        }
         Ok(busy
             .iter()
             .filter(|(_, pid)| running.contains(pid))

@@ -5,14 +5,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::preemption::PauseAt;
-use rowlock_model::schedule::{Choice, Event, Granularity, Loss, SessionId};
+use rowlock_model::preemption::{PauseAt, PointKind};
+use rowlock_model::schedule::{Choice, Event, Loss, SessionId};
 use rowlock_model::{DbError, Outcome};
 
 use super::ReplayError;
 use super::compare::describe;
 use super::session_table::{InFlight, Response, SessionTable};
-use crate::harness::{PausePlan, PausingStatement};
 
 /// The operation that an event performs on the session table.
 pub(super) enum Operation {
@@ -34,7 +33,7 @@ pub(super) enum Operation {
     /// Awaits the response of a blocked session, which has been granted its lock, chosen as a
     /// deadlock victim or timed out.
     Await(usize, WakeReason),
-    /// Resumes a session that is paused before a row lock.
+    /// Continues a session that was preempted.
     Continue(usize),
     /// Has the pooler assign a server connection to a session.
     Route(usize, u8),
@@ -172,35 +171,31 @@ pub(super) fn perform(
     Ok(done)
 }
 
-/// Builds the pause plan for the harness from the expected pauses, each given as statement text and
-/// row. Returns `None` if statements do not pause.
-pub(super) fn pause_plan(
-    granularity: Granularity,
-    pauses: Vec<(String, String)>,
-) -> Option<PausePlan> {
-    let is_preemption = |(_, point): &(String, String)| PauseAt::parse(point).is_some();
-    if granularity == Granularity::Statement || !pauses.iter().any(is_preemption) {
-        return None;
-    }
-    let mut plan = PausePlan::default();
-    for (sql, row) in pauses {
-        let Some((table, _)) = row.rsplit_once(" (") else {
-            continue;
-        };
-        let table = table.to_owned();
-        if !plan.tables.contains(&table) {
-            plan.tables.push(table.clone());
-        }
-        match plan.statements.iter_mut().find(|s| s.sql == sql) {
-            Some(existing) if existing.tables.contains(&table) => {}
-            Some(existing) => existing.tables.push(table),
-            None => plan.statements.push(PausingStatement {
-                sql,
-                tables: vec![table],
-            }),
+/// How a schedule expects a step to end.
+pub(super) enum StepEnd<'a> {
+    Finishes,
+    Blocks,
+    /// It pauses before this point, which is empty if the schedule does not name it.
+    Pauses(&'a str),
+}
+
+/// Returns the point that a session's next step pauses at, given how its remaining steps end.
+///
+/// A pause before a commit is selected even while the statement has yet to block, because a real
+/// server must know of it when the statement is sent.
+pub(super) fn next_pause<'a>(outcomes: impl Iterator<Item = StepEnd<'a>>) -> Option<PauseAt> {
+    for (waits, outcome) in outcomes.enumerate() {
+        match outcome {
+            StepEnd::Blocks => {}
+            StepEnd::Finishes => break,
+            StepEnd::Pauses(point) => {
+                let at = PauseAt::parse(point)?;
+                let commits = matches!(&at, PauseAt::Point(p) if p.kind == PointKind::Commit);
+                return (waits == 0 || commits).then_some(at);
+            }
         }
     }
-    Some(plan)
+    None
 }
 
 /// Formats a single outcome in file syntax.

@@ -1,17 +1,17 @@
 //! Executes a schedule file event by event, and compares each outcome with the recorded one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::Outcome;
 use rowlock_model::preemption::PauseAt;
-use rowlock_model::schedule::{Choice, Event, Statement};
+use rowlock_model::schedule::{Choice, Event, Granularity, Statement};
 
 use super::compare::{describe, outcomes_match};
 use super::execute::{
-    Effects, Operation, WakeReason, build_events, check_idle, format_outcome, ok, pause_plan,
-    perform,
+    Effects, Operation, StepEnd, WakeReason, build_events, check_idle, format_outcome, next_pause,
+    ok, perform,
 };
 use super::server_ids::IdMap;
 use super::session_table::{InFlight, Response, SessionConfig, SessionTable};
@@ -20,21 +20,16 @@ use crate::harness::Harness;
 use crate::scenario::default_isolation;
 use crate::schedule::ScheduleFile;
 
-/// Returns the pauses in a schedule file, as pairs of statement text and row.
-fn file_pauses(file: &ScheduleFile) -> Vec<(String, String)> {
-    let mut running: BTreeMap<Arc<str>, String> = BTreeMap::new();
-    let mut pauses = Vec::new();
-    for event in &file.schedule.events {
-        if let Some(statement) = &event.statement {
-            running.insert(event.actor.clone(), statement.sql.to_string());
+/// Returns the preemption points of a schedule file.
+fn file_pauses(file: &ScheduleFile) -> Vec<PauseAt> {
+    let events = file.schedule.events.iter();
+    let points = events.filter_map(|event| match &event.outcome {
+        Some(Outcome::Pauses(point)) if file.granularity == Granularity::Row => {
+            PauseAt::parse(point)
         }
-        if let Some(Outcome::Pauses(row)) = &event.outcome
-            && let Some(sql) = running.get(&event.actor)
-        {
-            pauses.push((sql.clone(), row.clone()));
-        }
-    }
-    pauses
+        _ => None,
+    });
+    points.collect()
 }
 
 /// Runs a schedule file.
@@ -62,10 +57,10 @@ pub(super) fn run_file(
         .filter(|event| matches!(event.choice, Choice::Deadlock(_)))
         .filter_map(|event| labels.iter().position(|label| *label == *event.actor))
         .collect();
-    let plan = pause_plan(file.granularity, file_pauses(file));
+    let pauses = file_pauses(file);
     let setup = file.setup.as_deref();
     let clients = (file.pooler, file.found_rows);
-    let session_table = SessionTable::open(harness, setup, parts, &victims, plan, clients)?;
+    let session_table = SessionTable::open(harness, setup, parts, &victims, &pauses, clients)?;
     let mut run = FileRun {
         file,
         session_table,
@@ -169,12 +164,13 @@ impl FileRun<'_, '_> {
     /// Returns the sessions whose next step, from event `number` on, ends at a preemption point.
     fn next_pauses(&self, number: usize) -> Vec<(usize, PauseAt)> {
         let next_pause = |label: &str| {
-            let mut events = self.file.schedule.events[number..].iter();
+            let events = self.file.schedule.events[number..].iter();
             let runs = |event: &&Event| *event.actor == *label && event.choice.as_run().is_some();
-            match &events.find(runs)?.outcome {
-                Some(Outcome::Pauses(point)) => PauseAt::parse(point),
-                _ => None,
-            }
+            next_pause(events.filter(runs).map(|event| match &event.outcome {
+                Some(Outcome::Pauses(point)) => StepEnd::Pauses(point),
+                Some(Outcome::Waits(_)) => StepEnd::Blocks,
+                _ => StepEnd::Finishes,
+            }))
         };
         let entries = self.session_table.entries.iter().enumerate();
         let pauses = entries.filter_map(|(slot, entry)| Some((slot, next_pause(&entry.label)?)));

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use rowlock_model::Outcome;
 use rowlock_model::preemption::PauseAt;
-use rowlock_model::schedule::{Choice, ProcessId, RequestId, SessionId, Statement};
+use rowlock_model::schedule::{Choice, Granularity, ProcessId, RequestId, SessionId, Statement};
 
 use super::execute::{
-    Operation, WakeReason, build_events, check_idle, format_outcome, ok, pause_plan, perform,
+    Operation, StepEnd, WakeReason, build_events, check_idle, format_outcome, next_pause, ok,
+    perform,
 };
 use super::session_table::{InFlight, Response, ResponseKind, SessionConfig, SessionTable};
 use super::{FinalQuery, Replay, ReplayError, Step, StepVerdict};
@@ -19,41 +20,53 @@ use crate::pinned::{
 use crate::scenario::Case;
 use crate::script::{Action, ActionResult, Script, ScriptState};
 
-/// Returns the pauses that a pinned schedule expects, as pairs of statement text and row.
-fn pinned_pauses(pinned: &Pinned, scripts: &[Script]) -> Vec<(String, String)> {
-    let text = |process: usize, step: usize| {
-        let state = scripts[process].start();
-        match scripts[process].pinned_action(step, &state, &|| 0) {
-            Action::Send(statement) => Some(statement.sql.to_string()),
-            _ => None,
+/// Returns the preemption points of a pinned schedule.
+fn pinned_pauses(case: &Case, pinned: &Pinned) -> Vec<PauseAt> {
+    let outcomes = pinned.events.iter().flat_map(|event| {
+        let resumed = event.expected.resumed.iter().map(|(.., outcome)| outcome);
+        resumed.chain([&event.expected.own_outcome])
+    });
+    let points = outcomes.filter_map(|outcome| match outcome {
+        Expected::Pauses(Some(point)) => PauseAt::parse(point),
+        // With a pooler, the session may just be waiting for a server connection.
+        Expected::Pauses(None) if case.pooler == 0 => Some(PauseAt::NextRow),
+        _ => None,
+    });
+    let is_preempted = pinned.granularity == Granularity::Row;
+    points.filter(|_| is_preempted).collect()
+}
+
+/// Returns how a session's step ends in an event, or `None` if the session does not run in it.
+fn step_end<'a>(
+    pinned: &Pinned,
+    event: &'a PinnedEvent,
+    session: SessionRef,
+) -> Option<StepEnd<'a>> {
+    let runs = match event.action {
+        PinnedAction::Step(process, step) => {
+            let step = &pinned.processes[process].steps()[step];
+            session
+                == SessionRef {
+                    process,
+                    session: step.session,
+                }
         }
+        PinnedAction::Continue(of)
+        | PinnedAction::Resume(of)
+        | PinnedAction::Late(of)
+        | PinnedAction::Route(of, _) => of == session,
+        _ => false,
     };
-    let mut running: Vec<Option<(usize, usize)>> = vec![None; pinned.processes.len()];
-    let mut pauses = Vec::new();
-    for event in &pinned.events {
-        let own_step = match event.action {
-            PinnedAction::Step(process, step) => {
-                running[process] = Some((process, step));
-                running[process]
-            }
-            PinnedAction::Continue(session)
-            | PinnedAction::Route(session, _)
-            | PinnedAction::Resume(session) => running[session.process],
-            _ => None,
-        };
-        let then = event.expected.resumed.iter();
-        let others = then.map(|(session, step, outcome)| (Some((session.process, *step)), outcome));
-        for (step, outcome) in
-            std::iter::once((own_step, &event.expected.own_outcome)).chain(others)
-        {
-            if let (Some((process, step)), Expected::Pauses(row)) = (step, outcome)
-                && let Some(sql) = text(process, step)
-            {
-                pauses.push((sql, row.as_deref().unwrap_or_default().to_owned()));
-            }
-        }
-    }
-    pauses
+    let mut resumed = event.expected.resumed.iter();
+    let outcome = match runs {
+        true => &event.expected.own_outcome,
+        false => &resumed.find(|(of, ..)| *of == session)?.2,
+    };
+    Some(match outcome {
+        Expected::Pauses(point) => StepEnd::Pauses(point.as_deref().unwrap_or_default()),
+        Expected::Waits(_) => StepEnd::Blocks,
+        _ => StepEnd::Finishes,
+    })
 }
 
 /// Runs a pinned schedule.
@@ -89,10 +102,10 @@ pub(super) fn run_pinned(
         .iter()
         .filter_map(|process| Script::for_process(process, case.database))
         .collect();
-    let plan = pause_plan(pinned.granularity, pinned_pauses(pinned, &scripts));
+    let pauses = pinned_pauses(case, pinned);
     let parts = parts.collect();
     let clients = (case.pooler, case.found_rows);
-    let session_table = SessionTable::open(harness, setup, parts, &victims, plan, clients)?;
+    let session_table = SessionTable::open(harness, setup, parts, &victims, &pauses, clients)?;
     let states = scripts.iter().map(Script::start).collect();
     let mut run = PinnedRun {
         pinned,
@@ -151,35 +164,10 @@ impl PinnedRun<'_, '_> {
 
     /// Returns the sessions whose next step, from event `number` on, ends at a preemption point.
     fn next_pauses(&self, number: usize) -> Vec<(usize, PauseAt)> {
-        let outcome_in = |event: &'_ PinnedEvent, session: SessionRef| {
-            let runs = match event.action {
-                PinnedAction::Step(process, step) => {
-                    let step = &self.pinned.processes[process].steps()[step];
-                    session
-                        == SessionRef {
-                            process,
-                            session: step.session,
-                        }
-                }
-                PinnedAction::Continue(of)
-                | PinnedAction::Resume(of)
-                | PinnedAction::Late(of)
-                | PinnedAction::Route(of, _) => of == session,
-                _ => false,
-            };
-            let mut resumed = event.expected.resumed.iter();
-            let outcome = match runs {
-                true => &event.expected.own_outcome,
-                false => &resumed.find(|(of, ..)| *of == session)?.2,
-            };
-            Some(match outcome {
-                Expected::Pauses(point) => PauseAt::parse(point.as_deref().unwrap_or_default()),
-                _ => None,
-            })
-        };
         let next_pause = |(slot, session): (usize, &SessionRef)| {
-            let mut events = self.pinned.events[number..].iter();
-            Some((slot, events.find_map(|event| outcome_in(event, *session))??))
+            let events = self.pinned.events[number..].iter();
+            let ends = events.filter_map(|event| step_end(self.pinned, event, *session));
+            Some((slot, next_pause(ends)?))
         };
         self.refs
             .iter()

@@ -9,7 +9,7 @@ use rowlock_model::schedule::{Loss, SessionId, Statement};
 use rowlock_model::{BatchResult, DbError, Isolation, Outcome, QueryResult};
 
 use super::{BlockedSession, ReplayError};
-use crate::harness::{Completion, Harness, PausePlan, Paused, StatementResult};
+use crate::harness::{Completion, Harness, Paused, StatementResult};
 
 /// A session, as identified by the schedule.
 pub(super) struct SessionEntry {
@@ -52,7 +52,7 @@ pub(super) struct Response {
 pub(super) enum ResponseKind {
     /// The statement completed with this result.
     Completed(StatementResult),
-    /// The statement, previously blocked, is now paused before a row lock.
+    /// The statement, previously blocked, is now paused.
     Paused(String),
 }
 
@@ -72,8 +72,10 @@ pub(super) struct SessionTable<'a> {
     /// The sessions whose client has disconnected without the server noticing yet, each with its
     /// process index.
     orphans: Vec<(usize, SessionId)>,
-    /// Whether statements pause before row locks.
+    /// Whether the schedule preempts statements or uses a pooler.
     can_pause: bool,
+    /// Whether the schedule preempts statements.
+    preempts: bool,
     /// The pauses already reported to the schedule, each as a session index and a row.
     paused: Vec<(usize, String)>,
 }
@@ -93,7 +95,7 @@ impl<'a> SessionTable<'a> {
         setup: Option<&str>,
         configs: Vec<SessionConfig>,
         victims: &[usize],
-        pauses: Option<PausePlan>,
+        pauses: &[PauseAt],
         (pooler, found_rows): (u8, bool),
     ) -> Result<SessionTable<'a>, ReplayError> {
         let setup: Vec<String> = setup.map(str::to_owned).into_iter().collect();
@@ -104,7 +106,8 @@ impl<'a> SessionTable<'a> {
             harness,
             entries: Vec::new(),
             orphans: Vec::new(),
-            can_pause: pauses.is_some() || pooler > 0,
+            preempts: !pauses.is_empty(),
+            can_pause: !pauses.is_empty() || pooler > 0,
             paused: Vec::new(),
         };
         for config in configs {
@@ -116,10 +119,10 @@ impl<'a> SessionTable<'a> {
             .filter_map(|member| table.entries.get(*member)?.id)
             .collect();
         table.harness.plan_victims(&victims)?;
-        if let Some(plan) = pauses {
+        if !pauses.is_empty() {
             table
                 .harness
-                .pause_at(&plan)
+                .prepare_pauses(pauses)
                 .map_err(ReplayError::Impossible)?;
         }
         Ok(table)
@@ -225,7 +228,7 @@ impl<'a> SessionTable<'a> {
         responses
     }
 
-    /// Resumes a session that is paused before a row lock.
+    /// Continues a session that was preempted.
     pub(super) fn proceed(
         &mut self,
         member: usize,
@@ -254,7 +257,7 @@ impl<'a> SessionTable<'a> {
 
     /// Selects the points at which these sessions pause in their next steps.
     pub(super) fn set_pauses(&mut self, pauses: Vec<(usize, PauseAt)>) -> Result<(), ReplayError> {
-        if !self.can_pause {
+        if !self.preempts {
             return Ok(());
         }
         let mut selected = Vec::new();

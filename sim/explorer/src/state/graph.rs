@@ -319,7 +319,11 @@ impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
                     let fits = rest < here && rest + self.cost(state, last, choice) == here;
                     fits.then_some((choice, to, next))
                 })
-                .min_by_key(|(choice, ..)| *choice);
+                .min_by_key(|(choice, ..)| match *choice {
+                    // A later point leaves less of the statement for a real server to hold back.
+                    Choice::Preempt(run, point) => (Choice::from(run), Some(Reverse(point))),
+                    choice => (choice, None),
+                });
             let Some((choice, to, next)) = step else {
                 break;
             };

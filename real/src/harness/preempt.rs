@@ -1,0 +1,151 @@
+//! Preempts statements on a real server, with [gates](super::gate) or by
+//! [splitting](super::split) them.
+
+use rowlock_model::preemption::{PauseAt, PreemptionPoint};
+use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_model::{Dialect, Session, TransactionStatus};
+use rowlock_scenarios::harness::{Harness, HarnessError, Paused, StatementResult};
+
+use super::gate::{Gates, has_gate};
+use super::split::{Next, SplitStatement};
+use super::{LiveHarness, Server, harness_error, session_id, with_context};
+
+impl LiveHarness {
+    /// Prepares the server for pausing statements at `points`.
+    pub(super) fn install_gates(&mut self, points: &[PauseAt]) -> Result<(), HarnessError> {
+        if self.dialect() == Dialect::Sqlite || self.pooled().is_some() {
+            let reason = "statements cannot be paused on SQLite or behind a pooler";
+            return Err(HarnessError::cannot_force(reason));
+        }
+        let mut gated = Vec::new();
+        for at in points {
+            let reason = match at {
+                PauseAt::Point(point) if SplitStatement::supports(point) => continue,
+                PauseAt::Point(point) if has_gate(point) => {
+                    gated.push(point.clone());
+                    continue;
+                }
+                PauseAt::Point(point) => format!("a statement cannot be paused before {point}"),
+                _ => "the schedule does not say where a statement pauses".to_owned(),
+            };
+            return Err(HarnessError::cannot_force(reason));
+        }
+        if !gated.is_empty() {
+            let id = SessionId(u8::MAX);
+            let keeper = on!(&mut self.server, server => {
+                self.runtime.block_on(server.connect(id, "rowlock keeper", None))
+            })?;
+            self.gates = Some(self.runtime.block_on(Gates::install(keeper, &gated))?);
+        }
+        Ok(())
+    }
+
+    /// Selects the points at which the sessions pause in their next steps.
+    pub(super) fn select_pauses(
+        &mut self,
+        pauses: &[(SessionId, PauseAt)],
+    ) -> Result<(), HarnessError> {
+        let points = pauses.iter().filter_map(|(session, at)| match at {
+            PauseAt::Point(point) => Some((*session, point.clone())),
+            _ => None,
+        });
+        self.pauses = points.collect();
+        let Some(gates) = &mut self.gates else {
+            return Ok(());
+        };
+        let mut gated: Vec<(SessionId, i64, &PreemptionPoint)> = Vec::new();
+        for (session, point) in self.pauses.iter().filter(|(_, point)| has_gate(point)) {
+            let slot = &self.sessions[usize::from(session.0)];
+            if slot.busy.is_none() {
+                gates.begin_statement(*session);
+            }
+            gated.push((*session, slot.session.backend(), point));
+        }
+        self.runtime.block_on(gates.select(&gated))
+    }
+
+    /// Sends a statement, in parts if the point that is selected for its session requires that.
+    pub(super) fn start_preemptible(
+        &mut self,
+        session: SessionId,
+        statement: &Statement,
+    ) -> Result<(), HarnessError> {
+        let splits = |(of, point): &&(_, _)| *of == session && SplitStatement::supports(point);
+        let Some((_, point)) = self.pauses.iter().find(splits) else {
+            return self.start(session, statement);
+        };
+        let slot = &mut self.sessions[usize::from(session.0)];
+        // Neither statement takes a snapshot.
+        let probe = match slot.session.dialect() {
+            Dialect::Postgres => "SHOW server_version",
+            _ => "DO 0",
+        };
+        let probed = self.runtime.block_on(slot.session.batch_execute(probe));
+        let status = probed
+            .map_err(with_context("cannot pause a statement"))?
+            .status;
+        let in_transaction = status != TransactionStatus::Idle;
+        slot.split = Some(SplitStatement::new(statement, point, in_transaction));
+        self.advance_split(session, None);
+        Ok(())
+    }
+
+    /// Handles the `result` of a session's request, and sends the next part of a split statement.
+    /// Returns the result for the client once there is one.
+    pub(super) fn advance_split(
+        &mut self,
+        session: SessionId,
+        result: Option<StatementResult>,
+    ) -> Option<StatementResult> {
+        let slot = &mut self.sessions[usize::from(session.0)];
+        let Some(split) = &mut slot.split else {
+            return result;
+        };
+        if let Some(result) = result {
+            split.complete(result);
+        }
+        match split.advance() {
+            Next::Send(statement) => slot.start(&statement),
+            Next::Pause => {}
+            Next::Done(result) => {
+                slot.split = None;
+                return Some(result);
+            }
+        }
+        None
+    }
+
+    /// Returns the sessions that are paused, in ascending order.
+    pub(super) fn paused_sessions(&mut self) -> Result<Vec<Paused>, HarnessError> {
+        let mut paused = match &mut self.gates {
+            Some(gates) => self.runtime.block_on(gates.paused())?,
+            None => Vec::new(),
+        };
+        paused.extend(self.pooled().into_iter().flat_map(|pooled| pooled.paused()));
+        for (index, slot) in self.sessions.iter().enumerate() {
+            let point = slot.split.as_ref().and_then(SplitStatement::paused_at);
+            paused.extend(point.map(|point| Paused {
+                session: session_id(index),
+                before: point.to_string(),
+            }));
+        }
+        paused.sort_by_key(|paused| paused.session);
+        Ok(paused)
+    }
+
+    /// Lets a paused session continue.
+    pub(super) fn continue_session(&mut self, session: SessionId) -> Result<(), HarnessError> {
+        let split = self.slot(session)?.split.as_ref();
+        if split.and_then(SplitStatement::paused_at).is_some() {
+            self.advance_split(session, None);
+            return Ok(());
+        }
+        if let Some(gates) = &mut self.gates
+            && self.runtime.block_on(gates.open(session))?
+        {
+            return Ok(());
+        }
+        let label = &self.slot(session)?.label;
+        Err(harness_error(format!("session `{label}` is not paused")))
+    }
+}

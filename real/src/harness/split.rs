@@ -1,0 +1,132 @@
+//! Pauses a statement on a real server by sending it in several parts.
+//!
+//! | Point | Parts |
+//! | --- | --- |
+//! | Before an implicit commit | `BEGIN`, the statement, the pause, `COMMIT` |
+//! | Between the deferred checks of a `COMMIT` and the commit | `SET CONSTRAINTS ALL IMMEDIATE`, the pause, the statement |
+//! | After a new transaction snapshot | `SELECT 1`, the pause, the statement; in a block of its own if none is open |
+
+use std::collections::VecDeque;
+
+use rowlock_model::DbError;
+use rowlock_model::preemption::{PointKind, PreemptionPoint};
+use rowlock_model::schedule::Statement;
+use rowlock_scenarios::harness::StatementResult;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Part {
+    /// The client's statement.
+    Statement,
+    /// A statement of the replay, whose result the client sees only if it fails.
+    Helper(&'static str),
+    Pause,
+}
+
+/// What the harness does next for a split statement.
+#[derive(Debug)]
+pub(super) enum Next {
+    Send(Statement),
+    Pause,
+    /// The client gets this result.
+    Done(StatementResult),
+}
+
+/// A statement that is being sent in parts.
+#[derive(Debug)]
+pub(super) struct SplitStatement {
+    statement: Statement,
+    point: PreemptionPoint,
+    current: Option<Part>,
+    rest: VecDeque<Part>,
+    /// Whether the last part ends the transaction, so that an error must end it too.
+    ends_transaction: bool,
+    result: Option<StatementResult>,
+}
+
+impl SplitStatement {
+    /// Returns whether splitting implements the point.
+    pub(super) fn supports(point: &PreemptionPoint) -> bool {
+        matches!(point.kind, PointKind::Commit | PointKind::Read) && point.occurrence == 1
+    }
+
+    /// Plans the parts that pause `statement` at `point`, which must be
+    /// [supported](Self::supports).
+    pub(super) fn new(
+        statement: &Statement,
+        point: &PreemptionPoint,
+        in_transaction: bool,
+    ) -> SplitStatement {
+        use Part::{Helper, Pause, Statement};
+        let commits = point.kind == PointKind::Commit;
+        let mut parts = VecDeque::from(match (commits, in_transaction) {
+            (true, false) => vec![Statement, Pause],
+            (true, true) => vec![Helper("SET CONSTRAINTS ALL IMMEDIATE"), Pause, Statement],
+            (false, _) => vec![Helper("SELECT 1"), Pause, Statement],
+        });
+        if !in_transaction {
+            parts.push_front(Helper("BEGIN"));
+            parts.push_back(Helper("COMMIT"));
+        }
+        SplitStatement {
+            statement: statement.clone(),
+            point: point.clone(),
+            current: None,
+            rest: parts,
+            ends_transaction: commits || !in_transaction,
+            result: None,
+        }
+    }
+
+    /// Returns the point if the statement is paused.
+    pub(super) fn paused_at(&self) -> Option<&PreemptionPoint> {
+        (self.current == Some(Part::Pause)).then_some(&self.point)
+    }
+
+    /// Records the result of the part that was sent last.
+    pub(super) fn complete(&mut self, result: StatementResult) {
+        let error = error_of(&result).cloned();
+        let has_failed = self.result.as_ref().and_then(error_of).is_some();
+        match (self.current, &error) {
+            (Some(Part::Statement), _) => self.result = Some(result),
+            (_, Some(error)) if !has_failed => {
+                self.result = Some(match self.statement.batch {
+                    true => result,
+                    false => StatementResult::Exec(Err(error.clone())),
+                });
+            }
+            _ => {}
+        }
+        if error.is_some() && !has_failed {
+            self.rest.clear();
+            self.rest
+                .extend(self.ends_transaction.then_some(Part::Helper("ROLLBACK")));
+        }
+    }
+
+    /// Moves on to the next part.
+    pub(super) fn advance(&mut self) -> Next {
+        self.current = self.rest.pop_front();
+        match self.current {
+            Some(Part::Statement) => Next::Send(self.statement.clone()),
+            Some(Part::Helper(sql)) => Next::Send(Statement {
+                sql: sql.into(),
+                args: Vec::new(),
+                batch: true,
+            }),
+            Some(Part::Pause) => Next::Pause,
+            None => Next::Done(
+                self.result
+                    .take()
+                    .expect("the statement ran or a part failed"),
+            ),
+        }
+    }
+}
+
+fn error_of(result: &StatementResult) -> Option<&DbError> {
+    match result {
+        StatementResult::Exec(Err(error)) | StatementResult::Batch(Err(error)) => Some(error),
+        StatementResult::Batch(Ok(batch)) => batch.error.as_ref(),
+        StatementResult::Exec(Ok(_)) => None,
+    }
+}
