@@ -286,6 +286,10 @@ pub(crate) struct Replay {
     /// permitted outcome
     #[arg(long, value_name = "N", default_value_t = 200, env = "ROWLOCK_TRIES")]
     pub(crate) tries: u32,
+    /// Maximum number of rounds to run the processes freely when the order of a schedule cannot be
+    /// forced
+    #[arg(long, value_name = "N", default_value_t = 200, env = "ROWLOCK_ROUNDS")]
+    pub(crate) rounds: u32,
     #[command(flatten)]
     pub(crate) report: Report,
 }

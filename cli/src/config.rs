@@ -166,6 +166,7 @@ pub(crate) struct Replay {
     pub(crate) filter: CaseFilter,
     pub(crate) pinned: Vec<String>,
     pub(crate) tries: u32,
+    pub(crate) rounds: u32,
     pub(crate) report: args::Report,
 }
 
@@ -183,6 +184,7 @@ impl Replay {
             filter,
             pinned: args.pinned,
             tries: args.tries.max(1),
+            rounds: args.rounds,
             report: args.report,
         })
     }

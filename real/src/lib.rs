@@ -11,6 +11,7 @@
 //! [`Target`]). No error message contains a password.
 
 mod arguments;
+mod busy;
 mod directory;
 mod error;
 mod harness;

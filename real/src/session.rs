@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, Session, Value};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::AbortHandle;
 
 use crate::mysql::MySqlConn;
 use crate::postgres::PostgresConn;
@@ -86,6 +87,7 @@ pub struct LiveSession {
     backend: i64,
     version: Arc<str>,
     commands: mpsc::UnboundedSender<Command>,
+    task: Option<AbortHandle>,
 }
 
 impl LiveSession {
@@ -107,12 +109,13 @@ impl LiveSession {
     fn start(connection: impl DriverConnection, backend: i64, version: String) -> LiveSession {
         let (commands, queue) = mpsc::unbounded_channel();
         let dialect = connection.dialect();
-        tokio::spawn(serve(connection, queue));
+        let task = tokio::spawn(serve(connection, queue));
         LiveSession {
             dialect,
             backend,
             version: version.into(),
             commands,
+            task: Some(task.abort_handle()),
         }
     }
 
@@ -123,6 +126,14 @@ impl LiveSession {
             backend: 0,
             version: "".into(),
             commands: mpsc::unbounded_channel().0,
+            task: None,
+        }
+    }
+
+    /// Drops the connection without a termination message, even if a statement is in flight.
+    pub(crate) fn abort(&self) {
+        if let Some(task) = &self.task {
+            task.abort();
         }
     }
 

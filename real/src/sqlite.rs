@@ -3,11 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::TryStreamExt;
 use rowlock_model::sql_text;
-use rowlock_model::{BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, Value};
+use rowlock_model::{
+    BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, TransactionStatus, Value,
+};
 use sqlx::sqlite::{
     SqliteArguments, SqliteConnectOptions, SqliteConnection, SqliteError, SqliteJournalMode,
     SqliteRow, SqliteSynchronous,
@@ -17,9 +19,13 @@ use sqlx::{
     Statement, TypeInfo, ValueRef,
 };
 
+use crate::busy::{BusyHandler, Wake};
 use crate::error;
-use crate::session::DriverConnection;
+use crate::session::{DriverConnection, session_closed_error};
 use crate::statement::{TransactionTracker, command_tag, has_command};
+
+/// The bounds on the first busy timeout that tests whether a statement calls the busy handler.
+const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 /// SQLite's journal mode, which is a property of the database file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,6 +94,7 @@ impl SqliteTarget {
             rolled_back,
             transaction: TransactionTracker::default(),
             version,
+            busy_handler: None,
         })
     }
 
@@ -129,6 +136,8 @@ pub(crate) struct SqliteConn {
     rolled_back: Arc<AtomicBool>,
     transaction: TransactionTracker,
     version: String,
+    /// Replaces SQLite's busy handler in the sessions of a harness.
+    busy_handler: Option<BusyHandler>,
 }
 
 impl SqliteConn {
@@ -153,15 +162,116 @@ impl SqliteConn {
             .collect())
     }
 
+    pub(crate) fn set_busy_handler(&mut self, handler: BusyHandler) {
+        self.busy_handler = Some(handler);
+    }
+
     async fn run(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        let Some(mut handler) = self.busy_handler.take() else {
+            return self.attempt(sql, args).await;
+        };
+        let result = match is_pragma(sql, "busy_timeout") {
+            true => self.run_timeout_pragma(sql, &mut handler).await,
+            false => self.run_with_handler(sql, args, &mut handler).await,
+        };
+        handler.file.record_release();
+        self.busy_handler = Some(handler);
+        result
+    }
+
+    /// Runs `PRAGMA busy_timeout` on the handler's timeout instead of SQLite's.
+    async fn run_timeout_pragma(
+        &mut self,
+        sql: &str,
+        handler: &mut BusyHandler,
+    ) -> Result<QueryResult, DbError> {
+        self.set_native_timeout(handler.timeout).await?;
+        let result = self.attempt(sql, &[]).await;
+        let current = self.attempt("PRAGMA busy_timeout", &[]).await?;
+        let millis = current.scalar().and_then(Value::as_int).unwrap_or(0);
+        handler.timeout = Duration::from_millis(millis.unsigned_abs());
+        self.set_native_timeout(Duration::ZERO).await?;
+        result
+    }
+
+    async fn run_with_handler(
+        &mut self,
+        sql: &str,
+        args: &[Value],
+        handler: &mut BusyHandler,
+    ) -> Result<QueryResult, DbError> {
+        let start = Instant::now();
+        let mut result = self.attempt(sql, args).await;
+        if handler.timeout.is_zero() || !is_busy(sql, &result) {
+            return result;
+        }
+        // SQLite does not call the handler where waiting could deadlock. A statement that fails
+        // before a native timeout has elapsed did not call it. One that takes longer may only have
+        // been slow, so it must do so three times, with a timeout that doubles.
+        let timeout = (start.elapsed() * 2).clamp(PROBE_TIMEOUT.0, PROBE_TIMEOUT.1);
+        for timeout in [timeout, timeout * 2, timeout * 4] {
+            self.set_native_timeout(timeout).await?;
+            let start = Instant::now();
+            result = self.attempt(sql, args).await;
+            let has_waited = start.elapsed() >= timeout * 9 / 10;
+            self.set_native_timeout(Duration::ZERO).await?;
+            if !has_waited || !is_busy(sql, &result) {
+                return result;
+            }
+        }
+        let wait = handler.begin_wait();
+        while is_busy(sql, &result) {
+            let holds_locks = self.take_waiter_locks(sql).await;
+            let wake = handler.park(wait).await;
+            if holds_locks {
+                self.run_internal("ROLLBACK").await?;
+            }
+            match wake {
+                Some(Wake::Retry) => result = self.attempt(sql, args).await,
+                Some(Wake::Expire) => break,
+                None => return Err(session_closed_error()),
+            }
+        }
+        result
+    }
+
+    /// Takes the locks that a statement outside a transaction holds in SQLite's handler, but gives
+    /// up when it fails. Returns whether a transaction was opened for them.
+    ///
+    /// If the write lock is available, the statement is waiting for readers. A checkpoint holds the
+    /// write lock meanwhile. A writer also holds `PENDING`, as after a `COMMIT` that was busy.
+    async fn take_waiter_locks(&mut self, sql: &str) -> bool {
+        self.transaction.status() == TransactionStatus::Idle
+            && self.run_internal("BEGIN IMMEDIATE").await.is_ok()
+            && (is_pragma(sql, "wal_checkpoint") || self.run_internal("COMMIT").await.is_err())
+    }
+
+    async fn set_native_timeout(&mut self, timeout: Duration) -> Result<(), DbError> {
+        let sql = format!("PRAGMA busy_timeout = {}", timeout.as_millis());
+        self.run_internal(&sql).await
+    }
+
+    /// Runs a statement that the client did not send.
+    async fn run_internal(&mut self, sql: &str) -> Result<(), DbError> {
+        let text = AssertSqlSafe(sql.to_owned());
+        match (&mut self.connection).execute(text).await {
+            Ok(_) => Ok(()),
+            Err(failure) => Err(convert_error(&failure)),
+        }
+    }
+
+    /// Executes a statement once.
+    async fn attempt(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         let tag = command_tag(sql, Dialect::Sqlite);
-        if sql.contains('*') {
+        let changes = matches!(&*tag, "INSERT" | "UPDATE" | "DELETE" | "REPLACE");
+        // A read before a write would turn it into a lock upgrade, which never waits.
+        if sql.contains('*') && !changes {
             // SQLite notices another connection's schema change only when it executes a statement,
             // but the columns are fetched before execution.
             let look = AssertSqlSafe("SELECT 1 FROM sqlite_schema LIMIT 0".to_owned());
             let _ = (&mut self.connection).execute(look).await;
         }
-        let columns = self.columns(sql).await?;
+        let mut columns = self.columns(sql).await?;
         let mut arguments = SqliteArguments::default();
         for value in args {
             bind(&mut arguments, value)?;
@@ -186,16 +296,30 @@ impl SqliteConn {
         self.transaction
             .record_statement(sql, result.is_ok(), rolled_back);
         result.map_err(|failure| convert_error(&failure))?;
-        // SQLite reports the row count of the most recent write, even if that was an earlier
-        // statement.
-        let changes = matches!(&*tag, "INSERT" | "UPDATE" | "DELETE" | "REPLACE");
+        if sql.contains('*') && changes {
+            columns = self.columns(sql).await?;
+        }
         Ok(QueryResult {
             columns,
             rows: rows.into(),
+            // SQLite reports the row count of the most recent write, even if that was an earlier
+            // statement.
             affected: if changes { affected } else { 0 },
             tag,
             notices: Arc::default(),
         })
+    }
+}
+
+fn is_pragma(sql: &str, name: &str) -> bool {
+    &*command_tag(sql, Dialect::Sqlite) == "PRAGMA" && sql.to_ascii_lowercase().contains(name)
+}
+
+/// Returns whether a statement could not get a lock. A checkpoint reports that in its first column.
+fn is_busy(sql: &str, result: &Result<QueryResult, DbError>) -> bool {
+    match result {
+        Ok(result) => is_pragma(sql, "wal_checkpoint") && result.scalar() == Some(&Value::Int(1)),
+        Err(error) => &*error.code == "5",
     }
 }
 

@@ -18,6 +18,7 @@ pub mod shorten;
 pub mod style;
 pub mod terminal;
 pub mod timeline;
+pub mod unforced;
 
 pub use diagnose::Diagnostic;
 pub use frame::Frame;

@@ -124,6 +124,7 @@ impl ScheduleMetadata {
         ScheduleMetadata {
             file: ScheduleFile {
                 title: test.0.as_str().into(),
+                scenario: "".into(),
                 variant: "".into(),
                 property: "".into(),
                 detail: "".into(),

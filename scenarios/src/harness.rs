@@ -7,6 +7,11 @@ use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult};
 
+use crate::replay::free::FreeHarness;
+
+/// The label of a blocker that the harness cannot identify. It matches any blockers.
+pub const UNKNOWN_BLOCKER: &str = "another connection";
+
 /// A failure of the harness itself, as opposed to an error returned by a statement. For example,
 /// the server is unreachable or is not disposable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -14,6 +19,28 @@ use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult};
 pub struct HarnessError {
     /// A human-readable message. It never contains a password or a URL that includes one.
     pub message: String,
+    /// Whether the server works, but cannot be made to follow the order of the schedule.
+    pub cannot_force: bool,
+}
+
+impl HarnessError {
+    /// Creates an error that aborts the run.
+    pub fn new(message: impl Into<String>) -> HarnessError {
+        HarnessError {
+            message: message.into(),
+            cannot_force: false,
+        }
+    }
+
+    /// Creates an error which says that the order of the schedule cannot be forced. Any method of
+    /// a live harness may return it, and the processes of the schedule then
+    /// [run freely](crate::replay::free::reproduce) instead.
+    pub fn cannot_force(reason: impl Into<String>) -> HarnessError {
+        HarnessError {
+            message: reason.into(),
+            cannot_force: true,
+        }
+    }
 }
 
 /// The result of a [`Statement`].
@@ -111,7 +138,7 @@ pub trait Harness {
 
     /// Waits until every session is idle, closed or blocked, and returns the statements completed
     /// since the last call. `first` names the session to resume first where the server leaves the
-    /// order unspecified. A live harness ignores it; see [`prioritize`](Self::prioritize).
+    /// order unspecified. A live server ignores it; see [`prioritize`](Self::prioritize).
     fn settle(&mut self, first: Option<SessionId>) -> Result<Vec<Completion>, HarnessError>;
 
     /// Returns the info string of a session's last result (`mysql_info`), such as
@@ -124,6 +151,11 @@ pub trait Harness {
 
     /// Returns the sessions that are currently blocked, in ascending order.
     fn blocked(&mut self) -> Result<Vec<Blocked>, HarnessError>;
+
+    /// Returns whether [`blocked`](Self::blocked) identifies the blocking sessions.
+    fn reports_blockers(&self) -> bool {
+        true
+    }
 
     /// Resolves an existing deadlock by firing the deadlock check of `victim`, then settles. A live
     /// harness arranges this in advance as far as the server allows, with a per-session
@@ -160,9 +192,9 @@ pub trait Harness {
     /// Fails if this server cannot pause statements.
     fn pause_at(&mut self, plan: &PausePlan) -> Result<(), HarnessError> {
         let _ = plan;
-        Err(HarnessError {
-            message: "this server cannot pause statements between row locks".to_owned(),
-        })
+        Err(HarnessError::new(
+            "this server cannot pause statements between row locks",
+        ))
     }
 
     /// Returns the sessions that are currently paused, in ascending order.
@@ -179,9 +211,10 @@ pub trait Harness {
     /// # Errors
     /// Fails if the session is not paused.
     fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
-        Err(HarnessError {
-            message: format!("session {} is not paused", session.0),
-        })
+        Err(HarnessError::new(format!(
+            "session {} is not paused",
+            session.0
+        )))
     }
 
     /// Keeps these blocked sessions from resuming until a later call omits them or the harness is
@@ -193,6 +226,17 @@ pub trait Harness {
     fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
         let _ = sessions;
         Ok(())
+    }
+
+    /// Returns whether [`hold`](Self::hold) has an effect in the current run.
+    fn holds_waiters(&self) -> bool {
+        false
+    }
+
+    /// Sets whether [`hold`](Self::hold) has an effect on a simulated harness, so that it can
+    /// imitate a server whose waiters cannot be held back. A live harness ignores this.
+    fn set_holds_waiters(&mut self, holds_waiters: bool) {
+        let _ = holds_waiters;
     }
 
     /// Holds back all other waiters until the next [`settle`](Self::settle) finds `session` idle or
@@ -215,9 +259,10 @@ pub trait Harness {
     fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
         match size {
             0 => Ok(()),
-            _ => Err(HarnessError {
-                message: format!("no pooler is available for {}", self.dialect()),
-            }),
+            _ => Err(HarnessError::new(format!(
+                "no pooler is available for {}",
+                self.dialect()
+            ))),
         }
     }
 
@@ -235,14 +280,12 @@ pub trait Harness {
     /// Fails if the session is not waiting for a server connection, or if that connection is in
     /// use.
     fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
-        Err(HarnessError {
-            message: format!(
-                "session {} is not waiting for a server connection, so it cannot be routed \
+        Err(HarnessError::new(format!(
+            "session {} is not waiting for a server connection, so it cannot be routed \
                  to connection {}",
-                session.0,
-                backend + 1
-            ),
-        })
+            session.0,
+            backend + 1
+        )))
     }
 
     /// Disconnects a session's client without notifying the server. A statement in flight keeps
@@ -257,4 +300,9 @@ pub trait Harness {
 
     /// Runs a query on the committed state, outside the scheduled sessions.
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError>;
+
+    /// Returns the interface for running sessions concurrently, which only a live harness has.
+    fn free(&mut self) -> Option<&mut dyn FreeHarness> {
+        None
+    }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rowlock_model::schedule::{Granularity, Loss};
 use rowlock_model::{Isolation, Outcome};
 
+use crate::harness::UNKNOWN_BLOCKER;
 use crate::scenario::{Process, parse_duration};
 use crate::source::{Problem, Text};
 
@@ -138,6 +139,7 @@ impl Expected {
         match (self, outcome) {
             (Expected::Any, _) => true,
             (Expected::Waits(None), Outcome::Waits(_)) => true,
+            (Expected::Waits(_), Outcome::Waits(found)) if *found == [UNKNOWN_BLOCKER] => true,
             (Expected::Waits(Some(expected)), Outcome::Waits(found)) => expected
                 .iter()
                 .map(|s| &**s)

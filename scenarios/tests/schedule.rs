@@ -228,6 +228,7 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
         };
         ScheduleFile {
             title: texts[0].clone(),
+            scenario: texts[3].clone(),
             variant: texts[1].clone(),
             property: texts[2].clone(),
             detail: texts[3].clone(),

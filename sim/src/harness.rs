@@ -39,6 +39,7 @@ pub struct SimHarness {
     victims: Vec<SessionId>,
     /// The sessions that must not resume yet.
     held: Vec<SessionId>,
+    holds_waiters: bool,
 }
 
 impl fmt::Debug for SimHarness {
@@ -51,9 +52,7 @@ impl fmt::Debug for SimHarness {
 }
 
 fn failure(message: impl Into<String>) -> HarnessError {
-    HarnessError {
-        message: message.into(),
-    }
+    HarnessError::new(message)
 }
 
 fn convert_response(response: database::Response) -> StatementResult {
@@ -84,6 +83,7 @@ impl SimHarness {
             decisions: Vec::new(),
             victims: Vec::new(),
             held: Vec::new(),
+            holds_waiters: true,
         }
     }
 
@@ -387,8 +387,18 @@ impl Harness for SimHarness {
     }
 
     fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
-        self.held = sessions.to_vec();
+        if self.holds_waiters {
+            self.held = sessions.to_vec();
+        }
         Ok(())
+    }
+
+    fn holds_waiters(&self) -> bool {
+        self.holds_waiters
+    }
+
+    fn set_holds_waiters(&mut self, holds_waiters: bool) {
+        self.holds_waiters = holds_waiters;
     }
 
     fn pool(&mut self, size: u8) -> Result<(), HarnessError> {

@@ -2,11 +2,12 @@
 //! results.
 
 use rowlock::internals::reports::replay::{self as report, MirrorReport};
-use rowlock::internals::scenarios::replay::mirror;
+use rowlock::internals::scenarios::replay::mirror_forced;
 use rowlock::report::{Columns, json};
 
 use crate::args::Format;
-use crate::command::replay::{no_schedule_error, report_replay_error};
+use crate::command::replay::no_schedule_error;
+use crate::command::unforced::Fallback;
 use crate::config::{self, Target};
 use crate::exit::{Exit, Failure};
 use crate::harnesses::{self, HarnessCache};
@@ -32,14 +33,15 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     let mut live = HarnessCache::new(&config.target);
     let mut exit = Exit::Passed;
     let mut same: u64 = 0;
+    let mut fallback = Fallback::new("mirror", &config, columns, output);
     for item in &items {
         let dialect = item.case.database;
         let mut simulated = harnesses::simulated(dialect);
         let live = live.get_or_open(dialect)?;
-        let mirror = match mirror(&mut *simulated, live, item.script) {
+        let mirror = match mirror_forced(&mut *simulated, live, item.script) {
             Ok(mirror) => mirror,
             Err(error) => {
-                exit = exit.combine(report_replay_error(item, error, output)?);
+                exit = exit.combine(fallback.handle(live, item, error)?);
                 continue;
             }
         };
@@ -55,8 +57,13 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     }
     let all = items.len() as u64;
     match config.report.format {
-        Format::Human => output.line(&report::summary(all, same, "matched"))?,
-        Format::Json => output.line(&json::replay_summary(all, same, exit.number()))?,
+        Format::Human => {
+            output.line(&(report::summary(all, same, "matched") + &fallback.summary()))?;
+        }
+        Format::Json => {
+            let same = same + fallback.reproduced;
+            output.line(&json::replay_summary(all, same, exit.number()))?;
+        }
     }
     Ok(exit)
 }

@@ -9,3 +9,4 @@ pub(crate) mod replay;
 pub(crate) mod servers;
 pub(crate) mod show;
 pub(crate) mod spec;
+pub(crate) mod unforced;

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use rowlock::internals::reports::replay::{self as report, ReplayReport, Summary};
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::replay::{
-    Conclusion, ReplayError, ReplaySource, find_matching_branch, replay,
+    Conclusion, ReplayError, ReplaySource, check_forced, find_matching_branch, replay,
 };
 use rowlock::report::{Columns, json};
 
 use crate::args::Format;
+use crate::command::unforced::Fallback;
 use crate::config::{self, CaseFilter, Target};
 use crate::exit::{Exit, Failure};
 use crate::harnesses::{self, HarnessCache};
@@ -28,6 +29,7 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     let mut harnesses = HarnessCache::new(&config.target);
     let mut exit = Exit::Passed;
     let mut confirmed: u64 = 0;
+    let mut fallback = Fallback::new("replay", &config, columns, output);
     for item in &items {
         let harness = harnesses.get_or_open(item.case.database)?;
         let simulated = match config.target {
@@ -38,7 +40,7 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
         {
             Ok(run) => run,
             Err(error) => {
-                exit = exit.combine(report_replay_error(item, error, output)?);
+                exit = exit.combine(fallback.handle(harness, item, error)?);
                 continue;
             }
         };
@@ -59,8 +61,13 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     }
     let all = items.len() as u64;
     match config.report.format {
-        Format::Human => output.line(&report::summary(all, confirmed, "confirmed"))?,
-        Format::Json => output.line(&json::replay_summary(all, confirmed, exit.number()))?,
+        Format::Human => {
+            output.line(&(report::summary(all, confirmed, "confirmed") + &fallback.summary()))?;
+        }
+        Format::Json => {
+            let same = confirmed + fallback.reproduced;
+            output.line(&json::replay_summary(all, same, exit.number()))?;
+        }
     }
     Ok(exit)
 }
@@ -102,7 +109,8 @@ pub(crate) fn report_replay_error(
 }
 
 /// Replays a schedule up to `tries` times, retrying while the server produces a different permitted
-/// outcome. If a simulator is given, it decides which outcomes are permitted.
+/// outcome. If a simulator is given, it decides which outcomes are permitted, and a run in which
+/// the order was not forced is an error.
 fn replay_with_retries(
     harness: &mut dyn Harness,
     mut simulated: Option<Box<dyn Harness>>,
@@ -120,6 +128,9 @@ fn replay_with_retries(
             }
         }
         if number >= tries || !run.took_other_branch() {
+            if let Some(simulated) = simulated.as_deref_mut() {
+                check_forced(harness, simulated, script, &run)?;
+            }
             return Ok((run, number));
         }
         number += 1;

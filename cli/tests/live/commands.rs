@@ -67,7 +67,7 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
-fn rowlock(arguments: &[impl AsRef<OsStr>]) -> Output {
+pub(crate) fn rowlock(arguments: &[impl AsRef<OsStr>]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_rowlock"))
         .args(arguments)
         .current_dir(root())
@@ -76,7 +76,7 @@ fn rowlock(arguments: &[impl AsRef<OsStr>]) -> Output {
 }
 
 /// Fails with the full output of the command unless it exited with `code`.
-fn expect_exit(output: &Output, code: i32) -> TestResult {
+pub(crate) fn expect_exit(output: &Output, code: i32) -> TestResult {
     if output.status.code() == Some(code) {
         return Ok(());
     }

@@ -6,6 +6,7 @@
 mod commands;
 mod differential;
 mod mysqltest;
+mod unforced;
 
 use libtest_mimic::Arguments;
 use rowlock::internals::real::server;
@@ -21,6 +22,7 @@ fn main() {
     // The slowest tests come first, so that the short ones fill the remaining threads.
     let mut trials = commands::trials(&installed);
     trials.extend(differential::trials(&installed));
+    trials.extend(unforced::trials(&installed));
     trials.extend(mysqltest::trials(&arguments));
     libtest_mimic::run(&arguments, trials).exit();
 }

@@ -4,6 +4,7 @@
 //! statement is sent, [`settle`](Harness::settle) waits until every busy session has either responded
 //! or is reported as blocked. A slow statement that is not blocked is awaited.
 
+mod free;
 mod gate;
 mod mysql;
 mod pooled;
@@ -22,6 +23,7 @@ use rowlock_model::{
 use rowlock_scenarios::harness::{
     Blocked, Completion, Harness, HarnessError, PausePlan, Paused, StatementResult,
 };
+use rowlock_scenarios::replay::free::FreeHarness;
 use tokio::runtime::Runtime;
 
 use crate::server::{MySqlServer, PostgresServer};
@@ -129,9 +131,7 @@ impl InFlightRequest {
 
 /// Creates a harness error from a message.
 pub(crate) fn harness_error(message: impl Into<String>) -> HarnessError {
-    HarnessError {
-        message: message.into(),
-    }
+    HarnessError::new(message)
 }
 
 /// Returns a function that converts an error of the harness's own statements, adding `context`.
@@ -516,6 +516,9 @@ impl Harness for LiveHarness {
             self.runtime
                 .block_on(server.before_send(session, &mut slot.session, statement));
         }
+        if let Server::Sqlite(server) = &mut self.server {
+            server.record_sql(&statement.sql);
+        }
         self.may_terminate |= statement.sql.contains("pg_terminate_backend");
         if let Server::Postgres(server) = &mut self.server
             && let Some(pooled) = &mut server.pooled
@@ -556,7 +559,10 @@ impl Harness for LiveHarness {
         self.start(session, &statement)
     }
 
-    fn settle(&mut self, _first: Option<SessionId>) -> Result<Vec<Completion>, HarnessError> {
+    fn settle(&mut self, first: Option<SessionId>) -> Result<Vec<Completion>, HarnessError> {
+        if let Server::Sqlite(server) = &mut self.server {
+            server.first = first;
+        }
         let mut completions = Vec::new();
         self.wait_until_quiescent(&mut completions)?;
         if std::mem::take(&mut self.may_terminate) {
@@ -578,6 +584,10 @@ impl Harness for LiveHarness {
         on!(&mut self.server, server => {
             self.runtime.block_on(server.blocked(&busy, &all, &labels))
         })
+    }
+
+    fn reports_blockers(&self) -> bool {
+        !matches!(self.server, Server::Sqlite(_))
     }
 
     fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, HarnessError> {
@@ -657,7 +667,19 @@ impl Harness for LiveHarness {
             .collect();
         match &mut self.server {
             Server::Postgres(server) => server.suspend(&backends),
-            _ => Ok(()),
+            Server::Sqlite(server) => {
+                server.held = sessions.to_vec();
+                Ok(())
+            }
+            Server::MySql(_) => Ok(()),
+        }
+    }
+
+    fn holds_waiters(&self) -> bool {
+        match &self.server {
+            Server::Postgres(server) => server.can_suspend(),
+            Server::MySql(_) => false,
+            Server::Sqlite(_) => true,
         }
     }
 
@@ -693,12 +715,12 @@ impl Harness for LiveHarness {
         match &mut self.server {
             Server::Postgres(server) => self.runtime.block_on(server.terminate(backend)),
             Server::MySql(server) => self.runtime.block_on(server.terminate(backend)),
-            Server::Sqlite(_) => {
+            Server::Sqlite(server) => {
                 let open = std::mem::replace(
-                    &mut self.slot(session)?.session,
+                    &mut self.sessions[usize::from(session.0)].session,
                     LiveSession::closed(Dialect::Sqlite),
                 );
-                match self.runtime.block_on(open.close()) {
+                match self.runtime.block_on(server.close(session, open)) {
                     // The session was already closed when its client disconnected.
                     Err(error) if error.class == ErrorClass::ConnectionLost => Ok(()),
                     closed => closed.map_err(with_context("cannot close a session")),
@@ -708,6 +730,10 @@ impl Harness for LiveHarness {
     }
 
     fn advance(&mut self, by: Duration) -> Result<(), HarnessError> {
+        if let Server::Sqlite(server) = &mut self.server {
+            server.advance(by);
+            return Ok(());
+        }
         // The sessions keep running on their own threads.
         std::thread::sleep(by);
         Ok(())
@@ -715,5 +741,9 @@ impl Harness for LiveHarness {
 
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError> {
         on!(&mut self.server, server => self.runtime.block_on(server.query(sql)))
+    }
+
+    fn free(&mut self) -> Option<&mut dyn FreeHarness> {
+        Some(self)
     }
 }

@@ -308,7 +308,7 @@ impl PostgresHarness {
 
     /// Returns whether backends can be suspended. This requires a throwaway server on which they
     /// wait only for locks, so neither a pooler nor gates may be in use.
-    fn can_suspend(&self) -> bool {
+    pub(super) fn can_suspend(&self) -> bool {
         let ours = matches!(self.ownership, Ownership::Server { .. });
         ours && self.pool_size == 0 && self.gates.is_none()
     }
@@ -414,7 +414,7 @@ impl PostgresHarness {
         if self.pooled.is_some() {
             return match victims.is_empty() {
                 true => Ok(()),
-                false => Err(harness_error(
+                false => Err(HarnessError::cannot_force(
                     "deadlock victims cannot be planned behind a pooler",
                 )),
             };
@@ -423,7 +423,7 @@ impl PostgresHarness {
         if !self.is_superuser {
             return match victims.is_empty() {
                 true => Ok(()),
-                false => Err(harness_error(
+                false => Err(HarnessError::cannot_force(
                     "planning deadlock victims requires a superuser (to set deadlock_timeout)",
                 )),
             };

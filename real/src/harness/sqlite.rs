@@ -1,16 +1,32 @@
 //! The live harness for SQLite. All sessions of a run share one temporary file.
+//!
+//! The harness takes the place of SQLite's busy handler (see [`crate::busy`]), so it decides when
+//! each waiting statement is attempted again.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, Isolation, QueryResult};
+use rowlock_model::{DbError, Dialect, Isolation, QueryResult, Session};
 use rowlock_scenarios::harness::{Blocked, HarnessError};
 use tempfile::TempDir;
 
 use super::{harness_error, with_context};
+use crate::busy::{self, BusyControl, FileState};
 use crate::directory::private_directory;
 use crate::session::{DriverConnection, LiveSession};
 use crate::sqlite::{Journal, SqliteTarget};
+
+/// Text that occurs in all SQL that reads the clock, in lowercase and without whitespace.
+const CLOCK_FUNCTIONS: [&str; 6] = [
+    "'now'",
+    "current_",
+    "date(",
+    "time(",
+    "julianday(",
+    "unixepoch(",
+];
 
 #[derive(Debug)]
 pub(super) struct SqliteHarness {
@@ -19,6 +35,15 @@ pub(super) struct SqliteHarness {
     /// The number of the current run. Each run uses its own file.
     run: u64,
     version: String,
+    /// `None` if sessions use SQLite's own busy handler.
+    file: Option<Arc<FileState>>,
+    controls: BTreeMap<SessionId, BusyControl>,
+    /// Whether any SQL of the current run may have read the clock.
+    has_read_clock: bool,
+    /// The waiters that must not be woken.
+    pub(super) held: Vec<SessionId>,
+    /// The waiter to wake first.
+    pub(super) first: Option<SessionId>,
 }
 
 impl SqliteHarness {
@@ -31,6 +56,11 @@ impl SqliteHarness {
             journal,
             run: 0,
             version: String::new(),
+            file: None,
+            controls: BTreeMap::new(),
+            has_read_clock: false,
+            held: Vec::new(),
+            first: None,
         };
         let link = harness
             .target()
@@ -55,6 +85,10 @@ impl SqliteHarness {
     }
 
     pub(super) async fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
+        self.file = Some(Arc::default());
+        self.controls.clear();
+        self.has_read_clock = false;
+        self.held.clear();
         // Use a new file, because the last session may still be closing the old one.
         let old = self.directory.path().join(format!("run-{}.db", self.run));
         let _ = std::fs::remove_file(old);
@@ -69,6 +103,7 @@ impl SqliteHarness {
             .await
             .map_err(with_context("cannot open the database file"))?;
         for script in setup {
+            self.record_sql(script);
             super::run_setup_script(&mut session, script).await?;
         }
         session
@@ -79,7 +114,7 @@ impl SqliteHarness {
 
     pub(super) async fn connect(
         &mut self,
-        _id: SessionId,
+        id: SessionId,
         _label: &str,
         isolation: Option<Isolation>,
     ) -> Result<LiveSession, HarnessError> {
@@ -91,30 +126,92 @@ impl SqliteHarness {
                 )));
             }
         }
-        let link = self
+        let mut link = self
             .target()
             .connect()
             .await
             .map_err(with_context("cannot open the database file"))?;
+        if let Some(file) = &self.file {
+            let (handler, control) = busy::handler(file);
+            link.set_busy_handler(handler);
+            self.controls.insert(id, control);
+        }
         Ok(LiveSession::from_sqlite(link))
     }
 
-    /// Returns all busy sessions. With a busy timeout of 0, no session ever blocks.
+    /// Leaves waits to SQLite in the sessions that are opened before the next reset.
+    pub(super) fn use_native_busy_handler(&mut self) {
+        self.file = None;
+    }
+
+    /// Closes a session, aborting its statement if that is waiting.
+    pub(super) async fn close(&mut self, id: SessionId, open: LiveSession) -> Result<(), DbError> {
+        self.controls.remove(&id);
+        let closed = open.close().await;
+        if let Some(file) = &self.file {
+            file.record_release();
+        }
+        closed
+    }
+
+    /// Notes whether `sql` may read the clock.
+    pub(super) fn record_sql(&mut self, sql: &str) {
+        let text = sql.split_whitespace().collect::<String>().to_lowercase();
+        self.has_read_clock |= CLOCK_FUNCTIONS.iter().any(|name| text.contains(name));
+    }
+
+    /// Advances the clock of the busy timeouts. Real time passes only if SQL could notice it, by
+    /// comparing the clock with an earlier reading.
+    pub(super) fn advance(&mut self, by: Duration) {
+        if let Some(file) = &self.file {
+            file.advance(by);
+        }
+        if self.has_read_clock || self.file.is_none() {
+            std::thread::sleep(by);
+        }
+    }
+
+    fn wait(&self, session: SessionId) -> Option<busy::Wait> {
+        self.controls.get(&session)?.wait()
+    }
+
+    /// Returns the sessions in `busy` that are not waiting. If there are none, wakes one waiter
+    /// that may be able to proceed and returns it, so that waiters never race with each other.
     pub(super) async fn running(
         &mut self,
         busy: &[(SessionId, i64)],
         _all: &[(SessionId, i64)],
     ) -> Result<Vec<SessionId>, HarnessError> {
-        Ok(busy.iter().map(|(session, _)| *session).collect())
+        let (mut waiting, running): (Vec<_>, Vec<_>) = busy
+            .iter()
+            .map(|(session, _)| *session)
+            .partition(|session| self.wait(*session).is_some());
+        if !running.is_empty() {
+            return Ok(running);
+        }
+        waiting.retain(|session| !self.held.contains(session));
+        waiting.sort_by_key(|session| {
+            let number = self.wait(*session).map(|wait| wait.number);
+            (Some(*session) != self.first, number)
+        });
+        let woken = waiting.into_iter().find(|s| self.controls[s].wake_if_due());
+        Ok(woken.into_iter().collect())
     }
 
+    /// Returns the waiting sessions. SQLite does not tell which connections hold the locks.
     pub(super) async fn blocked(
         &mut self,
-        _busy: &[(SessionId, i64)],
+        busy: &[(SessionId, i64)],
         _all: &[(SessionId, i64)],
         _labels: &[&str],
     ) -> Result<Vec<Blocked>, HarnessError> {
-        Ok(Vec::new())
+        let waiting = busy.iter().filter(|(id, _)| self.wait(*id).is_some());
+        let blocked = waiting.map(|(session, _)| Blocked {
+            session: *session,
+            blockers: Vec::new(),
+            object: "the database file".to_owned(),
+        });
+        Ok(blocked.collect())
     }
 
     pub(super) async fn plan_victims(

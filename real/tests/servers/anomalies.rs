@@ -117,7 +117,7 @@ fn observe(
         let anomaly = anomaly.ok_or_else(|| format!("no script for {}", cell.anomaly))?;
         let mut level = cell.settings()?;
         let mut got = anomaly::run(&mut harness, anomaly, &level)?;
-        if cell.difference(&got).is_some() && level.busy_timeout.is_some() {
+        if cell.difference(&got).is_some() && matches!(target, Target::Sqlite(_)) {
             level.latest_first = true;
             got = anomaly::run(&mut harness, anomaly, &level)?;
         }

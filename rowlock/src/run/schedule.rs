@@ -20,6 +20,7 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
     });
     ScheduleFile {
         title: scenario.title.clone(),
+        scenario: scenario.source.path.clone(),
         variant: case.variant.clone(),
         property: violation.property.as_str().into(),
         detail: violation.detail.as_str().into(),

@@ -41,7 +41,7 @@ pub fn find_matching_branch(
     let mut best: Option<BranchMatch> = None;
     for branches in 1.. {
         simulated.set_decisions(&choices);
-        let found = run(simulated, script, false);
+        let found = run(simulated, script, !whole);
         let decisions = simulated.decisions();
         simulated.set_decisions(&[]);
         let next = next_choices(&decisions);

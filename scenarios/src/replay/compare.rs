@@ -3,6 +3,7 @@
 use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, Value};
 
 use super::server_ids::IdMap;
+use crate::harness::UNKNOWN_BLOCKER;
 
 /// Returns whether `actual` matches `expected`.
 ///
@@ -23,7 +24,8 @@ pub(super) fn outcomes_match(expected: &Outcome, actual: &Outcome, ids: &mut IdM
         }
         (Outcome::Failed(expected), Outcome::Failed(actual)) => errors_match(expected, actual),
         (Outcome::Waits(expected), Outcome::Waits(actual)) => {
-            expected.is_empty() || actual.is_empty() || expected == actual
+            let is_unknown = actual.is_empty() || *actual == [UNKNOWN_BLOCKER];
+            expected.is_empty() || is_unknown || expected == actual
         }
         (Outcome::Pauses(expected), Outcome::Pauses(actual)) => {
             expected.is_empty() || actual.is_empty() || expected == actual

@@ -6,8 +6,8 @@ use rowlock_model::schedule::Event;
 use super::branch::find_matching_branch;
 use super::compare::{describe, outcomes_match};
 use super::server_ids::IdMap;
-use super::{Replay, ReplayError, ReplaySource, run};
-use crate::harness::Harness;
+use super::{BlockedSession, Replay, ReplayError, ReplaySource, run};
+use crate::harness::{Harness, UNKNOWN_BLOCKER};
 
 /// The degree to which two harnesses agree on a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub(super) fn first_difference(left: &Replay, right: &Replay) -> Option<Differen
                 .zip(&r_events)
                 .all(|(l, r)| events_match(l, r, &mut ids));
         let (l_waiting, r_waiting) = (waiting(l), waiting(r));
-        if !outcomes || l_waiting != r_waiting {
+        if !outcomes || !waits_match(&l.waiting, &r.waiting) {
             let text = |events: &[&Event], other: &[&Event], waiting: &[String]| {
                 let nothing = Outcome::Waits(Vec::new());
                 let mut parts: Vec<String> = events
@@ -134,6 +134,13 @@ pub(super) fn first_difference(left: &Replay, right: &Replay) -> Option<Differen
         left: l.actual.clone(),
         right: r.actual.clone(),
     })
+}
+
+fn waits_match(left: &[BlockedSession], right: &[BlockedSession]) -> bool {
+    let matches = |(l, r): (&BlockedSession, &BlockedSession)| {
+        l.session == r.session && (l.blockers == r.blockers || r.blockers == [UNKNOWN_BLOCKER])
+    };
+    left.len() == right.len() && left.iter().zip(right).all(matches)
 }
 
 /// Returns the event itself followed by the resumed sessions, sorted by label because their order

@@ -8,10 +8,12 @@ mod branch;
 mod compare;
 mod execute;
 mod file_run;
+pub mod free;
 mod mirror;
 mod pinned_run;
 mod server_ids;
 mod session_table;
+mod unforced;
 mod uuid;
 
 use std::sync::Arc;
@@ -28,14 +30,19 @@ use crate::schedule::ScheduleFile;
 pub use branch::{BranchMatch, find_matching_branch};
 pub use mirror::{Agreement, Difference, Mirror, mirror};
 use rowlock_model::server_id::collect_server_ids;
+pub use unforced::{check_forced, mirror_forced};
 
 /// An error that prevented a replay from running. It says nothing about the scenario's verdict.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// The harness failed.
     #[error("{0}")]
-    Harness(#[from] HarnessError),
-    /// The server cannot be made to follow this schedule.
+    Harness(HarnessError),
+    /// The server cannot be made to follow the order of this schedule, for the given reason. See
+    /// [`free::reproduce`] for the alternative.
+    #[error("{0}")]
+    CannotForce(String),
+    /// The server lacks something that this schedule needs, such as a pooler.
     #[error("{}", .0.message)]
     Impossible(HarnessError),
     /// The server rejected the setup script or a session's connect script.
@@ -57,6 +64,15 @@ pub enum ReplayError {
         /// The reason that the event cannot be executed.
         message: String,
     },
+}
+
+impl From<HarnessError> for ReplayError {
+    fn from(error: HarnessError) -> ReplayError {
+        match error.cannot_force {
+            true => ReplayError::CannotForce(error.message),
+            false => ReplayError::Harness(error),
+        }
+    }
 }
 
 /// The schedule to replay.

@@ -449,7 +449,7 @@ impl PinnedRun<'_, '_> {
 
 /// Returns the host's clock during a replay. It starts at a fixed timestamp and advances only as
 /// the schedule dictates.
-fn now_micros(elapsed_micros: i64) -> i64 {
+pub(super) fn now_micros(elapsed_micros: i64) -> i64 {
     const START_MICROS: i64 = 1_700_000_000_000_000;
     START_MICROS + elapsed_micros
 }

@@ -8,7 +8,7 @@ use rowlock_model::schedule::{Loss, SessionId, Statement};
 use rowlock_model::{BatchResult, DbError, Isolation, Outcome, QueryResult};
 
 use super::{BlockedSession, ReplayError};
-use crate::harness::{Completion, Harness, PausePlan, Paused, StatementResult};
+use crate::harness::{Completion, Harness, PausePlan, Paused, StatementResult, UNKNOWN_BLOCKER};
 
 /// A session, as identified by the schedule.
 pub(super) struct SessionEntry {
@@ -119,7 +119,7 @@ impl<'a> SessionTable<'a> {
             table
                 .harness
                 .pause_at(&plan)
-                .map_err(ReplayError::Impossible)?;
+                .map_err(|error| ReplayError::CannotForce(error.message))?;
         }
         Ok(table)
     }
@@ -442,6 +442,9 @@ impl<'a> SessionTable<'a> {
             let mut blockers: Vec<String> = blocked.blockers.iter().map(|id| label(*id)).collect();
             blockers.sort();
             blockers.dedup();
+            if !self.harness.reports_blockers() {
+                blockers = vec![UNKNOWN_BLOCKER.to_owned()];
+            }
             BlockedSession {
                 session: label(blocked.session),
                 blockers,

@@ -25,6 +25,8 @@ pub const HEADER: &str = "rowlock schedule 1";
 pub struct ScheduleFile {
     /// The title of the scenario, or empty.
     pub title: Arc<str>,
+    /// The path of the scenario file as it was given to `check`, or empty.
+    pub scenario: Arc<str>,
     /// The variant of the scenario, or empty for the top level.
     pub variant: Arc<str>,
     /// The violated property, or empty if the schedule is not a counterexample.

@@ -37,6 +37,7 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
     }
     let mut file = ScheduleFile {
         title: "".into(),
+        scenario: "".into(),
         variant: "".into(),
         property: "".into(),
         detail: "".into(),
@@ -208,6 +209,7 @@ fn header<'a>(
     let key = cursor.plain();
     match key {
         "title" => file.title = text(line, &mut cursor, lines)?,
+        "scenario" => file.scenario = text(line, &mut cursor, lines)?,
         "variant" => file.variant = text(line, &mut cursor, lines)?,
         "property" => file.property = text(line, &mut cursor, lines)?,
         "detail" => file.detail = text(line, &mut cursor, lines)?,
@@ -264,7 +266,7 @@ fn header<'a>(
         _ => {
             let message = format!("unknown header `{key}`");
             return Err(line.problem(message).help(
-                "valid headers: title, variant, property, detail, check, database, \
+                "valid headers: title, scenario, variant, property, detail, check, database, \
                  isolation, bounds, granularity, pooler, found-rows, matters, process-ids, \
                  transaction-ids, process, connect, setup; followed by `events`",
             ));

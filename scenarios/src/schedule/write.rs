@@ -15,6 +15,7 @@ impl fmt::Display for ScheduleFile {
         writeln!(f, "{HEADER}")?;
         let headers = [
             ("title", &self.title),
+            ("scenario", &self.scenario),
             ("variant", &self.variant),
             ("property", &self.property),
             ("detail", &self.detail),

@@ -5,7 +5,6 @@
 //! code runs them on any [`Harness`].
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, Isolation, QueryResult};
@@ -40,13 +39,8 @@ pub struct SessionSettings {
     pub begin: String,
     /// Whether to strip `for update` from statements, because SQLite does not support it.
     pub has_no_for_update: bool,
-    /// SQLite's busy timeout on a live server, as set by `connect`. A statement that fails with
-    /// `SQLITE_BUSY` (5) only after this time counts as blocked, and is resent after another
-    /// session makes progress.
-    pub busy_timeout: Option<Duration>,
-    /// Whether the most recently blocked statement is resent first after a
-    /// [`busy_timeout`](Self::busy_timeout). SQLite's waiters poll, so their wake-up order is
-    /// unspecified.
+    /// Whether the most recently blocked statement resumes first. SQLite's waiters poll, so their
+    /// wake-up order is unspecified.
     pub latest_first: bool,
 }
 
@@ -86,10 +80,8 @@ struct SessionState {
     id: SessionId,
     /// The lines waiting to be sent.
     queue: VecDeque<usize>,
-    /// The line in flight and the time it was sent.
-    in_flight: Option<(usize, Instant)>,
-    /// A line to resend because SQLite's busy handler timed out.
-    retry: Option<usize>,
+    /// The line in flight.
+    in_flight: Option<usize>,
     failed: bool,
 }
 
@@ -118,8 +110,8 @@ pub fn run(
     let mut names: Vec<&str> = Vec::new();
     let mut lines = Vec::new();
     for line in anomaly.script.lines() {
-        let (name, sql) = line.split_once(": ").ok_or_else(|| HarnessError {
-            message: format!("{}: `{line}` has no session prefix", anomaly.name),
+        let (name, sql) = line.split_once(": ").ok_or_else(|| {
+            HarnessError::new(format!("{}: `{line}` has no session prefix", anomaly.name))
         })?;
         let actor = names.iter().position(|n| *n == name).unwrap_or_else(|| {
             names.push(name);
@@ -134,7 +126,6 @@ pub fn run(
             id: harness.connect(name, level.isolation)?,
             queue: VecDeque::new(),
             in_flight: None,
-            retry: None,
             failed: false,
         });
     }
@@ -175,9 +166,7 @@ impl Runner<'_> {
         };
         for actor in 0..self.actors.len() {
             let result = self.execute_now(actor, script)?;
-            result.map_err(|error| HarnessError {
-                message: format!("{script}: {error}"),
-            })?;
+            result.map_err(|error| HarnessError::new(format!("{script}: {error}")))?;
         }
         Ok(())
     }
@@ -198,49 +187,20 @@ impl Runner<'_> {
                 false => self.record_completion(completion)?,
             }
         }
-        own_result.ok_or_else(|| HarnessError {
-            message: format!("`{sql}` returned no result"),
-        })
+        own_result.ok_or_else(|| HarnessError::new(format!("`{sql}` returned no result")))
     }
 
     /// Sends queued lines until every session is blocked or has nothing left to send.
     fn advance(&mut self) -> Result<(), HarnessError> {
-        let mut retried: Vec<usize> = Vec::new();
-        loop {
-            let free = |a: &SessionState| {
-                a.in_flight.is_none() && a.retry.is_none() && !a.queue.is_empty()
-            };
-            if let Some(actor) = self.actors.iter().position(free) {
-                if let Some(line) = self.actors[actor].queue.pop_front() {
-                    retried.clear();
-                    if self.actors[actor].failed {
-                        self.skip_line(actor, line)?;
-                        continue;
-                    }
-                    self.send(actor, line)?;
-                }
-                continue;
-            }
-            // Retry statements that hit SQLite's busy timeout, once each time another session makes
-            // progress.
-            let waits = self.actors.iter().enumerate();
-            let waits = waits
-                .filter_map(|(i, a)| Some((a.retry?, i)))
-                .filter(|(_, i)| !retried.contains(i));
-            let again = match self.level.latest_first {
-                true => waits.max(),
-                false => waits.min(),
-            };
-            let Some((line, actor)) = again else {
-                return Ok(());
-            };
-            retried.push(actor);
-            self.actors[actor].retry = None;
-            self.send(actor, line)?;
-            if self.actors[actor].retry.is_none() {
-                retried.clear();
+        let free = |a: &SessionState| a.in_flight.is_none() && !a.queue.is_empty();
+        while let Some(actor) = self.actors.iter().position(free) {
+            match self.actors[actor].queue.pop_front() {
+                Some(line) if self.actors[actor].failed => self.skip_line(actor, line)?,
+                Some(line) => self.send(actor, line)?,
+                None => {}
             }
         }
+        Ok(())
     }
 
     /// Skips a line of a failed session, except that `commit` becomes `rollback`.
@@ -258,19 +218,17 @@ impl Runner<'_> {
         let waiting = self
             .actors
             .iter()
-            .filter_map(|a| Some((a.in_flight?.0, a.id)));
+            .filter_map(|a| Some((a.in_flight?, a.id)));
         let first = match self.level.latest_first {
             true => waiting.max().map(|(_, id)| id),
             false => None,
         };
-        self.actors[actor].in_flight = Some((line, Instant::now()));
+        self.actors[actor].in_flight = Some(line);
         self.harness.send(self.actors[actor].id, &statement(&sql))?;
         for completion in self.harness.settle(first)? {
             self.record_completion(completion)?;
         }
-        let waits =
-            self.actors[actor].in_flight.is_some() || self.actors[actor].retry == Some(line);
-        if waits && !self.waited[line] {
+        if self.actors[actor].in_flight.is_some() && !self.waited[line] {
             self.waited[line] = true;
             self.blocked.push(self.actors[actor].name.clone());
         }
@@ -282,18 +240,10 @@ impl Runner<'_> {
         let Some(actor) = self.actors.iter().position(|a| a.id == session) else {
             return Ok(());
         };
-        let (Some((line, since)), Some(result)) =
-            (self.actors[actor].in_flight.take(), exec(completion))
+        let (Some(line), Some(result)) = (self.actors[actor].in_flight.take(), exec(completion))
         else {
             return Ok(());
         };
-        if let (Err(error), Some(timeout)) = (&result, self.level.busy_timeout)
-            && &*error.code == "5"
-            && since.elapsed() * 2 > timeout
-        {
-            self.actors[actor].retry = Some(line);
-            return Ok(());
-        }
         if let Err(error) = &result {
             let name = &self.actors[actor].name;
             self.errors.push(format!("{name}:{}", error.code));
@@ -441,7 +391,6 @@ impl Cell {
                 begin: begin.to_lowercase(),
                 has_no_for_update: true,
                 connect: Some("pragma busy_timeout = 100".to_owned()),
-                busy_timeout: Some(Duration::from_millis(100)),
                 ..SessionSettings::default()
             });
         }

@@ -54,9 +54,7 @@ enum TimerKind {
 }
 
 fn failure(message: impl Into<String>) -> HarnessError {
-    HarnessError {
-        message: message.into(),
-    }
+    HarnessError::new(message)
 }
 
 impl SimSpecHarness {

@@ -7,8 +7,9 @@
 //! * `programs`: several sessions on one SQLite file, comparing every result and busy error.
 //! * `projects`: fixed SQL from real-world queues, locks and schedulers.
 //! * `plans`: the access paths that PostgreSQL's planner chooses.
+//! * `free_running`: the outcomes of concurrent programs, which the explorer must reach.
 //!
-//! Each test must reproduce its file in `pins/` exactly: the counts, every difference with both
+//! Each other test must reproduce its file in `pins/` exactly: the counts, every difference with both
 //! results, and every unsupported input. `UPDATE_GOLDENFILES=1` rewrites these files.
 //!
 //! Tests whose names end with `_deep` run many more inputs and must be requested by name:
@@ -17,6 +18,7 @@
 //! are checked against [`Bounds`]. `docs/compatibility.md` describes the known differences.
 
 mod expressions;
+mod free_running;
 mod grammar;
 mod migrations;
 mod pair;
@@ -226,7 +228,7 @@ fn env_number(variable: &str) -> Option<u64> {
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let seed = env_number("ROWLOCK_SEED").unwrap_or(DEFAULT_SEED);
     let requested = env_number("ROWLOCK_INPUTS");
-    let mut trials = Vec::new();
+    let mut trials = free_running::trials(installed);
     for test in GENERATED {
         for &(server, pinned_count, bounds) in test.servers {
             for (suffix, factor) in [("", 1), ("_deep", test.deep_factor)] {

@@ -1,7 +1,7 @@
 //! Differential test of several sessions on one SQLite file, randomly interleaved. Compares every
 //! result, which statements are busy and whether they wait, and the final table contents.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use libtest_mimic::Failed;
 use rowlock::internals::model::schedule::{SessionId, Statement};
@@ -146,11 +146,7 @@ impl Program {
 
 /// Runs a program and returns one line per step and per final table. Returns `None` if a statement
 /// is unsupported.
-fn run(
-    harness: &mut dyn Harness,
-    program: &Program,
-    is_real: bool,
-) -> Result<Option<Vec<String>>, Failed> {
+fn run(harness: &mut dyn Harness, program: &Program) -> Result<Option<Vec<String>>, Failed> {
     harness.reset(&[SETUP.to_owned()])?;
     let mut sessions = Vec::new();
     for (i, polls) in program.polls.iter().enumerate() {
@@ -158,22 +154,18 @@ fn run(
         sessions.push(session);
         if *polls {
             let pragma = format!("PRAGMA busy_timeout = {}", TIMEOUT.as_millis());
-            step(harness, session, &pragma, is_real)?;
+            step(harness, session, &pragma)?;
         }
     }
     let mut lines = Vec::new();
     for (session, sql) in &program.steps {
-        match step(harness, sessions[*session], sql, is_real)? {
-            // Without a busy timeout, SQLite does not poll, so a late error is due to machine load.
-            Some(line) if is_real && !program.polls[*session] => {
-                lines.push(line.trim_end_matches(POLLED).to_owned());
-            }
+        match step(harness, sessions[*session], sql)? {
             Some(line) => lines.push(line),
             None => return Ok(None),
         }
     }
     for session in &sessions {
-        step(harness, *session, "ROLLBACK", is_real)?;
+        step(harness, *session, "ROLLBACK")?;
     }
     for table in ["a", "b", "c"] {
         let result = harness.query(&format!("SELECT * FROM {table} ORDER BY 1, 2"));
@@ -189,19 +181,16 @@ fn step(
     harness: &mut dyn Harness,
     session: SessionId,
     sql: &str,
-    is_real: bool,
 ) -> Result<Option<String>, Failed> {
     let statement = Statement {
         sql: sql.into(),
         args: Vec::<Value>::new(),
         batch: false,
     };
-    let begun = Instant::now();
     harness.send(session, &statement)?;
     let mut completions = harness.settle(None)?;
-    let mut waited = is_real && begun.elapsed() >= TIMEOUT * 9 / 10;
-    if completions.is_empty() && !is_real {
-        waited = true;
+    let waited = completions.is_empty();
+    if waited {
         harness.advance(TIMEOUT * 2)?;
         completions = harness.settle(None)?;
     }
@@ -211,7 +200,6 @@ fn step(
     let StatementResult::Exec(result) = completion.result else {
         return Err("a single statement returned a batch result".into());
     };
-    // A slow result other than a busy error may be due to machine load.
     let busy = |error: &DbError| matches!(&*error.code, "5" | "517");
     let waited = waited && result.as_ref().is_err_and(busy);
     Ok(format_result(result).map(|line| match waited {
@@ -230,18 +218,18 @@ struct Harnesses {
 impl Harnesses {
     /// Runs a program on both sides and compares them up to the first step that differs.
     fn compare(&mut self, program: &Program) -> Result<Outcome, Failed> {
-        let Some(simulated) = run(&mut self.simulated, program, false)? else {
+        let Some(simulated) = run(&mut self.simulated, program)? else {
             return Ok(Outcome::Unsupported);
         };
         let mut attempts = 0;
         loop {
-            let real = run(&mut self.real, program, true)?
+            let real = run(&mut self.real, program)?
                 .ok_or("the real database reported an unsupported statement")?;
             let Some(at) = (0..real.len()).find(|at| real[*at] != simulated[*at]) else {
                 return Ok(Outcome::Equal);
             };
             attempts += 1;
-            // On a loaded machine, an immediate busy error can take as long as the timeout.
+            // On a loaded machine, the harness can mistake a slow busy error for a wait.
             if attempts <= MAX_RETRIES && real[at].strip_suffix(POLLED) == Some(&simulated[at]) {
                 self.retries += 1;
                 continue;

@@ -1,0 +1,123 @@
+//! Reports for a schedule whose order could not be forced, so that its processes ran freely.
+
+use rowlock_scenarios::replay::free::{Evidence, Reproduction};
+use serde::Serialize;
+
+use crate::json::{self, CaseKeys, SCHEMA};
+use crate::layout::{padding, pluralize};
+use crate::style::paint;
+use crate::terminal::{Case, Columns, RenderOptions};
+
+/// The result of running the processes of one schedule freely.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnforcedReport {
+    /// The case that the schedule belongs to.
+    pub case: Case,
+    /// The name of the pinned schedule, or `schedule`.
+    pub schedule: String,
+    /// The server's name and version.
+    pub server: String,
+    /// The reason that the order could not be forced.
+    pub reason: String,
+    /// The result of the free rounds.
+    pub reproduction: Reproduction,
+}
+
+impl UnforcedReport {
+    /// Returns whether at least one round reproduced the schedule.
+    pub fn is_reproduced(&self) -> bool {
+        self.reproduction.reproduced > 0
+    }
+}
+
+/// Renders a summary line, followed by the reason and by what was run.
+pub fn text(report: &UnforcedReport, columns: Columns, options: &RenderOptions) -> String {
+    let palette = &options.palette;
+    let Reproduction {
+        reproduced,
+        rounds,
+        evidence,
+    } = report.reproduction;
+    let (word, style, result) = match report.is_reproduced() {
+        true => (
+            "ok",
+            palette.good,
+            format!("reproduced {reproduced} of {rounds}"),
+        ),
+        false => ("open", palette.warn, "not reproduced".to_owned()),
+    };
+    let method = match evidence {
+        Evidence::Property => "the scenario's processes ran freely, and the property was checked",
+        Evidence::Outcomes => {
+            "the schedule's statements ran freely, and their results were compared"
+        }
+    };
+    let name = report.case.name();
+    let target = report.case.target();
+    let cost = format!("{}, {}", report.server, pluralize(rounds.into(), "round"));
+    format!(
+        "{}{}  {name}{}  {target}{}  {}: {result}  {}\n        \
+         the order cannot be forced: {}\n        {method}",
+        paint(style, word),
+        padding(word, 6),
+        padding(&name, columns.name),
+        padding(&target, columns.target),
+        report.schedule,
+        paint(palette.dim, &cost),
+        report.reason,
+    )
+}
+
+/// Renders the part of a command's final line that counts these schedules. Empty if there are none.
+pub fn summary(reproduced: u64, not_reproduced: u64) -> String {
+    let counts = [
+        (reproduced, "reproduced"),
+        (not_reproduced, "not reproduced"),
+    ];
+    let counts = counts.iter().filter(|(count, _)| *count > 0);
+    let parts: Vec<String> = counts.map(|(n, word)| format!(", {n} {word}")).collect();
+    parts.concat()
+}
+
+#[derive(Serialize)]
+struct UnforcedObject<'a> {
+    schema: u32,
+    r#type: &'a str,
+    #[serde(flatten)]
+    case: CaseKeys<'a>,
+    schedule: &'a str,
+    server: &'a str,
+    verdict: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agreement: Option<&'static str>,
+    forced: bool,
+    reason: &'a str,
+    reproduced: u32,
+    rounds: u32,
+    evidence: &'static str,
+}
+
+/// Renders the result as JSON. `command` is the object's type, `replay` or `mirror`.
+pub fn json(report: &UnforcedReport, command: &str) -> String {
+    let verdict = match report.is_reproduced() {
+        true => "reproduced",
+        false => "not reproduced",
+    };
+    json::line(&UnforcedObject {
+        schema: SCHEMA,
+        r#type: command,
+        case: CaseKeys::from_case(&report.case),
+        schedule: &report.schedule,
+        server: &report.server,
+        verdict,
+        agreement: (command == "mirror").then_some(verdict),
+        forced: false,
+        reason: &report.reason,
+        reproduced: report.reproduction.reproduced,
+        rounds: report.reproduction.rounds,
+        evidence: match report.reproduction.evidence {
+            Evidence::Property => "property",
+            Evidence::Outcomes => "outcomes",
+        },
+    })
+}
