@@ -42,6 +42,7 @@ pub struct SimHarness {
     held: Vec<SessionId>,
     /// The point at which each session pauses in its next step.
     pauses: Vec<(SessionId, PauseAt)>,
+    holds_waiters: bool,
 }
 
 impl fmt::Debug for SimHarness {
@@ -54,9 +55,7 @@ impl fmt::Debug for SimHarness {
 }
 
 fn failure(message: impl Into<String>) -> HarnessError {
-    HarnessError {
-        message: message.into(),
-    }
+    HarnessError::new(message)
 }
 
 fn convert_response(response: database::Response) -> StatementResult {
@@ -88,6 +87,7 @@ impl SimHarness {
             victims: Vec::new(),
             held: Vec::new(),
             pauses: Vec::new(),
+            holds_waiters: true,
         }
     }
 
@@ -406,8 +406,18 @@ impl Harness for SimHarness {
     }
 
     fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
-        self.held = sessions.to_vec();
+        if self.holds_waiters {
+            self.held = sessions.to_vec();
+        }
         Ok(())
+    }
+
+    fn holds_waiters(&self) -> bool {
+        self.holds_waiters
+    }
+
+    fn set_holds_waiters(&mut self, holds_waiters: bool) {
+        self.holds_waiters = holds_waiters;
     }
 
     fn pool(&mut self, size: u8) -> Result<(), HarnessError> {

@@ -9,7 +9,7 @@ use rowlock_model::schedule::{Loss, SessionId, Statement};
 use rowlock_model::{BatchResult, DbError, Isolation, Outcome, QueryResult};
 
 use super::{BlockedSession, ReplayError};
-use crate::harness::{Completion, Harness, Paused, StatementResult};
+use crate::harness::{Completion, Harness, Paused, StatementResult, UNKNOWN_BLOCKER};
 
 /// A session, as identified by the schedule.
 pub(super) struct SessionEntry {
@@ -123,7 +123,7 @@ impl<'a> SessionTable<'a> {
             table
                 .harness
                 .prepare_pauses(pauses)
-                .map_err(ReplayError::Impossible)?;
+                .map_err(|error| ReplayError::CannotForce(error.message))?;
         }
         Ok(table)
     }
@@ -464,6 +464,9 @@ impl<'a> SessionTable<'a> {
             let mut blockers: Vec<String> = blocked.blockers.iter().map(|id| label(*id)).collect();
             blockers.sort();
             blockers.dedup();
+            if !self.harness.reports_blockers() {
+                blockers = vec![UNKNOWN_BLOCKER.to_owned()];
+            }
             BlockedSession {
                 session: label(blocked.session),
                 blockers,
