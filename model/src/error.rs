@@ -199,6 +199,52 @@ impl DbError {
         }
     }
 
+    /// Returns whether the error indicates a mistake in the statement, such as bad syntax, an
+    /// unknown name or a wrong type.
+    ///
+    /// This is true of the class [`ErrorClass::Invalid`], except for the errors that a correct
+    /// statement can get from a race: those that depend on the data (a division by zero, a subquery
+    /// with several rows), on the transaction state, or on an object that already exists.
+    pub fn is_invalid_sql(&self) -> bool {
+        /// The states in which SQLite rejects a correct statement with SQLITE_ERROR.
+        const SQLITE_STATES: [&str; 7] = [
+            "transaction",
+            "no such savepoint",
+            "no such index",
+            "already exists",
+            "duplicate column",
+            "integer overflow",
+            "malformed JSON",
+        ];
+        let mentions = |words: &&str| self.message.contains(words);
+        if self.class != ErrorClass::Invalid {
+            return false;
+        }
+        match &*self.code {
+            // SQLite: SQLITE_ERROR, and the misuse of parameters. Other messages that mention a
+            // state may quote it from the statement.
+            "1" => {
+                ["syntax error", "no such table", "no such column"]
+                    .iter()
+                    .any(mentions)
+                    || !SQLITE_STATES.iter().any(mentions)
+            }
+            "21" | "25" => true,
+            // MySQL and MariaDB: an object already exists or was already dropped, or a query that
+            // must return one row returned several.
+            "1007" | "1050" | "1051" | "1060" | "1061" | "1091" | "1304" | "1172" | "1242" => false,
+            code if code.len() < 5 => {
+                matches!(code, "1054" | "1064" | "1146" | "1305")
+                    || matches!(self.sqlstate().get(..2), Some("21" | "42"))
+            }
+            // PostgreSQL reports a position only for an error in the statement's text.
+            _ if self.position.is_some() => true,
+            "42P03" | "42P04" | "42P05" | "42P06" | "42P07" | "42701" | "42710" | "42723" => false,
+            "0A000" => !mentions(&"cached plan"),
+            code => matches!(code.get(..2), Some("42" | "3F")),
+        }
+    }
+
     /// Sets the SQLSTATE that accompanies a MySQL or MariaDB error number.
     #[must_use]
     pub fn with_sqlstate(mut self, state: &str) -> DbError {

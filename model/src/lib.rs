@@ -10,6 +10,7 @@
 //! * [`dialect`] names the database products and isolation levels.
 //! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
 //!   check.
+//! * [`scope`] states the configuration and the bounds under which a verdict applies.
 //! * [`plan`] describes the alternative query plans of a statement.
 //! * [`outcome`] is the one-line result of a step, as written in scenario and schedule files.
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
@@ -26,6 +27,7 @@ pub mod invariants;
 pub mod outcome;
 pub mod plan;
 pub mod schedule;
+pub mod scope;
 pub mod server_id;
 pub mod session;
 pub mod sql_text;

@@ -179,7 +179,8 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// from the server's, and it may jump.
     fn now_micros(&self) -> i64;
 
-    /// Sleeps for `duration` on the host's clock.
+    /// Sleeps for `duration` on the host's clock. In the simulator, each process may finish
+    /// [`Bounds::sleeps`](crate::verdict::Bounds::sleeps) sleeps.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
 
     /// Waits for `future` for at most `duration`. The future is dropped on timeout.

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::schedule::Schedule;
+use crate::scope::Scope;
 
 /// The fault budget and iteration limit of an exploration. Bounds are part of the specification: a
 /// verdict applies only *within* them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Bounds {
     /// The maximum number of process crashes.
@@ -26,6 +27,23 @@ pub struct Bounds {
     /// The maximum number of times that each process runs its steps, including retries and polling
     /// rounds. 0 means unbounded.
     pub rounds: u32,
+    /// The number of sleeps that each process may finish without using `clock`. Defaults to 2.
+    /// Ending a sleep advances the clock for all processes. A sleep of no duration is not counted.
+    pub sleeps: u32,
+}
+
+impl Default for Bounds {
+    fn default() -> Bounds {
+        Bounds {
+            crashes: 0,
+            kills: 0,
+            losses: 0,
+            clock: 0,
+            cancels: 0,
+            rounds: 0,
+            sleeps: 2,
+        }
+    }
 }
 
 /// Resource limits of an exploration. Reaching one results in [`Verdict::Incomplete`].
@@ -134,8 +152,8 @@ pub enum Verdict {
     Holds,
     /// A property is violated.
     Violated(Box<Violation>),
-    /// Inconclusive: no two processes conflicted, or a `sometimes` condition never occurred. Holds
-    /// the reason.
+    /// Inconclusive: no two processes conflicted, a `sometimes` condition never occurred, a sleep
+    /// never ended, or a process ignored the error of invalid SQL. Holds the reason.
     Vacuous(String),
     /// Inconclusive: a resource limit was reached before the search finished. Names the limit.
     Incomplete(String),
@@ -186,4 +204,29 @@ pub struct Exploration {
     pub bounds: Bounds,
     /// The search statistics.
     pub counts: Counts,
+    /// Everything that the verdict depends on besides the program, including the bounds.
+    pub scope: Scope,
+    /// Remarks on the verdict, one sentence each, such as a step that never ran.
+    pub notes: Vec<String>,
+}
+
+impl Exploration {
+    /// Creates the result of an exploration that has no statistics and no notes.
+    pub fn new(verdict: Verdict, scope: Scope) -> Exploration {
+        Exploration {
+            verdict,
+            bounds: scope.bounds.clone(),
+            counts: Counts::default(),
+            scope,
+            notes: Vec::new(),
+        }
+    }
+}
+
+/// Displays the verdict, followed by one line for the scope and one for each note.
+impl fmt::Display for Exploration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}\nscope: {}", self.verdict, self.scope)?;
+        (self.notes.iter()).try_for_each(|note| write!(f, "\nnote: {note}"))
+    }
 }

@@ -43,6 +43,8 @@ struct CaseObject<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     bounds: Option<&'a Bounds>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    scope: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     counts: Option<CountsObject>,
 }
 
@@ -121,6 +123,7 @@ pub fn case(result: &CaseResult) -> String {
         events: violation.map(|v| v.schedule.events.len()),
         schedule_file: result.schedule_file.as_deref(),
         bounds: exploration.map(|e| &e.bounds),
+        scope: exploration.map(|e| e.scope.to_string()),
         counts: exploration.map(|e| CountsObject {
             states: e.counts.states,
             transitions: e.counts.transitions,
@@ -384,12 +387,17 @@ mod tests {
 
     use expect_test::expect;
     use rowlock_model::schedule::{Loss, ProcessId, RequestId, Schedule};
-    use rowlock_model::verdict::{Counts, Exploration, Violation};
+    use rowlock_model::scope::Scope;
+    use rowlock_model::verdict::{Exploration, Violation};
     use rowlock_model::{Dialect, Isolation};
 
     use super::*;
 
     fn case_of(verdict: Option<Verdict>) -> CaseResult {
+        let scope = Scope {
+            server: "PostgreSQL 18".into(),
+            ..Scope::default()
+        };
         CaseResult {
             case: Case {
                 file: "a.toml".into(),
@@ -402,11 +410,7 @@ mod tests {
             expected: "holds".into(),
             found: "x".into(),
             as_expected: false,
-            exploration: verdict.map(|verdict| Exploration {
-                verdict,
-                bounds: Bounds::default(),
-                counts: Counts::default(),
-            }),
+            exploration: verdict.map(|verdict| Exploration::new(verdict, scope)),
             reason: Some("MERGE".into()),
             notes: Vec::new(),
             schedule_file: None,
@@ -451,7 +455,7 @@ mod tests {
         ]
         .join("\n");
         expect![[r#"
-            {"schema":1,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"violated","expected":"holds","found":"x","met":false,"property":"p","detail":"d","events":2,"bounds":{"crashes":0,"kills":0,"losses":0,"clock":0,"cancels":0,"rounds":0},"counts":{"states":0,"transitions":0,"statements":0,"terminal_states":0,"executions":0,"waits":0}}
+            {"schema":1,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"violated","expected":"holds","found":"x","met":false,"property":"p","detail":"d","events":2,"bounds":{"crashes":0,"kills":0,"losses":0,"clock":0,"cancels":0,"rounds":0,"sleeps":2},"scope":"PostgreSQL 18; no faults; 2 sleeps per process; atomic statements; default plans only","counts":{"states":0,"transitions":0,"statements":0,"terminal_states":0,"executions":0,"waits":0}}
             {"schema":1,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"unsupported","expected":"holds","found":"x","met":false,"detail":"MERGE"}"#]].assert_eq(&text);
     }
 

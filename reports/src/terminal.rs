@@ -105,7 +105,7 @@ pub struct RenderOptions {
 }
 
 /// Renders the result line of a case (status, name, target, verdict and statistics), followed by
-/// one line per note.
+/// the scope of a passing verdict and one line per note.
 pub fn case_line(result: &CaseResult, columns: Columns, options: &RenderOptions) -> String {
     let palette = &options.palette;
     let (word, style) = if result.as_expected {
@@ -130,6 +130,17 @@ pub fn case_line(result: &CaseResult, columns: Columns, options: &RenderOptions)
     if !cost.is_empty() {
         line.push_str("  ");
         line.push_str(&paint(palette.dim, &cost));
+    }
+    if let Some(Exploration { verdict, scope, .. }) = &result.exploration
+        && match verdict {
+            Verdict::Holds => true,
+            // A random search that finds nothing meets the expectation `holds`.
+            Verdict::Incomplete(_) => scope.random_runs.is_some(),
+            _ => false,
+        }
+    {
+        line.push_str("\n        ");
+        line.push_str(&paint(palette.dim, &format!("scope: {scope}")));
     }
     for note in &result.notes {
         line.push_str(&format!(
@@ -303,6 +314,7 @@ mod tests {
     use expect_test::expect;
     use rowlock_model::QueryResult;
     use rowlock_model::schedule::{Choice, ProcessId, RequestId, Statement};
+    use rowlock_model::scope::Scope;
     use rowlock_model::verdict::Counts;
 
     use super::*;
@@ -333,6 +345,13 @@ mod tests {
     }
 
     fn result(verdict: Verdict, expected: &str, as_expected: bool) -> CaseResult {
+        let scope = Scope {
+            server: "PostgreSQL 18".into(),
+            processes: vec![("worker".into(), 2), ("reaper".into(), 1)],
+            preemptions: 1,
+            plans: Some(3),
+            ..Scope::default()
+        };
         CaseResult {
             case: Case {
                 file: "scenarios/bugs/one.toml".into(),
@@ -346,13 +365,12 @@ mod tests {
             found: verdict.to_string(),
             as_expected,
             exploration: Some(Exploration {
-                verdict,
-                bounds: Bounds::default(),
                 counts: Counts {
                     states: 1234,
                     statements: 5678,
                     ..Counts::default()
                 },
+                ..Exploration::new(verdict, scope)
             }),
             reason: None,
             notes: Vec::new(),
@@ -384,6 +402,7 @@ mod tests {
         );
         expect![[r#"
             ok      scenarios/bugs/one.toml (fixed)  postgres/read committed  holds  1,234 states, 5,678 statements, 1.23 s
+                    scope: PostgreSQL 18; 2 worker, 1 reaper; no faults; 2 sleeps per process; 1 preemption; 3 alternative plans
             FAILED  scenarios/bugs/one.toml (fixed)  postgres/read committed  violated: one owner (expected: holds)  1,234 states, 5,678 statements, schedule of 2 events, 1.23 s
         "#]].assert_eq(&lines);
     }

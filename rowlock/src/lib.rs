@@ -18,6 +18,7 @@ pub use rowlock_explorer::{
     Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
 };
 pub use rowlock_model::schedule::{Choice, Event, Granularity, ProcessId, Schedule, SessionId};
+pub use rowlock_model::scope::Scope;
 pub use rowlock_model::verdict::{
     Bounds, Counts, Exploration, Interleavings, Limits, Unsupported, Verdict, Violation,
 };

@@ -22,7 +22,7 @@ const WIDTH: usize = 100;
 /// Test assertions on an exploration.
 pub trait Verify: Sized {
     /// Explores all interleavings within the bounds and asserts that every property holds. Returns
-    /// the exploration and its statistics.
+    /// the exploration and its statistics, and prints the verdict with its scope and notes.
     ///
     /// If `ROWLOCK_REPLAY=FILE` is set and `FILE` is a schedule saved by an earlier failure of this
     /// test, only that schedule is run.
@@ -30,7 +30,8 @@ pub trait Verify: Sized {
     /// # Panics
     /// Panics if a property is violated. The message shows the counterexample, with one column per
     /// session, and ends with the commands that replay it. Also panics if the result is
-    /// inconclusive (no two processes conflicted, or a limit was reached) or if the exploration
+    /// inconclusive (no two processes conflicted, a sleep never ended, a process ignored the error
+    /// of invalid SQL, or a limit was reached) or if the exploration
     /// fails to run.
     #[track_caller]
     fn assert_holds(self) -> Exploration;
@@ -57,11 +58,16 @@ impl Verify for Explorer {
             Err(error) => panic!("could not run the exploration: {error}"),
         };
         match &exploration.verdict {
-            Verdict::Holds => exploration,
-            Verdict::Violated(violation) => {
-                panic!("{}", metadata.failure_message(violation, &test))
+            Verdict::Holds => {
+                println!("{exploration}");
+                exploration
             }
-            other => panic!("the result is inconclusive: {other}"),
+            Verdict::Violated(violation) => {
+                let notes = exploration.notes.iter();
+                let notes: String = notes.map(|note| ["note: ", note, "\n"].concat()).collect();
+                panic!("{}{notes}", metadata.failure_message(violation, &test))
+            }
+            _ => panic!("the result is inconclusive: {exploration}"),
         }
     }
 
@@ -69,7 +75,10 @@ impl Verify for Explorer {
         match self.run() {
             Ok(exploration) => match exploration.verdict {
                 Verdict::Violated(violation) if violation.property == name => *violation,
-                other => panic!("expected `violated: {name}`, found `{other}`"),
+                other => panic!(
+                    "expected `violated: {name}`, found `{other}`\nscope: {}",
+                    exploration.scope
+                ),
             },
             Err(error) => panic!("could not run the exploration: {error}"),
         }
@@ -213,7 +222,7 @@ fn replay_file(test: &TestName) -> Option<ScheduleFile> {
 
 /// Runs the code under test along a single schedule.
 fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
-    let bounds = explorer.fault_bounds().clone();
+    let scope = explorer.scope();
     let replayed = match explorer.replay(&file.schedule) {
         Ok(replayed) => replayed,
         Err(error) => panic!("the run diverged from the schedule: {error}"),
@@ -221,11 +230,8 @@ fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
     let Some((property, detail)) = replayed.violation else {
         let timeline = terminal::timeline(&replayed.schedule, &[], &render_options());
         println!("{timeline}\nthe schedule no longer violates any property");
-        return Exploration {
-            verdict: Verdict::Incomplete("only one schedule was run".to_owned()),
-            bounds,
-            counts: rowlock_model::verdict::Counts::default(),
-        };
+        let verdict = Verdict::Incomplete("only one schedule was run".to_owned());
+        return Exploration::new(verdict, scope);
     };
     let violation = Violation {
         property,

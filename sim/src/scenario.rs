@@ -6,15 +6,15 @@ use std::sync::Arc;
 use rowlock_engine::database::{BoxedEngine, Response};
 use rowlock_explorer::runtime::SimHost;
 use rowlock_explorer::{
-    CommittedState, Control, Explorer, Failure, Monitor, MonitorResult, Observation,
+    CommittedState, Control, DeclaredStep, Explorer, Failure, Monitor, MonitorResult, Observation,
     ObservationKind, ProcessSpec, StepResult, Worker,
 };
 use rowlock_model::schedule::Choice;
-use rowlock_model::{Host as _, Row, Value};
+use rowlock_model::{ErrorClass, Host as _, Row, Value};
 use rowlock_scenarios::actor::{EVENT_NOTE, Progress, step};
 use rowlock_scenarios::expr::EvalError;
 use rowlock_scenarios::monitor::{self, EventMonitor, EventState};
-use rowlock_scenarios::scenario::{Body, Case, Event, Process, Test, When};
+use rowlock_scenarios::scenario::{Body, Case, Event, Process, Step, StepAction, Test, When};
 use rowlock_scenarios::script::{self, PropertyEvent, Script, ScriptState};
 
 use crate::actor;
@@ -167,7 +167,24 @@ fn script_process(script: Script, process: &Process) -> ProcessSpec {
     let mut spec = ProcessSpec::steps(process.label.to_string(), start, round);
     // The script tracks its own lost sessions.
     spec.reconnects = false;
-    spec
+    // Whether a script may send invalid SQL depends on the step, and is checked by the caller.
+    spec.allow_invalid_sql()
+        .declare_steps(process.steps().iter().map(declared_step))
+}
+
+fn declared_step(step: &Step) -> DeclaredStep {
+    DeclaredStep {
+        name: step.name.clone(),
+        condition: step.when_text.clone(),
+        sql: match &step.action {
+            StepAction::Sql(bound) => Some(bound.text.text.clone()),
+            StepAction::Batch(text) => Some(text.text.clone()),
+            StepAction::Sleep(_) | StepAction::App(_) | StepAction::Close => None,
+        },
+        closes_session: matches!(step.action, StepAction::Close),
+        continues_on_error: step.continue_on_error,
+        retries_deadlock: step.retry.contains(&ErrorClass::Deadlock),
+    }
 }
 
 /// The result of one step of a script.

@@ -1,140 +1,47 @@
-//! Tracks the parts of a scenario that an exploration never exercised: steps that never run or
-//! always fail, and events that never occur. A property proves little if the relevant code never
-//! ran, so these findings are reported as notes next to a `holds` verdict.
+//! The notes that are specific to scenario files: events that never occur, missing properties, and
+//! hints that name keys of the file. The explorer itself reports on steps and sleeps.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use rowlock_engine::database::Response;
 use rowlock_explorer::{
     CommittedState, Monitor, MonitorResult, NO_CONTENTION, NO_END, Observation, ObservationKind,
 };
-use rowlock_model::sql_text::statements;
-use rowlock_model::{DbError, ErrorClass, Guarantee};
+use rowlock_model::Guarantee;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::actor::EVENT_NOTE;
-use rowlock_scenarios::scenario::{Body, Process, Property, Step, StepAction, Test, When};
+use rowlock_scenarios::scenario::{Body, Process, Test, When};
 use rowlock_scenarios::script::PropertyEvent;
 
-/// The coverage of steps and events, accumulated over all interleavings.
-#[derive(Debug, Default)]
-pub(crate) struct Coverage {
-    /// One entry per group of identical processes.
-    groups: Vec<Group>,
-    /// The index into `groups` for each process of the case.
-    group_of: Vec<usize>,
-    /// For each property, whether its event occurred. True for properties without an event.
-    event_occurred: Vec<bool>,
-    /// Whether every step has succeeded and every event has occurred.
-    complete: bool,
-}
-
+/// The coverage of events, accumulated over all interleavings.
 #[derive(Debug)]
-struct Group {
-    /// A representative process. The members of a group differ only in their labels.
-    process: Process,
-    /// The coverage of each step of the process.
-    steps: Vec<StepCoverage>,
-    /// The first step observed to fail with a deadlock.
-    deadlock: Option<usize>,
-}
-
-/// The best outcome observed for a step.
-#[derive(Clone, Debug, Default)]
-enum StepCoverage {
-    #[default]
-    NeverRun,
-    /// The step was sent but never succeeded. Holds its first error, if it returned at all.
-    NeverSucceeded(Option<DbError>),
-    Succeeded,
+pub(crate) struct Coverage {
+    /// For each property, whether its event occurred.
+    event_occurred: Vec<bool>,
 }
 
 impl Coverage {
     /// Creates an empty coverage record for `case`.
     pub(crate) fn new(case: &Case) -> Coverage {
-        let is_query = |property: &Property| matches!(property.test, Test::Sql(_));
-        let mut record = Coverage {
-            event_occurred: case.properties.iter().map(is_query).collect(),
-            ..Coverage::default()
-        };
-        for process in &case.processes {
-            let position = (record.groups.iter()).position(|g| g.process.group == process.group);
-            record
-                .group_of
-                .push(position.unwrap_or(record.groups.len()));
-            if position.is_none() {
-                record.groups.push(Group {
-                    process: process.clone(),
-                    steps: process.steps().iter().map(StepCoverage::initial).collect(),
-                    deadlock: None,
-                });
-            }
+        Coverage {
+            event_occurred: vec![false; case.properties.len()],
         }
-        record
     }
 
     fn record(&mut self, observation: &Observation<'_>) {
-        let Some(process) = observation.process else {
-            return;
-        };
-        match observation.kind {
-            ObservationKind::Statement {
-                step: Some(step),
-                response: Some(response),
-                ..
-            } if response
-                .error()
-                .is_some_and(|e| e.class == ErrorClass::Deadlock) =>
-            {
-                let group = self.group_of[usize::from(process.0)];
-                let group = &mut self.groups[group];
-                let steps = group.process.steps();
-                let victim = steps.iter().position(|s| *s.name == *step);
-                group.deadlock = group.deadlock.or(victim);
-            }
-            _ if self.complete => {}
-            ObservationKind::Statement {
-                step: Some(step),
-                response,
-                ..
-            } => {
-                let group = self.group_of[usize::from(process.0)];
-                let group = &mut self.groups[group];
-                let steps = group.process.steps();
-                if let Some(at) = steps.iter().position(|s| *s.name == *step)
-                    && group.steps[at].record(response)
-                {
-                    self.complete = self.is_fully_covered();
-                }
-            }
-            ObservationKind::Emitted { name, values } if name == EVENT_NOTE => {
-                let event = PropertyEvent::from_values(values).filter(|event| !event.ends);
-                let happened = event.and_then(|event| self.event_occurred.get_mut(event.property));
-                if let Some(happened) = happened.filter(|happened| !**happened) {
-                    *happened = true;
-                    self.complete = self.is_fully_covered();
-                }
-            }
-            _ => {}
+        if let ObservationKind::Emitted { name, values } = observation.kind
+            && name == EVENT_NOTE
+            && let Some(event) = PropertyEvent::from_values(values).filter(|event| !event.ends)
+            && let Some(occurred) = self.event_occurred.get_mut(event.property)
+        {
+            *occurred = true;
         }
-    }
-}
-
-impl Coverage {
-    fn is_fully_covered(&self) -> bool {
-        let mut steps = self.groups.iter().flat_map(|group| &group.steps);
-        steps.all(|coverage| matches!(coverage, StepCoverage::Succeeded))
-            && self.event_occurred.iter().all(|h| *h)
     }
 
     /// Returns the notes, one sentence each, to print next to a verdict without a violation.
     /// `requested` lists the guarantees requested in addition to those in the file.
-    pub(crate) fn notes(&self, case: &Case, requested: &[Guarantee], source: &str) -> Vec<String> {
-        let mut notes: Vec<String> = (self.groups.iter())
-            .flat_map(|group| group.notes(case, source))
-            .collect();
-        notes.extend(self.unexercised_event_notes(case));
-        notes.extend(sleeping_poll_note(case, requested));
+    pub(crate) fn notes(&self, case: &Case, requested: &[Guarantee]) -> Vec<String> {
+        let mut notes = self.unexercised_event_notes(case);
         notes.extend(no_property_note(case).filter(|_| requested.is_empty()));
         notes
     }
@@ -183,27 +90,6 @@ pub(crate) fn vacuous_hint(case: &Case, reason: &str) -> Option<String> {
     })
 }
 
-/// Returns a note if `can finish` is checked on a polling loop that sleeps. The check assumes that
-/// a process still asleep when the clock budget is exhausted would finish.
-fn sleeping_poll_note(case: &Case, requested: &[Guarantee]) -> Option<String> {
-    let sleeps = |step: &Step| matches!(step.action, StepAction::Sleep(_));
-    let polls = |process: &&Process| match &process.body {
-        Body::Steps(program) => program.repeat && program.steps.iter().any(sleeps),
-        Body::Actor { .. } => false,
-    };
-    let process = case.processes.iter().find(polls)?;
-    let mut guarantees = case.guarantees.iter().chain(requested);
-    guarantees
-        .any(|guarantee| *guarantee == Guarantee::CanFinish)
-        .then(|| {
-            format!(
-                "`can finish` cannot determine whether `{}` loops forever, because it sleeps; \
-             check again without the sleep",
-                process.group
-            )
-        })
-}
-
 fn no_property_note(case: &Case) -> Option<String> {
     let is_actor = |process: &Process| matches!(process.body, Body::Actor { .. });
     let has_checks = !case.properties.is_empty()
@@ -213,183 +99,6 @@ fn no_property_note(case: &Case) -> Option<String> {
         "no property is defined, so this only shows that no process gets stuck; add a \
          [[never]] or [[at_end]] property, or set `guarantees`"
             .to_owned()
-    })
-}
-
-impl StepCoverage {
-    /// Returns the initial coverage of a step. Only SQL statements are tracked; other steps count
-    /// as covered.
-    fn initial(step: &Step) -> StepCoverage {
-        match step.action {
-            StepAction::Sql(_) | StepAction::Batch(_) => StepCoverage::NeverRun,
-            StepAction::Sleep(_) | StepAction::App(_) | StepAction::Close => {
-                StepCoverage::Succeeded
-            }
-        }
-    }
-
-    /// Records a response, or a lock wait if there is none. Returns whether this is the step's
-    /// first success.
-    fn record(&mut self, response: Option<&Response>) -> bool {
-        match (&*self, response.map(Response::error)) {
-            (StepCoverage::Succeeded, _) => false,
-            (_, Some(None)) => {
-                *self = StepCoverage::Succeeded;
-                true
-            }
-            (StepCoverage::NeverRun | StepCoverage::NeverSucceeded(None), error) => {
-                *self = StepCoverage::NeverSucceeded(error.flatten().cloned());
-                false
-            }
-            (StepCoverage::NeverSucceeded(Some(_)), _) => false,
-        }
-    }
-}
-
-impl Group {
-    fn notes(&self, case: &Case, source: &str) -> Vec<String> {
-        let name = &self.process.group;
-        let mut notes = Vec::new();
-        // Steps after one that no process gets past need no note of their own.
-        let mut reachable = true;
-        let mut asleep = false;
-        let mut skipped: Vec<(&str, Vec<&str>)> = Vec::new();
-        for (step, coverage) in self.process.steps().iter().zip(&self.steps) {
-            match (&step.action, coverage) {
-                (StepAction::Sleep(_), _) if case.bounds.clock == 0 => {
-                    notes.push(format!(
-                        "`{name}` never wakes up from `{}` because the clock never \
-                         advances; set `bounds = {{ clock = 1 }}` to allow one advance",
-                        step.name
-                    ));
-                    (reachable, asleep) = (false, true);
-                }
-                (_, StepCoverage::NeverRun) => {
-                    let when = step.when.as_ref().map(|when| &source[when.span.clone()]);
-                    let when = when.unwrap_or_default();
-                    match skipped.last_mut().filter(|(last, _)| *last == when) {
-                        Some((_, steps)) => steps.push(&step.name),
-                        None => skipped.push((when, vec![&step.name])),
-                    }
-                }
-                (_, StepCoverage::NeverSucceeded(Some(error))) => {
-                    notes.push(format!(
-                        "`{}` of `{name}` never succeeds: {error}",
-                        step.name
-                    ));
-                    reachable = step.continue_on_error;
-                }
-                _ => {}
-            }
-            if !reachable {
-                break;
-            }
-        }
-        notes.extend(skipped.into_iter().map(|(when, steps)| {
-            let steps = steps.iter().map(|step| format!("`{step}`"));
-            let steps = steps.collect::<Vec<_>>().join(", ");
-            match when {
-                "" => format!("{steps} of `{name}` never runs"),
-                _ => format!("{steps} of `{name}` never runs: {when} is never true"),
-            }
-        }));
-        notes.extend(self.unhandled_deadlock_note());
-        notes.extend(uncommitted_note(&self.process, case));
-        if !asleep {
-            notes.extend(frozen_clock_note(&self.process, case));
-        }
-        notes
-    }
-}
-
-impl Group {
-    /// Returns a note if a deadlock can terminate the process without violating any property.
-    fn unhandled_deadlock_note(&self) -> Option<String> {
-        let step = &self.process.steps()[self.deadlock?];
-        let handled = step.continue_on_error || step.retry.contains(&ErrorClass::Deadlock);
-        (!handled).then(|| {
-            format!(
-                "a deadlock can abort `{}` at `{}`; use `--guarantee 'no deadlock'` to see \
-                 a counterexample",
-                self.process.group, step.name
-            )
-        })
-    }
-}
-
-/// The SQL functions that read the clock, across all dialects.
-const CLOCK_FUNCTIONS: [&str; 10] = [
-    "now(",
-    "current_timestamp",
-    "clock_timestamp(",
-    "statement_timestamp(",
-    "localtimestamp",
-    "unix_timestamp(",
-    "utc_timestamp",
-    "sysdate(",
-    "datetime(",
-    "unixepoch(",
-];
-
-/// Returns a note if a `WHERE` clause reads the clock but the clock never advances, so that no
-/// lease can expire.
-fn frozen_clock_note(process: &Process, case: &Case) -> Option<String> {
-    if case.bounds.clock > 0 {
-        return None;
-    }
-    let by_time = |step: &&Step| {
-        let StepAction::Sql(bound) = &step.action else {
-            return false;
-        };
-        let sql = bound.text.text.to_lowercase();
-        let condition = sql.find("where").map_or("", |at| &sql[at..]);
-        condition.contains(":now")
-            || CLOCK_FUNCTIONS
-                .iter()
-                .any(|clock| condition.contains(clock))
-    };
-    let step = process.steps().iter().find(by_time)?;
-    Some(format!(
-        "`{}` of `{}` reads the clock, but the clock never advances; set `bounds = {{ clock \
-         = 1 }}` to allow one advance",
-        step.name, process.group
-    ))
-}
-
-/// Returns one note per process group that leaves a transaction open.
-pub(crate) fn open_transaction_notes(case: &Case) -> Vec<String> {
-    let mut notes: Vec<String> = (case.processes.iter())
-        .filter_map(|process| uncommitted_note(process, case))
-        .collect();
-    // Processes in the same group produce identical notes.
-    notes.dedup();
-    notes
-}
-
-/// Returns a note if the process begins a transaction and never ends it.
-fn uncommitted_note(process: &Process, case: &Case) -> Option<String> {
-    let first_words = |step: &Step| -> Vec<String> {
-        let text = match &step.action {
-            StepAction::Sql(bound) => &bound.text.text,
-            StepAction::Batch(text) => &text.text,
-            StepAction::Close => return vec!["CLOSE".to_owned()],
-            StepAction::Sleep(_) | StepAction::App(_) => return Vec::new(),
-        };
-        let words = statements(text, case.database).into_iter().map(|range| {
-            let word = text[range].split(|c: char| !c.is_alphanumeric()).next();
-            word.unwrap_or_default().to_uppercase()
-        });
-        words.collect()
-    };
-    let words: Vec<String> = process.steps().iter().flat_map(first_words).collect();
-    let has = |keywords: &[&str]| words.iter().any(|word| keywords.contains(&word.as_str()));
-    let open = has(&["BEGIN", "START"]) && !has(&["COMMIT", "END", "ROLLBACK", "ABORT", "CLOSE"]);
-    open.then(|| {
-        format!(
-            "`{}` begins a transaction but never commits it, so no other session sees its \
-             writes",
-            process.group
-        )
     })
 }
 

@@ -1,5 +1,5 @@
 //! Hints for violations that probably stem from a mistake in the scenario file, such as a query
-//! that always returns a row or a transaction that is never ended.
+//! that always returns a row.
 
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::skip_quoted_or_comment;
@@ -7,13 +7,8 @@ use rowlock_model::verdict::Violation;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
-use crate::run::coverage;
-
 /// Returns the hints, one sentence each, to print next to a violation.
 pub(crate) fn notes(case: &Case, violation: &Violation) -> Vec<String> {
-    if violation.property == "stuck" {
-        return coverage::open_transaction_notes(case);
-    }
     let property = (case.properties.iter()).find(|property| *property.name == *violation.property);
     let Some(Test::Sql(query)) = property.map(|property| &property.test) else {
         return Vec::new();

@@ -86,7 +86,7 @@ pub struct ExploreOptions {
 /// The outcome of exploring a case.
 #[derive(Debug)]
 pub enum CaseOutcome {
-    /// The exploration reached a verdict. Also holds the notes to print with it.
+    /// The exploration reached a verdict. Also holds a copy of its notes.
     Done(Exploration, Vec<String>),
     /// The case uses a feature that the simulator does not support.
     Unsupported(Diagnostic),
@@ -151,34 +151,39 @@ pub fn check_case(
     if let Some(invalid) = invalid.take() {
         return CaseOutcome::Invalid(invalid.diagnostic(scenario));
     }
-    // The explorer does not see the iterations of a script, so fill in the bound here.
-    let result = result.map(|mut exploration| {
-        exploration.bounds.rounds = case.bounds.rounds;
-        exploration
-    });
-    match result {
-        Ok(exploration) => match &exploration.verdict {
-            Verdict::Unsupported(description) => {
-                CaseOutcome::Unsupported(diagnose_unsupported(scenario, case, description))
+    let mut exploration = match result {
+        Ok(exploration) => exploration,
+        Err(error) => return diagnose_error(scenario, case, &error),
+    };
+    complete_scope(&mut exploration, case);
+    let notes = &mut exploration.notes;
+    match &exploration.verdict {
+        Verdict::Unsupported(description) => {
+            return CaseOutcome::Unsupported(diagnose_unsupported(scenario, case, description));
+        }
+        Verdict::Holds | Verdict::Vacuous(_) => {
+            notes.extend(record.borrow().notes(case, &options.guarantees));
+            if let Verdict::Vacuous(reason) = &exploration.verdict
+                && notes.is_empty()
+            {
+                notes.extend(coverage::vacuous_hint(case, reason));
             }
-            Verdict::Holds | Verdict::Vacuous(_) => {
-                let record = record.borrow();
-                let mut notes = record.notes(case, &options.guarantees, &scenario.source.text);
-                if let Verdict::Vacuous(reason) = &exploration.verdict
-                    && notes.is_empty()
-                {
-                    notes.extend(coverage::vacuous_hint(case, reason));
-                }
-                CaseOutcome::Done(exploration, notes)
-            }
-            Verdict::Violated(violation) => {
-                let notes = hints::notes(case, violation);
-                CaseOutcome::Done(exploration, notes)
-            }
-            Verdict::Incomplete(_) => CaseOutcome::Done(exploration, Vec::new()),
-        },
-        Err(error) => diagnose_error(scenario, case, &error),
+        }
+        Verdict::Violated(violation) => notes.extend(hints::notes(case, violation)),
+        Verdict::Incomplete(_) => {}
     }
+    let notes = notes.clone();
+    CaseOutcome::Done(exploration, notes)
+}
+
+/// Adds what the explorer does not see: the iterations of a script, and the groups of actors.
+fn complete_scope(exploration: &mut Exploration, case: &Case) {
+    exploration.bounds.rounds = case.bounds.rounds;
+    exploration.scope.bounds.rounds = case.bounds.rounds;
+    let groups = case.processes.chunk_by(|a, b| a.group == b.group);
+    exploration.scope.processes = groups
+        .map(|group| (group[0].group.to_string(), group.len()))
+        .collect();
 }
 
 fn run(
@@ -306,28 +311,6 @@ struct InvalidStep {
     error: DbError,
 }
 
-/// Returns whether `error` is a syntax error or refers to an object that does not exist.
-fn is_invalid_sql(error: &DbError) -> bool {
-    match &*error.code {
-        // PostgreSQL: the class 42 errors that concern syntax, names and types.
-        "42601" | "42P01" | "42703" | "42804" | "42883" | "42P02" | "42P18" => true,
-        // MySQL and MariaDB: syntax error, or unknown table, column or function.
-        "1064" | "1146" | "1054" | "1305" => true,
-        // SQLite also uses this code for other errors, such as COMMIT outside a transaction.
-        "1" => [
-            "syntax error",
-            "incomplete input",
-            "unrecognized token",
-            "no such table",
-            "no such column",
-            "no such function",
-        ]
-        .iter()
-        .any(|words| error.message.contains(words)),
-        _ => false,
-    }
-}
-
 impl InvalidSqlMonitor {
     fn detect(&self, process: ProcessId, step: &str, response: &Response) -> Option<InvalidStep> {
         let error = match response {
@@ -338,7 +321,7 @@ impl InvalidSqlMonitor {
         let steps = self.processes.get(usize::from(process.0))?.steps();
         let step = steps.iter().find(|s| *s.name == *step)?;
         let expected = step.continue_on_error || step.retry.contains(&error.class);
-        (!expected && is_invalid_sql(error)).then(|| InvalidStep {
+        (!expected && error.is_invalid_sql()).then(|| InvalidStep {
             step: step.clone(),
             error: error.clone(),
         })

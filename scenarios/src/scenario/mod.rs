@@ -199,6 +199,8 @@ pub struct Step {
     pub action: StepAction,
     /// If set, the step is skipped unless this condition is true.
     pub when: Option<Expr>,
+    /// The source text of `when`.
+    pub when_text: Option<Arc<str>>,
     /// Assignments to variable slots, performed in order if the step succeeds.
     pub set: Vec<(usize, Expr)>,
     /// The zero-based index of the session that runs the step.

@@ -248,9 +248,12 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> Bounds {
         ("clock", &mut bounds.clock),
         ("cancels", &mut bounds.cancels),
         ("rounds", &mut bounds.rounds),
+        ("sleeps", &mut bounds.sleeps),
     ];
     for (key, field) in fields {
-        *field = table.integer(reader, key, 0..=1000).unwrap_or(0) as u32;
+        if let Some(value) = table.integer(reader, key, 0..=1000) {
+            *field = value as u32;
+        }
     }
     table.finish(reader);
     bounds

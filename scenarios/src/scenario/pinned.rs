@@ -312,6 +312,7 @@ fn step(
         name: name.map_or("".into(), |name| name.text),
         action,
         when: None,
+        when_text: None,
         set: Vec::new(),
         session,
         retry: Vec::new(),

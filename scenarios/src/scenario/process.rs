@@ -294,6 +294,7 @@ impl Scope {
         reader: &mut Reader,
     ) -> Option<Step> {
         let when = table.text(reader, "when");
+        let when_text = when.as_ref().map(|when| when.text.clone());
         let when = when.and_then(|text| self.expr(&text, Kind::Bool, index, index, reader));
         let session_span = table.key_span("session");
         let session = table.integer(reader, "session", 1..=8).unwrap_or(1) as u8;
@@ -341,6 +342,7 @@ impl Scope {
             name,
             action: action?,
             when,
+            when_text,
             set,
             session: session - 1,
             retry,

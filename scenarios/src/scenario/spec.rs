@@ -214,6 +214,7 @@ fn program(spec: &Spec, session: &SpecSession, ids: &[StepId], reader: &mut Read
             _ => StepAction::Batch(sql.clone()),
         },
         when: None,
+        when_text: None,
         set: Vec::new(),
         session: 0,
         retry: Vec::new(),

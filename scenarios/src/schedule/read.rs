@@ -348,6 +348,7 @@ fn bounds(cursor: &mut Cursor<'_>) -> Result<Bounds, ParseMessage> {
             "clock" => &mut bounds.clock,
             "cancels" => &mut bounds.cancels,
             "rounds" => &mut bounds.rounds,
+            "sleeps" => &mut bounds.sleeps,
             other => {
                 cursor.at = at;
                 return Err(format!("unknown bound `{other}`"));

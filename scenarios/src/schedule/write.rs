@@ -223,8 +223,11 @@ fn bounds(bounds: &Bounds) -> String {
         ("rounds", bounds.rounds),
     ];
     let nonzero = all.iter().filter(|(_, n)| *n != 0);
-    let nonzero: Vec<String> = nonzero.map(|(key, n)| format!("{key} {n}")).collect();
-    nonzero.join(", ")
+    let mut parts: Vec<String> = nonzero.map(|(key, n)| format!("{key} {n}")).collect();
+    if bounds.sleeps != Bounds::default().sleeps {
+        parts.push(format!("sleeps {}", bounds.sleeps));
+    }
+    parts.join(", ")
 }
 
 fn values(values: &[Value]) -> String {

@@ -12,6 +12,7 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::trace::TraceLevel;
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
+use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Limits, Verdict, Violation};
 use rowlock_model::{DbError, Dialect, Guarantee, Isolation};
 
@@ -194,6 +195,19 @@ impl Explorer {
     #[must_use]
     pub fn cancellable(self) -> Explorer {
         self.map_last(ProcessSpec::cancellable)
+    }
+
+    /// Lets the most recently added process handle the errors of invalid SQL. See
+    /// [`ProcessSpec::allow_invalid_sql`].
+    #[must_use]
+    pub fn allow_invalid_sql(self) -> Explorer {
+        self.map_last(ProcessSpec::allow_invalid_sql)
+    }
+
+    /// Lists named steps of the most recently added process. See [`ProcessSpec::expect_steps`].
+    #[must_use]
+    pub fn expect_steps(self, names: &[&str]) -> Explorer {
+        self.map_last(|spec| spec.expect_steps(names))
     }
 
     /// Sets the fault budgets.
@@ -386,6 +400,7 @@ impl Explorer {
         counts.states = sampled.coverage.map_or(0, |coverage| coverage.distinct);
         counts.transitions = sampled.transitions;
         counts.executions = sampled.executions;
+        run.scope.random_runs = Some(sampled.executions);
         if let Some(unsupported) = sampled.unsupported {
             return Ok(run.exploration(Verdict::Unsupported(Box::new(unsupported)), counts));
         }
@@ -431,7 +446,8 @@ impl Explorer {
     /// Runs the setup and starts the processes. The inner `Err` is the final result if a violation
     /// or an unsupported feature occurs before the first choice.
     pub(crate) fn start(mut self) -> Result<Result<ActiveExploration, Exploration>, ExploreError> {
-        let conclude = |abort, bounds| {
+        let scope = self.scope();
+        let conclude = |abort, scope| {
             let verdict = match abort {
                 PathAbort::Error(error) => return Err(error),
                 PathAbort::Unsupported(unsupported) => Verdict::Unsupported(Box::new(unsupported)),
@@ -444,21 +460,18 @@ impl Explorer {
                     }))
                 }
             };
-            Ok(Err(Exploration {
-                verdict,
-                bounds,
-                counts: Counts::default(),
-            }))
+            Ok(Err(Exploration::new(verdict, scope)))
         };
         for sql in &self.setup {
             if let Err(abort) = run_setup(&mut self.db, sql) {
-                return conclude(abort, self.bounds);
+                return conclude(abort, scope);
             }
         }
         let mut checks = PropertyChecker {
             properties: self.properties,
             occurred: Vec::new(),
             allow_blocked_forever: self.allow_blocked_forever,
+            left_asleep: vec![false; self.specs.len()],
         };
         checks.prepare(&mut self.db);
         // SQLite has no server. The operating system releases the locks of a dead process.
@@ -491,12 +504,14 @@ impl Explorer {
                 global,
                 checks,
                 bounds: self.bounds,
+                scope,
+                specs: self.specs,
                 contention_expected: self.contention_expected,
                 guarantees: self.guarantees,
                 reductions: self.reductions,
                 injected_bug: self.injected_bug,
             })),
-            Err(abort) => conclude(abort, self.bounds),
+            Err(abort) => conclude(abort, scope),
         }
     }
 }
@@ -526,6 +541,22 @@ impl Explorer {
     /// Returns the fault budgets.
     pub fn fault_bounds(&self) -> &Bounds {
         &self.bounds
+    }
+
+    /// Returns the scope that a verdict of this explorer has.
+    pub fn scope(&self) -> Scope {
+        let processes = self.specs.iter();
+        Scope {
+            server: self.db.dialect().name().to_owned(),
+            processes: processes.map(|p| (p.name.clone(), p.count)).collect(),
+            bounds: self.bounds.clone(),
+            preemptions: 0,
+            plans: None,
+            pool_size: self.db.pool_size(),
+            detects_crashes_immediately: self.detect_crashes_immediately,
+            allows_blocked_forever: self.allow_blocked_forever,
+            random_runs: None,
+        }
     }
 }
 
@@ -568,6 +599,8 @@ pub(crate) struct ActiveExploration {
     pub(crate) global: GlobalState,
     pub(crate) checks: PropertyChecker,
     bounds: Bounds,
+    pub(crate) scope: Scope,
+    pub(crate) specs: Vec<ProcessSpec>,
     contention_expected: bool,
     pub(crate) guarantees: Vec<Guarantee>,
     pub(crate) reductions: Reductions,
@@ -586,9 +619,11 @@ impl ActiveExploration {
 
     pub(crate) fn exploration(self, verdict: Verdict, counts: Counts) -> Exploration {
         Exploration {
+            notes: self.notes(&verdict),
             verdict,
             bounds: self.bounds,
             counts,
+            scope: self.scope,
         }
     }
 
@@ -652,7 +687,8 @@ impl ActiveExploration {
         }
         // Histories record the times of reads and writes, and a clock that never advances leaves
         // nothing to merge.
-        reductions.relative_times &= self.bounds.clock > 0 && !self.global.is_tracing();
+        let may_advance = self.bounds.clock > 0 || self.bounds.sleeps > 0;
+        reductions.relative_times &= may_advance && !self.global.is_tracing();
         if reductions.relative_times {
             self.global
                 .db
@@ -748,6 +784,9 @@ impl ActiveExploration {
 
     /// Returns the reason why the result is vacuous, if it is.
     pub(crate) fn vacuity_reason(&self, ends: u64) -> Option<String> {
+        if let Some(reason) = self.coverage_gap() {
+            return Some(reason);
+        }
         for (at, property) in self.checks.properties.iter().enumerate() {
             if property.kind == PropertyKind::Sometimes && !self.checks.occurred[at] {
                 return Some(format!("`{}` never happened", property.name));

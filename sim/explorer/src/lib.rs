@@ -14,6 +14,7 @@
 //! * [`memo`] memoizes the steps of a simulated server.
 //! * `search` contains the exhaustive, delay-bounded, checkpointed, DPOR and random searches, and
 //!   replays and shrinks counterexamples.
+//! * `coverage` finds the parts of a program that a search never exercised.
 //! * `selfcheck` tests the assumptions behind the reductions. It requires the `selfcheck` feature.
 //! * [`toy`] is a minimal database for testing and benchmarking the explorer without an SQL engine.
 //!
@@ -23,13 +24,15 @@
 //! it is sent, and it resumes after its lock is granted. Other sessions may run in between. A crash
 //! also takes two transitions: the process dies, and later the server detects the disconnect,
 //! though not while a statement of that session is still waiting. The clock advances only to times
-//! at which something changes, and to 1 ms after each.
+//! at which something changes, and to 1 ms after each. An advance to the end of a sleep has its own
+//! budget in each process; see `state::sleeps`.
 //!
 //! # Requirements on the code under test
 //!
 //! The code must be deterministic, await only its sessions, its host and its own tasks, and share
 //! no memory with other processes. The first two requirements are checked.
 
+mod coverage;
 mod error;
 mod explorer;
 pub mod memo;
@@ -43,6 +46,7 @@ mod selfcheck;
 mod state;
 pub mod toy;
 
+pub use coverage::DeclaredStep;
 pub use error::ExploreError;
 pub use explorer::{DetailedExploration, Explorer, NO_CONTENTION, NO_END};
 pub use program::{Control, Failure, ProcessResult, ProcessSpec, StepResult, Worker};

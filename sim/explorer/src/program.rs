@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use rowlock_model::{Host, Isolation};
 
+use crate::coverage::DeclaredStep;
 use crate::runtime::{Completion, Program, SimHost, SimSession, Start};
 
 /// The resources given to one process.
@@ -121,6 +122,10 @@ pub struct ProcessSpec {
     pub connect: Option<Arc<str>>,
     /// Whether lost sessions are replaced before the next round of a step function.
     pub reconnects: bool,
+    /// Whether the process expects errors from invalid SQL. See
+    /// [`allow_invalid_sql`](Self::allow_invalid_sql).
+    pub allows_invalid_sql: bool,
+    pub(crate) steps: Vec<DeclaredStep>,
     pub(crate) program: Program,
 }
 
@@ -145,6 +150,8 @@ impl ProcessSpec {
             cancellable: false,
             connect: None,
             reconnects: true,
+            allows_invalid_sql: false,
+            steps: Vec::new(),
             program: Program { start, repeats },
         }
     }
@@ -243,6 +250,34 @@ impl ProcessSpec {
     #[must_use]
     pub fn cancellable(mut self) -> ProcessSpec {
         self.cancellable = true;
+        self
+    }
+
+    /// Declares that the process handles the errors of invalid SQL, for example to probe for a
+    /// feature. Such an error is then a note. Otherwise, a process that gets one and does not fail
+    /// makes the verdict `vacuous`. See [`DbError::is_invalid_sql`](rowlock_model::DbError::is_invalid_sql).
+    #[must_use]
+    pub fn allow_invalid_sql(mut self) -> ProcessSpec {
+        self.allows_invalid_sql = true;
+        self
+    }
+
+    /// Lists steps that the process names with [`Host::name_step`]. The explorer cannot see the
+    /// branches of Rust code, but it adds a note for each of these steps that never runs.
+    #[must_use]
+    pub fn expect_steps(self, names: &[&str]) -> ProcessSpec {
+        self.declare_steps(names.iter().map(|name| DeclaredStep {
+            name: (*name).into(),
+            continues_on_error: true,
+            ..DeclaredStep::default()
+        }))
+    }
+
+    /// Like [`expect_steps`](Self::expect_steps), for the steps of a scenario file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn declare_steps(mut self, steps: impl IntoIterator<Item = DeclaredStep>) -> ProcessSpec {
+        self.steps.extend(steps);
         self
     }
 }

@@ -29,6 +29,8 @@ pub(crate) struct PropertyChecker {
     pub(crate) occurred: Vec<bool>,
     /// Whether a process may stay blocked forever without that being a violation.
     pub(crate) allow_blocked_forever: bool,
+    /// For each process specification, whether a run was cut off while an instance was asleep.
+    pub(crate) left_asleep: Vec<bool>,
 }
 
 impl PropertyChecker {
@@ -81,6 +83,12 @@ impl PropertyChecker {
         global: &mut GlobalState,
     ) -> Result<TerminalKind, PathAbort> {
         let end = global.terminal_kind();
+        for timer in global.timers.iter().filter(|t| !global.is_timeout(t)) {
+            let program = global.actors[usize::from(timer.process)].trie;
+            if let Some(flag) = self.left_asleep.get_mut(program) {
+                *flag = true;
+            }
+        }
         match end {
             TerminalKind::Finished => {
                 self.check(global, |property| property.kind == PropertyKind::AtEnd)?;

@@ -2,6 +2,8 @@
 //!
 //! * *can finish*: from every state, a state in which every process has finished or crashed is
 //!   reachable without another fault. This is computed by backward reachability from those states.
+//!   The passing of time is not a fault, so where the bounds stop the clock, [`OvertimeSearch`]
+//!   continues beyond them.
 //! * *no starvation*: there is no fair cycle in which other processes commit repeatedly while an
 //!   unfinished process never does ([`starvation`]).
 //!
@@ -15,17 +17,21 @@ use rowlock_model::verdict::Unsupported;
 use rowlock_model::{ErrorClass, Guarantee};
 use rustc_hash::FxHashMap;
 
-use super::check::{PropertyChecker, TerminalKind};
+use super::overtime::{OvertimeSearch, Prospect};
 use super::starvation::{self, StarvationKind};
 use crate::error::ExploreError;
 use crate::search::dfs::{OnProgress, Progress};
-use crate::state::choices::{is_fault, is_work};
+use crate::state::choices::is_fault;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::graph;
 use crate::state::hash::StateKey;
 
 /// The number of transitions between progress reports.
 const REPORT_EVERY: u64 = 1_024;
+
+/// The number of inconclusive searches beyond the bounds on time after which no more are started.
+/// One is enough to rule out `holds`, and each is expensive.
+const UNDECIDED_MAX: u32 = 4;
 
 /// An edge of the graph.
 #[derive(Clone, Copy, Debug)]
@@ -48,9 +54,12 @@ pub(crate) struct Edge {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Node {
     pub(crate) edges: Vec<Edge>,
-    /// Set if the execution ends here, or could continue only with more clock advances than the
-    /// bounds allow.
-    end: Option<TerminalKind>,
+    /// Whether every process has finished or crashed.
+    is_finished: bool,
+    /// Whether something would change if the clock advanced further than the bounds allow.
+    is_out_of_time: bool,
+    /// The state and the choice through which this state was first reached.
+    parent: Option<(u32, Choice)>,
     /// A bit set of the unfinished processes.
     pub(crate) running: u128,
 }
@@ -60,8 +69,10 @@ pub(crate) struct Node {
 pub(crate) enum LivenessResult {
     /// All requested liveness properties hold.
     Holds,
-    /// No fault-free execution finishes, but one might with more clock advances.
+    /// No fault-free execution was found to finish, but one might after even more time.
     Truncated,
+    /// Some executions finish, but for others that could not be decided.
+    Undecided,
     /// Some execution uses an unsupported feature.
     Unsupported(Unsupported),
     /// The described resource limit was reached.
@@ -74,7 +85,6 @@ pub(crate) enum LivenessResult {
 /// Builds the state graph and checks liveness on it.
 pub(crate) struct LivenessChecker<'a> {
     global: &'a mut GlobalState,
-    checks: &'a mut PropertyChecker,
     states: Vec<Node>,
     ids: FxHashMap<StateKey, u32>,
     transitions: u64,
@@ -86,12 +96,10 @@ pub(crate) struct LivenessChecker<'a> {
 impl<'a> LivenessChecker<'a> {
     pub(crate) fn new(
         global: &'a mut GlobalState,
-        checks: &'a mut PropertyChecker,
         limits: &rowlock_model::verdict::Limits,
     ) -> LivenessChecker<'a> {
         LivenessChecker {
             global,
-            checks,
             states: Vec::new(),
             ids: FxHashMap::default(),
             transitions: 0,
@@ -115,6 +123,13 @@ impl<'a> LivenessChecker<'a> {
         let built = self.build(progress);
         self.global.trace_level = previous_level;
         self.global.undo_to(mark);
+        let mut prospects = Vec::new();
+        let built = match built {
+            Ok(None) if guarantees.contains(&Guarantee::CanFinish) => {
+                self.decide_prospects(&mut prospects, progress)
+            }
+            other => other,
+        };
         match built {
             Ok(None) => {}
             Ok(Some(limit)) => return Ok(LivenessResult::Stopped(limit)),
@@ -126,9 +141,7 @@ impl<'a> LivenessChecker<'a> {
                 unreachable!("the preceding search missed a violation of `{property}`")
             }
         }
-        if guarantees.contains(&Guarantee::CanFinish)
-            && let Some(found) = self.find_trap()
-        {
+        if let Some(found) = self.find_trap(&prospects) {
             return Ok(found);
         }
         if guarantees.contains(&Guarantee::NoStarvation)
@@ -136,18 +149,19 @@ impl<'a> LivenessChecker<'a> {
         {
             return Ok(found);
         }
-        if guarantees.contains(&Guarantee::CanFinish)
-            && !self.can_reach(&[TerminalKind::Finished])[0]
-        {
-            return Ok(LivenessResult::Truncated);
-        }
-        Ok(LivenessResult::Holds)
+        Ok(
+            match prospects.iter().position(|p| *p == Prospect::Unknown) {
+                None => LivenessResult::Holds,
+                Some(0) => LivenessResult::Truncated,
+                Some(_) => LivenessResult::Undecided,
+            },
+        )
     }
 
     /// Visits all states depth first. Returns the resource limit that was reached, if any.
     fn build(&mut self, progress: &mut OnProgress<'_>) -> Result<Option<String>, PathAbort> {
         let key = StateKey::from(self.global.fingerprint());
-        self.enter(key)?;
+        self.enter(key, None);
         let mut path = vec![(0u32, self.global.mark(), self.choices(), 0usize)];
         while let Some((state, _, choices, next)) = path.last_mut() {
             let Some(choice) = choices.get(*next).copied() else {
@@ -183,7 +197,7 @@ impl<'a> LivenessChecker<'a> {
             let existing = self.ids.get(&key).copied();
             let to = match existing {
                 Some(to) => to,
-                None => self.enter(key)?,
+                None => self.enter(key, Some((state, choice))),
             };
             self.states[state as usize].edges.push(Edge {
                 to,
@@ -231,28 +245,25 @@ impl<'a> LivenessChecker<'a> {
         choices
     }
 
-    fn enter(&mut self, key: StateKey) -> Result<u32, PathAbort> {
+    fn enter(&mut self, key: StateKey, parent: Option<(u32, Choice)>) -> u32 {
         let number = self.states.len() as u32;
         self.ids.insert(key, number);
-        let choices = self.choices();
-        let work = choices.iter().any(|choice| is_work(*choice));
-        let ends = !work && !GlobalState::may_advance(&choices);
-        let end = match ends {
-            true => Some(self.checks.check_terminal(self.global)?),
-            // A process may be polling for another one that sleeps.
-            false if self.global.budget.clock == 0 => Some(self.global.terminal_kind()),
-            false => None,
-        };
+        let mut advances = Vec::new();
+        if self.global.budget.clock == 0 {
+            self.global.clock_choices(&mut advances);
+        }
         let processes = self.global.processes.iter().enumerate();
         let running = processes
             .filter(|(_, process)| process.phase == Phase::Running)
             .fold(0u128, |all, (at, _)| all | 1 << (at % 128));
         self.states.push(Node {
             edges: Vec::new(),
-            end,
+            is_finished: running == 0,
+            is_out_of_time: !advances.is_empty(),
+            parent,
             running,
         });
-        Ok(number)
+        number
     }
 
     /// Returns the smallest schedule that reaches one of `targets`.
@@ -271,34 +282,67 @@ impl<'a> LivenessChecker<'a> {
         )
     }
 
-    /// Returns, for each state, whether one of `ends` is reachable from it without a fault.
-    fn can_reach(&self, ends: &[TerminalKind]) -> Vec<bool> {
+    /// Decides for each state whether all processes can finish from it without a fault. Returns the
+    /// reason to stop, if there is one.
+    fn decide_prospects(
+        &mut self,
+        prospects: &mut Vec<Prospect>,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Option<String>, PathAbort> {
         let mut backward: Vec<Vec<u32>> = vec![Vec::new(); self.states.len()];
         for (from, state) in self.states.iter().enumerate() {
             for edge in state.edges.iter().filter(|edge| !is_fault(edge.choice)) {
                 backward[edge.to as usize].push(from as u32);
             }
         }
-        let is_end = |state: &Node| state.end.is_some_and(|end| ends.contains(&end));
-        let mut good: Vec<bool> = self.states.iter().map(is_end).collect();
-        let mut queue: Vec<u32> = (0..self.states.len() as u32)
-            .filter(|at| good[*at as usize])
-            .collect();
-        while let Some(at) = queue.pop() {
-            for from in &backward[at as usize] {
-                if !std::mem::replace(&mut good[*from as usize], true) {
-                    queue.push(*from);
-                }
+        *prospects = vec![Prospect::NeverFinishes; self.states.len()];
+        for at in (0..self.states.len()).filter(|at| self.states[*at].is_finished) {
+            propagate(prospects, &backward, at, Prospect::Finishes);
+        }
+        let mut overtime = OvertimeSearch::default();
+        let mut undecided = 0;
+        // Later states first, because their result often settles the earlier ones.
+        for at in (0..self.states.len()).rev() {
+            if !self.states[at].is_out_of_time || prospects[at] == Prospect::Finishes {
+                continue;
+            }
+            let prospect = match undecided < UNDECIDED_MAX {
+                true => self.search_overtime(&mut overtime, at)?,
+                false => Prospect::Unknown,
+            };
+            undecided += u32::from(prospect == Prospect::Unknown);
+            propagate(prospects, &backward, at, prospect);
+            let report = Progress {
+                states: self.states.len() as u64,
+                transitions: self.transitions,
+                ..Progress::default()
+            };
+            if let Some(reason) = report.report(self.memory_max, progress) {
+                return Ok(Some(reason));
             }
         }
-        good
+        Ok(None)
     }
 
-    /// Finds a state from which no terminal state is reachable.
-    fn find_trap(&self) -> Option<LivenessResult> {
-        let good = self.can_reach(&[TerminalKind::Finished, TerminalKind::Truncated]);
-        let bad: Vec<u32> = (0..self.states.len() as u32)
-            .filter(|at| !good[*at as usize])
+    /// Searches beyond the bounds on time from the state with index `at`.
+    fn search_overtime(
+        &mut self,
+        overtime: &mut OvertimeSearch,
+        at: usize,
+    ) -> Result<Prospect, PathAbort> {
+        let parent = |(state, _): &(u32, Choice)| self.states[*state as usize].parent;
+        let path: Vec<_> = std::iter::successors(self.states[at].parent, parent).collect();
+        let mark = self.global.mark();
+        let reached = (path.iter().rev()).try_for_each(|(_, choice)| self.global.apply(*choice));
+        let prospect = reached.and_then(|()| Ok(overtime.run(self.global)?));
+        self.global.undo_to(mark);
+        prospect
+    }
+
+    /// Finds a state from which the processes never finish.
+    fn find_trap(&self, prospects: &[Prospect]) -> Option<LivenessResult> {
+        let bad: Vec<u32> = (0..prospects.len() as u32)
+            .filter(|at| prospects[*at as usize] == Prospect::NeverFinishes)
             .collect();
         if bad.is_empty() {
             return None;
@@ -357,6 +401,17 @@ impl<'a> LivenessChecker<'a> {
             path,
             relevant_events,
         ))
+    }
+}
+
+/// Raises the prospect of a state, and of every state that leads to it, to `prospect`.
+fn propagate(prospects: &mut [Prospect], backward: &[Vec<u32>], at: usize, prospect: Prospect) {
+    let mut queue = vec![at];
+    while let Some(at) = queue.pop() {
+        if prospects[at] < prospect {
+            prospects[at] = prospect;
+            queue.extend(backward[at].iter().map(|from| *from as usize));
+        }
     }
 }
 

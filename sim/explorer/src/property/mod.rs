@@ -6,6 +6,7 @@ pub(crate) mod dependency_graph;
 pub(crate) mod leaks;
 pub(crate) mod liveness;
 pub(crate) mod monitor;
+pub(crate) mod overtime;
 pub(crate) mod serial_order;
 pub(crate) mod serializability;
 pub(crate) mod starvation;

@@ -39,6 +39,9 @@ pub(crate) enum ExplorerObject {
     Monitor(usize),
     /// The current time, used by new sleeps and by code that reads its clock.
     Time,
+    /// An object that every clock advance writes. A search assumes that it is never written in
+    /// order to assume that the clock never advances.
+    Advances,
 }
 
 /// The kinds of faults that have a budget.
@@ -61,6 +64,7 @@ impl ExplorerObject {
             ExplorerObject::Sessions => (3, 0),
             ExplorerObject::Monitor(at) => (4, at),
             ExplorerObject::Time => (5, 0),
+            ExplorerObject::Advances => (6, 0),
         };
         EXPLORER_PREFIX << 32 | kind << 24 | at as u64
     }

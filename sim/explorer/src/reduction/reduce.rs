@@ -143,6 +143,8 @@ pub enum InjectedBug {
     ServerState,
     /// Times are relative even if absolute time is observed.
     Clock,
+    /// A step may be invisible although the end of a sleep could make its session time out first.
+    Sleeps,
 }
 
 impl InjectedBug {
@@ -327,8 +329,13 @@ impl Reducer {
         };
         // A fault may hit the session before the step, and the client would then notice it earlier.
         let budget = global.budget;
-        let may_fail = budget.kills + budget.losses + budget.cancels > 0
-            || (budget.clock > 0 && global.db.has_timeouts(global.server_id(usize::from(conn))));
+        let has_timeouts = || global.db.has_timeouts(global.server_id(usize::from(conn)));
+        // Most programs never sleep, so assume that no sleep advances the clock until one does.
+        let advances = ExplorerObject::Advances.id();
+        let may_advance = budget.clock > 0
+            || (self.written.contains(&advances) && self.injected_bug != InjectedBug::Sleeps);
+        let may_fail =
+            budget.kills + budget.losses + budget.cancels > 0 || (may_advance && has_timeouts());
         if (may_fail && self.injected_bug != InjectedBug::FaultsFirst)
             || global.effects.waits
             || global.effects.pauses
@@ -351,6 +358,9 @@ impl Reducer {
                     .all(|name| !self.written.contains(name)));
         if private {
             self.assumed_read_only.extend(&footprint.reads);
+            if !may_advance && has_timeouts() {
+                self.assumed_read_only.insert(advances);
+            }
             self.invisible.insert((trie, node, request.0));
         }
         private

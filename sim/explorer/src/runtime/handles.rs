@@ -2,6 +2,7 @@
 //! polled.
 
 use std::future::{Future, poll_fn};
+use std::panic::Location;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -12,7 +13,7 @@ use rowlock_model::{
     BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, Session, Task, Value,
 };
 
-use super::mailbox::{self, EmittedEvent, HostRequest, HostResponse};
+use super::mailbox::{self, EmittedEvent, HostRequest, HostResponse, Sleep};
 
 /// A simulated database connection. It is valid only inside the process that it was given to.
 #[derive(Debug)]
@@ -40,6 +41,15 @@ impl RequestFuture {
             request: Some(request),
             id: None,
         }
+    }
+
+    #[track_caller]
+    fn sleep(duration: Duration, is_timeout: bool) -> RequestFuture {
+        RequestFuture::new(HostRequest::Sleep(Sleep {
+            micros: i64::try_from(duration.as_micros()).unwrap_or(i64::MAX),
+            is_timeout,
+            caller: Location::caller(),
+        }))
     }
 }
 
@@ -156,28 +166,36 @@ impl Host for SimHost {
         })
     }
 
-    async fn sleep(&self, duration: Duration) {
-        let micros = i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
-        RequestFuture::new(HostRequest::Sleep(micros)).await;
+    #[track_caller]
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        let sleep = RequestFuture::sleep(duration, false);
+        async move {
+            sleep.await;
+        }
     }
 
-    async fn timeout<F: Future + Send>(
+    #[track_caller]
+    fn timeout<F: Future + Send>(
         &self,
         duration: Duration,
         future: F,
-    ) -> Result<F::Output, Elapsed>
+    ) -> impl Future<Output = Result<F::Output, Elapsed>> + Send
     where
         F::Output: Send,
     {
+        let mut sleep = RequestFuture::sleep(duration, true);
         let mut future = Box::pin(future);
-        let mut sleep = Box::pin(self.sleep(duration));
-        poll_fn(move |cx| {
+        let race = poll_fn(move |cx| {
             if let Poll::Ready(output) = future.as_mut().poll(cx) {
                 return Poll::Ready(Ok(output));
             }
-            sleep.as_mut().poll(cx).map(|()| Err(Elapsed))
-        })
-        .await
+            Pin::new(&mut sleep).poll(cx).map(|_| Err(Elapsed))
+        });
+        // Drop the loser as soon as the race is decided, even if the caller keeps this future.
+        async move {
+            let race = race;
+            race.await
+        }
     }
 
     fn spawn<T: Send + 'static>(

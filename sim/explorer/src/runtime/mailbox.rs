@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::Future;
+use std::panic::Location;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Waker;
@@ -21,8 +22,18 @@ pub(crate) enum HostRequest {
     Batch(u16, Arc<str>),
     /// Opens a new session.
     Connect,
-    /// Sleeps for this many microseconds on the host clock.
-    Sleep(i64),
+    /// Sleeps on the host clock.
+    Sleep(Sleep),
+}
+
+/// A request to sleep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Sleep {
+    pub(crate) micros: i64,
+    /// Whether it limits the duration of another operation.
+    pub(crate) is_timeout: bool,
+    /// The call in the code under test. It identifies a sleep across the iterations of a loop.
+    pub(crate) caller: &'static Location<'static>,
 }
 
 impl HostRequest {

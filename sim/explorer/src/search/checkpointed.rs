@@ -373,6 +373,7 @@ impl<'a> CheckpointedSearch<'a> {
         out.number(u64::from(self.global.contention.found));
         out.flags(&self.global.occurred);
         out.flags(&self.checks.occurred);
+        out.flags(&self.checks.left_asleep);
         out.flags(&Vec::from_iter(
             self.checks.properties.iter().map(|p| p.reads_uncommitted),
         ));
@@ -423,6 +424,7 @@ impl<'a> CheckpointedSearch<'a> {
         self.global.contention.found = reader.number().ok_or_else(corrupt)? != 0;
         self.global.occurred = reader.flags().ok_or_else(corrupt)?;
         self.checks.occurred = reader.flags().ok_or_else(corrupt)?;
+        self.checks.left_asleep = reader.flags().ok_or_else(corrupt)?;
         let live = reader.flags().ok_or_else(corrupt)?;
         for (property, live) in self.checks.properties.iter_mut().zip(live) {
             property.reads_uncommitted = live;
@@ -487,7 +489,7 @@ impl<'a> CheckpointedSearch<'a> {
 
 /// The checkpoint header. Checkpoints contain fingerprints, so the version must change whenever
 /// their computation does.
-const MAGIC: &[u8] = b"rowlock checkpoint 3\n";
+const MAGIC: &[u8] = b"rowlock checkpoint 4\n";
 
 /// Writes 8-byte integers and length-prefixed lists of them.
 struct Writer(Vec<u8>);

@@ -175,7 +175,7 @@ impl ActiveExploration {
             crashes: used(|c| matches!(c, Choice::Crash(_))),
             kills: used(|c| matches!(c, Choice::Kill(_))),
             losses: used(|c| matches!(c, Choice::LoseConnection(..))),
-            clock: used(|c| matches!(c, Choice::Advance(_))),
+            clock: used(|c| matches!(c, Choice::Advance(_))).min(self.global.budget.clock),
             cancels: used(|c| matches!(c, Choice::Cancel(..))),
         };
         // A fault may be replaceable by one of another kind, or by a clock advance, which costs
@@ -259,10 +259,15 @@ impl ActiveExploration {
         // A cycle must return to exactly the same state, regardless of the preceding search's
         // abstractions.
         self.global.db.set_row_order(Abstraction::Exact);
-        let graph = LivenessChecker::new(&mut self.global, &mut self.checks, limits);
+        let graph = LivenessChecker::new(&mut self.global, limits);
         Ok(match graph.run(&requested, progress)? {
             LivenessResult::Holds => None,
             LivenessResult::Truncated => Some(Verdict::Vacuous(NO_END.to_owned())),
+            LivenessResult::Undecided => Some(Verdict::Incomplete(
+                "`can finish` is undecided: in some runs, processes keep sleeping or waiting \
+                 however much time passes"
+                    .to_owned(),
+            )),
             LivenessResult::Unsupported(unsupported) => {
                 Some(Verdict::Unsupported(Box::new(unsupported)))
             }

@@ -192,10 +192,11 @@ impl<'a> Sampler<'a> {
         loop {
             choices.clear();
             let work = self.global.choices(choices);
-            let faults = match self.global.budget == Budget::default() {
-                true => 0,
-                false => choices.iter().filter(|c| !is_work(**c)).count(),
-            };
+            let faults =
+                match self.global.budget == Budget::default() && self.global.timers.is_empty() {
+                    true => 0,
+                    false => choices.iter().filter(|c| !is_work(**c)).count(),
+                };
             if !work && !GlobalState::may_advance(choices) {
                 if self.checks.check_terminal(self.global)?
                     == crate::property::check::TerminalKind::Finished
@@ -209,8 +210,13 @@ impl<'a> Sampler<'a> {
             if fault && due {
                 points.pop();
             }
-            let choice = match fault {
-                true => {
+            let wake_up = match fault || self.global.timers.is_empty() {
+                true => None,
+                false => self.draw_wake_up(choices),
+            };
+            let choice = match (fault, wake_up) {
+                (_, Some(advance)) => advance,
+                (true, None) => {
                     // If no work is enabled, only a clock advance can make progress.
                     let is_candidate =
                         |c: &Choice| !is_work(*c) && (work || matches!(c, Choice::Advance(_)));
@@ -222,7 +228,7 @@ impl<'a> Sampler<'a> {
                         .nth(at)
                         .expect("counted")
                 }
-                false => {
+                (false, None) => {
                     let work = match faults {
                         0 => &*choices,
                         _ => {
@@ -269,6 +275,15 @@ impl<'a> Sampler<'a> {
                 return Ok(());
             }
         }
+    }
+
+    /// Decides whether a sleep ends now. Unlike a fault, that is as likely as any other choice.
+    fn draw_wake_up(&mut self, choices: &[Choice]) -> Option<Choice> {
+        if !choices.iter().any(|choice| self.global.ends_sleep(*choice)) {
+            return None;
+        }
+        let drawn = choices[random_below(&mut self.faults, choices.len())];
+        self.global.ends_sleep(drawn).then_some(drawn)
     }
 
     /// Draws the positions of this execution's faults and clock advances, in descending order.

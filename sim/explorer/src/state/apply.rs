@@ -142,9 +142,7 @@ impl GlobalState {
             }
             Choice::RunLate(s) => self.deliver_late_request(usize::from(s.0)),
             Choice::Advance(by) => {
-                self.spend_budget(None, |budget| &mut budget.clock);
-                let now = self.db.now_micros();
-                self.db.set_now_micros(now + by);
+                self.advance_clock(by);
                 Ok(())
             }
             Choice::Cancel(ProcessId(p), request) => {
@@ -565,6 +563,7 @@ impl GlobalState {
             ProcessState {
                 node,
                 phase,
+                sleeps: 0,
                 sole_request: None,
                 ..old
             },

@@ -65,6 +65,8 @@ impl GlobalState {
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.budget.clock > 0 {
             self.clock_choices(out);
+        } else if !self.timers.is_empty() {
+            self.sleep_choices(work, out);
         }
         work
     }
@@ -179,7 +181,7 @@ impl GlobalState {
     /// server deadline, the time at which a process with clock skew sees that deadline, and just
     /// after each deadline.
     #[inline(never)]
-    fn clock_choices(&self, out: &mut Vec<Choice>) {
+    pub(crate) fn clock_choices(&self, out: &mut Vec<Choice>) {
         if self.processes.iter().all(|p| p.phase != Phase::Running) {
             return;
         }

@@ -37,6 +37,8 @@ pub(crate) struct ProcessState {
     pub(crate) phase: Phase,
     /// The number of rounds started. Counted only if rounds are bounded.
     pub(crate) rounds: u32,
+    /// The number of its sleeps that have ended, up to the bound.
+    pub(crate) sleeps: u32,
     /// A copy of [`Node::sole_request`](super::trie::Node::sole_request) for its node, cached
     /// because every state reads it.
     pub(crate) sole_request: Option<u32>,
@@ -202,6 +204,8 @@ pub(crate) struct Rules {
     pub(crate) detect_crashes_immediately: bool,
     /// The maximum number of rounds per process, or 0 for no limit.
     pub(crate) rounds: u32,
+    /// The number of sleeps that each process may finish without using the clock budget.
+    pub(crate) sleeps: u32,
 }
 
 /// The state of the whole system: the server, the processes, their connections and the monitors.
@@ -340,6 +344,7 @@ impl GlobalState {
                 node: NodeId::NONE,
                 phase: Phase::Running,
                 rounds: 0,
+                sleeps: 0,
                 sole_request: None,
             };
             actors.len()
@@ -365,6 +370,7 @@ impl GlobalState {
             rules: Rules {
                 detect_crashes_immediately,
                 rounds: bounds.rounds,
+                sleeps: bounds.sleeps,
             },
             first_session: base.unwrap_or(0),
             late_requests: Vec::new(),
@@ -774,7 +780,8 @@ impl ProcessState {
     #[inline(always)]
     fn hash(&self) -> u128 {
         let state = u64::from(self.node.0) << 8 | self.phase as u64;
-        mix(PROCESS << 32, state, u64::from(self.rounds))
+        let counts = u64::from(self.sleeps) << 32 | u64::from(self.rounds);
+        mix(PROCESS << 32, state, counts)
     }
 }
 

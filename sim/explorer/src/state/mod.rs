@@ -8,5 +8,6 @@ pub(crate) mod graph;
 pub(crate) mod hash;
 pub(crate) mod observe;
 pub(crate) mod path_count;
+pub(crate) mod sleeps;
 pub(crate) mod trie;
 pub(crate) mod visited;

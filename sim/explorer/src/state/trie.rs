@@ -144,6 +144,22 @@ impl<K: Eq + std::hash::Hash + Clone> Edges<K> {
         }
         self.list.push((key, edge));
     }
+
+    /// Removes the targets whose id is `len` or higher.
+    fn truncate(&mut self, len: usize) {
+        for (key, mut edge) in std::mem::take(self).list {
+            let keeps = match &mut edge {
+                Edge::To(node) => (node.0 as usize) < len,
+                Edge::ByContext(_, list) => {
+                    list.retain(|(.., node)| (node.0 as usize) < len);
+                    !list.is_empty()
+                }
+            };
+            if keeps {
+                self.push(key, edge);
+            }
+        }
+    }
 }
 
 /// The target of an event.
@@ -221,6 +237,48 @@ impl Trie {
     /// Returns the number of nodes.
     pub(crate) fn len(&self) -> usize {
         self.nodes.len()
+    }
+
+    /// Returns all nodes in order of discovery.
+    pub(crate) fn nodes(&self) -> &[Node] {
+        &self.nodes
+    }
+
+    /// Returns the responses that have been delivered at `node`, each with the id of its request
+    /// and the resulting node.
+    pub(crate) fn responses<'a>(
+        &'a self,
+        node: &'a Node,
+    ) -> impl Iterator<Item = (u32, &'a HostResponse, &'a Node)> {
+        let edges = node.edges.list.iter();
+        edges.flat_map(move |(input, edge)| {
+            let (only, by_context) = match edge {
+                Edge::To(child) => (Some(*child), &[][..]),
+                Edge::ByContext(_, list) => (None, &list[..]),
+            };
+            let children = only
+                .into_iter()
+                .chain(by_context.iter().map(|(.., child)| *child));
+            children.filter_map(move |child| match input {
+                ProcessInput::Response(id, response) => Some((*id, response, self.node(child))),
+                ProcessInput::Cancel(_) => None,
+            })
+        })
+    }
+
+    /// Forgets all nodes but the first `len`. No process may be at one of the others.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        for removed in self.nodes.split_off(len) {
+            match removed.origin.parent {
+                Parent::Start(_) => self.roots.truncate(len),
+                Parent::After(parent, _) => {
+                    if let Some(parent) = self.nodes.get_mut(parent.0 as usize) {
+                        parent.edges.truncate(len);
+                        (parent.memo_edges).retain(|(.., child)| (child.0 as usize) < len);
+                    }
+                }
+            }
+        }
     }
 
     /// Returns the root node of a round that starts with the local state `local`, creating it if
@@ -486,7 +544,7 @@ fn action(request: &HostRequest, prepare: Prepare<'_>) -> Action {
         }
         HostRequest::Batch(session, sql) => Action::Run(*session, Request::Batch(Arc::clone(sql))),
         HostRequest::Connect => Action::Connect,
-        HostRequest::Sleep(micros) => Action::Sleep(*micros),
+        HostRequest::Sleep(sleep) => Action::Sleep(sleep.micros),
     }
 }
 
@@ -522,7 +580,7 @@ pub(crate) fn describe_request(request: &HostRequest) -> String {
         }
         HostRequest::Batch(_, sql) => sql.to_string(),
         HostRequest::Connect => "connect".to_owned(),
-        HostRequest::Sleep(micros) => format!("sleep {micros} us"),
+        HostRequest::Sleep(sleep) => format!("sleep {} us", sleep.micros),
     }
 }
 

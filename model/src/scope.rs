@@ -1,0 +1,112 @@
+//! The scope of a verdict: the configuration and the assumptions under which it applies.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::verdict::Bounds;
+
+/// What an exploration covered. A verdict says nothing about runs outside its scope.
+///
+/// It is displayed on one line, such as `PostgreSQL 18; 2 worker, 1 reaper; no faults; 2 sleeps per
+/// process; 1 preemption; 3 alternative plans`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scope {
+    /// The simulated server and its version.
+    pub server: String,
+    /// The name of each kind of process and its number of instances.
+    pub processes: Vec<(String, usize)>,
+    /// The bounds on faults, clock advances, sleeps and rounds.
+    pub bounds: Bounds,
+    /// The maximum number of preempted statements per run. With 0, statements are atomic.
+    pub preemptions: u32,
+    /// The number of alternative query plans explored, or `None` if none were looked for.
+    pub plans: Option<u32>,
+    /// The number of server connections of the pooler, or 0 if there is no pooler.
+    pub pool_size: u8,
+    /// Whether the server was assumed to detect the crash of a client immediately.
+    pub detects_crashes_immediately: bool,
+    /// Whether a process was allowed to stay blocked forever.
+    pub allows_blocked_forever: bool,
+    /// The number of random schedules that were run, or `None` if the search was systematic.
+    pub random_runs: Option<u64>,
+}
+
+/// Formats a count with the singular or the plural of a noun.
+fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> String {
+    match count.into() {
+        0 => format!("no {plural}"),
+        1 => format!("1 {singular}"),
+        count => format!("{count} {plural}"),
+    }
+}
+
+impl Scope {
+    fn faults(&self) -> String {
+        let bounds = &self.bounds;
+        let crashes = match self.detects_crashes_immediately {
+            true => ("crash detected immediately", "crashes detected immediately"),
+            false => ("crash", "crashes"),
+        };
+        let kinds = [
+            (bounds.crashes, crashes),
+            (bounds.kills, ("terminated session", "terminated sessions")),
+            (bounds.losses, ("lost connection", "lost connections")),
+            (bounds.cancels, ("cancellation", "cancellations")),
+        ];
+        let allowed: Vec<String> = (kinds.into_iter())
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, (singular, plural))| counted(count, singular, plural))
+            .collect();
+        match allowed.is_empty() {
+            true => "no faults".to_owned(),
+            false => allowed.join(", "),
+        }
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let bounds = &self.bounds;
+        f.write_str(&self.server)?;
+        if self.pool_size > 0 {
+            let connections = counted(self.pool_size, "connection", "connections");
+            write!(f, " behind a pooler with {connections}")?;
+        }
+        for (at, (name, count)) in self.processes.iter().enumerate() {
+            write!(f, "{} {count} {name}", if at == 0 { ';' } else { ',' })?;
+        }
+        write!(f, "; {}", self.faults())?;
+        if bounds.clock > 0 {
+            let advances = counted(bounds.clock, "clock advance", "clock advances");
+            write!(f, "; {advances}")?;
+        }
+        match bounds.sleeps {
+            0 => f.write_str("; no sleeps")?,
+            sleeps => write!(f, "; {} per process", counted(sleeps, "sleep", "sleeps"))?,
+        }
+        if bounds.rounds > 0 {
+            let rounds = counted(bounds.rounds, "round", "rounds");
+            write!(f, "; {rounds} per process")?;
+        }
+        match self.preemptions {
+            0 => f.write_str("; atomic statements")?,
+            count => write!(f, "; {}", counted(count, "preemption", "preemptions"))?,
+        }
+        match self.plans {
+            None => f.write_str("; default plans only")?,
+            Some(count) => {
+                let plans = counted(count, "alternative plan", "alternative plans");
+                write!(f, "; {plans}")?;
+            }
+        }
+        if self.allows_blocked_forever {
+            f.write_str("; processes may block forever")?;
+        }
+        if let Some(count) = self.random_runs {
+            let runs = counted(count, "random schedule", "random schedules");
+            write!(f, "; {runs} only")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,194 @@
+//! Finds the parts of a program that a search never exercised. A property proves little if the
+//! relevant code never ran, so these findings make a verdict `vacuous` or accompany it as notes.
+//!
+//! The trie of a program records every request that it made and every response that it received, so
+//! coverage is computed from the tries after the search. It costs nothing during the search, and is
+//! the same in every search mode.
+
+mod notes;
+
+use std::sync::Arc;
+
+use rowlock_model::{DbError, ErrorClass};
+use rustc_hash::FxHashMap;
+
+use crate::program::ProcessSpec;
+use crate::runtime::{Completion, HostRequest, HostResponse, Label, Sleep};
+use crate::state::trie::{Node, Trie};
+
+/// A step that a process is known to have, whether or not it ever runs.
+#[derive(Clone, Debug, Default)]
+pub struct DeclaredStep {
+    /// The name that the process passes to `Host::name_step`.
+    pub name: Arc<str>,
+    /// The source text of the condition under which the step runs.
+    pub condition: Option<Arc<str>>,
+    /// The source text of its SQL.
+    pub sql: Option<Arc<str>>,
+    /// Whether the step only closes a session, so that it makes no request.
+    pub closes_session: bool,
+    /// Whether the process continues after any error of the step.
+    pub continues_on_error: bool,
+    /// Whether the process retries after a deadlock in the step.
+    pub retries_deadlock: bool,
+}
+
+/// What the instances of one process did, over all explored runs.
+pub(crate) struct Coverage<'a> {
+    spec: &'a ProcessSpec,
+    statements: Vec<StatementCoverage>,
+    /// The index into `statements` for each step name, or for the SQL text of an unnamed step.
+    index: FxHashMap<Arc<str>, usize>,
+    sleeps: Vec<SleepCoverage>,
+    /// Whether the process finished in some run.
+    finishes: bool,
+    closes_session: bool,
+    /// Whether the process reached a state in which it sleeps, and never left that state.
+    stays_asleep: bool,
+}
+
+/// The results of one step that sends SQL.
+struct StatementCoverage {
+    label: Option<Label>,
+    sql: Arc<str>,
+    succeeded: bool,
+    /// The first error, preferring one that no injected fault explains.
+    error: Option<DbError>,
+    /// The first error of class `invalid`, preferring one that is caused by the SQL text.
+    invalid: Option<DbError>,
+    deadlocked: bool,
+    /// Whether the process finished directly after a deadlock, apart from rolling back.
+    gave_up_on_deadlock: bool,
+}
+
+/// The fate of one sleep or timeout, identified by its step name and its place in the source code.
+struct SleepCoverage {
+    label: Option<Label>,
+    /// The request with the longest duration.
+    sleep: Sleep,
+    ended: bool,
+    /// Whether the process itself dropped it in some run.
+    canceled: bool,
+}
+
+impl<'a> Coverage<'a> {
+    pub(crate) fn new(spec: &'a ProcessSpec, trie: &Trie) -> Coverage<'a> {
+        let mut coverage = Coverage {
+            spec,
+            statements: Vec::new(),
+            index: FxHashMap::default(),
+            sleeps: Vec::new(),
+            finishes: false,
+            closes_session: false,
+            stays_asleep: false,
+        };
+        for node in trie.nodes() {
+            coverage.finishes |= node.finish == Some(Completion::Done);
+            coverage.closes_session |= !node.closed.is_empty();
+            for (at, pending) in node.pending.iter().enumerate() {
+                match node.host_request(at) {
+                    HostRequest::Exec(_, sql, _) | HostRequest::Batch(_, sql) => {
+                        let statement = coverage.statement(pending.label.as_ref(), sql);
+                        for (id, response, child) in trie.responses(node) {
+                            if id == pending.id {
+                                statement.record(response, || gives_up(trie, child));
+                            }
+                        }
+                    }
+                    HostRequest::Sleep(sleep) => {
+                        coverage.stays_asleep |=
+                            sleep.micros > 0 && trie.responses(node).next().is_none();
+                        let entry = coverage.sleep(pending.label.as_ref(), *sleep);
+                        for (id, _, child) in trie.responses(node) {
+                            entry.ended |= id == pending.id;
+                            entry.canceled |= id != pending.id && child.find(pending.id).is_none();
+                        }
+                    }
+                    HostRequest::Connect => {}
+                }
+            }
+        }
+        coverage
+    }
+
+    fn statement(&mut self, label: Option<&Label>, sql: &Arc<str>) -> &mut StatementCoverage {
+        let next = self.statements.len();
+        let key = Arc::clone(label.unwrap_or(sql));
+        let at = *self.index.entry(key).or_insert(next);
+        if at == next {
+            self.statements.push(StatementCoverage {
+                label: label.cloned(),
+                sql: Arc::clone(sql),
+                succeeded: false,
+                error: None,
+                invalid: None,
+                deadlocked: false,
+                gave_up_on_deadlock: false,
+            });
+        }
+        &mut self.statements[at]
+    }
+
+    fn sleep(&mut self, label: Option<&Label>, sleep: Sleep) -> &mut SleepCoverage {
+        let is_same = |known: &SleepCoverage| {
+            known.label.as_ref() == label && known.sleep.caller == sleep.caller
+        };
+        let at = self.sleeps.iter().position(is_same).unwrap_or_else(|| {
+            self.sleeps.push(SleepCoverage {
+                label: label.cloned(),
+                sleep,
+                ended: false,
+                canceled: false,
+            });
+            self.sleeps.len() - 1
+        });
+        let entry = &mut self.sleeps[at];
+        entry.sleep.micros = entry.sleep.micros.max(sleep.micros);
+        entry
+    }
+}
+
+impl StatementCoverage {
+    fn record(&mut self, response: &HostResponse, gives_up: impl FnOnce() -> bool) {
+        let error = match response {
+            HostResponse::Exec(result) => result.as_ref().err(),
+            HostResponse::Batch(Ok(batch)) => batch.error.as_ref(),
+            HostResponse::Batch(Err(error)) => Some(error),
+            HostResponse::Connected(_) | HostResponse::Slept | HostResponse::Discarded => return,
+        };
+        let Some(error) = error else {
+            self.succeeded = true;
+            return;
+        };
+        let is_lost = |error: &DbError| error.class == ErrorClass::ConnectionLost;
+        if (self.error.as_ref()).is_none_or(|first| is_lost(first) && !is_lost(error)) {
+            self.error = Some(error.clone());
+        }
+        let outranks = |first: &DbError| !first.is_invalid_sql() && error.is_invalid_sql();
+        if error.class == ErrorClass::Invalid && self.invalid.as_ref().is_none_or(outranks) {
+            self.invalid = Some(error.clone());
+        }
+        if error.class == ErrorClass::Deadlock {
+            self.deadlocked = true;
+            self.gave_up_on_deadlock |= gives_up();
+        }
+    }
+}
+
+/// Returns whether a process has finished at `node`, or finishes after rolling back.
+fn gives_up(trie: &Trie, node: &Node) -> bool {
+    let is_done = |node: &Node| node.finish == Some(Completion::Done);
+    let rolls_back = node.pending.len() == 1
+        && matches!(node.host_request(0), HostRequest::Exec(_, sql, _) | HostRequest::Batch(_, sql)
+            if sql.trim().eq_ignore_ascii_case("ROLLBACK"));
+    let succeeded = |response: &HostResponse| {
+        matches!(
+            response,
+            HostResponse::Exec(Ok(_)) | HostResponse::Batch(Ok(_))
+        )
+    };
+    is_done(node)
+        || (rolls_back
+            && (trie.responses(node))
+                .any(|(_, response, child)| succeeded(response) && is_done(child)))
+}

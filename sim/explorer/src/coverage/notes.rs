@@ -1,0 +1,292 @@
+//! Turns coverage into the reasons for a `vacuous` verdict and into notes.
+
+use rowlock_model::sql_text::statements;
+use rowlock_model::verdict::{Bounds, Verdict};
+use rowlock_model::{DbError, Dialect, ErrorClass};
+
+use super::{Coverage, DeclaredStep, SleepCoverage, StatementCoverage};
+use crate::explorer::ActiveExploration;
+
+/// The SQL functions that read the clock, across all dialects, and the binding that does.
+const CLOCK_READS: [&str; 11] = [
+    ":now",
+    "now(",
+    "current_timestamp",
+    "clock_timestamp(",
+    "statement_timestamp(",
+    "localtimestamp",
+    "unix_timestamp(",
+    "utc_timestamp",
+    "sysdate(",
+    "datetime(",
+    "unixepoch(",
+];
+
+/// The number of characters of its SQL by which a note identifies an unnamed step.
+const SQL_SHOWN_MAX: usize = 60;
+
+impl ActiveExploration {
+    fn coverage(&self) -> Vec<Coverage<'_>> {
+        let programs = self.specs.iter().zip(&self.global.tries);
+        programs
+            .map(|(spec, trie)| Coverage::new(spec, trie))
+            .collect()
+    }
+
+    /// Returns the reason why part of a program cannot have run as intended, if there is one.
+    pub(crate) fn coverage_gap(&self) -> Option<String> {
+        let coverage = self.coverage();
+        let invalid = coverage.iter().find_map(Coverage::ignored_invalid_sql);
+        let bounds = &self.scope.bounds;
+        invalid.or_else(|| coverage.iter().find_map(|c| c.endless_sleep(bounds)))
+    }
+
+    /// Returns the notes that accompany `verdict`, one sentence each.
+    pub(crate) fn notes(&self, verdict: &Verdict) -> Vec<String> {
+        let dialect = self.global.db.dialect();
+        match verdict {
+            Verdict::Holds | Verdict::Vacuous(_) => {}
+            Verdict::Violated(violation) if violation.property == "stuck" => {
+                return (self.coverage().iter())
+                    .filter_map(|coverage| coverage.uncommitted_note(dialect))
+                    .collect();
+            }
+            _ => return Vec::new(),
+        }
+        let bounds = &self.scope.bounds;
+        let all = self.coverage();
+        let has_slept = all.iter().any(Coverage::has_slept);
+        let mut notes = Vec::new();
+        for (coverage, left_asleep) in all.iter().zip(&self.checks.left_asleep) {
+            notes.extend(coverage.error_notes());
+            notes.extend(coverage.skipped_step_notes());
+            notes.extend(coverage.deadlock_note());
+            notes.extend(coverage.uncommitted_note(dialect));
+            notes.extend(coverage.canceled_timer_notes(bounds));
+            if *left_asleep && coverage.endless_sleep(bounds).is_none() {
+                notes.push(format!(
+                    "some runs are cut off while `{}` is asleep, so their end is not checked; \
+                     `bounds.sleeps` is {}",
+                    coverage.spec.name, bounds.sleeps
+                ));
+            }
+            if bounds.clock == 0 {
+                notes.extend(coverage.frozen_clock_note(has_slept));
+            }
+        }
+        notes
+    }
+}
+
+impl Coverage<'_> {
+    fn declared(&self, statement: &StatementCoverage) -> Option<&DeclaredStep> {
+        let label = statement.label.as_ref()?;
+        self.spec.steps.iter().find(|step| step.name == *label)
+    }
+
+    fn has_slept(&self) -> bool {
+        (self.sleeps.iter()).any(|entry| entry.ended && entry.sleep.micros > 0)
+    }
+
+    /// Describes invalid SQL whose error the process did not report.
+    fn ignored_invalid_sql(&self) -> Option<String> {
+        if self.spec.allows_invalid_sql {
+            return None;
+        }
+        self.statements.iter().find_map(|statement| {
+            let error = statement.invalid.as_ref().filter(|e| e.is_invalid_sql())?;
+            Some(format!(
+                "`{}` of `{}` is invalid SQL: {error}",
+                statement.name(),
+                self.spec.name
+            ))
+        })
+    }
+
+    /// Describes a sleep that keeps the code after it from ever running.
+    fn endless_sleep(&self, bounds: &Bounds) -> Option<String> {
+        let name = &self.spec.name;
+        let advice = format!("`bounds.sleeps` is {}", bounds.sleeps);
+        let is_endless =
+            |entry: &&SleepCoverage| entry.sleep.micros > 0 && !entry.ended && !entry.canceled;
+        if let Some(entry) = self.sleeps.iter().find(is_endless) {
+            return Some(format!(
+                "`{name}` never wakes up from {}; {advice}",
+                entry.name()
+            ));
+        }
+        // Each sleep of a loop has ended at least once, but code may follow the loop.
+        (self.stays_asleep && !self.finishes)
+            .then(|| format!("`{name}` never finishes, because it is left asleep; {advice}"))
+    }
+
+    /// Returns a note for each timer that was always canceled before it fired.
+    fn canceled_timer_notes(&self, bounds: &Bounds) -> Vec<String> {
+        let never_fires =
+            |entry: &&SleepCoverage| entry.sleep.micros > 0 && !entry.ended && entry.canceled;
+        let note = |entry: &SleepCoverage| {
+            let (bound, value) = match entry.sleep.is_timeout {
+                true => ("clock", bounds.clock),
+                false => ("sleeps", bounds.sleeps),
+            };
+            format!(
+                "`{}` always cancels {} before it ends; `bounds.{bound}` is {value}",
+                self.spec.name,
+                entry.name()
+            )
+        };
+        self.sleeps.iter().filter(never_fires).map(note).collect()
+    }
+
+    /// Returns a note for each step that never succeeds or that can fail with class `invalid`.
+    fn error_notes(&self) -> Vec<String> {
+        let note = |statement: &StatementCoverage| {
+            // Code that runs only after a connection is lost is expected to fail.
+            let is_notable = |error: &&DbError| {
+                error.class != ErrorClass::ConnectionLost || self.declared(statement).is_some()
+            };
+            let (verb, error) = match statement.succeeded {
+                true => ("can fail", statement.invalid.as_ref()?),
+                false => {
+                    let error = statement.invalid.as_ref().or(statement.error.as_ref());
+                    ("never succeeds", error.filter(is_notable)?)
+                }
+            };
+            let (step, process) = (statement.name(), &self.spec.name);
+            Some(format!("`{step}` of `{process}` {verb}: {error}"))
+        };
+        self.statements.iter().filter_map(note).collect()
+    }
+
+    /// Returns the notes for the declared steps that never run. Consecutive steps with the same
+    /// condition share a note.
+    fn skipped_step_notes(&self) -> Vec<String> {
+        let mut skipped: Vec<(Option<&str>, Vec<String>)> = Vec::new();
+        for step in self.spec.steps.iter().filter(|step| !step.closes_session) {
+            let statement = self.index.get(&step.name).map(|at| &self.statements[*at]);
+            let is_step = |entry: &&SleepCoverage| entry.label.as_ref() == Some(&step.name);
+            let is_dead_end = match (statement, self.sleeps.iter().find(is_step)) {
+                (Some(statement), _) => {
+                    !statement.succeeded && statement.error.is_some() && !step.continues_on_error
+                }
+                (None, Some(entry)) => !entry.ended && !entry.canceled,
+                (None, None) => {
+                    let (condition, name) = (step.condition.as_deref(), format!("`{}`", step.name));
+                    match skipped.last_mut().filter(|(last, _)| *last == condition) {
+                        Some((_, names)) => names.push(name),
+                        None => skipped.push((condition, vec![name])),
+                    }
+                    false
+                }
+            };
+            // The steps after one that no process gets past need no note of their own.
+            if is_dead_end && step.condition.is_none() {
+                break;
+            }
+        }
+        let note = |(condition, names): (Option<&str>, Vec<String>)| {
+            let never = format!("{} of `{}` never runs", names.join(", "), self.spec.name);
+            match condition {
+                Some(condition) => format!("{never}: {condition} is never true"),
+                None => never,
+            }
+        };
+        skipped.into_iter().map(note).collect()
+    }
+
+    /// Returns a note if a deadlock can end the process without violating any property.
+    fn deadlock_note(&self) -> Option<String> {
+        let is_unhandled = |statement: &&StatementCoverage| {
+            let declared = self.declared(statement).filter(|step| step.sql.is_some());
+            match declared {
+                Some(step) => {
+                    statement.deadlocked && !step.continues_on_error && !step.retries_deadlock
+                }
+                None => statement.gave_up_on_deadlock,
+            }
+        };
+        Some(format!(
+            "a deadlock can abort `{}` at `{}`; use `--guarantee 'no deadlock'` to see a \
+             counterexample",
+            self.spec.name,
+            self.statements.iter().find(is_unhandled)?.name()
+        ))
+    }
+
+    /// Returns a note if the process begins a transaction and never ends it.
+    fn uncommitted_note(&self, dialect: Dialect) -> Option<String> {
+        let declared = self.spec.steps.iter().filter_map(|step| step.sql.as_ref());
+        let (texts, closes): (Vec<_>, _) = match declared.clone().next() {
+            Some(_) => {
+                let closes = self.spec.steps.iter().any(|step| step.closes_session);
+                (declared.collect(), closes)
+            }
+            None => {
+                let sent = self.statements.iter().map(|statement| &statement.sql);
+                (sent.collect(), self.closes_session)
+            }
+        };
+        let mut words = Vec::new();
+        for text in texts {
+            for range in statements(text, dialect) {
+                let word = text[range].split(|c: char| !c.is_alphanumeric()).next();
+                words.push(word.unwrap_or_default().to_uppercase());
+            }
+        }
+        let has = |keywords: &[&str]| words.iter().any(|word| keywords.contains(&word.as_str()));
+        let ends = closes || has(&["COMMIT", "END", "ROLLBACK", "ABORT"]);
+        (has(&["BEGIN", "START"]) && !ends).then(|| {
+            format!(
+                "`{}` begins a transaction but never commits it, so no other session sees its \
+                 writes",
+                self.spec.name
+            )
+        })
+    }
+
+    /// Returns a note if a `WHERE` clause reads the clock, for a search without a clock budget.
+    fn frozen_clock_note(&self, has_slept: bool) -> Option<String> {
+        let reads_clock = |statement: &&StatementCoverage| {
+            let source = self.declared(statement).and_then(|step| step.sql.as_ref());
+            let sql = source.unwrap_or(&statement.sql).to_lowercase();
+            let condition = sql.find("where").map_or("", |at| &sql[at..]);
+            CLOCK_READS.iter().any(|read| condition.contains(read))
+        };
+        Some(format!(
+            "`{}` of `{}` reads the clock, but the clock {}; set `bounds = {{ clock = 1 }}` to \
+             allow one advance",
+            self.statements.iter().find(reads_clock)?.name(),
+            self.spec.name,
+            match has_slept {
+                true => "advances only to end a sleep",
+                false => "never advances",
+            }
+        ))
+    }
+}
+
+impl StatementCoverage {
+    /// Returns the name of the step, or the beginning of its SQL if it has none.
+    fn name(&self) -> String {
+        if let Some(label) = &self.label {
+            return label.to_string();
+        }
+        let sql = self.sql.split_whitespace().collect::<Vec<_>>().join(" ");
+        match sql.char_indices().nth(SQL_SHOWN_MAX) {
+            Some((end, _)) => format!("{} ...", sql[..end].trim_end()),
+            None => sql,
+        }
+    }
+}
+
+impl SleepCoverage {
+    /// Returns the name of the step, or its place in the source code if it has none.
+    fn name(&self) -> String {
+        let (file, line) = (self.sleep.caller.file(), self.sleep.caller.line());
+        match (&self.label, self.sleep.is_timeout) {
+            (Some(label), _) => format!("`{label}`"),
+            (None, true) => format!("the timeout at {file}:{line}"),
+            (None, false) => format!("the sleep at {file}:{line}"),
+        }
+    }
+}

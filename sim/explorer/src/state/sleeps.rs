@@ -1,0 +1,95 @@
+//! The clock advances that `Bounds::sleeps` permits.
+//!
+//! A sleep ends when the clock reaches its due time, so it needs a [`Choice::Advance`]. While a
+//! process has sleeps left, an advance to the end of its sleep is enabled in every state and does
+//! not count against the clock budget. In all other respects it is an ordinary advance, so
+//! schedules, replay and the reductions need no second kind of event.
+//!
+//! A timeout expires only if an operation is slow, which the clock budget models. The exception is
+//! a state in which nothing else can happen. There a timeout counts as a sleep.
+
+use rowlock_model::schedule::Choice;
+
+use super::global::{Budget, GlobalState, ProcessState, Timer};
+use crate::reduction::footprints::ExplorerObject;
+use crate::runtime::HostRequest;
+
+/// The duration from which a sleep never ends, in microseconds: 100 years. Programs use such
+/// durations to wait forever, and a server's timestamps would overflow.
+pub(crate) const FOREVER_MICROS: i64 = 100 * 365 * 86_400 * 1_000_000;
+
+impl GlobalState {
+    /// Appends an advance to the end of each sleep that is within the bound. This is needed only
+    /// without a clock budget, which enables these advances and more.
+    #[inline(never)]
+    pub(super) fn sleep_choices(&self, has_work: bool, out: &mut Vec<Choice>) {
+        let first = out.len();
+        let now = self.db.now_micros();
+        for timer in &self.timers {
+            let advance = Choice::Advance(timer.due - now);
+            if (1..FOREVER_MICROS).contains(&(timer.due - now))
+                && self.has_sleeps_left(timer)
+                && !(has_work && self.is_timeout(timer))
+                && !out[first..].contains(&advance)
+            {
+                out.push(advance);
+            }
+        }
+        out[first..].sort_unstable();
+    }
+
+    /// Returns whether `choice` is an advance to the end of a sleep that is within the bound.
+    pub(crate) fn ends_sleep(&self, choice: Choice) -> bool {
+        let Choice::Advance(by) = choice else {
+            return false;
+        };
+        let due = self.db.now_micros().saturating_add(by);
+        (self.timers.iter())
+            .any(|timer| timer.due == due && self.has_sleeps_left(timer) && !self.is_timeout(timer))
+    }
+
+    /// Advances the clock, and charges one sleep to each process whose sleep ends as a result. The
+    /// clock budget is used only if necessary, because it permits every advance that a sleep does.
+    pub(super) fn advance_clock(&mut self, by: i64) {
+        self.touch(ExplorerObject::Advances);
+        let mut charges_timeouts = false;
+        if !self.ends_sleep(Choice::Advance(by)) {
+            match self.budget.clock.checked_sub(1) {
+                Some(clock) => self.set_budget(Budget {
+                    clock,
+                    ..self.budget
+                }),
+                None => charges_timeouts = true,
+            }
+        }
+        let before = self.db.now_micros();
+        let now = before + by;
+        let mut charged: Vec<usize> = (self.timers.iter())
+            .filter(|timer| match self.is_timeout(timer) {
+                true => charges_timeouts && timer.due == now,
+                false => before < timer.due && timer.due <= now,
+            })
+            .filter(|timer| self.has_sleeps_left(timer))
+            .map(|timer| usize::from(timer.process))
+            .collect();
+        charged.dedup();
+        for process in charged {
+            let old = self.processes[process];
+            let sleeps = old.sleeps + 1;
+            self.set_process(process, ProcessState { sleeps, ..old });
+        }
+        self.db.set_now_micros(now);
+    }
+
+    fn has_sleeps_left(&self, timer: &Timer) -> bool {
+        self.processes[usize::from(timer.process)].sleeps < self.rules.sleeps
+    }
+
+    /// Returns whether a timer belongs to a timeout rather than to a sleep.
+    pub(crate) fn is_timeout(&self, timer: &Timer) -> bool {
+        let node = self.node(usize::from(timer.process));
+        node.find(timer.request).is_some_and(
+            |(at, _)| matches!(node.host_request(at), HostRequest::Sleep(sleep) if sleep.is_timeout),
+        )
+    }
+}
