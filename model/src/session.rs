@@ -183,6 +183,15 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// [`Bounds::sleeps`](crate::verdict::Bounds::sleeps) sleeps.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
 
+    /// Like [`sleep`](Self::sleep), for a timer that ends only if the work that it accompanies is
+    /// slow, such as the pause between two heartbeats.
+    ///
+    /// The simulator treats it like a timeout. While other work can proceed, it ends only within
+    /// [`Bounds::clock`](crate::verdict::Bounds::clock) or during another sleep.
+    fn background_sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        self.sleep(duration)
+    }
+
     /// Waits for `future` for at most `duration`. The future is dropped on timeout.
     fn timeout<F: Future + Send>(
         &self,

@@ -1,10 +1,13 @@
-//! Tests the library as a user would use it: the README example, its failure message, and the
-//! replay of the schedule that the failure writes.
+//! Tests the library as a user would use it: the README example, its failure message, the replay
+//! of the schedule that the failure writes, and the reports of code that never ran.
 
+use std::ops::ControlFlow;
 use std::panic::catch_unwind;
 use std::path::Path;
+use std::time::Duration;
 
-use rowlock::{DbError, Explorer, Session, Verify};
+use rowlock::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
+use rowlock::{Bounds, DbError, Explorer, Host, Session, Verify};
 
 const README: &str = include_str!("../../README.md");
 
@@ -178,5 +181,222 @@ fn clients_of_mysql_and_mariadb_can_count_matched_rows() {
     for db in [rowlock::mysql(), rowlock::mariadb()] {
         flag(db.clone()).assert_holds();
         flag(db.with_found_rows()).assert_violated("one holder");
+    }
+}
+
+/// A counter, and a process that increments it.
+fn counter() -> Explorer {
+    Explorer::new(rowlock::postgres())
+        .setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)")
+        .process("adder", |mut worker| async move {
+            let add = "UPDATE counter SET n = n + 1";
+            worker.session().execute(add, &[]).await
+        })
+}
+
+/// Adds a process that sleeps `sleeps` times in a loop and then corrupts the counter.
+fn late_writer(sleeps: u32) -> Explorer {
+    counter()
+        .process("late", move |mut worker| async move {
+            for _ in 0..sleeps {
+                worker.host.sleep(Duration::from_millis(20)).await;
+            }
+            let corrupt = "UPDATE counter SET n = -1";
+            worker.session().execute(corrupt, &[]).await
+        })
+        .never("not negative", "SELECT n FROM counter WHERE n < 0")
+}
+
+#[test]
+fn code_after_two_sleeps_runs_by_default() {
+    let violation = late_writer(2).assert_violated("not negative");
+    let replayed = late_writer(2)
+        .replay(&violation.schedule)
+        .expect("it replays");
+    assert_eq!(replayed.schedule, violation.schedule);
+    assert!(replayed.violation.is_some());
+}
+
+#[test]
+fn sleep_that_never_ends_fails_the_assertion() {
+    let with_sleeps = |sleeps| Bounds {
+        sleeps,
+        ..Bounds::default()
+    };
+    let text = panic_text(|| {
+        late_writer(1).bounds(with_sleeps(0)).assert_holds();
+    });
+    let expected = format!(
+        "vacuous: `late` never wakes up from the sleep at {}:",
+        file!()
+    );
+    assert!(text.contains(&expected), "{text}");
+    let text = panic_text(|| {
+        late_writer(3).assert_holds();
+    });
+    assert!(text.contains("vacuous: `late` never finishes"), "{text}");
+    (late_writer(3).bounds(with_sleeps(3))).assert_violated("not negative");
+}
+
+#[test]
+fn canceled_timers_are_notes() {
+    let exploration = counter()
+        .process("reader", |mut worker| async move {
+            let host = worker.host.clone();
+            let _heartbeat = worker.host.spawn(async move {
+                host.background_sleep(Duration::from_secs(5)).await;
+            });
+            let mut session = worker.session();
+            let read = session.execute("SELECT n FROM counter", &[]);
+            worker.host.timeout(Duration::from_secs(1), read).await
+        })
+        .assert_holds();
+    let is_expected = |note: &String| note.starts_with("`reader` always cancels the timer at ");
+    assert_eq!(exploration.notes.len(), 2, "{exploration}");
+    assert!(exploration.notes.iter().all(is_expected), "{exploration}");
+}
+
+#[test]
+fn timeout_expires_if_nothing_else_can_happen() {
+    Explorer::new(rowlock::postgres())
+        .process("locker", |mut worker| async move {
+            let mut session = worker.session();
+            let lock = session.execute("SELECT pg_advisory_lock(1)", &[]);
+            worker.host.timeout(Duration::from_secs(1), lock).await
+        })
+        .count(2)
+        .assert_violated("failed");
+}
+
+/// Adds a process that runs `sql` only after the increment, and ignores its error.
+fn careless(sql: &'static str) -> Explorer {
+    counter().process("careless", move |mut worker| async move {
+        let mut session = worker.session();
+        let found = session.execute("SELECT n FROM counter WHERE n > 0", &[]);
+        if !found.await?.rows.is_empty() {
+            worker.host.name_step("report");
+            let _ = session.execute(sql, &[]).await;
+        }
+        Ok::<(), DbError>(())
+    })
+}
+
+#[test]
+fn ignored_invalid_sql_fails_the_assertion() {
+    const INVALID: &str = "SELECT n, count(*) FROM counter";
+    let text = panic_text(|| {
+        careless(INVALID).assert_holds();
+    });
+    assert!(
+        text.contains("`report` of `careless` is invalid SQL: 42803"),
+        "{text}"
+    );
+    let allowed = careless(INVALID).allow_invalid_sql().assert_holds();
+    assert!(
+        allowed.notes[0].contains("never succeeds: 42803"),
+        "{allowed}"
+    );
+}
+
+#[test]
+fn holds_is_displayed_with_its_scope_and_notes() {
+    let exploration = careless("SELECT 1 / (n - 1) FROM counter")
+        .expect_steps(&["report", "repair"])
+        .assert_holds();
+    assert_eq!(
+        exploration.to_string(),
+        format!(
+            "holds\n\
+             scope: {}\n\
+             note: `report` of `careless` never succeeds: 22012: division by zero\n\
+             note: `repair` of `careless` never runs",
+            exploration.scope
+        )
+    );
+    let scope = exploration.scope.to_string();
+    assert!(
+        scope.contains("; 1 adder, 1 careless; no faults; 2 sleeps per process; "),
+        "{scope}"
+    );
+}
+
+/// Checks a scenario in which the step `use` runs before or after a job is added.
+fn check_step(database: &str, step: &str) -> CaseOutcome {
+    let text = format!(
+        "title = 'a step races with an insert'
+         databases = ['{database}']
+         setup = 'CREATE TABLE job (id varchar(9)); INSERT INTO job VALUES (NULL)'
+         guarantees = ['no deadlock']
+         [[process]]
+         name = 'producer'
+         step = [{{ sql = \"INSERT INTO job VALUES ('a')\" }}]
+         [[process]]
+         name = 'consumer'
+         step = [
+           {{ name = 'pick', sql = 'SELECT id FROM job WHERE id IS NOT NULL' }},
+           {{ name = 'use', {step} }},
+         ]"
+    );
+    let scenario = Scenario::parse(Source::new("race.toml", text)).expect("a valid file");
+    let (case, options) = (&scenario.cases[0], ExploreOptions::default());
+    check_case(
+        &scenario,
+        case,
+        &options,
+        &mut |_| ControlFlow::Continue(()),
+    )
+}
+
+#[test]
+fn step_with_invalid_sql_on_some_path_is_an_error_in_the_file() {
+    let cases = [
+        (
+            "postgres",
+            "sql = 'SELECT 1 FROM job WHERE id = ANY(:pick.id)'",
+            "42809",
+        ),
+        (
+            "mysql",
+            "when = 'pick.rows > 0', sql = 'INSERT INTO job VALUES (1, 2)'",
+            "1136",
+        ),
+        (
+            "sqlite",
+            "when = 'pick.rows > 0', sql = 'INSERT INTO job VALUES (1, 2)'",
+            "1",
+        ),
+    ];
+    for (database, step, code) in cases {
+        match check_step(database, step) {
+            CaseOutcome::Invalid(error) => assert_eq!(error.label, format!("{code} in step `use`")),
+            other => panic!("{database}: {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn handled_errors_data_errors_and_untaken_branches_are_notes() {
+    let handled = "on_error = 'continue', sql = 'SELECT 1 FROM job WHERE id = ANY(:pick.id)'";
+    let several_rows = "sql = 'SELECT (SELECT id FROM job)'";
+    let cases = [
+        ("postgres", handled, "can fail: 42809"),
+        ("postgres", several_rows, "can fail: 21000"),
+        ("mysql", several_rows, "can fail: 1242"),
+        (
+            "postgres",
+            "when = 'pick.rows > 1', sleep = '1s'",
+            "never runs: pick.rows > 1 is never true",
+        ),
+    ];
+    for (database, step, note) in cases {
+        let CaseOutcome::Done(exploration, _) = check_step(database, step) else {
+            panic!("{database}: no verdict for {step}");
+        };
+        let expected = format!("\nnote: `use` of `consumer` {note}");
+        let text = exploration.to_string();
+        assert!(
+            text.starts_with("holds\n") && text.contains(&expected),
+            "{text}"
+        );
     }
 }

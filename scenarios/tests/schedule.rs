@@ -202,10 +202,11 @@ fn process(label: &'static str) -> impl Strategy<Value = ScheduleProcess> {
 }
 
 fn file() -> impl Strategy<Value = ScheduleFile> {
-    let bounds = (0u32..3, 0u32..3, 0u32..3).prop_map(|(crashes, clock, rounds)| Bounds {
+    let bounds = [0u32..3, 0..3, 0..3, 0..4].prop_map(|[crashes, clock, rounds, sleeps]| Bounds {
         crashes,
         clock,
         rounds,
+        sleeps,
         ..Bounds::default()
     });
     let processes = prop_oneof![

@@ -348,6 +348,24 @@ fn random_programs_with_leases_keep_all_outcomes() {
     );
 }
 
+fn check_sleeps(program: &LeaseProgram) -> Result<(), String> {
+    check_reductions(program)?;
+    check_relative_times(program)
+}
+
+#[test]
+fn random_programs_with_sleeps_keep_all_outcomes() {
+    let programs = programs::lease::sleeping_programs();
+    check(quick(100), rng(), &programs, check_sleeps);
+}
+
+#[test]
+#[ignore = "takes minutes in release"]
+fn many_random_programs_with_sleeps_keep_all_outcomes() {
+    let programs = programs::lease::sleeping_programs();
+    check(2_000, long_test_rng(), &programs, check_sleeps);
+}
+
 #[test]
 fn random_toy_programs_keep_all_outcomes() {
     check(quick(300), rng(), &programs::toy(), check_reductions);

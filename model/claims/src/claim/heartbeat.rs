@@ -18,7 +18,7 @@ pub(super) async fn run_heartbeat<H: Host>(shared: Arc<Shared<H>>) {
     let period = shared.options.lease.half();
     let mut pause = period;
     loop {
-        host.sleep(pause).await;
+        host.background_sleep(pause).await;
         let started = host.now_micros();
         renew_leases(&shared).await;
         // The clock may have jumped, so clamp the pause between zero and one period.

@@ -285,7 +285,7 @@ impl SleepCoverage {
         let (file, line) = (self.sleep.caller.file(), self.sleep.caller.line());
         match (&self.label, self.sleep.is_timeout) {
             (Some(label), _) => format!("`{label}`"),
-            (None, true) => format!("the timeout at {file}:{line}"),
+            (None, true) => format!("the timer at {file}:{line}"),
             (None, false) => format!("the sleep at {file}:{line}"),
         }
     }

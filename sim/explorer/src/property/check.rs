@@ -83,7 +83,7 @@ impl PropertyChecker {
         global: &mut GlobalState,
     ) -> Result<TerminalKind, PathAbort> {
         let end = global.terminal_kind();
-        for timer in global.timers.iter().filter(|t| !global.is_timeout(t)) {
+        for timer in &global.timers {
             let program = global.actors[usize::from(timer.process)].trie;
             if let Some(flag) = self.left_asleep.get_mut(program) {
                 *flag = true;

@@ -175,6 +175,14 @@ impl Host for SimHost {
     }
 
     #[track_caller]
+    fn background_sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        let sleep = RequestFuture::sleep(duration, true);
+        async move {
+            sleep.await;
+        }
+    }
+
+    #[track_caller]
     fn timeout<F: Future + Send>(
         &self,
         duration: Duration,
@@ -184,17 +192,15 @@ impl Host for SimHost {
         F::Output: Send,
     {
         let mut sleep = RequestFuture::sleep(duration, true);
-        let mut future = Box::pin(future);
-        let race = poll_fn(move |cx| {
-            if let Poll::Ready(output) = future.as_mut().poll(cx) {
-                return Poll::Ready(Ok(output));
-            }
-            Pin::new(&mut sleep).poll(cx).map(|_| Err(Elapsed))
-        });
-        // Drop the loser as soon as the race is decided, even if the caller keeps this future.
         async move {
-            let race = race;
-            race.await
+            let mut future = Box::pin(future);
+            poll_fn(move |cx| {
+                if let Poll::Ready(output) = future.as_mut().poll(cx) {
+                    return Poll::Ready(Ok(output));
+                }
+                Pin::new(&mut sleep).poll(cx).map(|_| Err(Elapsed))
+            })
+            .await
         }
     }
 

@@ -30,7 +30,7 @@ pub(crate) enum HostRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Sleep {
     pub(crate) micros: i64,
-    /// Whether it limits the duration of another operation.
+    /// Whether it ends only if other work is slow: a timeout or a background sleep.
     pub(crate) is_timeout: bool,
     /// The call in the code under test. It identifies a sleep across the iterations of a loop.
     pub(crate) caller: &'static Location<'static>,

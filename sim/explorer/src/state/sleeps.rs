@@ -6,7 +6,8 @@
 //! schedules, replay and the reductions need no second kind of event.
 //!
 //! A timeout expires only if an operation is slow, which the clock budget models. The exception is
-//! a state in which nothing else can happen. There a timeout counts as a sleep.
+//! a state in which nothing else can happen. There a timeout counts as a sleep. A background
+//! sleep is treated as a timeout.
 
 use rowlock_model::schedule::Choice;
 
@@ -86,7 +87,7 @@ impl GlobalState {
     }
 
     /// Returns whether a timer belongs to a timeout rather than to a sleep.
-    pub(crate) fn is_timeout(&self, timer: &Timer) -> bool {
+    fn is_timeout(&self, timer: &Timer) -> bool {
         let node = self.node(usize::from(timer.process));
         node.find(timer.request).is_some_and(
             |(at, _)| matches!(node.host_request(at), HostRequest::Sleep(sleep) if sleep.is_timeout),

@@ -129,3 +129,25 @@ pub(crate) fn absolute_time_programs() -> impl Strategy<Value = Program> {
         client(prop_oneof![2 => relative_time_statement(), 1 => absolute_time_statement()])
     })
 }
+
+/// Generates programs whose clients sleep and set timeouts, mostly without a clock budget. Their
+/// sleeps can outlast leases, server timeouts and the sleeps of other clients.
+pub(crate) fn sleeping_programs() -> impl Strategy<Value = Program> {
+    const OTHERS: &[&str] = &[
+        "timeout 6 UPDATE lease SET n = n + 1 WHERE id = 1",
+        "SET idle_session_timeout = '5s'",
+        "SELECT 1",
+    ];
+    let programs = programs_of(|| {
+        client(prop_oneof![
+            4 => relative_time_statement(),
+            4 => prop::sample::select(&[3, 11][..]).prop_map(|n| format!("sleep {n}")),
+            3 => prop::sample::select(OTHERS).prop_map(str::to_owned),
+        ])
+    });
+    (programs, prop::bool::weighted(0.15), 1..=2u32).prop_map(|(mut program, clock, sleeps)| {
+        program.bounds.clock = clock.into();
+        program.bounds.sleeps = sleeps;
+        program
+    })
+}

@@ -1,12 +1,13 @@
 //! The database-independent structure of a session in a random program.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use proptest::prelude::*;
 use rowlock_engine::database::Engine;
 use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
 use rowlock_model::verdict::{Bounds, Limits};
-use rowlock_model::{DbError, ErrorClass, Isolation, Session, Value};
+use rowlock_model::{DbError, ErrorClass, Host, Isolation, Session, Value};
 
 /// A statement of a random program.
 pub(crate) trait RandomStatement {
@@ -14,6 +15,7 @@ pub(crate) trait RandomStatement {
     const RETRIED: &'static [ErrorClass];
 
     /// Returns the SQL and its arguments. `register` is the value that the session read last.
+    /// The client itself interprets `sleep SECONDS` and `timeout SECONDS SQL`.
     fn text(&self, register: i64) -> (String, Vec<Value>);
 }
 
@@ -54,7 +56,7 @@ impl<S: RandomStatement + Clone + 'static> Script<S> {
 
     async fn work(self: Rc<Self>, mut worker: Worker) -> Control<()> {
         let mut session = worker.session();
-        let Err(error) = self.run(&mut session).await else {
+        let Err(error) = self.run(&worker.host, &mut session).await else {
             return Control::Done;
         };
         if self.begin.is_some() && error.class != ErrorClass::ConnectionLost {
@@ -66,14 +68,27 @@ impl<S: RandomStatement + Clone + 'static> Script<S> {
         }
     }
 
-    async fn run(&self, session: &mut impl Session) -> Result<(), DbError> {
+    async fn run(&self, host: &impl Host, session: &mut impl Session) -> Result<(), DbError> {
         if let Some(begin) = self.begin {
             session.execute(begin, &[]).await?;
         }
         let mut register = 0;
         for statement in &self.statements {
             let (text, args) = statement.text(register);
-            let result = session.execute(&text, &args).await?;
+            let seconds = |n: &str| Duration::from_secs(n.parse().expect("a number of seconds"));
+            let result = match text.splitn(3, ' ').collect::<Vec<_>>()[..] {
+                ["sleep", n] => {
+                    host.sleep(seconds(n)).await;
+                    continue;
+                }
+                ["timeout", n, sql] => {
+                    match host.timeout(seconds(n), session.execute(sql, &args)).await {
+                        Ok(result) => result?,
+                        Err(_) => continue,
+                    }
+                }
+                _ => session.execute(&text, &args).await?,
+            };
             if let Some(read) = result.scalar().and_then(Value::as_int) {
                 register = read;
             }
