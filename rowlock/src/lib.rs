@@ -20,6 +20,7 @@ pub use rowlock_explorer::{
 pub use rowlock_model::schedule::{
     Choice, Event, Granularity, ProcessId, Run, Schedule, SessionId,
 };
+pub use rowlock_model::scope::Scope;
 pub use rowlock_model::verdict::{
     Bounds, Counts, Exploration, Interleavings, Limits, Unsupported, Verdict, Violation,
 };

@@ -248,6 +248,7 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> Bounds {
         ("clock", &mut bounds.clock),
         ("cancels", &mut bounds.cancels),
         ("rounds", &mut bounds.rounds),
+        ("sleeps", &mut bounds.sleeps),
         ("preemptions", &mut bounds.preemptions),
     ];
     for (key, field) in fields {

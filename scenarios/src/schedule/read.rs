@@ -350,6 +350,7 @@ fn bounds(cursor: &mut Cursor<'_>) -> Result<Bounds, ParseMessage> {
             "clock" => &mut bounds.clock,
             "cancels" => &mut bounds.cancels,
             "rounds" => &mut bounds.rounds,
+            "sleeps" => &mut bounds.sleeps,
             "preemptions" => &mut bounds.preemptions,
             other => {
                 cursor.at = at;

@@ -225,11 +225,14 @@ fn bounds(bounds: &Bounds) -> String {
         ("rounds", bounds.rounds),
     ];
     let nonzero = all.iter().filter(|(_, n)| *n != 0);
-    let mut nonzero: Vec<String> = nonzero.map(|(key, n)| format!("{key} {n}")).collect();
-    if bounds.preemptions != Bounds::default().preemptions {
-        nonzero.push(format!("preemptions {}", bounds.preemptions));
+    let mut parts: Vec<String> = nonzero.map(|(key, n)| format!("{key} {n}")).collect();
+    if bounds.sleeps != Bounds::default().sleeps {
+        parts.push(format!("sleeps {}", bounds.sleeps));
     }
-    nonzero.join(", ")
+    if bounds.preemptions != Bounds::default().preemptions {
+        parts.push(format!("preemptions {}", bounds.preemptions));
+    }
+    parts.join(", ")
 }
 
 fn values(values: &[Value]) -> String {
