@@ -205,6 +205,10 @@ pub(crate) struct Check {
     /// groups `anomalies` and `all`
     #[arg(long, value_name = "LIST")]
     pub(crate) guarantee: Option<String>,
+    /// Alternative query plans: `default` skips them, `warn` reports a violation that needs one as
+    /// a warning, and `all` as a violation [default: the file's `plans` key, ROWLOCK_PLANS, or warn]
+    #[arg(long, value_name = "MODE")]
+    pub(crate) plans: Option<rowlock::PlanMode>,
     /// Write each counterexample to a schedule file in this directory
     #[arg(long, value_name = "DIR")]
     pub(crate) write_schedules: Option<PathBuf>,

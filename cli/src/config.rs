@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rowlock::live::Target as LiveTarget;
 use rowlock::run::Checkpoint;
-use rowlock::{Dialect, Guarantee, Isolation, Limits, Reductions, Strategy};
+use rowlock::{Dialect, Guarantee, Isolation, Limits, PlanMode, Reductions, Strategy};
 
 use crate::args;
 use crate::exit::Failure;
@@ -30,6 +30,7 @@ pub(crate) struct Check {
     pub(crate) dpor: bool,
     pub(crate) checkpoint: Option<Checkpoint>,
     pub(crate) jobs: usize,
+    pub(crate) plans: Option<PlanMode>,
     pub(crate) write_schedules: Option<PathBuf>,
     pub(crate) report: args::Report,
 }
@@ -71,6 +72,7 @@ impl Check {
             dpor: args.dpor,
             checkpoint: parse_checkpoint(args.checkpoint, &args.checkpoint_every)?,
             jobs: usize::from(args.jobs),
+            plans: args.plans,
             guarantees: Guarantee::parse_list(args.guarantee.as_deref().unwrap_or_default())
                 .map_err(|e| Failure::Usage(format!("--guarantee: {e}")))?,
             write_schedules: args.write_schedules,

@@ -4,9 +4,13 @@
 //! in production may differ from the plan for the few rows of a test. The plan decides which rows
 //! are locked, in which order, and the order of rows that SQL leaves unspecified.
 
+use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+
+use crate::verdict::Violation;
 
 /// A plan other than the default one that the server may choose for a statement.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -35,4 +39,80 @@ pub struct PlanForcing {
     pub sql: Option<String>,
     /// Statements that undo `before`, sent once the statement has finished.
     pub after: Vec<String>,
+}
+
+/// Whether an exploration tries alternative plans, and how it reports a violation that needs one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PlanMode {
+    /// Only the default plans are explored.
+    Default,
+    /// A violation that needs an alternative plan is a warning and does not change the verdict.
+    #[default]
+    Warn,
+    /// A violation that needs an alternative plan is a violation like any other.
+    All,
+}
+
+impl fmt::Display for PlanMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            PlanMode::Default => "default",
+            PlanMode::Warn => "warn",
+            PlanMode::All => "all",
+        })
+    }
+}
+
+impl FromStr for PlanMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<PlanMode, String> {
+        match text {
+            "default" => Ok(PlanMode::Default),
+            "warn" => Ok(PlanMode::Warn),
+            "all" => Ok(PlanMode::All),
+            _ => Err(format!(
+                "invalid plan mode `{text}`; expected `default`, `warn` or `all`"
+            )),
+        }
+    }
+}
+
+/// The alternative plans that an exploration covered, and its findings under them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanCoverage {
+    /// The mode that applied. It is [`PlanMode::Default`] if the exploration did not get to the
+    /// alternative plans, because it was random or its first search was violated or incomplete.
+    pub mode: PlanMode,
+    /// The number of alternative plans whose search finished or found a violation.
+    pub explored: u32,
+    /// The total number of states in the searches of alternative plans.
+    pub states: u64,
+    /// The plan-dependent warnings, at most one per statement. The schedule of each names its plan.
+    pub warnings: Vec<Violation>,
+    /// The alternative plans whose search did not finish.
+    pub unexplored: Vec<UnexploredPlan>,
+}
+
+impl Default for PlanCoverage {
+    /// Returns the coverage of an exploration that tried only the default plans.
+    fn default() -> PlanCoverage {
+        PlanCoverage {
+            mode: PlanMode::Default,
+            explored: 0,
+            states: 0,
+            warnings: Vec::new(),
+            unexplored: Vec::new(),
+        }
+    }
+}
+
+/// An alternative plan whose search did not finish, so that it may hide a violation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnexploredPlan {
+    /// The plan.
+    pub plan: PlanChoice,
+    /// The limit, unsupported feature or error that ended the search.
+    pub reason: String,
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::plan::PlanChoice;
 use crate::{Outcome, Value};
 
 /// Identifies a process by its index in the exploration.
@@ -154,6 +155,9 @@ pub struct Statement {
 pub struct Schedule {
     /// The events, in order.
     pub events: Vec<Event>,
+    /// The statements that use a plan other than their default one, throughout the run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub plans: Vec<PlanChoice>,
 }
 
 impl fmt::Display for Loss {

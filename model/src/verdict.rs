@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::plan::PlanCoverage;
 use crate::schedule::Schedule;
 
 /// The fault budget and iteration limit of an exploration. Bounds are part of the specification: a
@@ -186,4 +187,7 @@ pub struct Exploration {
     pub bounds: Bounds,
     /// The search statistics.
     pub counts: Counts,
+    /// The alternative query plans that were explored. Their searches are not part of `counts`.
+    #[serde(default)]
+    pub plans: PlanCoverage,
 }

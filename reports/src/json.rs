@@ -8,6 +8,7 @@ use rowlock_model::{Outcome, Value};
 use serde::Serialize;
 
 use crate::frame::Frame;
+use crate::plans::{CoverageKeys, PlanObject};
 use crate::terminal::{Case, CaseResult, Tally};
 
 /// The schema version written in every object.
@@ -40,6 +41,11 @@ struct CaseObject<'a> {
     events: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     schedule_file: Option<&'a str>,
+    /// The alternative plans that the violation needs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    plans: Vec<PlanObject<'a>>,
+    #[serde(flatten)]
+    plan_coverage: Option<CoverageKeys<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     bounds: Option<&'a Bounds>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -120,6 +126,8 @@ pub fn case(result: &CaseResult) -> String {
         notes: &result.notes,
         events: violation.map(|v| v.schedule.events.len()),
         schedule_file: result.schedule_file.as_deref(),
+        plans: violation.map_or(Vec::new(), |v| PlanObject::list(&v.schedule.plans)),
+        plan_coverage: exploration.and_then(|e| CoverageKeys::new(&e.plans, &result.warning_files)),
         bounds: exploration.map(|e| &e.bounds),
         counts: exploration.map(|e| CountsObject {
             states: e.counts.states,
@@ -250,6 +258,8 @@ struct SummaryObject {
     holds: u64,
     violated: u64,
     open: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan_warnings: Option<u64>,
     pinned: u64,
     pinned_same: u64,
     exit_code: u8,
@@ -265,6 +275,7 @@ pub fn summary(tally: &Tally, exit_code: u8) -> String {
         holds: tally.holds,
         violated: tally.violated,
         open: tally.inconclusive,
+        plan_warnings: Some(tally.plan_warnings).filter(|count| *count > 0),
         pinned: tally.pinned,
         pinned_same: tally.pinned_same,
         exit_code,
@@ -406,10 +417,12 @@ mod tests {
                 verdict,
                 bounds: Bounds::default(),
                 counts: Counts::default(),
+                plans: Default::default(),
             }),
             reason: Some("MERGE".into()),
             notes: Vec::new(),
             schedule_file: None,
+            warning_files: Vec::new(),
             elapsed: Duration::from_secs(1),
         }
     }
@@ -442,7 +455,10 @@ mod tests {
         let violation = Violation {
             property: "p".into(),
             detail: "d".into(),
-            schedule: Schedule { events: events() },
+            schedule: Schedule {
+                events: events(),
+                ..Schedule::default()
+            },
             relevant_events: vec![0],
         };
         let text = [

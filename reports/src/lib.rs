@@ -6,6 +6,7 @@
 //! * [`timeline`]: a schedule as a timeline with one column per session.
 //! * [`terminal`]: exploration results for people.
 //! * [`json`]: the same results as deterministic JSON lines.
+//! * [`plans`]: the findings under alternative query plans.
 //! * [`diagnose`]: rustc-style errors that point into a file.
 
 pub mod diagnose;
@@ -13,6 +14,7 @@ pub mod frame;
 pub mod json;
 pub mod layout;
 pub mod pinned;
+pub mod plans;
 pub mod replay;
 pub mod shorten;
 pub mod style;

@@ -10,6 +10,7 @@ use serde::Serialize;
 use crate::frame::Frame;
 use crate::json::{self, CaseKeys, SCHEMA};
 use crate::layout::{padding, pluralize};
+use crate::plans::{self, PlanObject};
 use crate::style::paint;
 use crate::terminal::{Case, Columns, RenderOptions};
 use crate::timeline::Timeline;
@@ -40,6 +41,8 @@ pub enum Summary {
     /// In every try, the server made a different choice at a point where its behavior is
     /// nondeterministic.
     OtherBranch,
+    /// The run did not match, but it needs a query plan that cannot be forced on the server.
+    PlanNotForced,
 }
 
 impl Summary {
@@ -50,6 +53,7 @@ impl Summary {
             Summary::Refuted => "refuted",
             Summary::Differs => "differs",
             Summary::OtherBranch => "other branch",
+            Summary::PlanNotForced => "plan not forced",
         }
     }
 }
@@ -67,6 +71,7 @@ impl ReplayReport {
     pub fn summary(&self) -> Summary {
         match (&self.replay.conclusion, self.diverged()) {
             (Conclusion::Confirmed, _) => Summary::Confirmed,
+            _ if !self.replay.unforced_plans.is_empty() => Summary::PlanNotForced,
             (Conclusion::Refuted, _) => Summary::Refuted,
             (_, Some((_, step))) if matches!(step.verdict, StepVerdict::OtherBranch { .. }) => {
                 Summary::OtherBranch
@@ -112,7 +117,7 @@ pub fn line(report: &ReplayReport, columns: Columns, options: &RenderOptions) ->
     let palette = &options.palette;
     let (word, style) = match summary {
         Summary::Confirmed => ("ok", palette.good),
-        Summary::OtherBranch => ("open", palette.warn),
+        Summary::OtherBranch | Summary::PlanNotForced => ("open", palette.warn),
         Summary::Refuted | Summary::Differs => ("FAILED", palette.bad),
     };
     let name = report.case.name();
@@ -135,6 +140,11 @@ pub fn line(report: &ReplayReport, columns: Columns, options: &RenderOptions) ->
         cost.push_str(&format!(", {} tries", report.tries));
     }
     line.push_str(&format!("  {}", paint(palette.dim, &cost)));
+    line.push_str(&plans::continuation(&plans::describe(&report.replay.plans)));
+    if summary == Summary::PlanNotForced {
+        let note = "note: the plan could not be forced, so the server was free to choose another";
+        line.push_str(&plans::continuation(&[note.to_owned()]));
+    }
     line
 }
 
@@ -188,6 +198,8 @@ struct ReplayObject<'a> {
     expected: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     got: Option<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    plans: Vec<PlanObject<'a>>,
 }
 
 /// Renders one replay as JSON (`"type": "replay"`).
@@ -204,6 +216,7 @@ pub fn json(report: &ReplayReport) -> String {
         diverged_at: report.diverged().map(|(at, _)| at),
         expected: difference.map(|(expected, _)| expected),
         got: difference.map(|(_, got)| got),
+        plans: PlanObject::list(&report.replay.plans),
     })
 }
 
@@ -231,6 +244,9 @@ pub fn mirror_line(report: &MirrorReport, columns: Columns, options: &RenderOpti
         None if report.mirror.agreement == Agreement::OtherBranch => {
             ("ok", palette.good, "other branch".to_owned())
         }
+        None if report.mirror.agreement == Agreement::OtherPlan => {
+            ("ok", palette.good, "other plan".to_owned())
+        }
         None => ("ok", palette.good, "same".to_owned()),
         Some(Difference { step, .. }) => {
             let location = match step {
@@ -248,13 +264,14 @@ pub fn mirror_line(report: &MirrorReport, columns: Columns, options: &RenderOpti
         cost.push_str(&format!(", {} branches", report.mirror.branches));
     }
     format!(
-        "{}{}  {name}{}  {target}{}  {}: {description}  {}",
+        "{}{}  {name}{}  {target}{}  {}: {description}  {}{}",
         paint(style, word),
         padding(word, 6),
         padding(&name, columns.name),
         padding(&target, columns.target),
         report.schedule,
         paint(palette.dim, &cost),
+        plans::continuation(&plans::describe(&report.mirror.left.plans)),
     )
 }
 
@@ -302,6 +319,8 @@ struct MirrorObject<'a> {
     differs_at: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     got: Option<[&'a str; 2]>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    plans: Vec<PlanObject<'a>>,
 }
 
 /// Renders one mirrored schedule as JSON (`"type": "mirror"`).
@@ -318,12 +337,14 @@ pub fn mirror_json(report: &MirrorReport) -> String {
         agreement: match mirror.agreement {
             Agreement::Same => "same",
             Agreement::OtherBranch => "other branch",
+            Agreement::OtherPlan => "other plan",
             Agreement::Differs => "differs",
         },
         branches: mirror.branches,
         steps: mirror.right.steps.len(),
         differs_at: difference.and_then(|d| d.step),
         got: difference.map(|d| [d.left.as_str(), d.right.as_str()]),
+        plans: PlanObject::list(&mirror.left.plans),
     })
 }
 
@@ -391,6 +412,8 @@ mod tests {
                 conclusion,
                 server_ids: Vec::new(),
                 ended_early: None,
+                plans: Vec::new(),
+                unforced_plans: Vec::new(),
             },
             tries: 1,
         }

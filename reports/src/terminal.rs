@@ -9,6 +9,7 @@ use rowlock_model::{Dialect, Isolation, Outcome};
 
 use crate::frame::Frame;
 use crate::layout::{padding, pluralize, width};
+use crate::plans;
 use crate::style::{Palette, paint};
 use crate::timeline::Timeline;
 
@@ -68,6 +69,8 @@ pub struct CaseResult {
     pub notes: Vec<String>,
     /// The file that the counterexample was written to, if any.
     pub schedule_file: Option<String>,
+    /// The files that the counterexamples of the plan-dependent warnings were written to, in order.
+    pub warning_files: Vec<String>,
     /// The wall-clock time taken. Not included in JSON output.
     pub elapsed: Duration,
 }
@@ -136,6 +139,13 @@ pub fn case_line(result: &CaseResult, columns: Columns, options: &RenderOptions)
             "\n        {} {note}",
             paint(palette.strong, "note:")
         ));
+    }
+    if let Some(exploration) = &result.exploration {
+        let lines = match &exploration.verdict {
+            Verdict::Violated(violation) => plans::describe(&violation.schedule.plans),
+            _ => plans::findings(&exploration.plans, &result.warning_files, palette),
+        };
+        line.push_str(&plans::continuation(&lines));
     }
     line
 }
@@ -208,6 +218,9 @@ pub fn violation(
     for line in violation.detail.lines() {
         out.push_str(&format!("{:9}{line}\n", ""));
     }
+    for line in plans::describe(&violation.schedule.plans) {
+        out.push_str(&format!("{:9}{line}\n", ""));
+    }
     out.push('\n');
     let (marked, legend) = highlighted_events(violation);
     out.push_str(&timeline(&violation.schedule, &marked, options));
@@ -262,6 +275,8 @@ pub struct Tally {
     pub holds: u64,
     /// The number of inconclusive cases: incomplete, vacuous or unsupported.
     pub inconclusive: u64,
+    /// The number of cases with a plan-dependent warning.
+    pub plan_warnings: u64,
     /// The number of pinned schedules run.
     pub pinned: u64,
     /// The number of pinned schedules in which every outcome matched.
@@ -287,6 +302,10 @@ pub fn summary(tally: &Tally, elapsed: Duration, options: &RenderOptions) -> Str
         " ({} hold, {} violated, {} inconclusive)",
         tally.holds, tally.violated, tally.inconclusive
     ));
+    if tally.plan_warnings > 0 {
+        let warned = format!("{} with plan-dependent warnings", tally.plan_warnings);
+        line.push_str(&format!("; {}", paint(palette.warn, &warned)));
+    }
     if tally.pinned > 0 {
         line.push_str(&format!(
             "; {}, {} as pinned",
@@ -353,10 +372,12 @@ mod tests {
                     statements: 5678,
                     ..Counts::default()
                 },
+                plans: Default::default(),
             }),
             reason: None,
             notes: Vec::new(),
             schedule_file: None,
+            warning_files: Vec::new(),
             elapsed: Duration::from_millis(1234),
         }
     }
@@ -367,6 +388,7 @@ mod tests {
             detail: "`take.affected == 1` happened 2 times, at most 1 is allowed".into(),
             schedule: Schedule {
                 events: vec![take("worker-1"), take("worker-2")],
+                ..Schedule::default()
             },
             relevant_events: vec![0, 1],
         }
@@ -432,6 +454,7 @@ mod tests {
             violated: 1,
             holds: 2,
             inconclusive: 0,
+            plan_warnings: 0,
             pinned: 1,
             pinned_same: 1,
         };

@@ -1,6 +1,7 @@
 #![doc = include_str!("../../README.md")]
 
 mod database;
+mod plans;
 pub mod run;
 mod verify;
 
@@ -17,6 +18,7 @@ pub use rowlock_explorer::{
     Monitor, MonitorResult, Observation, ObservationKind, OnProgress, ProcessResult, ProcessSpec,
     Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
 };
+pub use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanForcing, PlanMode, UnexploredPlan};
 pub use rowlock_model::schedule::{Choice, Event, Granularity, ProcessId, Schedule, SessionId};
 pub use rowlock_model::verdict::{
     Bounds, Counts, Exploration, Interleavings, Limits, Unsupported, Verdict, Violation,

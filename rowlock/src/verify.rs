@@ -2,13 +2,15 @@
 //! commands that replay it.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use rowlock_engine::server_ids::server_ids_in;
 use rowlock_explorer::Explorer;
+use rowlock_model::plan::PlanCoverage;
 use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
-use rowlock_reports::{Palette, RenderOptions, terminal};
+use rowlock_reports::{Palette, RenderOptions, plans, terminal};
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
 
@@ -26,6 +28,9 @@ pub trait Verify: Sized {
     ///
     /// If `ROWLOCK_REPLAY=FILE` is set and `FILE` is a schedule saved by an earlier failure of this
     /// test, only that schedule is run.
+    ///
+    /// A violation that needs an alternative query plan is printed to standard error as a warning.
+    /// It fails the test only with [`Explorer::plans`] set to `All`, or with `ROWLOCK_PLANS=all`.
     ///
     /// # Panics
     /// Panics if a property is violated. The message shows the counterexample, with one column per
@@ -52,12 +57,15 @@ impl Verify for Explorer {
         if let Some(file) = replay_file(&test) {
             return replay(self, &file);
         }
-        let exploration = match self.run() {
+        let exploration = match with_default_plan_mode(self).run() {
             Ok(exploration) => exploration,
             Err(error) => panic!("could not run the exploration: {error}"),
         };
         match &exploration.verdict {
-            Verdict::Holds => exploration,
+            Verdict::Holds => {
+                metadata.print_plan_findings(&exploration.plans, &test);
+                exploration
+            }
             Verdict::Violated(violation) => {
                 panic!("{}", metadata.failure_message(violation, &test))
             }
@@ -66,13 +74,21 @@ impl Verify for Explorer {
     }
 
     fn assert_violated(self, name: &str) -> Violation {
-        match self.run() {
+        match with_default_plan_mode(self).run() {
             Ok(exploration) => match exploration.verdict {
                 Verdict::Violated(violation) if violation.property == name => *violation,
                 other => panic!("expected `violated: {name}`, found `{other}`"),
             },
             Err(error) => panic!("could not run the exploration: {error}"),
         }
+    }
+}
+
+#[track_caller]
+fn with_default_plan_mode(explorer: Explorer) -> Explorer {
+    match crate::plans::with_default_mode(explorer) {
+        Ok(explorer) => explorer,
+        Err(message) => panic!("{message}"),
     }
 }
 
@@ -143,8 +159,24 @@ impl ScheduleMetadata {
         }
     }
 
-    /// Saves the schedule file and returns the panic message, which refers to it.
-    fn failure_message(mut self, violation: &Violation, test: &TestName) -> String {
+    /// Saves the schedules of the plan-dependent warnings, and prints the warnings.
+    fn print_plan_findings(mut self, coverage: &PlanCoverage, test: &TestName) {
+        let warnings = coverage.warnings.iter().zip(1..);
+        let files = warnings.map_while(|(warning, number)| {
+            self.set_violation(warning);
+            let name = TestName(format!("{}-plan-{number}", test.0));
+            let path = schedule_directory().join(name.file_name());
+            write(&path, &self.file.to_string()).ok()?;
+            Some(path.display().to_string())
+        });
+        let lines = plans::findings(coverage, &files.collect::<Vec<_>>(), &Palette::plain());
+        if !lines.is_empty() {
+            // Unlike `eprintln!`, this is not captured, so a passing test still shows it.
+            let _ = writeln!(std::io::stderr(), "{}: {}", test.0, lines.join("\n"));
+        }
+    }
+
+    fn set_violation(&mut self, violation: &Violation) {
         self.file.property = violation.property.as_str().into();
         self.file.detail = violation.detail.as_str().into();
         self.file.schedule = violation.schedule.clone();
@@ -152,6 +184,11 @@ impl ScheduleMetadata {
             .relevant_events
             .clone_from(&violation.relevant_events);
         self.file.server_ids = server_ids_in(self.file.database, &self.file.schedule);
+    }
+
+    /// Saves the schedule file and returns the panic message, which refers to it.
+    fn failure_message(mut self, violation: &Violation, test: &TestName) -> String {
+        self.set_violation(violation);
         let path = schedule_directory().join(test.file_name());
         let replay = match write(&path, &self.file.to_string()) {
             Ok(()) => format!(
@@ -225,6 +262,7 @@ fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
             verdict: Verdict::Incomplete("only one schedule was run".to_owned()),
             bounds,
             counts: rowlock_model::verdict::Counts::default(),
+            plans: PlanCoverage::default(),
         };
     };
     let violation = Violation {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult};
@@ -142,6 +143,25 @@ pub trait Harness {
 
     /// Returns the decisions made since the last reset. A live harness returns none.
     fn decisions(&self) -> Vec<Decision> {
+        Vec::new()
+    }
+
+    /// Makes the listed statements use the given query plans, starting from the next
+    /// [`reset`](Self::reset). A live harness forces them as far as it can; see
+    /// [`unforced_plans`](Self::unforced_plans).
+    fn set_plans(&mut self, plans: &[PlanChoice]) {
+        let _ = plans;
+    }
+
+    /// Returns the alternative plans of the statements that have run since the last reset, provided
+    /// that [`set_plans`](Self::set_plans) was called before it. A live harness returns none.
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        Vec::new()
+    }
+
+    /// Returns the requested plans that could not be forced when their statements were sent, since
+    /// the last reset. A simulated harness returns none.
+    fn unforced_plans(&self) -> Vec<PlanChoice> {
         Vec::new()
     }
 

@@ -455,7 +455,7 @@ fn schedule_errors() {
         (
             "isolation: read",
             "levels: read",
-            "x:3:1: unknown header `levels`\n    help: valid headers: title, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup; followed by `events`",
+            "x:3:1: unknown header `levels`\n    help: valid headers: title, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup, plan, force; followed by `events`",
         ),
         (
             "process a",
@@ -470,7 +470,7 @@ fn schedule_errors() {
         (
             "events\n",
             "",
-            "x:8:1: unknown header `a`\n    help: valid headers: title, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup; followed by `events`",
+            "x:8:1: unknown header `a`\n    help: valid headers: title, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup, plan, force; followed by `events`",
         ),
         (
             "a look #0",

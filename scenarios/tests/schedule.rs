@@ -5,6 +5,7 @@ use std::sync::Arc;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
+use rowlock_model::plan::{PlanChoice, PlanForcing};
 use rowlock_model::schedule::{
     Choice, Event, Granularity, Loss, ProcessId, RequestId, Schedule, SessionId, Statement,
 };
@@ -249,9 +250,31 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
                     (ServerIdKind::Transaction, -7),
                 ],
             },
-            schedule: Schedule { events },
+            schedule: Schedule {
+                plans: (0..events.len() % 4).map(|n| plan(n, &texts)).collect(),
+                events,
+            },
         }
     })
+}
+
+/// Builds a plan that cannot be forced, needs no forcing, or has every kind of forcing statement.
+fn plan(kind: usize, texts: &[Arc<str>]) -> PlanChoice {
+    let text = |at: usize| texts[at].to_string();
+    PlanChoice {
+        sql: texts[0].clone(),
+        name: text(1),
+        forcing: match kind {
+            0 => None,
+            1 => Some(PlanForcing::default()),
+            _ => Some(PlanForcing {
+                setup: vec![text(0)],
+                before: vec![text(1), text(2)],
+                sql: Some(text(3)),
+                after: vec![text(2)],
+            }),
+        },
+    }
 }
 
 proptest! {

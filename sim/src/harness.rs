@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use rowlock_engine::database::{self, BoxedEngine, Engine, Progress, Request, ServerEvent};
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{DbError, Dialect, Isolation, QueryResult};
@@ -39,6 +40,8 @@ pub struct SimHarness {
     victims: Vec<SessionId>,
     /// The sessions that must not resume yet.
     held: Vec<SessionId>,
+    /// The query plans to use after each reset, once the caller has set any.
+    plans: Option<Vec<PlanChoice>>,
 }
 
 impl fmt::Debug for SimHarness {
@@ -84,6 +87,7 @@ impl SimHarness {
             decisions: Vec::new(),
             victims: Vec::new(),
             held: Vec::new(),
+            plans: None,
         }
     }
 
@@ -253,6 +257,9 @@ impl Harness for SimHarness {
                 self.db.terminate(session);
             }
         }
+        if let Some(plans) = &self.plans {
+            self.db.use_plans(plans);
+        }
         Ok(())
     }
 
@@ -348,6 +355,14 @@ impl Harness for SimHarness {
 
     fn server_id_kind(&self, number: i64) -> Option<ServerIdKind> {
         rowlock_engine::server_ids::server_id_kind(self.db.dialect(), number)
+    }
+
+    fn set_plans(&mut self, plans: &[PlanChoice]) {
+        self.plans = Some(plans.to_vec());
+    }
+
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        self.db.alternative_plans()
     }
 
     fn set_decisions(&mut self, choices: &[u16]) {

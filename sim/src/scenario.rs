@@ -61,6 +61,9 @@ pub fn explorer(
     if !case.needs_contention {
         explorer = explorer.allow_no_contention();
     }
+    if let Some(mode) = case.plans {
+        explorer = explorer.plans(mode);
+    }
     if let Some(setup) = &case.setup {
         explorer = explorer.setup(&*setup.text);
     }

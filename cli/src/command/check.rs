@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use rowlock::internals::reports::replay::{self as report, ReplayReport, Summary};
-use rowlock::internals::scenarios::replay::replay;
+use rowlock::internals::scenarios::replay::{replay, replay_with_any_plans};
 use rowlock::internals::scenarios::scenario::Expectation;
 use rowlock::report::{Case as ReportCase, CaseResult, Columns, Diagnostic, Tally, json, terminal};
 use rowlock::run::{
     Case, CaseOutcome, ExploreOptions, Scenario, check_case, schedule_file, schedule_file_name,
 };
-use rowlock::{Exploration, Random, Verdict, Violation};
+use rowlock::{Exploration, PlanMode, Random, Verdict, Violation};
 
 use crate::args::Format;
 use crate::command::replay::report_replay_error;
@@ -127,6 +127,7 @@ fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
         iterative: config.iterative,
         dpor: config.dpor,
         checkpoint: config.checkpoint.clone(),
+        plans: config.plans,
     }
 }
 
@@ -199,12 +200,16 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Replays a pinned schedule on the simulator. The simulator is deterministic, so there are no
-    /// retries.
+    /// Replays a pinned schedule on the simulator. The simulator is deterministic, so it is retried
+    /// only with other query plans.
     fn replay_pinned(&mut self, item: &ReplayItem<'_>) -> Result<(), Failure> {
         let mut harness = harnesses::simulated(item.case.database);
         self.tally.pinned += 1;
-        let run = match replay(&mut *harness, item.script) {
+        let run = match self.config.plans {
+            Some(PlanMode::Default) => replay(&mut *harness, item.script),
+            _ => replay_with_any_plans(&mut *harness, item.script),
+        };
+        let run = match run {
             Ok(run) => run,
             Err(error) => {
                 let exit = report_replay_error(item, error, self.output)?;
@@ -349,6 +354,8 @@ impl Check<'_> {
                 .ok(),
             _ => None,
         };
+        let warning_files = self.write_warning_schedules(selected, &exploration.plans.warnings);
+        self.tally.plan_warnings += u64::from(!exploration.plans.warnings.is_empty());
         let result = CaseResult {
             case: selected.named.clone(),
             expected: selected.case.expect.to_string(),
@@ -358,6 +365,7 @@ impl Check<'_> {
             reason: None,
             notes,
             schedule_file: schedule_file.map(|path| path.display().to_string()),
+            warning_files,
             elapsed,
         };
         self.count(as_expected, inconclusive);
@@ -397,6 +405,7 @@ impl Check<'_> {
             reason: Some(problem.title.clone()),
             notes: Vec::new(),
             schedule_file: None,
+            warning_files: Vec::new(),
             elapsed,
         };
         self.tally.inconclusive += 1;
@@ -432,7 +441,7 @@ impl Check<'_> {
                 );
                 self.output.write(&steps)?;
             }
-            return Ok(());
+            return self.report_warning_steps(result);
         }
         let options = &self.output.render_options;
         self.output
@@ -448,7 +457,55 @@ impl Check<'_> {
                 self.output.line(&format!("        schedule: {file}"))?;
             }
         }
+        self.report_warning_steps(result)
+    }
+
+    /// Prints the counterexamples of the plan-dependent warnings, if `--steps` is given.
+    fn report_warning_steps(&self, result: &CaseResult) -> Result<(), Failure> {
+        let exploration = result.exploration.iter();
+        let shown = exploration.filter(|_| self.config.report.steps);
+        for (warning, number) in shown.flat_map(|e| &e.plans.warnings).zip(1..) {
+            let name = format!("plan-dependent warning {number}");
+            let text = if self.json() {
+                let (events, relevant) = (&warning.schedule.events, &warning.relevant_events);
+                json::steps(Some(&result.case), &name, events, relevant)
+            } else {
+                let (target, options) = (result.case.target(), &self.output.render_options);
+                format!(
+                    "\n{}\n",
+                    terminal::violation(&name, &target, warning, "", options)
+                )
+            };
+            self.output.write(&text)?;
+        }
         Ok(())
+    }
+
+    /// Saves the counterexamples of plan-dependent warnings, if `--write-schedules` is given, and
+    /// returns their paths.
+    fn write_warning_schedules(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        warnings: &[Violation],
+    ) -> Vec<String> {
+        let Some(directory) = &self.config.write_schedules else {
+            return Vec::new();
+        };
+        let base = directory.join(schedule_file_name(&selected.named));
+        let mut files = Vec::new();
+        for (warning, number) in warnings.iter().zip(1..) {
+            let path = base.with_extension(format!("plan-{number}.schedule"));
+            let text = schedule_file(selected.scenario, selected.case, warning).to_string();
+            if let Err(error) = fs::create_dir_all(directory).and_then(|()| fs::write(&path, text))
+            {
+                let failure = Failure::Io(format!("{}: {error}", path.display()));
+                self.output.report_failure(&failure);
+                self.exit = self.exit.combine(failure.exit());
+                break;
+            }
+            files.push(path.display().to_string());
+        }
+        files
     }
 
     /// Returns the command line that replays a violation, saving the schedule first if necessary.

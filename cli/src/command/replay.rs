@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rowlock::internals::reports::replay::{self as report, ReplayReport, Summary};
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::replay::{
-    Conclusion, ReplayError, ReplaySource, find_matching_branch, replay,
+    Conclusion, ReplayError, ReplaySource, find_matching_branch, replay, replay_with_any_plans,
 };
 use rowlock::report::{Columns, json};
 
@@ -50,7 +50,7 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
         };
         exit = exit.combine(match replayed.summary() {
             Summary::Confirmed => Exit::Passed,
-            Summary::OtherBranch => Exit::Inconclusive,
+            Summary::OtherBranch | Summary::PlanNotForced => Exit::Inconclusive,
             Summary::Differs if replayed.is_unsupported() => Exit::Inconclusive,
             Summary::Refuted | Summary::Differs => Exit::Failed,
         });
@@ -111,7 +111,11 @@ fn replay_with_retries(
 ) -> Result<(rowlock::internals::scenarios::replay::Replay, u32), ReplayError> {
     let mut number = 1;
     loop {
-        let mut run = replay(harness, script)?;
+        let mut run = match simulated {
+            Some(_) => replay(harness, script)?,
+            // The harness is itself the simulator.
+            None => replay_with_any_plans(harness, script)?,
+        };
         let diverged = matches!(run.conclusion, Conclusion::DivergedAt(_));
         if let Some(simulated) = simulated.as_deref_mut().filter(|_| diverged) {
             let allowed = find_matching_branch(simulated, script, &run, false);

@@ -6,6 +6,7 @@
 
 mod gate;
 mod mysql;
+mod plans;
 mod pooled;
 pub(crate) mod postgres;
 mod sqlite;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::select_all;
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value,
@@ -71,6 +73,7 @@ pub struct LiveHarness {
     may_terminate: bool,
     /// The backends that are known to have exited.
     exited_backends: Vec<i64>,
+    plans: plans::ForcedPlans,
     server: Server,
     runtime: Runtime,
 }
@@ -229,6 +232,7 @@ impl LiveHarness {
             sessions: Vec::new(),
             may_terminate: false,
             exited_backends: Vec::new(),
+            plans: plans::ForcedPlans::default(),
             server,
             runtime,
         }
@@ -279,6 +283,7 @@ impl LiveHarness {
 
     /// Sends a statement without waiting for the response.
     fn start(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError> {
+        let statement = &self.force_plans(session, statement)?;
         let slot = self.slot(session)?;
         slot.busy = Some(if statement.batch {
             InFlightRequest::Batch(slot.session.start_batch(&statement.sql))
@@ -483,6 +488,7 @@ impl Harness for LiveHarness {
         self.sessions.clear();
         self.may_terminate = false;
         self.exited_backends.clear();
+        let setup = &self.plans.begin_run(setup);
         on!(&mut self.server, server => self.runtime.block_on(server.reset(setup)))
     }
 
@@ -537,6 +543,14 @@ impl Harness for LiveHarness {
             _ if size == 0 => Ok(()),
             _ => Err(harness_error("a pooler is only supported for PostgreSQL")),
         }
+    }
+
+    fn set_plans(&mut self, plans: &[PlanChoice]) {
+        self.plans.requested = plans.to_vec();
+    }
+
+    fn unforced_plans(&self) -> Vec<PlanChoice> {
+        self.plans.unforced.clone()
     }
 
     fn count_found_rows(&mut self, found_rows: bool) {

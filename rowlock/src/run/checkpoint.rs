@@ -53,6 +53,11 @@ pub(crate) fn explore(
         file,
         interval: every,
     } = checkpoint;
+    // A search that ignores alternative plans does not record the paths that discover them.
+    let header = format!(
+        "{header}plans {}\n",
+        explorer.plan_mode().unwrap_or_default()
+    );
     let saved = match fs::read(file) {
         Ok(bytes) => Some(bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,

@@ -38,6 +38,7 @@ use std::ops::{ControlFlow, Range};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::ProcessId;
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
 use rowlock_model::{DbError, Guarantee};
@@ -81,6 +82,9 @@ pub struct ExploreOptions {
     pub dpor: bool,
     /// The checkpoint file in which the search saves its progress.
     pub checkpoint: Option<Checkpoint>,
+    /// The treatment of alternative query plans. If `None`, the case's `plans` key applies, then
+    /// the environment variable `ROWLOCK_PLANS`, and finally [`PlanMode::Warn`].
+    pub plans: Option<PlanMode>,
 }
 
 /// The outcome of exploring a case.
@@ -120,6 +124,15 @@ pub fn check_case(
                 error.to_string(),
             ));
         }
+    };
+    let explorer = match options.plans {
+        Some(mode) => explorer.plans(mode),
+        None => match crate::plans::with_default_mode(explorer) {
+            Ok(explorer) => explorer,
+            Err(message) => {
+                return CaseOutcome::Invalid(Diagnostic::file(&*scenario.source.path, message));
+            }
+        },
     };
     let invalid = Rc::default();
     let record = Rc::new(RefCell::new(Coverage::new(case)));

@@ -4,8 +4,10 @@
 //! waiter resumes first or whose deadlock check fires first. A simulated run follows a list of
 //! decisions, and this module enumerates the lists until a run matches the server's.
 
+use rowlock_model::plan::PlanChoice;
+
 use super::mirror::{Difference, first_difference};
-use super::{Replay, ReplayError, ReplaySource, run};
+use super::{Replay, ReplayError, ReplaySource, run_with_plans};
 use crate::harness::{Decision, Harness};
 
 /// The maximum number of simulated runs to compare with one live run.
@@ -37,11 +39,22 @@ pub fn find_matching_branch(
     live: &Replay,
     whole: bool,
 ) -> Result<BranchMatch, ReplayError> {
+    find_branch_with_plans(simulated, script, script.plans(), live, whole)
+}
+
+/// Like [`find_matching_branch`], with the given query plans instead of those of the schedule.
+pub(super) fn find_branch_with_plans(
+    simulated: &mut dyn Harness,
+    script: ReplaySource<'_>,
+    plans: &[PlanChoice],
+    live: &Replay,
+    whole: bool,
+) -> Result<BranchMatch, ReplayError> {
     let mut choices: Vec<u16> = Vec::new();
     let mut best: Option<BranchMatch> = None;
     for branches in 1.. {
         simulated.set_decisions(&choices);
-        let found = run(simulated, script, false);
+        let found = run_with_plans(simulated, script, plans, false);
         let decisions = simulated.decisions();
         simulated.set_decisions(&[]);
         let next = next_choices(&decisions);

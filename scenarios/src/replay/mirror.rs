@@ -3,8 +3,8 @@
 use rowlock_model::Outcome;
 use rowlock_model::schedule::Event;
 
-use super::branch::find_matching_branch;
 use super::compare::{describe, outcomes_match};
+use super::plans::find_matching_plans;
 use super::server_ids::IdMap;
 use super::{Replay, ReplayError, ReplaySource, run};
 use crate::harness::Harness;
@@ -16,6 +16,8 @@ pub enum Agreement {
     Same,
     /// The second takes a branch that the first permits but does not take by default.
     OtherBranch,
+    /// The second matches the first only under other query plans, those of [`Mirror::left`].
+    OtherPlan,
     /// No branch of the first matches the second.
     Differs,
 }
@@ -48,7 +50,7 @@ pub struct Difference {
 
 /// Runs a schedule on both harnesses, ignoring its expectations, and compares the runs step by
 /// step: outcomes, resumed sessions and blockers. If the first harness is the simulator, every
-/// branch that it permits is tried.
+/// branch that it permits is tried, and then its alternative query plans.
 ///
 /// # Errors
 /// Fails if either harness fails or cannot execute the schedule.
@@ -58,9 +60,10 @@ pub fn mirror(
     script: ReplaySource<'_>,
 ) -> Result<Mirror, ReplayError> {
     let right = run(right, script, false)?;
-    let allowed = find_matching_branch(left, script, &right, true)?;
+    let allowed = find_matching_plans(left, script, &right)?;
     let agreement = match (&allowed.difference, allowed.other_branch) {
         (Some(_), _) => Agreement::Differs,
+        (None, _) if allowed.simulated.plans != right.plans => Agreement::OtherPlan,
         (None, true) => Agreement::OtherBranch,
         (None, false) => Agreement::Same,
     };

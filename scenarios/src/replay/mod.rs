@@ -10,12 +10,14 @@ mod execute;
 mod file_run;
 mod mirror;
 mod pinned_run;
+mod plans;
 mod server_ids;
 mod session_table;
 mod uuid;
 
 use std::sync::Arc;
 
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::Event;
 use rowlock_model::server_id::ServerIdKind;
 
@@ -27,6 +29,7 @@ use crate::schedule::ScheduleFile;
 
 pub use branch::{BranchMatch, find_matching_branch};
 pub use mirror::{Agreement, Difference, Mirror, mirror};
+pub use plans::replay_with_any_plans;
 use rowlock_model::server_id::collect_server_ids;
 
 /// An error that prevented a replay from running. It says nothing about the scenario's verdict.
@@ -158,6 +161,10 @@ pub struct Replay {
     /// The reason for stopping early, if an event could not be executed in the branch that the
     /// server took. Set only when mismatches do not stop the replay.
     pub ended_early: Option<String>,
+    /// The alternative query plans that the harness was asked to use.
+    pub plans: Vec<PlanChoice>,
+    /// Those of `plans` that could not be forced on the server. A mismatch is then inconclusive.
+    pub unforced_plans: Vec<PlanChoice>,
 }
 
 /// Replays a schedule on a fresh database, stopping at the first step that does not match.
@@ -174,12 +181,25 @@ fn run(
     script: ReplaySource<'_>,
     stop_at_difference: bool,
 ) -> Result<Replay, ReplayError> {
+    run_with_plans(harness, script, script.plans(), stop_at_difference)
+}
+
+/// Like [`run`], with the given query plans instead of those of the schedule.
+fn run_with_plans(
+    harness: &mut dyn Harness,
+    script: ReplaySource<'_>,
+    plans: &[PlanChoice],
+    stop_at_difference: bool,
+) -> Result<Replay, ReplayError> {
+    harness.set_plans(plans);
     let mut run = match script {
         ReplaySource::Pinned(case, pinned) => {
             pinned_run::run_pinned(harness, case, pinned, stop_at_difference)
         }
         ReplaySource::File(file) => file_run::run_file(harness, file, stop_at_difference),
     }?;
+    run.plans = plans.to_vec();
+    run.unforced_plans = harness.unforced_plans();
     let events = run.steps.iter().flat_map(|step| &step.events);
     run.server_ids = collect_server_ids(events, |number| harness.server_id_kind(number));
     Ok(run)
@@ -246,6 +266,8 @@ impl Replay {
             conclusion,
             server_ids: Vec::new(),
             ended_early: None,
+            plans: Vec::new(),
+            unforced_plans: Vec::new(),
         }
     }
 }

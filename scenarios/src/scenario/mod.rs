@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{Dialect, ErrorClass, Guarantee, Isolation, Value};
@@ -90,6 +91,8 @@ pub struct Case {
     pub needs_contention: bool,
     /// The built-in checks to apply to every run.
     pub guarantees: Vec<Guarantee>,
+    /// The treatment of alternative query plans, if the file sets it.
+    pub plans: Option<PlanMode>,
     /// The processes, one per label. Empty if the case is not explored.
     pub processes: Vec<Process>,
     /// The properties to check.

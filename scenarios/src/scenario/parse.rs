@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{Dialect, Guarantee, Isolation};
@@ -18,7 +19,7 @@ use super::{Body, Case, Expectation, Process, Program, Property, Scenario, When,
 use crate::source::{FileError, Problem, Source};
 
 /// The keys that a variant may override.
-const VARIANT_KEYS: [&str; 17] = [
+const VARIANT_KEYS: [&str; 18] = [
     "databases",
     "isolation",
     "setup",
@@ -28,6 +29,7 @@ const VARIANT_KEYS: [&str; 17] = [
     "found_rows",
     "contention",
     "guarantees",
+    "plans",
     "process",
     "never",
     "always",
@@ -156,6 +158,7 @@ fn case(
         reader.problem(contention.span.clone(), message);
     }
     let guarantees = guarantees(&mut table, reader);
+    let plans = plan_mode(&mut table, reader);
     let context = Context {
         database,
         isolation,
@@ -203,6 +206,7 @@ fn case(
         found_rows,
         needs_contention: contention.is_none(),
         guarantees,
+        plans,
         processes,
         properties,
         pinned,
@@ -214,6 +218,15 @@ fn case(
 pub(super) fn granularity(table: &mut Table<'_>, reader: &mut Reader) -> Option<Granularity> {
     let text = table.text(reader, "granularity")?;
     let parsed = text.text.parse::<Granularity>();
+    parsed
+        .map_err(|message| reader.problem(text.span, message))
+        .ok()
+}
+
+/// Parses the `plans` key.
+fn plan_mode(table: &mut Table<'_>, reader: &mut Reader) -> Option<PlanMode> {
+    let text = table.text(reader, "plans")?;
+    let parsed = text.text.parse::<PlanMode>();
     parsed
         .map_err(|message| reader.problem(text.span, message))
         .ok()

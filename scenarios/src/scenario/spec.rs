@@ -136,6 +136,7 @@ fn case(
         found_rows: false,
         needs_contention: true,
         guarantees: Vec::new(),
+        plans: None,
         processes: processes.iter().map(with_isolation).collect(),
         properties,
         pinned: Vec::new(),

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use rowlock_model::plan::{PlanChoice, PlanForcing};
 use rowlock_model::schedule::{
     Choice, Event, Granularity, Loss, ProcessId, RequestId, Schedule, SessionId, Statement,
 };
@@ -261,14 +262,55 @@ fn header<'a>(
             })?;
             process.connect = Some(script);
         }
+        "plan" => file.schedule.plans.push(plan(line, &mut cursor, lines)?),
+        "force" => force(line, &mut cursor, lines, &mut file.schedule.plans)?,
         _ => {
             let message = format!("unknown header `{key}`");
             return Err(line.problem(message).help(
                 "valid headers: title, variant, property, detail, check, database, \
                  isolation, bounds, granularity, pooler, found-rows, matters, process-ids, \
-                 transaction-ids, process, connect, setup; followed by `events`",
+                 transaction-ids, process, connect, setup, plan, force; followed by `events`",
             ));
         }
+    }
+    Ok(())
+}
+
+/// Parses the rest of a `plan` header.
+fn plan(
+    line: &Line<'_>,
+    cursor: &mut Cursor<'_>,
+    lines: &mut Lines<'_>,
+) -> Result<PlanChoice, Problem> {
+    cursor.skip_spaces();
+    let name = parse_prefix(line, cursor, |c| c.word())?;
+    let forcing = cursor.take(", forced").then(PlanForcing::default);
+    Ok(PlanChoice {
+        sql: text(line, cursor, lines)?,
+        name: name.to_string(),
+        forcing,
+    })
+}
+
+/// Parses the rest of a `force` header, and adds it to the last of `plans`.
+fn force(
+    line: &Line<'_>,
+    cursor: &mut Cursor<'_>,
+    lines: &mut Lines<'_>,
+    plans: &mut [PlanChoice],
+) -> Result<(), Problem> {
+    let Some(forcing) = plans.last_mut().and_then(|plan| plan.forcing.as_mut()) else {
+        return Err(line.problem("`force` must follow a `plan NAME, forced` header"));
+    };
+    cursor.skip_spaces();
+    let part = cursor.plain().to_owned();
+    let sql = text(line, cursor, lines)?.to_string();
+    match part.as_str() {
+        "setup" => forcing.setup.push(sql),
+        "before" => forcing.before.push(sql),
+        "sql" => forcing.sql = Some(sql),
+        "after" => forcing.after.push(sql),
+        _ => return Err(line.problem("expected `setup`, `before`, `sql` or `after`")),
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Choice, Event, Granularity, ProcessId, SessionId, Statement};
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Outcome, QueryResult, Value};
@@ -75,6 +76,9 @@ impl fmt::Display for ScheduleFile {
         }
         if let Some(setup) = &self.setup {
             writeln!(f, "setup{}", text(setup))?;
+        }
+        for plan in &self.schedule.plans {
+            write_plan(f, plan)?;
         }
         writeln!(f, "\nevents")?;
         for event in &self.schedule.events {
@@ -168,6 +172,26 @@ impl ScheduleFile {
             false => format!(" %{}", process.0),
         }
     }
+}
+
+/// Writes the `plan` header, followed by the SQL that forces the plan.
+fn write_plan(f: &mut fmt::Formatter<'_>, plan: &PlanChoice) -> fmt::Result {
+    let Some(forcing) = &plan.forcing else {
+        return writeln!(f, "plan {}{}", word(&plan.name), text(&plan.sql));
+    };
+    writeln!(f, "plan {}, forced{}", word(&plan.name), text(&plan.sql))?;
+    let parts = [
+        ("setup", forcing.setup.as_slice()),
+        ("before", forcing.before.as_slice()),
+        ("sql", forcing.sql.as_slice()),
+        ("after", forcing.after.as_slice()),
+    ];
+    for (part, statements) in parts {
+        for sql in statements {
+            writeln!(f, "force {part}{}", text(sql))?;
+        }
+    }
+    Ok(())
 }
 
 /// Formats the step name with a leading space, or nothing if there is none.

@@ -11,6 +11,7 @@ use rowlock_engine::database::{
     StatementId,
 };
 use rowlock_engine::trace::TraceLevel;
+use rowlock_model::plan::{PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Limits, Verdict, Violation};
 use rowlock_model::{DbError, Dialect, Guarantee, Isolation};
@@ -63,6 +64,8 @@ pub struct Explorer {
     /// Whether memoized steps are also executed and compared, which only tests request.
     pub(crate) verifies_memoization: bool,
     guarantees: Vec<Guarantee>,
+    /// The plan mode, if the caller chose one.
+    pub(crate) plan_mode: Option<PlanMode>,
 }
 
 /// The result of an exploration, with additional statistics.
@@ -115,6 +118,7 @@ impl Explorer {
             shuffled: None,
             verifies_memoization: false,
             guarantees: Vec::new(),
+            plan_mode: None,
         }
     }
 
@@ -361,7 +365,11 @@ impl Explorer {
     ) -> Result<DetailedExploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
-            Ok(run) => run.search(&limits, progress, detailed),
+            Ok(mut run) => {
+                let mut found = run.search(&limits, progress, detailed)?;
+                found.exploration = run.explore_plans(found.exploration, &limits, progress)?;
+                Ok(found)
+            }
             Err(exploration) => Ok(without_details(exploration)),
         }
     }
@@ -414,7 +422,12 @@ impl Explorer {
     pub fn replay(self, schedule: &Schedule) -> Result<ReplayResult, ExploreError> {
         let choices: Vec<Choice> = schedule.events.iter().map(|event| event.choice).collect();
         match self.start()? {
-            Ok(mut run) => run.global.replay(&mut run.checks, &choices),
+            Ok(mut run) => {
+                run.global.use_plans(&schedule.plans);
+                let mut replayed = run.global.replay(&mut run.checks, &choices)?;
+                replayed.schedule.plans.clone_from(&schedule.plans);
+                Ok(replayed)
+            }
             Err(exploration) => Ok(match exploration.verdict {
                 Verdict::Violated(violation) => ReplayResult {
                     violation: Some((violation.property, violation.detail)),
@@ -448,6 +461,7 @@ impl Explorer {
                 verdict,
                 bounds,
                 counts: Counts::default(),
+                plans: PlanCoverage::default(),
             }))
         };
         for sql in &self.setup {
@@ -484,6 +498,10 @@ impl Explorer {
             if self.guarantees.contains(&Guarantee::Serializable) {
                 global.enable_transaction_logs();
             }
+            if self.plan_mode != Some(PlanMode::Default) {
+                // From here on, the server collects the alternative plans of the statements.
+                global.use_plans(&[]);
+            }
             global.start().map(|()| global)
         });
         match started {
@@ -495,6 +513,7 @@ impl Explorer {
                 guarantees: self.guarantees,
                 reductions: self.reductions,
                 injected_bug: self.injected_bug,
+                plan_mode: self.plan_mode.unwrap_or_default(),
             })),
             Err(abort) => conclude(abort, self.bounds),
         }
@@ -572,6 +591,7 @@ pub(crate) struct ActiveExploration {
     pub(crate) guarantees: Vec<Guarantee>,
     pub(crate) reductions: Reductions,
     injected_bug: InjectedBug,
+    pub(crate) plan_mode: PlanMode,
 }
 
 impl ActiveExploration {
@@ -584,17 +604,18 @@ impl ActiveExploration {
         }
     }
 
-    pub(crate) fn exploration(self, verdict: Verdict, counts: Counts) -> Exploration {
+    pub(crate) fn exploration(&self, verdict: Verdict, counts: Counts) -> Exploration {
         Exploration {
             verdict,
-            bounds: self.bounds,
+            bounds: self.bounds.clone(),
             counts,
+            plans: PlanCoverage::default(),
         }
     }
 
     /// Runs the exhaustive search.
     pub(crate) fn search(
-        mut self,
+        &mut self,
         limits: &Limits,
         progress: &mut OnProgress<'_>,
         detailed: bool,
@@ -674,7 +695,7 @@ impl ActiveExploration {
 
     /// Reports a violation whose smallest counterexample was not found within the limits.
     fn conclude_witness(
-        mut self,
+        &mut self,
         witness: Vec<Choice>,
         found: &SearchResult,
     ) -> Result<DetailedExploration, ExploreError> {
@@ -686,7 +707,7 @@ impl ActiveExploration {
     }
 
     fn conclude_search(
-        mut self,
+        &mut self,
         found: SearchResult,
         detailed: bool,
     ) -> Result<DetailedExploration, ExploreError> {

@@ -27,6 +27,7 @@ use rowlock_engine::database::{BoxedEngine, Progress, Request, Response};
 use rowlock_engine::trace::{TraceEvent, TraceLevel, VolatileInputs};
 use rowlock_engine::world::Digest;
 use rowlock_model::ErrorClass;
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::SessionId;
 use rustc_hash::FxHashMap;
 
@@ -204,6 +205,12 @@ impl SerializabilityChecker {
 
     pub(crate) fn hash(&self) -> u128 {
         self.hash
+    }
+
+    /// Makes the serial executions use the same plans as the concurrent one.
+    pub(crate) fn use_plans(&mut self, plans: &[PlanChoice]) {
+        self.initial_db.use_plans(plans);
+        self.cache.clear();
     }
 
     /// Returns the number of assigned ids that the hash depends on.

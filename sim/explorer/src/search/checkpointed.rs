@@ -103,6 +103,8 @@ struct IdCounts {
     logs: usize,
     rules: u64,
     breaks_symmetry: bool,
+    /// The number of alternative plans, which a resumed search must discover again.
+    plans: usize,
 }
 
 impl<'a> CheckpointedSearch<'a> {
@@ -314,6 +316,7 @@ impl<'a> CheckpointedSearch<'a> {
                     .map_or(0, |history| history.assigned_id_count()),
             rules: self.global.db.rules_version(),
             breaks_symmetry: !self.global.is_symmetric(),
+            plans: self.global.db.alternative_plans().len(),
         }
     }
 

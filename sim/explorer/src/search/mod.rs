@@ -6,6 +6,7 @@ pub(crate) mod dfs;
 pub(crate) mod dpor;
 pub(crate) mod modes;
 pub(crate) mod outcomes;
+pub(crate) mod plans;
 pub(crate) mod random;
 pub(crate) mod replay;
 pub(crate) mod shrink;

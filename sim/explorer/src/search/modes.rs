@@ -59,7 +59,7 @@ impl Explorer {
             return Ok(run.exploration(verdict, counts));
         }
         let detailed = run.search(&limits, progress, true)?;
-        Ok(detailed.exploration)
+        run.explore_plans(detailed.exploration, &limits, progress)
     }
 
     /// Like [`run_with`](Self::run_with), but with checkpoints. `from` is a checkpoint that an
@@ -99,7 +99,7 @@ impl Explorer {
                 None => Verdict::Holds,
             }
         };
-        Ok(run.exploration(verdict, counts))
+        run.explore_plans(run.exploration(verdict, counts), &limits, progress)
     }
 }
 
@@ -149,7 +149,7 @@ impl Explorer {
                 None => Verdict::Holds,
             }
         };
-        Ok(run.exploration(verdict, counts))
+        run.explore_plans(run.exploration(verdict, counts), &limits, progress)
     }
 }
 

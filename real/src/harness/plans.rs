@@ -1,0 +1,97 @@
+//! Forces the query plans of a schedule on a live server.
+//!
+//! The harness's sessions prepare and plan every statement anew, so no cached plan outlives the
+//! settings that produced it.
+
+use std::collections::BTreeMap;
+
+use rowlock_model::plan::PlanChoice;
+use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_model::{ErrorClass, Session};
+use rowlock_scenarios::harness::HarnessError;
+
+use super::{LiveHarness, with_context};
+
+/// PostgreSQL's `in_failed_sql_transaction`.
+const IN_FAILED_TRANSACTION: &str = "25P02";
+
+/// The plans to force, and the progress of forcing them in the current run.
+#[derive(Debug, Default)]
+pub(super) struct ForcedPlans {
+    pub(super) requested: Vec<PlanChoice>,
+    /// The requested plans whose statement was sent without forcing.
+    pub(super) unforced: Vec<PlanChoice>,
+    /// For each session, the statements that restore its settings. They are sent before its next
+    /// statement, because the forced one may block for a long time.
+    pending_cleanup: BTreeMap<SessionId, Vec<String>>,
+}
+
+impl ForcedPlans {
+    /// Starts a run, and returns `setup` followed by the setup that the plans need.
+    pub(super) fn begin_run(&mut self, setup: &[String]) -> Vec<String> {
+        self.unforced.clear();
+        self.pending_cleanup.clear();
+        let forcings = self.requested.iter().flat_map(|plan| &plan.forcing);
+        let extra = forcings.flat_map(|forcing| &forcing.setup);
+        setup.iter().chain(extra).cloned().collect()
+    }
+
+    /// Returns the statements to send before `statement`, and the statement to send in its place.
+    fn rewrite(
+        &mut self,
+        session: SessionId,
+        statement: &Statement,
+        is_pooled: bool,
+    ) -> (Vec<String>, Statement) {
+        let mut before = self.pending_cleanup.remove(&session).unwrap_or_default();
+        let mut rewritten = statement.clone();
+        for plan in &self.requested {
+            let is_part = statement.batch && statement.sql.contains(&*plan.sql);
+            if !is_part && statement.sql != plan.sql {
+                continue;
+            }
+            // Behind a pooler, a setting may reach a different server connection.
+            let forcing = plan.forcing.as_ref();
+            let Some(forcing) = forcing.filter(|f| !is_pooled || f.before.is_empty()) else {
+                if !self.unforced.contains(plan) {
+                    self.unforced.push(plan.clone());
+                }
+                continue;
+            };
+            before.extend_from_slice(&forcing.before);
+            if let Some(sql) = &forcing.sql {
+                rewritten.sql = rewritten.sql.replace(&*plan.sql, sql).into();
+            }
+            let cleanup = self.pending_cleanup.entry(session).or_default();
+            cleanup.extend_from_slice(&forcing.after);
+        }
+        (before, rewritten)
+    }
+}
+
+impl LiveHarness {
+    /// Prepares an idle session for `statement`, and returns the statement to send in its place.
+    pub(super) fn force_plans(
+        &mut self,
+        session: SessionId,
+        statement: &Statement,
+    ) -> Result<Statement, HarnessError> {
+        let is_pooled = self.pooled().is_some();
+        let (before, rewritten) = self.plans.rewrite(session, statement, is_pooled);
+        for sql in before {
+            let connection = &mut self.sessions[usize::from(session.0)].session;
+            let result = self.runtime.block_on(connection.batch_execute(&sql));
+            let Some(error) = result.map_or_else(Some, |batch| batch.error) else {
+                continue;
+            };
+            // In both cases the statement fails in the same way, and the rollback or the end of the
+            // session restores the settings.
+            if *error.code != *IN_FAILED_TRANSACTION && error.class != ErrorClass::ConnectionLost {
+                return Err(with_context(&format!("cannot force a plan with `{sql}`"))(
+                    error,
+                ));
+            }
+        }
+        Ok(rewritten)
+    }
+}

@@ -1,0 +1,134 @@
+//! Searches for query plans under which the simulator reproduces what a server did.
+//!
+//! A server may have used an alternative plan for several statements at once. The search is
+//! best-first: it changes one statement at a time, and continues from the combination that matched
+//! the longest prefix of the schedule.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use rowlock_model::plan::{PlanChoice, PlanMode};
+
+use super::branch::{BranchMatch, find_branch_with_plans};
+use super::{Conclusion, Replay, ReplayError, ReplaySource, replay, run_with_plans};
+use crate::harness::Harness;
+
+/// The maximum number of plan combinations to try for one schedule.
+const MAX_COMBINATIONS: usize = 128;
+
+/// How much of a schedule a run matched, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Matched {
+    /// The run ended with an error.
+    Nothing,
+    /// This many steps.
+    Steps(usize),
+    /// Every step, but only this many final queries.
+    Finals(usize),
+    Everything,
+}
+
+impl<'a> ReplaySource<'a> {
+    /// Returns the alternative plans that the schedule prescribes.
+    pub(super) fn plans(self) -> &'a [PlanChoice] {
+        match self {
+            ReplaySource::Pinned(..) => &[],
+            ReplaySource::File(file) => &file.schedule.plans,
+        }
+    }
+
+    fn is_limited_to_default_plans(self) -> bool {
+        matches!(self, ReplaySource::Pinned(case, _) if case.plans == Some(PlanMode::Default))
+    }
+}
+
+/// Like [`replay`], but retries a pinned schedule with alternative plans until it is confirmed.
+/// Returns the run that matched the longest, whose [`Replay::plans`] are the plans that it used.
+///
+/// There are no retries for a schedule file, which names its plans, or for a case that sets
+/// `plans = "default"`.
+///
+/// # Errors
+/// Fails if the schedule cannot be executed with the default plans and no others confirm it.
+pub fn replay_with_any_plans(
+    simulated: &mut dyn Harness,
+    script: ReplaySource<'_>,
+) -> Result<Replay, ReplayError> {
+    if matches!(script, ReplaySource::File(_)) || script.is_limited_to_default_plans() {
+        return replay(simulated, script);
+    }
+    search(simulated, Vec::new(), |harness, plans| {
+        let run = run_with_plans(harness, script, plans, true)?;
+        let matched = match run.conclusion {
+            Conclusion::Confirmed => Matched::Everything,
+            Conclusion::DivergedAt(at) => Matched::Steps(at),
+            Conclusion::Refuted => Matched::Finals(run.finals.iter().filter(|q| q.matches).count()),
+        };
+        Ok((run, matched))
+    })
+}
+
+/// Searches for plans and a branch of the simulator that match a complete live run.
+pub(super) fn find_matching_plans(
+    simulated: &mut dyn Harness,
+    script: ReplaySource<'_>,
+    live: &Replay,
+) -> Result<BranchMatch, ReplayError> {
+    if script.is_limited_to_default_plans() {
+        return find_branch_with_plans(simulated, script, &[], live, true);
+    }
+    let mut forced = live.plans.clone();
+    forced.retain(|plan| !live.unforced_plans.contains(plan));
+    search(simulated, forced, |harness, plans| {
+        let found = find_branch_with_plans(harness, script, plans, live, true)?;
+        let matched = match &found.difference {
+            None => Matched::Everything,
+            Some(difference) => difference.step.map_or(Matched::Finals(0), Matched::Steps),
+        };
+        Ok((found, matched))
+    })
+}
+
+/// Calls `attempt` with combinations of plans, starting from `initial`, and returns the result that
+/// matched the longest.
+fn search<T>(
+    harness: &mut dyn Harness,
+    initial: Vec<PlanChoice>,
+    mut attempt: impl FnMut(&mut dyn Harness, &[PlanChoice]) -> Result<(T, Matched), ReplayError>,
+) -> Result<T, ReplayError> {
+    let mut best = attempt(harness, &initial);
+    let mut longest = best.as_ref().map_or(Matched::Nothing, |(_, m)| *m);
+    let mut tried = BTreeSet::from([initial.clone()]);
+    // The combinations to vary, each with the alternatives that its run reported.
+    let mut frontier = vec![(longest, initial, harness.alternative_plans())];
+    while longest != Matched::Everything {
+        frontier.sort_by_key(|(matched, plans, _)| (*matched, Reverse(plans.len())));
+        let Some((before, plans, alternatives)) = frontier.pop() else {
+            break;
+        };
+        for alternative in alternatives {
+            let mut varied = plans.clone();
+            varied.retain(|plan| plan.sql != alternative.sql);
+            varied.push(alternative);
+            varied.sort();
+            if tried.len() >= MAX_COMBINATIONS || !tried.insert(varied.clone()) {
+                continue;
+            }
+            let Ok((found, matched)) = attempt(harness, &varied) else {
+                continue;
+            };
+            // A plan that changes nothing by itself may be needed together with another.
+            if matched >= before {
+                frontier.push((matched, varied, harness.alternative_plans()));
+            }
+            // A partial match must not hide the error of the first run.
+            if matched > longest && (best.is_ok() || matched == Matched::Everything) {
+                (best, longest) = (Ok((found, matched)), matched);
+            }
+            if longest == Matched::Everything {
+                break;
+            }
+        }
+    }
+    best.map(|(found, _)| found)
+}

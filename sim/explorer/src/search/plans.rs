@@ -1,0 +1,135 @@
+//! Explores alternative query plans.
+//!
+//! If the search with the default plans finds no violation, it is repeated once for each
+//! alternative plan that the server reported during it. One statement deviates at a time, and its
+//! plan is fixed for the whole run, so the cost is linear in the number of plans.
+
+use std::ops::ControlFlow;
+
+use rowlock_model::plan::{PlanChoice, PlanMode, UnexploredPlan};
+use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
+
+use super::dfs::{OnProgress, Progress};
+use crate::error::ExploreError;
+use crate::explorer::{ActiveExploration, Explorer};
+use crate::state::global::GlobalState;
+
+impl Explorer {
+    /// Sets whether alternative query plans are explored, and whether a violation that needs one is
+    /// a warning or a violation. The default is [`PlanMode::Warn`].
+    #[must_use]
+    pub fn plans(mut self, mode: PlanMode) -> Explorer {
+        self.plan_mode = Some(mode);
+        self
+    }
+
+    /// Returns the mode set by [`plans`](Self::plans), if any.
+    pub fn plan_mode(&self) -> Option<PlanMode> {
+        self.plan_mode
+    }
+}
+
+impl GlobalState {
+    /// Makes the listed statements use the given plans. Must be called in the initial state,
+    /// between searches.
+    ///
+    /// The memo table and the reducer's footprints last for one search only, and the tries and
+    /// monitors depend only on responses, so none of them holds results of other plans.
+    pub(crate) fn use_plans(&mut self, plans: &[PlanChoice]) {
+        self.db.use_plans(plans);
+        if let Some(serial) = &mut self.serial {
+            serial.use_plans(plans);
+        }
+    }
+}
+
+impl ActiveExploration {
+    /// Extends `exploration`, the result for the default plans, to the alternative plans. The
+    /// limits apply to each search separately.
+    pub(crate) fn explore_plans(
+        &mut self,
+        mut exploration: Exploration,
+        limits: &Limits,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
+        let mode = self.plan_mode;
+        // Processes that never conflict under the default plans may do so under another.
+        let passed = matches!(exploration.verdict, Verdict::Holds | Verdict::Vacuous(_));
+        if mode == PlanMode::Default || !passed {
+            return Ok(exploration);
+        }
+        let mut alternatives = self.global.db.alternative_plans();
+        // Prefer a counterexample that can be confirmed on a real server.
+        alternatives.sort_by_key(|plan| plan.forcing.is_none());
+        let coverage = &mut exploration.plans;
+        coverage.mode = mode;
+        let mut interrupt = None;
+        for plan in alternatives {
+            if has_warning(&coverage.warnings, &plan) {
+                continue;
+            }
+            if let Some(reason) = interrupt.clone() {
+                coverage.unexplored.push(UnexploredPlan { plan, reason });
+                continue;
+            }
+            let found = self.search_with_plan(&plan, limits, &mut |report: &Progress| {
+                let flow = progress(report);
+                if let ControlFlow::Break(reason) = &flow {
+                    interrupt = Some(reason.clone());
+                }
+                flow
+            });
+            coverage.states += found.as_ref().map_or(0, |found| found.counts.states);
+            let reason = match found.map(|found| found.verdict) {
+                Ok(Verdict::Holds | Verdict::Vacuous(_)) => {
+                    coverage.explored += 1;
+                    continue;
+                }
+                Ok(Verdict::Violated(mut violation)) => {
+                    coverage.explored += 1;
+                    violation.schedule.plans = vec![plan];
+                    if mode == PlanMode::All {
+                        exploration.verdict = Verdict::Violated(violation);
+                        return Ok(exploration);
+                    }
+                    coverage.warnings.push(*violation);
+                    continue;
+                }
+                Ok(Verdict::Incomplete(limit)) => limit,
+                Ok(verdict @ Verdict::Unsupported(_)) => verdict.to_string(),
+                Err(error @ ExploreError::Nondeterministic { .. }) => return Err(error),
+                Err(error) if mode == PlanMode::All => return Err(error),
+                // In this mode, nothing that needs another plan may fail the check.
+                Err(error) => error.to_string(),
+            };
+            coverage.unexplored.push(UnexploredPlan { plan, reason });
+        }
+        if let (PlanMode::All, Some(first)) = (mode, coverage.unexplored.first()) {
+            let UnexploredPlan { plan, reason } = first;
+            exploration.verdict =
+                Verdict::Incomplete(format!("{reason}, with the plan `{}`", plan.name));
+        }
+        Ok(exploration)
+    }
+
+    /// Runs the exhaustive search with one alternative plan.
+    fn search_with_plan(
+        &mut self,
+        plan: &PlanChoice,
+        limits: &Limits,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
+        self.global.use_plans(std::slice::from_ref(plan));
+        let root = self.global.mark();
+        let found = self.search(limits, progress, false);
+        // An error may have ended the search in the middle of a path.
+        self.global.undo_to(root);
+        Ok(found?.exploration)
+    }
+}
+
+/// Returns whether one of the warnings concerns the statement of `plan`.
+fn has_warning(warnings: &[Violation], plan: &PlanChoice) -> bool {
+    let mut warned = warnings.iter().flat_map(|warning| &warning.schedule.plans);
+    warned.any(|other| other.sql == plan.sql)
+}
