@@ -241,7 +241,7 @@ fn counts_interleavings_exactly() {
 }
 
 /// Checks that no two workers hold the same row between claim and completion.
-struct OneHolder;
+pub(crate) struct OneHolder;
 
 impl Monitor for OneHolder {
     type State = Vec<(u8, i64)>;

@@ -7,6 +7,7 @@ mod anomalies_sqlite;
 mod binder;
 mod explore_faults;
 mod explore_innodb;
+mod explore_plans;
 mod explore_toy;
 mod guarantees;
 mod innodb;

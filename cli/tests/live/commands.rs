@@ -112,6 +112,10 @@ fn replay_confirms_violations(database: &str, schedules: &Path) -> TestResult {
         let file = path.rsplit('/').next().unwrap_or(&path);
         // Only PostgreSQL can be paused between two row locks.
         let stops = std::fs::read_to_string(&path)?.contains("\ngranularity: row\n");
+        let is_unforcible = |line: &str| line.starts_with("plan ") && !line.contains(", forced:");
+        if std::fs::read_to_string(&path)?.lines().any(is_unforcible) {
+            continue;
+        }
         if file.contains(&suffix) && (!stops || database == "postgres") {
             replay.push(path);
         }

@@ -104,7 +104,11 @@ pub struct Toy {
     version: u64,
     versions: u64,
     journal: Vec<UndoEntry>,
+    /// The behavior under the plans in use.
     mutant: Mutant,
+    default_mutant: Mutant,
+    /// The alternative plans, each with the behavior that it causes.
+    plans: Vec<(PlanChoice, Mutant)>,
     texts: Vec<Arc<str>>,
     /// All successful responses: the fixed ones starting at [`NONE`], then one per row.
     responses: Vec<QueryResult>,
@@ -152,6 +156,8 @@ impl Toy {
             versions: 0,
             journal: Vec::new(),
             mutant: Mutant::None,
+            default_mutant: Mutant::None,
+            plans: Vec::new(),
             texts: TEXTS.map(Arc::from).to_vec(),
             responses: [
                 select(Arc::new([])),
@@ -174,6 +180,14 @@ impl Toy {
     #[must_use]
     pub fn with(mut self, mutant: Mutant) -> Toy {
         self.mutant = mutant;
+        self.default_mutant = mutant;
+        self
+    }
+
+    /// Adds an alternative plan under which the database behaves like `mutant`.
+    #[must_use]
+    pub fn with_plan(mut self, plan: PlanChoice, mutant: Mutant) -> Toy {
+        self.plans.push((plan, mutant));
         self
     }
 
@@ -555,10 +569,13 @@ impl Configure for Toy {
 
 impl Plans for Toy {
     fn alternative_plans(&self) -> Vec<PlanChoice> {
-        Vec::new()
+        self.plans.iter().map(|(plan, _)| plan.clone()).collect()
     }
 
-    fn use_plans(&mut self, _: &[PlanChoice]) {}
+    fn use_plans(&mut self, plans: &[PlanChoice]) {
+        let chosen = self.plans.iter().find(|(plan, _)| plans.contains(plan));
+        self.mutant = chosen.map_or(self.default_mutant, |(_, mutant)| *mutant);
+    }
 }
 
 impl Audit for Toy {
