@@ -8,6 +8,7 @@
 //! | `database` | The interface to the explorer: requests, server events, undo and fingerprints |
 //! | `session` | Session state, settings, notifications and the life cycle of a statement |
 //! | `exec` | The executor: queries, data modification, DDL, triggers and routines |
+//! | `optimizer` | Table statistics and alternative plans |
 //! | `utility` | Statements without a query plan, such as transaction control and cursors |
 //! | `txn` | Snapshots, savepoints, commit, rollback and serializable snapshot isolation |
 //! | `lock` | Heavyweight locks: tags, modes, holders and wait queues |
@@ -20,6 +21,7 @@ mod database;
 mod errors;
 mod exec;
 mod lock;
+mod optimizer;
 mod session;
 mod storage;
 mod txn;

@@ -37,7 +37,10 @@ impl Audit for Postgres {
     }
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        query_committed(self, query, args)
+        let is_enabled = std::mem::take(&mut self.store.plans.is_enabled);
+        let rows = query_committed(self, query, args);
+        self.store.plans.is_enabled = is_enabled;
+        rows
     }
 
     fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {

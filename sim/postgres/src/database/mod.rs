@@ -21,6 +21,7 @@ use rowlock_sql_postgres::plan::types::Type;
 use rustc_hash::FxHashMap;
 
 use crate::lock::{Deadlock, DeadlockCheck};
+use crate::optimizer::choices::PlanChoices;
 use crate::session::result_interner::ResultInterner;
 use crate::session::settings::{SettingStack, Settings};
 use crate::session::state::{BlockState, SessionState, WaitReason};
@@ -600,10 +601,12 @@ impl Configure for Postgres {
 
 impl Plans for Postgres {
     fn alternative_plans(&self) -> Vec<PlanChoice> {
-        Vec::new()
+        self.store.plans.list()
     }
 
-    fn use_plans(&mut self, _: &[PlanChoice]) {}
+    fn use_plans(&mut self, plans: &[PlanChoice]) {
+        self.store.plans = PlanChoices::new(plans);
+    }
 }
 
 /// Returns whether an SQL text may distinguish sessions. The test is conservative: a false positive

@@ -23,6 +23,10 @@ impl Postgres {
             // `Store::record_start_time_dependency`.
             self.store.now_micros();
         }
+        self.store.plans.begin_request(match work.request {
+            Request::Exec(id, _) => &self.texts[id.0 as usize],
+            Request::Batch(text) => text,
+        });
         match self.run_request(session, work) {
             Ok(response) => {
                 self.mark_idle(session);
@@ -68,6 +72,9 @@ impl Postgres {
         if self.store.tracks_views() {
             let now = self.store.now_unrecorded();
             self.store.session_mut(session).activity.change_micros = now;
+        }
+        if self.store.session(session).retained_stats.is_some() {
+            self.store.session_mut(session).retained_stats = None;
         }
         self.store.record_listening(session);
         if self.store.has_listeners() {

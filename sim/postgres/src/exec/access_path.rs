@@ -7,7 +7,9 @@ use rowlock_model::Value;
 use rowlock_sql_postgres::plan::catalog::{
     Catalog as _, EnumType, Index, IndexKey, IndexMethod, Table,
 };
-use rowlock_sql_postgres::plan::cost::{AccessPaths, BestPath, ScanKind, ScanRequirements, Sizes};
+use rowlock_sql_postgres::plan::cost::{
+    AccessPaths, BestPath, PlannerInput, ScanKind, ScanRequirements,
+};
 use rowlock_sql_postgres::plan::expr::compare::compare;
 use rowlock_sql_postgres::plan::expr::{Compare, Expr};
 use rowlock_sql_postgres::plan::query::{From, KeyCondition, KeyOp, RangeKind, Source};
@@ -18,13 +20,14 @@ use super::bound::{BoundRow, OuterScope};
 use super::order::label_position;
 use super::source::Sink;
 use super::{Exec, Flow, Stop};
+use crate::optimizer::alternative::{self, Alternative};
 use crate::{IndexSearch, RelId, Store, VersionId, compare_values};
 
 /// The estimated cost of deduplicating the values of a subquery.
 const DEDUP_COST: f64 = 0.02;
 
 /// Index entries, as pairs of rank and tuple version.
-type IndexEntries = SmallVec<[(usize, VersionId); 8]>;
+pub(super) type IndexEntries = SmallVec<[(usize, VersionId); 8]>;
 
 /// The execution strategy for an `IN` subquery that locks rows.
 pub(super) enum SemiJoinStrategy {
@@ -37,7 +40,7 @@ pub(super) enum SemiJoinStrategy {
 }
 
 /// Returns the table and its range table index if the source reads a single table.
-fn single_table(source: &Source) -> Option<(&Table, usize)> {
+pub(super) fn single_table(source: &Source) -> Option<(&Table, usize)> {
     let Some(From::Entry(entry)) = source.from else {
         return None;
     };
@@ -49,7 +52,7 @@ fn single_table(source: &Source) -> Option<(&Table, usize)> {
 
 impl Store {
     /// Returns the number of pages in a table.
-    pub(super) fn table_page_count(&self, rel: RelId) -> usize {
+    pub(crate) fn table_page_count(&self, rel: RelId) -> usize {
         let filled = &self.heap(rel).filled;
         match filled.items {
             0 => 0,
@@ -57,53 +60,19 @@ impl Store {
         }
     }
 
-    /// Chooses the access path for a single-table source. `order` is the number of requested sort
-    /// keys.
-    pub(crate) fn choose_access_path(
+    /// Returns the cheapest access path of a table. `order` is the number of requested sort keys.
+    #[inline]
+    pub(crate) fn cheapest_path(
         &self,
-        source: &Source,
+        table: &Table,
+        paths: &AccessPaths,
+        input: PlannerInput<'_>,
         requirements: &ScanRequirements,
         order: usize,
-    ) -> Option<BestPath> {
-        let paths = source.access_paths.as_ref()?;
-        let (table, _) = single_table(source)?;
+    ) -> BestPath {
         let pages = self.table_page_count(table.id);
         let index_pages = |at: usize| self.index_page_count(table.indexes[at].id);
-        Some(paths.choose(table, pages, index_pages, requirements, order))
-    }
-
-    fn sizes(&self, table: &Table, paths: &AccessPaths) -> Sizes {
-        let index_pages = |at: usize| self.index_page_count(table.indexes[at].id);
-        paths.sizes(table, self.table_page_count(table.id), index_pages)
-    }
-
-    /// Chooses the strategy for `column IN (subquery)` when the subquery locks rows.
-    ///
-    /// The subquery is rerun for each row if one row is expected to pass the other conditions and
-    /// finding it costs no more than looking up the values. For a unique column the lookup cost
-    /// counts twice, because the planner allows for values without a match.
-    pub(super) fn semi_join_strategy(&self, source: &Source) -> SemiJoinStrategy {
-        let (Some(rerun), Some((table, _))) = (&source.rescan, single_table(source)) else {
-            return SemiJoinStrategy::Join;
-        };
-        let requirements = ScanRequirements::default();
-        let outer = rerun
-            .outer
-            .estimate(&self.sizes(table, &rerun.outer), &requirements, 0);
-        let lookup = &rerun.lookup;
-        let found = lookup.estimate(&self.sizes(table, lookup), &requirements, 0);
-        let looked_up = match rerun.unique {
-            true => 2.0 * found.total - found.startup,
-            false => found.total,
-        } + DEDUP_COST;
-        let is_looked_up = found.path.scan != ScanKind::Sequential;
-        if outer.rows <= 1.0 && (!is_looked_up || outer.total <= looked_up) {
-            return SemiJoinStrategy::RerunPerRow(outer.path);
-        }
-        match is_looked_up && looked_up < outer.total {
-            true => SemiJoinStrategy::IndexLookup,
-            false => SemiJoinStrategy::Join,
-        }
+        paths.choose(table, input, pages, index_pages, requirements, order)
     }
 
     /// Returns the number of pages in an index: the metapage, the leaves, and a root above them if
@@ -121,6 +90,98 @@ impl Store {
 }
 
 impl Exec<'_> {
+    fn planner_input<'a>(&'a self, table: &'a Table, outer: OuterScope<'a>) -> PlannerInput<'a> {
+        PlannerInput {
+            settings: self.planner(),
+            stats: self.store.table_stats(self.session, table),
+            params: outer.params,
+            only_index: None,
+        }
+    }
+
+    /// Chooses the access path for a single-table source. `order` is the number of requested sort
+    /// keys.
+    pub(super) fn choose_access_path(
+        &self,
+        source: &Source,
+        outer: OuterScope<'_>,
+        requirements: &ScanRequirements,
+        order: usize,
+    ) -> Option<BestPath> {
+        let paths = source.access_paths.as_ref()?;
+        let (table, _) = single_table(source)?;
+        let mut input = self.planner_input(table, outer);
+        let plan = self.store.plans.in_use();
+        if let Some(Alternative::IndexScan(name) | Alternative::BitmapScan(name)) = plan {
+            let useful = paths
+                .index_paths
+                .iter()
+                .filter(|path| path.is_selective() || path.sorted_direction().is_some());
+            input.only_index = useful
+                .map(|path| path.index)
+                .find(|index| table.indexes[*index].name == *name);
+        }
+        let mut best = self
+            .store
+            .cheapest_path(table, paths, input, requirements, order);
+        if order > 0 && plan == Some(&Alternative::Reversed) {
+            // Only a sort can reverse the ties.
+            best.sorted_keys = 0;
+        }
+        Some(best)
+    }
+
+    /// Chooses the strategy for `column IN (subquery)` when the subquery locks rows.
+    ///
+    /// The subquery is rerun for each row if one row is expected to pass the other conditions and
+    /// finding it costs no more than looking up the values. For a unique column the lookup cost
+    /// counts twice, because the planner allows for values without a match.
+    pub(super) fn semi_join_strategy(
+        &self,
+        source: &Source,
+        scope: OuterScope<'_>,
+    ) -> SemiJoinStrategy {
+        let (Some(rerun), Some((table, _))) = (&source.rescan, single_table(source)) else {
+            return SemiJoinStrategy::Join;
+        };
+        let input = self.planner_input(table, scope);
+        let estimate = |paths: &AccessPaths| {
+            let index_pages = |at: usize| self.store.index_page_count(table.indexes[at].id);
+            let sizes = paths.sizes(
+                table,
+                input,
+                self.store.table_page_count(table.id),
+                index_pages,
+            );
+            paths.estimate(&sizes, &ScanRequirements::default(), 0)
+        };
+        let (outer, found) = (estimate(&rerun.outer), estimate(&rerun.lookup));
+        let settings = input.settings;
+        if !settings.nestloop {
+            return SemiJoinStrategy::Join;
+        }
+        let can_keep_rows = settings.hashjoin
+            || settings.mergejoin
+            || settings.material
+            || settings.hashagg
+            || settings.sort;
+        if !can_keep_rows || self.uses_plan(&Alternative::SubqueryPerRow) {
+            return SemiJoinStrategy::RerunPerRow(outer.path);
+        }
+        let looked_up = match rerun.unique {
+            true => 2.0 * found.total - found.startup,
+            false => found.total,
+        } + DEDUP_COST;
+        let is_looked_up = found.path.scan != ScanKind::Sequential;
+        if outer.rows <= 1.0 && (!is_looked_up || outer.total <= looked_up) {
+            return SemiJoinStrategy::RerunPerRow(outer.path);
+        }
+        match is_looked_up && looked_up < outer.total {
+            true => SemiJoinStrategy::IndexLookup,
+            false => SemiJoinStrategy::Join,
+        }
+    }
+
     /// Binds `entry` to each visible row of a table, using the given access path.
     pub(super) fn scan_with_path(
         &mut self,
@@ -133,6 +194,11 @@ impl Exec<'_> {
     ) -> Result<Flow, Stop> {
         let keys = match scan_kind {
             ScanKind::Sequential => None,
+            ScanKind::BitmapOr => {
+                let arms = paths.index_paths.iter().filter(|path| path.is_or_arm);
+                let arms = arms.map(|path| (path.index, &path.keys[..]));
+                return self.union_rows(table, arms, outer, bound, entry, sink);
+            }
             ScanKind::Bitmap { path } => Some((
                 paths.index_paths[path].index,
                 &paths.index_paths[path].keys[..],
@@ -141,6 +207,7 @@ impl Exec<'_> {
                 let path = &paths.index_paths[path];
                 let index = &table.indexes[path.index];
                 if index.method == IndexMethod::BTree {
+                    self.note_index_read(table);
                     let keys = &path.keys;
                     return self
                         .ordered_index_scan(index, keys, backward, outer, bound, entry, sink);
@@ -159,11 +226,21 @@ impl Exec<'_> {
         outer: OuterScope<'_>,
         sink: Sink<'_>,
     ) -> Result<Option<Flow>, Stop> {
-        let (SemiJoinStrategy::RerunPerRow(best_path), Some(rerun)) =
-            (self.store.semi_join_strategy(source), &source.rescan)
-        else {
+        let Some(rerun) = &source.rescan else {
             return Ok(None);
         };
+        let SemiJoinStrategy::RerunPerRow(best_path) = self.semi_join_strategy(source, outer)
+        else {
+            if matches!(&source.filter[rerun.conjunct].expr, Expr::AnyOfRows { plan, .. } if plan.query.is_rescan_sensitive())
+            {
+                self.list_plan(
+                    Alternative::SubqueryPerRow,
+                    Some(alternative::WRITTEN_NESTED_LOOP),
+                );
+            }
+            return Ok(None);
+        };
+        self.list_plan(Alternative::SubqueryOnce, Some(alternative::NO_NESTED_LOOP));
         let Some((table, entry)) = single_table(source) else {
             return Ok(None);
         };
@@ -197,12 +274,15 @@ impl Exec<'_> {
         let Expr::AnyOfRows { left, plan, .. } = condition else {
             unreachable!("a rerun condition is always an IN subquery")
         };
-        let (value, by) = &left[0];
-        let value = self.evaluate(value, bound, outer)?;
+        let mut values = Vec::with_capacity(left.len());
+        for (value, by) in left {
+            values.push((self.evaluate(value, bound, outer)?, by));
+        }
         let mut found = false;
         outer.with_scope(bound, |scope| {
             self.query(&plan.query, OuterScope::nested_in(scope), &mut |_, row| {
-                found = compare(Compare::Eq, &value, &row[0], by) == Some(true);
+                let mut fields = values.iter().zip(row.iter());
+                found = fields.all(|((a, by), b)| compare(Compare::Eq, a, b, by) == Some(true));
                 Ok(if found { Flow::Done } else { Flow::Continue })
             })
         })?;
@@ -288,19 +368,7 @@ impl Exec<'_> {
         backward: bool,
         found: &mut IndexEntries,
     ) {
-        let is_enum = |key: &IndexKey| matches!(key.ty, Type::Enum(_));
-        // The enum type of each key column. Empty if no key column is an enum.
-        let labels: Vec<Option<Arc<EnumType>>> = match index.keys.iter().any(is_enum) {
-            false => Vec::new(),
-            true => index
-                .keys
-                .iter()
-                .map(|key| match key.ty {
-                    Type::Enum(id) => self.schema().enum_by_id(id),
-                    _ => None,
-                })
-                .collect(),
-        };
+        let labels = self.key_labels(index);
         let whole = index.unique
             && keys.len() == index.keys.len()
             && keys
@@ -325,9 +393,37 @@ impl Exec<'_> {
                 }
             }
         }
+        self.sort_index_entries(index, whole, backward, found);
+    }
+
+    /// Returns the enum type of each key column, or nothing if no key column is an enum.
+    fn key_labels(&self, index: &Index) -> Vec<Option<Arc<EnumType>>> {
+        let is_enum = |key: &IndexKey| matches!(key.ty, Type::Enum(_));
+        if !index.keys.iter().any(is_enum) {
+            return Vec::new();
+        }
+        index
+            .keys
+            .iter()
+            .map(|key| match key.ty {
+                Type::Enum(id) => self.schema().enum_by_id(id),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// Puts entries that are in rank order into scan order. `whole` means that their keys are equal.
+    pub(super) fn sort_index_entries(
+        &self,
+        index: &Index,
+        whole: bool,
+        backward: bool,
+        found: &mut IndexEntries,
+    ) {
         if found.len() < 2 {
             return;
         }
+        let labels = self.key_labels(index);
         let store = &*self.store;
         let walked = store.index(index.id);
         if labels.iter().any(Option::is_some) {

@@ -486,7 +486,12 @@ impl Exec<'_> {
                     }
                 }
                 let candidates = exec.store.index_lookup(index.id, &prefix, false);
-                exec.record_index_lookup(index.id, &prefix, &candidates)?;
+                if exec.is_serializable() && exec.avoids_indexes(&leaf.table) {
+                    let items = exec.store.scan(leaf.table.id);
+                    exec.record_seq_scan(leaf.table.id, &items)?;
+                } else {
+                    exec.record_index_lookup(index.id, &prefix, &candidates)?;
+                }
                 if exec.lock_matching(&candidates, columns, values)? {
                     return Ok(true);
                 }

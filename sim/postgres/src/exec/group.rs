@@ -57,18 +57,40 @@ fn min_max_index(table: &Table, aggregate: &Aggregate) -> Option<(RelId, bool)> 
     Some((index.id, wants_least == index.keys[0].descending))
 }
 
+/// Returns whether an aggregate concatenates its input in the order in which it arrives.
+fn depends_on_input_order(aggregate: &Aggregate) -> bool {
+    use AggregateFunction::{ArrayAgg, JsonAgg, JsonObjectAgg, StringAgg};
+    aggregate.sort.is_empty()
+        && matches!(
+            aggregate.function,
+            StringAgg | ArrayAgg | JsonAgg { .. } | JsonObjectAgg { .. }
+        )
+}
+
 impl Exec<'_> {
     /// Evaluates the targets for every group (or every row, without grouping) of a select that
-    /// cannot be streamed.
+    /// cannot be streamed. `unsorted` is given if the groups stay in the order in which they are
+    /// computed, and tells whether that order has an effect.
     pub(super) fn grouped_rows(
         &mut self,
         select: &Select,
         outer: OuterScope<'_>,
+        unsorted: Option<bool>,
     ) -> Result<Vec<Vec<Value>>, Stop> {
         let mut lines = match &select.grouping {
-            Some(grouping) => self.groups(select, grouping, outer)?,
+            Some(grouping) => {
+                let mut groups = self.groups(select, grouping, outer)?;
+                if let Some(order_matters) = unsorted {
+                    let key = |line: &IntermediateRow| {
+                        GroupKey(line.group[..grouping.keys.len()].to_vec())
+                    };
+                    self.order_groups(&mut groups, key, order_matters);
+                }
+                groups
+            }
             None => {
                 let mut lines = Vec::new();
+                self.ignores_order = select.windows.is_empty();
                 self.source(&select.source, outer, None, &mut |_, bound| {
                     lines.push(IntermediateRow {
                         bound: bound.to_vec(),
@@ -120,7 +142,10 @@ impl Exec<'_> {
         let RangeKind::Table(table) = &entry.kind else {
             return Ok(false);
         };
-        if !self.is_serializable() || entry.access != Access::Sequential {
+        if !self.is_serializable()
+            || entry.access != Access::Sequential
+            || self.avoids_indexes(table)
+        {
             return Ok(false);
         }
         let mut ends = Vec::new();
@@ -148,6 +173,7 @@ impl Exec<'_> {
                     break;
                 }
             }
+            self.note_index_read(table);
             self.record_index_end_scan(*index, &found)?;
             self.trace_extreme(&select.source, aggregate, extreme, outer);
         }
@@ -168,6 +194,7 @@ impl Exec<'_> {
         }
         let recorded_elsewhere = self.record_min_max_reads(select, grouping, outer)?;
         let before = std::mem::replace(&mut self.reads_recorded_elsewhere, recorded_elsewhere);
+        self.ignores_order = !grouping.aggregates.iter().any(depends_on_input_order);
         self.source(&select.source, outer, None, &mut |exec, bound| {
             let group_index = if grouping.explicit {
                 let key = exec.project(&grouping.keys, bound, outer)?;

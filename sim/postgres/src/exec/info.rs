@@ -22,6 +22,8 @@ pub(crate) struct PlanInfo {
     pub(super) readers: Vec<u32>,
     /// Whether the statement reads system columns.
     pub(super) reads_system_columns: bool,
+    /// Whether the statement builds an array from the rows of a subquery.
+    pub(super) has_array_subquery: bool,
     /// The system views that the statement reads.
     pub(super) views: Vec<Arc<str>>,
     /// Whether the statement modifies data.
@@ -113,7 +115,7 @@ impl Analyzer {
     }
 
     fn sub_plan(&mut self, plan: &SubPlan) {
-        if !plan.uncorrelated {
+        if !plan.uncorrelated || plan.query.locks_rows() {
             self.count_repeated_readers(&plan.query);
         }
     }
@@ -127,6 +129,7 @@ impl Analyzer {
 
 impl Visitor for Analyzer {
     fn expr(&mut self, expr: &Expr) {
+        self.info.has_array_subquery |= matches!(expr, Expr::ArraySubquery(_));
         match expr {
             Expr::System { .. } => self.info.reads_system_columns = true,
             Expr::Const(value) => self.info.has_timestamp_constants |= value.has_finite_timestamp(),
@@ -157,7 +160,9 @@ impl Visitor for Analyzer {
     fn entry(&mut self, entry: &RangeEntry, _locked: bool) {
         match &entry.kind {
             RangeKind::Cte(id) => self.add_reader(id.0 as usize, 1),
-            RangeKind::Subquery(query) if entry.lateral => self.count_repeated_readers(query),
+            RangeKind::Subquery(query) if entry.lateral || entry.is_rescan_sensitive() => {
+                self.count_repeated_readers(query)
+            }
             RangeKind::Virtual(view) if !self.info.views.contains(&view.name) => {
                 self.info.views.push(Arc::clone(&view.name));
             }

@@ -23,10 +23,13 @@
 //! | `view` | system views such as `pg_locks` and `pg_stat_activity` |
 //! | `routine` | user-defined functions |
 //! | `access_path` | access path selection and index scans for a single table |
+//! | `planner` | the effect of planner settings and of the chosen plan on the order of rows |
+//! | `alternative`, `probe` | detection of the other plans that would change the outcome |
 //! | `traces`, `condition` | recording of the predicates and rows that a statement read |
 //! | `ddl` | DDL |
 
 mod access_path;
+mod alternative;
 mod bound;
 mod conflict;
 mod constraint;
@@ -40,6 +43,8 @@ mod info;
 mod merge;
 mod order;
 mod partition;
+mod planner;
+mod probe;
 mod referential_action;
 mod routine;
 mod run;
@@ -139,6 +144,8 @@ pub(super) struct Exec<'e> {
     /// The planner's tuple fraction for the next query: the share of its rows that will be fetched.
     /// 0 means all.
     tuple_fraction: f64,
+    /// Whether the consumer of the next query or source ignores the order of its rows.
+    ignores_order: bool,
     /// The nesting depth of function calls.
     depth: usize,
     /// Whether a statement inside a function has run.
@@ -189,6 +196,7 @@ impl<'e> Exec<'e> {
             changed: Vec::new(),
             routed: Vec::new(),
             tuple_fraction: 0.0,
+            ignores_order: false,
             depth: 0,
             nested_ran: false,
             opened: Vec::new(),
@@ -279,6 +287,7 @@ impl expr::Host for Exec<'_> {
             SubqueryKind::Rows => 0.5,
             SubqueryKind::Scalar | SubqueryKind::Row => 0.0,
         };
+        self.ignores_order = plan.kind != SubqueryKind::Rows || !self.info.has_array_subquery;
         self.query(&plan.query, OuterScope::nested_in(scope), &mut |_, row| {
             rows.push(row);
             Ok(if rows.len() >= max_rows {

@@ -169,7 +169,7 @@ impl Exec<'_> {
                     .and_then(|k| k.column)
                     .is_some_and(|c| columns.contains(&c))
         });
-        let Some(index) = index else {
+        let Some(index) = index.filter(|_| !self.avoids_indexes(child)) else {
             let was_order_independent = self.store.begin_order_sensitive();
             let items = self.store.scan(child.id);
             self.store.is_order_independent = was_order_independent;

@@ -18,6 +18,7 @@ use rowlock_sql_postgres::plan::query::{
 
 use super::bound::{BoundRow, OuterScope};
 use super::order::GroupKey;
+use super::planner::RowUse;
 use super::{Exec, Flow, Stop};
 use crate::{LockOutcome, RowLock, WaitPolicy, errors};
 
@@ -35,6 +36,23 @@ struct LimitState {
     tuple_fraction: f64,
     /// Whether the sink has asked to stop.
     sink_stopped: bool,
+    /// Whether the order of the rows has no effect.
+    ignores_order: bool,
+}
+
+impl LimitState {
+    /// Returns how many sorted rows decide the result: those up to the limit, and the next one, which
+    /// may tie with the last. A row that cannot be locked does not count toward the limit.
+    fn relevant_rows(&self, query: &Query) -> usize {
+        match self.remaining {
+            _ if self.ignores_order => 0,
+            Some(left) if query.locks.is_empty() && !query.with_ties => {
+                usize::try_from(self.skip.saturating_add(left).saturating_add(1))
+                    .unwrap_or(usize::MAX)
+            }
+            _ => usize::MAX,
+        }
+    }
 }
 
 /// A row buffered for sorting.
@@ -66,7 +84,12 @@ impl Exec<'_> {
     ) -> Result<Flow, Stop> {
         self.open_ctes(&query.with, outer);
         let part = std::mem::take(&mut self.tuple_fraction);
+        let ignores_order = std::mem::take(&mut self.ignores_order);
         let mut limit_state = self.eval_limit(query, outer)?;
+        limit_state.ignores_order = ignores_order
+            && query.limit.is_none()
+            && query.offset.is_none()
+            && query.locks.is_empty();
         limit_state.tuple_fraction = part;
         if limit_state.remaining == Some(0) {
             return Ok(Flow::Continue);
@@ -118,7 +141,14 @@ impl Exec<'_> {
                 left,
                 right,
             } => {
-                let rows = self.set_operation(*op, *all, left, right, outer)?;
+                let mut rows = self.set_operation(*op, *all, left, right, outer)?;
+                if query.sort.is_empty() {
+                    self.order_groups(
+                        &mut rows,
+                        |row| GroupKey(row.clone()),
+                        !limit_state.ignores_order,
+                    );
+                }
                 self.sort_and_emit(rows, query, &mut limit_state, sink)?
             }
         };
@@ -162,6 +192,7 @@ impl Exec<'_> {
             remaining: left,
             tuple_fraction: 0.0,
             sink_stopped: false,
+            ignores_order: false,
         })
     }
 
@@ -177,8 +208,14 @@ impl Exec<'_> {
             || !select.windows.is_empty()
             || select.distinct != Distinct::No
         {
-            let rows = self.grouped_rows(select, outer)?;
-            let rows = self.distinct_rows(rows, select, query, outer)?;
+            // With `ORDER BY`, only the order of ties is open, and the sort takes care of that.
+            let unsorted = query.sort.is_empty().then_some(!limit_state.ignores_order);
+            let is_distinct = select.distinct == Distinct::All;
+            let rows = self.grouped_rows(select, outer, unsorted.filter(|_| !is_distinct))?;
+            let mut rows = self.distinct_rows(rows, select, query, outer)?;
+            if let (Some(order_matters), true) = (unsorted, is_distinct) {
+                self.order_groups(&mut rows, |row| GroupKey(row.clone()), order_matters);
+            }
             return self.sort_and_emit(rows, query, limit_state, sink);
         }
         if !self.store.is_traced() {
@@ -205,15 +242,19 @@ impl Exec<'_> {
             locks_rows: !query.locks.is_empty(),
         };
         let best_path =
-            self.store
-                .choose_access_path(&select.source, &requirements, query.sort.len());
+            self.choose_access_path(&select.source, outer, &requirements, query.sort.len());
+        let usage = RowUse {
+            query: Some((query, select)),
+            requirements,
+            ignores_order: limit_state.ignores_order,
+        };
         let presorted_keys = best_path.map_or(0, |best_path| best_path.sorted_keys);
         if presorted_keys == query.sort.len() && !query.with_ties {
-            return self.source_with_path(
+            return self.planned_source(
                 &select.source,
                 outer,
-                None,
                 best_path,
+                &usage,
                 &mut |exec, bound| {
                     exec.lock_and_emit_row(query, select, outer, bound, None, limit_state, sink)
                 },
@@ -231,11 +272,11 @@ impl Exec<'_> {
         };
         let mut all: Vec<SortRow> = Vec::new();
         // Incremental sort: presorted input is sorted in groups of rows with equal presorted keys.
-        let flow = self.source_with_path(
+        let flow = self.planned_source(
             &select.source,
             outer,
-            None,
             best_path,
+            &usage,
             &mut |exec, bound| {
                 let row = exec.project_if(&select.targets, bound, outer, |i| !late[i])?;
                 let mut flow = Flow::Continue;
@@ -282,7 +323,12 @@ impl Exec<'_> {
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
         let order = self.order(&query.sort);
-        all.sort_by(|a, b| order.compare(&a.row, &b.row));
+        self.sort_rows(&mut all, &order, |sorted| &sorted.row);
+        let relevant = all.iter().take(limit_state.relevant_rows(query));
+        let is_only_read = query.locks.is_empty() && !late.contains(&true);
+        self.list_ties(relevant.map(|sorted| &sorted.row[..]), &order, |a, b| {
+            is_only_read && a == b
+        });
         let mut last: Option<Vec<Value>> = None;
         for SortRow { mut row, mut bound } in all {
             if limit_state.remaining == Some(0) {
@@ -488,7 +534,9 @@ impl Exec<'_> {
     ) -> Result<Flow, Stop> {
         let order = self.order(&query.sort);
         if !query.sort.is_empty() {
-            rows.sort_by(|a, b| order.compare(a, b));
+            self.sort_rows(&mut rows, &order, |row| row);
+            let relevant = rows.iter().take(limit_state.relevant_rows(query));
+            self.list_ties(relevant.map(Vec::as_slice), &order, |a, b| a == b);
         }
         let mut last: Option<Vec<Value>> = None;
         for row in rows {
@@ -587,7 +635,8 @@ impl Exec<'_> {
             Distinct::On(keys) => {
                 let mut rows = rows;
                 let order = self.order(&query.sort);
-                rows.sort_by(|a, b| order.compare(a, b));
+                self.sort_rows(&mut rows, &order, |row| row);
+                self.list_ties(rows.iter().map(Vec::as_slice), &order, |a, b| a == b);
                 let mut seen = BTreeSet::new();
                 rows.retain(|row| {
                     let key: Vec<Value> = keys.iter().map(|k| row[*k].clone()).collect();

@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 use rowlock_model::{Row, Value};
 use rowlock_sql_postgres::plan::catalog::Table;
-use rowlock_sql_postgres::plan::cost::{BestPath, ScanRequirements};
+use rowlock_sql_postgres::plan::cost::BestPath;
 use rowlock_sql_postgres::plan::expr::compare::compare;
 use rowlock_sql_postgres::plan::expr::{self, Compare, Expr, Host as _, Scope, SetFunction};
 use rowlock_sql_postgres::plan::query::{
@@ -24,7 +24,9 @@ use rowlock_sql_postgres::plan::query::{
 
 use super::access_path::SemiJoinStrategy;
 use super::bound::{BoundRow, OuterScope};
+use super::planner::RowUse;
 use super::{Exec, Flow, Stop};
+use crate::optimizer::alternative::Alternative;
 use crate::{VersionId, compare_values};
 
 /// A callback that consumes the rows of a source.
@@ -80,19 +82,20 @@ impl Exec<'_> {
         fixed: Option<&[BoundRow]>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        if fixed.is_none()
-            && source.rescan.is_some()
+        let usage = RowUse {
+            ignores_order: std::mem::take(&mut self.ignores_order),
+            ..RowUse::default()
+        };
+        if fixed.is_some() {
+            return self.source_with_path(source, outer, fixed, None, sink);
+        }
+        if source.rescan.is_some()
             && let Some(flow) = self.rerun_rows(source, outer, sink)?
         {
             return Ok(flow);
         }
-        let best_path = match fixed {
-            None => self
-                .store
-                .choose_access_path(source, &ScanRequirements::default(), 0),
-            Some(_) => None,
-        };
-        self.source_with_path(source, outer, fixed, best_path, sink)
+        let best_path = self.choose_access_path(source, outer, &usage.requirements, 0);
+        self.planned_source(source, outer, best_path, &usage, sink)
     }
 
     /// Like [`source`](Self::source), but uses the given access path.
@@ -395,7 +398,7 @@ impl Exec<'_> {
                 let mut flow = Flow::Continue;
                 for member in members.iter().filter(|m| m.stored) {
                     let keys = usable_keys(&member.access, &member.paths, have)
-                        .filter(|_| !member.table.is_known_small());
+                        .filter(|_| !self.avoids_indexes(&member.table));
                     let map = member.columns.as_deref();
                     flow =
                         self.table_rows(&member.table, map, keys, input.outer, bound, index, sink)?;
@@ -412,21 +415,28 @@ impl Exec<'_> {
                 bound[index] = BoundRow::default();
                 return Ok(flow);
             }
-            let keys =
-                usable_keys(&entry.access, &entry.paths, have).filter(|_| !table.is_known_small());
+            let settings = self.planner();
+            let is_scanned = self.avoids_indexes(table) || self.is_chosen_leader(entry);
+            // Only a nested loop can pass the values of the outer row to an index.
+            let available = if settings.nestloop { have } else { 0 };
+            let keys = usable_keys(&entry.access, &entry.paths, available).filter(|_| !is_scanned);
             let looked_up = input.source.rescan.is_some()
                 && matches!(
-                    self.store.semi_join_strategy(input.source),
+                    self.semi_join_strategy(input.source, input.outer),
                     SemiJoinStrategy::IndexLookup
                 );
-            if ((keys.is_none() && !table.is_known_small()) || looked_up)
+            if ((keys.is_none() && !is_scanned && settings.nestloop) || looked_up)
                 && let Some(versions) = self.lookup_small_in_list(input, index, table)?
             {
                 self.visible_rows(versions.into_iter(), None, bound, index, sink)?
             } else {
                 self.table_rows(table, None, keys, input.outer, bound, index, sink)?
             }
-        } else if have != 0 && !entry.lateral && !matches!(entry.kind, RangeKind::Cte(_)) {
+        } else if have != 0
+            && !entry.lateral
+            && !matches!(entry.kind, RangeKind::Cte(_))
+            && !self.is_rescanned(entry)
+        {
             // The inner side of a join is materialized once.
             let rows = match &materialized[index] {
                 Some(rows) => Rc::clone(rows),
@@ -636,16 +646,29 @@ impl Exec<'_> {
         let mut pool = Vec::new();
         flatten(from, &mut nodes, &mut pool);
         pool.extend(source.filter.iter().filter(|c| c.uses != 0 || c.volatile));
-        let few = (0..source.range.len())
-            .filter(|i| self.yields_few(&source.range[*i]))
-            .fold(0u64, |set, i| set | 1 << i);
+        let settings = self.planner();
+        let few = match (settings.nestloop, settings.hashjoin || settings.mergejoin) {
+            (false, _) => 0,
+            (true, true) => self.entries_with_few_rows(source),
+            (true, false) => u64::MAX,
+        };
+        let is = |node: &From, test: fn(&Self, &RangeEntry) -> bool| matches!(node, From::Entry(entry) if test(self, &source.range[*entry]));
         let mut have = 0;
         let mut levels: Vec<JoinLevel<'a>> = Vec::with_capacity(nodes.len());
         while !nodes.is_empty() {
-            let ready = |node: &&From| lateral_dependencies(source, node) & !have == 0;
+            let ready = |node: &&From| {
+                lateral_dependencies(source, node) & !have == 0 && !is(node, Self::is_rescanned)
+            };
+            let rescanned = nodes.iter().filter(|node| is(node, Self::is_rescanned));
+            let drivers = rescanned.fold(few & !have, |set, node| set & !node.entries());
             let next = nodes
                 .iter()
-                .position(|node| ready(node) && !is_index_probed(source, node, few & !have))
+                .position(|node| ready(node) && is(node, Self::is_chosen_leader))
+                .or_else(|| {
+                    nodes.iter().position(|node| {
+                        ready(node) && !self.is_index_probed(source, node, drivers)
+                    })
+                })
                 .or_else(|| nodes.iter().position(ready))
                 .unwrap_or(0);
             let node = nodes.remove(next);
@@ -665,10 +688,45 @@ impl Exec<'_> {
         levels
     }
 
+    /// Returns the entry that the join starts with, and all entries that it could start with.
+    pub(super) fn join_leaders(&self, source: &Source) -> (Option<usize>, Vec<usize>) {
+        let levels = source
+            .from
+            .iter()
+            .flat_map(|from| self.order_joins(source, from));
+        let entries: Vec<Option<usize>> = levels
+            .map(|level| match level.node {
+                From::Entry(entry) if !source.range[*entry].lateral => Some(*entry),
+                _ => None,
+            })
+            .collect();
+        (
+            entries.first().copied().flatten(),
+            entries.into_iter().flatten().collect(),
+        )
+    }
+
+    /// Returns whether the plan in use starts a join with this entry.
+    fn is_chosen_leader(&self, entry: &RangeEntry) -> bool {
+        matches!(self.store.plans.in_use(), Some(Alternative::JoinOrder(alias)) if *alias == entry.alias)
+    }
+
+    /// Returns whether the plan in use runs this subquery again for each row of the other entries.
+    fn is_rescanned(&self, entry: &RangeEntry) -> bool {
+        self.uses_plan(&Alternative::SubqueryPerRow) && entry.is_rescan_sensitive()
+    }
+
+    /// Returns the entries that produce at most a few rows, as a bit set.
+    pub(super) fn entries_with_few_rows(&self, source: &Source) -> u64 {
+        (0..source.range.len())
+            .filter(|i| self.yields_few(&source.range[*i]))
+            .fold(0, |set, i| set | 1 << i)
+    }
+
     /// Returns whether an entry is known, without statistics, to produce at most a few rows.
     fn yields_few(&self, entry: &RangeEntry) -> bool {
         match &entry.kind {
-            RangeKind::Table(table) if table.is_known_small() => true,
+            RangeKind::Table(table) if self.is_known_small(table) => true,
             RangeKind::Table(table) => match &entry.access {
                 Access::Index { index, keys } => {
                     let index = &table.indexes[*index];
@@ -695,6 +753,12 @@ impl Exec<'_> {
         entry: usize,
         table: &Table,
     ) -> Result<Option<Vec<VersionId>>, Stop> {
+        let settings = self.planner();
+        let is_cheaper = |query: &Query| {
+            returns_few_rows(query)
+                || !settings.seqscan
+                || !(settings.hashjoin || settings.mergejoin)
+        };
         for conjunct in &input.source.filter {
             let Expr::AnyOfRows {
                 op: Compare::Eq,
@@ -718,7 +782,7 @@ impl Exec<'_> {
             else {
                 continue;
             };
-            if *e as usize != entry || !plan.uncorrelated || !returns_few_rows(&plan.query) {
+            if *e as usize != entry || !plan.uncorrelated || !is_cheaper(&plan.query) {
                 continue;
             }
             let column = *column as usize;
@@ -729,6 +793,7 @@ impl Exec<'_> {
                     && i.keys[0].column == Some(column)
             });
             let Some(index) = index else { continue };
+            self.note_index_read(table);
             let scope = input.outer.scope();
             let rows = self.subquery_rows(plan, &scope)?;
             let mut values: Vec<Value> = rows
@@ -750,24 +815,25 @@ impl Exec<'_> {
         }
         Ok(None)
     }
-}
 
-/// Returns whether `node` is a table without a better access path that is probed through an index
-/// for each row of the entries in `few`.
-fn is_index_probed(source: &Source, node: &From, few: u64) -> bool {
-    let From::Entry(index) = node else {
-        return false;
-    };
-    let entry = &source.range[*index];
-    let is_counted = matches!(&entry.kind, RangeKind::Table(table) if table.is_known_small());
-    (entry.access == Access::Sequential || is_counted)
-        && entry.paths.iter().any(|path| match path {
-            Access::Index { keys, .. } => {
-                let needed = keys.first().map_or(0, |k| k.uses);
-                needed != 0 && needed & !few == 0
-            }
-            Access::Sequential => false,
-        })
+    /// Returns whether `node` is a table without a better access path that is probed through an index
+    /// for each row of the entries in `few`.
+    fn is_index_probed(&self, source: &Source, node: &From, few: u64) -> bool {
+        let From::Entry(index) = node else {
+            return false;
+        };
+        let entry = &source.range[*index];
+        let is_counted =
+            matches!(&entry.kind, RangeKind::Table(table) if self.is_known_small(table));
+        (entry.access == Access::Sequential || is_counted)
+            && entry.paths.iter().any(|path| match path {
+                Access::Index { keys, .. } => {
+                    let needed = keys.first().map_or(0, |k| k.uses);
+                    needed != 0 && needed & !few == 0
+                }
+                Access::Sequential => false,
+            })
+    }
 }
 
 /// Returns whether every key column of an index has an equality condition.

@@ -58,6 +58,27 @@ impl Exec<'_> {
         }
     }
 
+    /// Binds `entry` to each visible row that one of several index searches finds, as `BitmapOr` does.
+    pub(super) fn union_rows<'k>(
+        &mut self,
+        table: &Table,
+        searches: impl Iterator<Item = (usize, &'k [KeyCondition])>,
+        outer: OuterScope<'_>,
+        bound: &mut [BoundRow],
+        entry: usize,
+        sink: Sink<'_>,
+    ) -> Result<Flow, Stop> {
+        let mut all = IndexMatches::default();
+        for (index, keys) in searches {
+            let found = self.index_rows(table, index, keys, outer, bound)?;
+            all.items.extend(found.items);
+            all.ssi_reads.extend(found.ssi_reads);
+        }
+        self.sort_by_heap_order(&mut all.items);
+        self.sort_by_heap_order(&mut all.ssi_reads);
+        self.fetched_rows(&all, None, bound, entry, sink)
+    }
+
     /// Binds `entry` to each visible version in `versions`.
     pub(super) fn visible_rows(
         &mut self,
@@ -120,7 +141,7 @@ impl Exec<'_> {
 
     /// Searches an index. The result may be a superset of the matching versions, but never misses
     /// one. Unless at most one row can match, versions are returned in the physical order of their
-    /// HOT chains, as in the server's bitmap scan.
+    /// HOT chains, as in the server's bitmap scan, or in key order if bitmap scans are disabled.
     fn index_rows(
         &mut self,
         table: &Table,
@@ -129,6 +150,7 @@ impl Exec<'_> {
         outer: OuterScope<'_>,
         bound: &[BoundRow],
     ) -> Result<IndexMatches, Stop> {
+        self.note_index_read(table);
         let index = &table.indexes[index];
         if matches!(index.method, IndexMethod::Gin { .. }) {
             return self.gin_rows(index, keys, outer, bound);
@@ -161,7 +183,10 @@ impl Exec<'_> {
         let mut found: Vec<VersionId> = match &any_values {
             Some(items) => {
                 let mut found = Vec::new();
-                for item in items.iter().filter(|v| !v.is_null()) {
+                let mut items: Vec<&Value> = items.iter().filter(|v| !v.is_null()).collect();
+                items.sort_by(|a, b| compare_values(a, b));
+                items.dedup_by(|a, b| compare_values(a, b).is_eq());
+                for item in items {
                     prefix.push(item.clone());
                     found.extend(self.store.index_lookup(index.id, &prefix, false));
                     prefix.pop();
@@ -183,7 +208,11 @@ impl Exec<'_> {
                 self.record_key_search(index.id, searched, &found)?
             }
         };
-        if !(index.unique && has_equality_on_all_keys(index.keys.len(), keys)) && found.len() > 1 {
+        let is_lookup = index.unique && has_equality_on_all_keys(index.keys.len(), keys);
+        if !is_lookup
+            && found.len() > 1
+            && (index.method != IndexMethod::BTree || self.uses_bitmaps())
+        {
             self.sort_by_heap_order(&mut found);
             self.sort_by_heap_order(&mut ssi_reads);
         }
@@ -237,8 +266,19 @@ impl Exec<'_> {
         })
     }
 
+    /// Returns whether an index search that may find several rows is a bitmap scan.
+    fn uses_bitmaps(&self) -> bool {
+        let settings = self.planner();
+        settings.bitmapscan || !settings.indexscan
+    }
+
     /// Sorts versions into the physical order of their HOT chains and removes duplicates.
-    fn sort_by_heap_order(&self, versions: &mut Vec<VersionId>) {
+    fn sort_by_heap_order(&mut self, versions: &mut Vec<VersionId>) {
+        if let [first, _, ..] = versions[..] {
+            // Lookups of unique keys do not record this themselves.
+            let table = self.store.version(first).table;
+            self.store.mark_order_observed(table);
+        }
         versions.sort_unstable_by_key(|v| {
             let version = self.store.version(*v);
             (version.root, version.position)

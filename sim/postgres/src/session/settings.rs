@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use rowlock_engine::world::{Digest, Renaming};
 use rowlock_model::{DbError, Isolation};
+use rowlock_sql_postgres::plan::cost::PlannerSettings;
 use smallvec::SmallVec;
 
 use crate::errors;
@@ -59,9 +60,8 @@ impl Settings {
     }
 }
 
-/// Planner method switches. They do not affect the simulator's access paths, and on the server they
-/// affect no statement's result. At SERIALIZABLE they may affect which transaction fails; see the
-/// crate's README.
+/// Planner method switches. Those that are not in [`PlannerSettings`] select among methods that
+/// return the same rows in the same order, or concern parallel plans, which are never used.
 const PLANNER_SWITCHES: [&str; 16] = [
     "enable_async_append",
     "enable_bitmapscan",
@@ -111,7 +111,7 @@ const STORED: [(&str, &str); 5] = [
     ("search_path", "\"$user\", public"),
 ];
 
-/// Numeric planner settings and their defaults. Like the switches, they have no effect.
+/// Numeric planner settings and their defaults. See [`PlannerSettings`].
 const PLANNER_NUMBERS: [(&str, &str); 10] = [
     ("cpu_index_tuple_cost", "0.005"),
     ("cpu_operator_cost", "0.0025"),
@@ -245,6 +245,14 @@ impl Settings {
 
     fn is_plain(&self) -> bool {
         self.role().is_none() && self.search_path().is_none() && !self.has_timeouts()
+    }
+
+    fn planner(&self) -> PlannerSettings {
+        let mut planner = PlannerSettings::DEFAULT;
+        for (name, value) in &self.other {
+            planner.apply(name, value);
+        }
+        planner
     }
 
     /// Returns whether any timeout is configured.
@@ -447,12 +455,15 @@ struct CachedSettings {
     digest: OnceCell<u128>,
     /// See [`SettingStack::is_plain`].
     is_plain: bool,
+    /// See [`SettingStack::planner`].
+    planner: PlannerSettings,
 }
 
 impl CachedSettings {
     fn new(values: Settings) -> CachedSettings {
         CachedSettings {
             is_plain: values.is_plain(),
+            planner: values.planner(),
             values,
             digest: OnceCell::new(),
         }
@@ -478,6 +489,7 @@ impl CachedSettings {
         let result = change(&mut cached.values);
         cached.digest = OnceCell::new();
         cached.is_plain = cached.values.is_plain();
+        cached.planner = cached.values.planner();
         result
     }
 }
@@ -558,6 +570,12 @@ impl SettingStack {
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.current.is_plain
+    }
+
+    /// Returns the settings that affect the choice of a plan.
+    #[inline]
+    pub(crate) fn planner(&self) -> &PlannerSettings {
+        &self.current.planner
     }
 
     /// Executes `SET`, or `SET LOCAL` if `local` is true.

@@ -11,6 +11,7 @@ use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus};
 
 use super::notify::NotifyState;
 use super::settings::{SettingStack, Settings};
+use crate::optimizer::statistics::RetainedStats;
 use crate::utility::cursor::Cursor;
 use crate::{Object, RelId, Snapshot, StatementJournal, VersionId};
 
@@ -180,6 +181,8 @@ pub struct SessionState {
     pub(crate) prepared: Rc<BTreeMap<Arc<str>, PreparedText>>,
     pub(crate) cursors: Rc<BTreeMap<Arc<str>, Cursor>>,
     pub(crate) notify: Rc<NotifyState>,
+    /// The statistics that the pending request was planned with, if they have changed since.
+    pub(crate) retained_stats: Option<RetainedStats>,
 }
 
 impl Default for SessionState {
@@ -212,6 +215,7 @@ impl SessionState {
             prepared: Rc::default(),
             cursors: Rc::default(),
             notify: Rc::default(),
+            retained_stats: None,
         }
     }
 
@@ -283,6 +287,9 @@ impl SessionState {
         self.notify.digest(world, digest);
         if let Some(pending) = &self.pending {
             pending.digest(world, digest);
+        }
+        if let Some(stats) = &self.retained_stats {
+            format!("{stats:?}").hash(digest);
         }
     }
 

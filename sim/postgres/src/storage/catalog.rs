@@ -71,6 +71,8 @@ pub(crate) enum Edit {
     Drop(RelationId),
     /// Removes an enum type.
     DropEnum(EnumId),
+    /// Replaces the statistics of a table, if it exists.
+    Statistics(RelationId, catalog::TableStats),
 }
 
 /// The uncommitted schema changes of one transaction.
@@ -172,6 +174,11 @@ impl Schema {
             }
             Edit::DropEnum(id) => {
                 self.enums.remove(id);
+            }
+            Edit::Statistics(id, stats) => {
+                if let Some(table) = self.tables.get_mut(id) {
+                    Arc::make_mut(table).stats = Some(stats.clone());
+                }
             }
         }
     }

@@ -19,6 +19,7 @@ use rustc_hash::FxHashMap;
 
 use super::catalog::{Schema, temporary_schema};
 use super::object::{Key, Object, name};
+use crate::optimizer::choices::PlanChoices;
 use crate::session::settings::Settings;
 use crate::session::state::PendingRequest;
 use crate::session::statement::Planned;
@@ -81,6 +82,8 @@ pub struct Store {
     /// ([`rowlock_sql_postgres::plan::is_order_independent`]).
     pub(crate) is_order_independent: bool,
     pub(crate) draws: server_ids::RandomUsage,
+    /// The plans that statements use, and their alternatives.
+    pub(crate) plans: PlanChoices,
 }
 
 /// The inputs that determine the plan of a statement in a function body.
@@ -157,6 +160,7 @@ impl Store {
             row_order: Abstraction::Exact,
             is_order_independent: false,
             draws: server_ids::RandomUsage::default(),
+            plans: PlanChoices::default(),
         }
     }
 

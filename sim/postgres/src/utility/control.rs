@@ -178,8 +178,13 @@ impl Postgres {
             Control::Maintain {
                 vacuum,
                 full,
+                analyze,
                 tables,
-            } => self.maintain(session, *vacuum, *full, tables, parsed, attempt),
+            } => {
+                let result = self.maintain(session, *vacuum, *full, tables, parsed, attempt)?;
+                self.update_stats(session, tables, *analyze)?;
+                Ok(result)
+            }
             Control::Prepare {
                 name,
                 types,

@@ -3,7 +3,7 @@
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
 use rowlock_sql_postgres::plan::PlanKind;
-use rowlock_sql_postgres::plan::cost::{ScanKind, ScanRequirements};
+use rowlock_sql_postgres::plan::cost::{PlannerInput, ScanKind, ScanRequirements};
 use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::query::{Body, From, Query, RangeKind, Select, Source};
 use rowlock_sql_postgres::plan::write::Write;
@@ -31,14 +31,14 @@ impl Postgres {
         let (schema, stamp) = self.store.schema_of(session);
         let planned = parsed.planned(&[], &schema, stamp);
         Ok(match &planned?.plan.kind {
-            PlanKind::Query(query) => self.query_plan_nodes(query),
+            PlanKind::Query(query) => self.query_plan_nodes(session, query),
             PlanKind::Write(write) => {
                 let (verb, table, source) = match &**write {
                     Write::Update(update) => ("Update", &update.table, &update.source),
                     Write::Delete(delete) => ("Delete", &delete.table, &delete.source),
                     Write::Insert(_) | Write::Merge(_) => return Ok(None),
                 };
-                let scan = self.scan_plan_nodes(source, &ScanRequirements::default(), &[]);
+                let scan = self.scan_plan_nodes(session, source, &ScanRequirements::default(), &[]);
                 scan.map(|(nodes, _)| {
                     let mut all = vec![format!("{verb} on {}", table.name)];
                     all.extend(nodes);
@@ -49,7 +49,7 @@ impl Postgres {
         })
     }
 
-    fn query_plan_nodes(&self, query: &Query) -> Option<Vec<String>> {
+    fn query_plan_nodes(&self, session: SessionId, query: &Query) -> Option<Vec<String>> {
         let Body::Select(select) = &query.body else {
             return None;
         };
@@ -79,7 +79,8 @@ impl Postgres {
         if requirements.locks_rows {
             nodes.push("LockRows".to_owned());
         }
-        let (scan, presorted_keys) = self.scan_plan_nodes(source, &requirements, &query.sort)?;
+        let (scan, presorted_keys) =
+            self.scan_plan_nodes(session, source, &requirements, &query.sort)?;
         if presorted_keys < query.sort.len() {
             let kind = if presorted_keys > 0 {
                 "Incremental Sort"
@@ -94,13 +95,11 @@ impl Postgres {
 
     fn scan_plan_nodes(
         &self,
+        session: SessionId,
         source: &Source,
         requirements: &ScanRequirements,
         order: &[rowlock_sql_postgres::plan::query::SortKey],
     ) -> Option<(Vec<String>, usize)> {
-        let best_path = self
-            .store
-            .choose_access_path(source, requirements, order.len())?;
         let paths = source.access_paths.as_ref()?;
         let Some(From::Entry(entry)) = source.from else {
             return None;
@@ -108,6 +107,15 @@ impl Postgres {
         let RangeKind::Table(table) = &source.range[entry].kind else {
             return None;
         };
+        let input = PlannerInput {
+            settings: *self.store.session(session).settings.planner(),
+            stats: table.stats.as_ref(),
+            params: &[],
+            only_index: None,
+        };
+        let best_path = self
+            .store
+            .cheapest_path(table, paths, input, requirements, order.len());
         let index = |path: usize| &table.indexes[paths.index_paths[path].index].name;
         let name = &table.name;
         let nodes = match best_path.scan {
@@ -118,6 +126,15 @@ impl Postgres {
                     "Index Scan{direction} using {} on {name}",
                     index(path)
                 )]
+            }
+            ScanKind::BitmapOr => {
+                let arms =
+                    (0..paths.index_paths.len()).filter(|at| paths.index_paths[*at].is_or_arm);
+                let arms = arms.map(|at| format!("Bitmap Index Scan on {}", index(at)));
+                [format!("Bitmap Heap Scan on {name}"), "BitmapOr".to_owned()]
+                    .into_iter()
+                    .chain(arms)
+                    .collect()
             }
             ScanKind::Bitmap { path } => vec![
                 format!("Bitmap Heap Scan on {name}"),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, Table, TableStats};
+use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, Table};
 use rowlock_sql_postgres::plan::cost::estimated_rows;
 
 use super::{EMPTY_SCOPE, index_shape};
@@ -12,15 +12,6 @@ use crate::exec::{Exec, Stop};
 use crate::session::state::BlockState;
 use crate::storage::catalog::{Edit, NewName};
 use crate::{Entry, LockMode, RelId, Tag, compare_values, errors};
-
-/// Returns whether the server would prefer a sequential scan to an index lookup of one row. The
-/// lookup costs a little over 8. The scan costs 1 per page and 0.0125 per row read and compared
-/// (manual, "Planner Cost Constants"). A row is assumed to take 8 bytes per column plus 28 bytes of
-/// overhead.
-fn is_small(rows: usize, columns: usize) -> bool {
-    let pages = rows.div_ceil(8_168 / (28 + 8 * columns.min(100)));
-    pages as f64 + rows as f64 * 0.0125 < 8.2
-}
 
 impl Exec<'_> {
     /// Executes `CREATE INDEX`.
@@ -128,11 +119,7 @@ impl Exec<'_> {
         if !items.is_empty() {
             let entries = self.store.index(index.id).entries.len();
             index.entries_at_build = (entries > 0).then_some(entries);
-            table.stats = Some(TableStats {
-                pages: self.store.table_page_count(table.id),
-                rows: items.len() as f64,
-                is_small: is_small(items.len(), table.columns.len()),
-            });
+            table.stats = Some(self.store.measure_table(table, items.len()));
         }
         table.indexes.push(index);
         Ok(())

@@ -8,7 +8,7 @@ use rowlock_model::Value;
 use super::Binder;
 use super::access::{self, NoHost};
 use crate::plan::catalog::{Catalog, Table};
-use crate::plan::cost::{OrderKey, build_access_paths};
+use crate::plan::cost::{OrderKey, UNKNOWN_VALUE, build_access_paths};
 use crate::plan::expr::{Compare, Comparison, Expr, Scope, compare, eval};
 use crate::plan::partition::{Bound, Partitioning};
 use crate::plan::query::{
@@ -214,9 +214,9 @@ fn rescan_candidate(
         Expr::AnyOfRows {
             op: Compare::Eq,
             all: false,
-            left,
             plan,
-        } => left.len() == 1 && plan.uncorrelated && !plan.query.locks.is_empty(),
+            ..
+        } => plan.uncorrelated && plan.query.locks_rows(),
         _ => false,
     };
     let conjunct = filter.iter().position(locking)?;
@@ -232,7 +232,7 @@ fn rescan_candidate(
         expr: Expr::Compare {
             op: Compare::Eq,
             by,
-            sides: Box::new((value, Expr::Param(0))),
+            sides: Box::new((value, UNKNOWN_VALUE)),
         },
         ..found
     });
@@ -241,7 +241,7 @@ fn rescan_candidate(
         let index = &table.indexes[path.index];
         index.unique
             && index.keys.len() == 1
-            && path.keys.iter().any(|k| k.operand == Expr::Param(0))
+            && path.keys.iter().any(|k| k.operand == UNKNOWN_VALUE)
     });
     Some(RescanCandidate {
         unique,

@@ -5,6 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::plan::cost::ColumnStats;
 use crate::plan::expr::Expr;
 use crate::plan::partition::{Bound, Partitioning};
 use crate::plan::qualified::PUBLIC;
@@ -293,8 +294,8 @@ pub struct Table {
     pub foreign_keys: Vec<ForeignKey>,
     /// `fillfactor`, if given.
     pub fillfactor: Option<u32>,
-    /// The size statistics known to the planner. They are set when an index is built on a non-empty
-    /// table.
+    /// The statistics known to the planner. They are set by `ANALYZE` and `VACUUM`, and when an
+    /// index is built on a non-empty table.
     pub stats: Option<TableStats>,
     /// The triggers.
     pub triggers: Vec<Trigger>,
@@ -312,8 +313,8 @@ pub struct Table {
     pub is_type: bool,
 }
 
-/// The size of a table when its statistics were last updated.
-#[derive(Clone, Copy, Debug, PartialEq)]
+/// The size and contents of a table when its statistics were last updated.
+#[derive(Clone, Debug, PartialEq)]
 pub struct TableStats {
     /// The number of pages.
     pub pages: usize,
@@ -321,6 +322,8 @@ pub struct TableStats {
     pub rows: f64,
     /// Whether the table is so small that a sequential scan is always cheaper than an index lookup.
     pub is_small: bool,
+    /// The statistics of each column. Empty if the table was never analyzed.
+    pub columns: Arc<[Option<ColumnStats>]>,
 }
 
 impl Table {
@@ -359,11 +362,6 @@ impl Table {
         let before = self.unfinished_indexes.len();
         self.unfinished_indexes.retain(|n| &**n != name);
         self.unfinished_indexes.len() < before
-    }
-
-    /// Returns whether the planner knows that a sequential scan is cheaper than any index.
-    pub fn is_known_small(&self) -> bool {
-        self.stats.is_some_and(|stats| stats.is_small)
     }
 
     /// Returns the position of the non-dropped column with this name.

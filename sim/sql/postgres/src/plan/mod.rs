@@ -36,7 +36,7 @@ pub use crate::bind::{
     argument_variables, bind, bind_in_routine, bind_with_values, column_map, descendants,
     variable_type,
 };
-pub use row_order::{is_order_independent, yields_same_bag};
+pub use row_order::{is_order_independent, sorts_by_key, yields_same_bag};
 
 /// The kind of statement that a plan executes.
 #[derive(Clone, Debug, PartialEq)]

@@ -52,6 +52,32 @@ pub struct Query {
     pub locks: Vec<RowLock>,
 }
 
+impl Query {
+    /// Returns whether the query or a subquery in its `FROM` clause locks rows.
+    pub fn locks_rows(&self) -> bool {
+        !self.locks.is_empty() || self.subqueries().any(Query::locks_rows)
+    }
+
+    /// Returns whether the query locks a limited number of rows. If it runs again after its statement
+    /// has written those rows, it skips them and returns others.
+    pub fn is_rescan_sensitive(&self) -> bool {
+        self.limit.is_some() && self.locks_rows()
+            || self.subqueries().any(Query::is_rescan_sensitive)
+    }
+
+    /// Returns the subqueries in the `FROM` clause.
+    fn subqueries(&self) -> impl Iterator<Item = &Query> {
+        let range = match &self.body {
+            Body::Select(select) => &select.source.range[..],
+            Body::Values(_) | Body::Set { .. } => &[],
+        };
+        range.iter().filter_map(|entry| match &entry.kind {
+            RangeKind::Subquery(query) => Some(&**query),
+            _ => None,
+        })
+    }
+}
+
 /// The part of a query that produces its rows.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
@@ -157,6 +183,15 @@ pub struct RangeEntry {
     pub members: Option<Vec<Member>>,
     /// Byte offset of the name in the text.
     pub position: usize,
+}
+
+impl RangeEntry {
+    /// Returns whether the entry is an uncorrelated subquery for which
+    /// [`Query::is_rescan_sensitive`] holds.
+    pub fn is_rescan_sensitive(&self) -> bool {
+        !self.lateral
+            && matches!(&self.kind, RangeKind::Subquery(query) if query.is_rescan_sensitive())
+    }
 }
 
 /// One of the tables that are scanned for a table with descendants.

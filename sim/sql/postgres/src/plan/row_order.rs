@@ -146,7 +146,7 @@ fn is_order_independent_select(query: &Query, select: &Select) -> bool {
 }
 
 /// Returns whether the query's sort keys uniquely identify the rows of an entry.
-fn sorts_by_key(query: &Query, select: &Select, entry: usize) -> bool {
+pub fn sorts_by_key(query: &Query, select: &Select, entry: usize) -> bool {
     let RangeKind::Table(table) = &select.source.range[entry].kind else {
         return false;
     };

@@ -311,6 +311,8 @@ pub enum Control {
         vacuum: bool,
         /// Whether this is `VACUUM FULL`, which rewrites the tables.
         full: bool,
+        /// Whether column statistics are collected.
+        analyze: bool,
         /// The tables, or empty for all tables.
         tables: Vec<RelationName>,
     },

@@ -485,20 +485,27 @@ fn maintain(tokens: &mut Tokens<'_>, begin: usize) -> Result<Control, DbError> {
         tokens.advance();
     }
     let mut full = false;
+    let mut analyze = !vacuum;
     if tokens.eat(&Token::LParen) {
         while !tokens.eat(&Token::RParen) {
-            full |= tokens.peek_word().as_deref() == Some("FULL");
             if tokens.is_end() {
                 return Err(tokens.syntax_error());
             }
+            let option = tokens.peek_word();
             tokens.advance();
+            let is_on = !matches!(tokens.peek_word().as_deref(), Some("FALSE" | "OFF"));
+            match option.as_deref() {
+                Some("FULL") => full = is_on,
+                Some("ANALYZE" | "ANALYSE") => analyze = is_on,
+                _ => {}
+            }
         }
     }
     full |= vacuum && tokens.eat_word("FULL");
     tokens.eat_word("FREEZE");
     tokens.eat_word("VERBOSE");
     if vacuum {
-        let _ = tokens.eat_word("ANALYZE") || tokens.eat_word("ANALYSE");
+        analyze |= tokens.eat_word("ANALYZE") || tokens.eat_word("ANALYSE");
     }
     let mut tables = Vec::new();
     while !tokens.is_end() {
@@ -516,6 +523,7 @@ fn maintain(tokens: &mut Tokens<'_>, begin: usize) -> Result<Control, DbError> {
     Ok(Control::Maintain {
         vacuum,
         full,
+        analyze,
         tables,
     })
 }

@@ -2,16 +2,13 @@
 //! Follows PostgreSQL's `costsize.c` and `add_path`.
 
 use super::selectivity::DISTINCT;
-use super::{AccessPaths, IndexPath, NDistinct, ScanRequirements, Sizes, clamp_rows};
+use super::{
+    AccessPaths, IndexPath, NDistinct, PlannerSettings, ScanRequirements, Sizes, clamp_rows,
+};
 
-const SEQ_PAGE: f64 = 1.0;
-const RANDOM_PAGE: f64 = 4.0;
-const CPU_TUPLE: f64 = 0.01;
-const CPU_INDEX_TUPLE: f64 = 0.005;
-const CPU_OPERATOR: f64 = 0.0025;
-/// The cost of comparing two rows in a sort.
-const COMPARISON: f64 = 2.0 * CPU_OPERATOR;
-/// The cost of descending through one index page, in multiples of `CPU_OPERATOR`.
+/// The cost that is added for each use of a disabled method (`disable_cost`).
+const DISABLED: f64 = 1.0e10;
+/// The cost of descending through one index page, in multiples of `cpu_operator_cost`.
 const DESCENT: f64 = 50.0;
 /// Costs whose ratio is below this factor are treated as equal (`STD_FUZZ_FACTOR`).
 const FUZZ_FACTOR: f64 = 1.01;
@@ -33,6 +30,8 @@ pub enum ScanKind {
         /// The position of the index path.
         path: usize,
     },
+    /// A bitmap scan of the union of the paths for the arms of an `OR`.
+    BitmapOr,
 }
 
 /// An access path with its estimated costs.
@@ -67,17 +66,18 @@ fn pages_fetched(rows: f64, pages: f64) -> f64 {
 }
 
 /// Estimates the costs of searching an index.
-pub(super) fn index_costs(index_path: &IndexPath, sizes: &Sizes, at: usize) -> IndexCosts {
+pub(super) fn index_costs(index_path: &IndexPath, sizes: &Sizes<'_>, at: usize) -> IndexCosts {
+    let costs = &sizes.input.settings;
     let pages = sizes.index_pages[at];
     let tuples = match index_path.partial_density {
         // The first page of an index holds no entries.
         Some(entries) => (entries as f64 * (pages - 1.0)).min(sizes.rows),
         None => sizes.rows,
     };
-    let selectivity = index_path.index_selectivity.for_rows(sizes.rows);
+    let selectivity = index_path.index_selectivity.estimate(sizes);
     let index_tuples = match (index_path.is_unique_lookup, index_path.is_btree) {
         (true, _) => 1.0,
-        (_, true) => (index_path.scan_selectivity.for_rows(sizes.rows) * sizes.rows
+        (_, true) => (index_path.scan_selectivity.estimate(sizes) * sizes.rows
             / index_path.distinct_searches)
             .round_ties_even(),
         (_, false) => selectivity * sizes.rows / index_path.searches,
@@ -95,18 +95,20 @@ pub(super) fn index_costs(index_path: &IndexPath, sizes: &Sizes, at: usize) -> I
         true => pages_fetched(leaves * index_path.searches, pages),
         false => leaves,
     };
-    let operands = index_path.operand_calls * CPU_OPERATOR;
+    let operands = index_path.operand_calls * costs.cpu_operator_cost;
     let mut startup = operands;
-    let per_entry = CPU_INDEX_TUPLE + CPU_OPERATOR * index_path.keys.len() as f64;
-    let mut total = read * RANDOM_PAGE + operands + index_tuples * index_path.searches * per_entry;
+    let per_entry =
+        costs.cpu_index_tuple_cost + costs.cpu_operator_cost * index_path.keys.len() as f64;
+    let mut total =
+        read * costs.random_page_cost + operands + index_tuples * index_path.searches * per_entry;
     if index_path.is_btree {
         if tuples > 1.0 {
-            let descent = tuples.log2().ceil() * CPU_OPERATOR;
+            let descent = tuples.log2().ceil() * costs.cpu_operator_cost;
             startup += descent;
             total += index_path.searches * descent;
         }
         let height = if pages > 2.0 { 1.0 } else { 0.0 };
-        let descent = (height + 1.0) * DESCENT * CPU_OPERATOR;
+        let descent = (height + 1.0) * DESCENT * costs.cpu_operator_cost;
         startup += descent;
         total += index_path.searches * descent;
     }
@@ -117,14 +119,33 @@ pub(super) fn index_costs(index_path: &IndexPath, sizes: &Sizes, at: usize) -> I
     }
 }
 
+/// Estimates the costs of searching for every arm of an `OR`, if each has an index path.
+pub(super) fn union_costs(paths: &AccessPaths, sizes: &Sizes<'_>, rows: f64) -> Option<IndexCosts> {
+    let arms = paths.index_paths.iter().enumerate();
+    let arms = arms.filter(|(_, path)| path.is_or_arm && sizes.input.only_index.is_none());
+    arms.map(|(at, path)| index_costs(path, sizes, at))
+        .reduce(|a, b| IndexCosts {
+            startup: a.startup,
+            total: a.total + b.total + 0.1 * sizes.input.settings.cpu_operator_cost * rows,
+            selectivity: (a.selectivity + b.selectivity).min(1.0),
+        })
+}
+
+/// Returns the extra cost of a method that may be disabled.
+fn penalty(is_enabled: bool) -> f64 {
+    if is_enabled { 0.0 } else { DISABLED }
+}
+
 impl Path {
     /// Costs a sequential scan.
-    pub(super) fn sequential(paths: &AccessPaths, sizes: &Sizes, rows: f64) -> Path {
-        let per_row = CPU_TUPLE + CPU_OPERATOR * paths.operator_calls;
+    pub(super) fn sequential(paths: &AccessPaths, sizes: &Sizes<'_>, rows: f64) -> Path {
+        let costs = &sizes.input.settings;
+        let startup = penalty(costs.seqscan);
+        let per_row = costs.cpu_tuple_cost + costs.cpu_operator_cost * paths.operator_calls;
         Path {
             scan_kind: ScanKind::Sequential,
-            startup: 0.0,
-            total: sizes.pages * SEQ_PAGE + per_row * sizes.rows,
+            startup,
+            total: startup + sizes.pages * costs.seq_page_cost + per_row * sizes.rows,
             rows,
             sorted_keys: 0,
             presorted_keys: 0,
@@ -136,19 +157,29 @@ impl Path {
         index_path: &IndexPath,
         scan_kind: ScanKind,
         index: &IndexCosts,
-        sizes: &Sizes,
+        sizes: &Sizes<'_>,
         rows: f64,
         sorted: usize,
     ) -> Path {
         let fetched = clamp_rows(index.selectivity * sizes.rows);
+        let costs = &sizes.input.settings;
         // Without statistics, the planner assumes no correlation between index order and physical
         // order.
-        let read = pages_fetched(fetched, sizes.pages) * RANDOM_PAGE;
-        let per_row = CPU_TUPLE + CPU_OPERATOR * index_path.filter_calls;
+        let correlation = index_path
+            .correlated_column
+            .and_then(|(column, share)| Some(sizes.column(column)?.correlation * share))
+            .unwrap_or(0.0);
+        let scattered = pages_fetched(fetched, sizes.pages) * costs.random_page_cost;
+        let adjacent = match (index.selectivity * sizes.pages).ceil() {
+            pages if pages > 0.0 => costs.random_page_cost + (pages - 1.0) * costs.seq_page_cost,
+            _ => 0.0,
+        };
+        let read = scattered + correlation * correlation * (adjacent - scattered);
+        let per_row = costs.cpu_tuple_cost + costs.cpu_operator_cost * index_path.filter_calls;
         Path {
             scan_kind,
-            startup: index.startup,
-            total: index.total + read + per_row * fetched,
+            startup: penalty(costs.indexscan) + index.startup,
+            total: penalty(costs.indexscan) + index.total + read + per_row * fetched,
             rows,
             sorted_keys: sorted,
             presorted_keys: sorted,
@@ -158,23 +189,28 @@ impl Path {
     /// Costs a bitmap scan.
     pub(super) fn bitmap(
         paths: &AccessPaths,
-        at: usize,
+        scan_kind: ScanKind,
         index: &IndexCosts,
-        sizes: &Sizes,
+        sizes: &Sizes<'_>,
         rows: f64,
     ) -> Path {
         let fetched = clamp_rows(index.selectivity * sizes.rows);
+        let costs = &sizes.input.settings;
         let pages = sizes.pages.max(1.0);
         let read = pages_fetched(fetched, pages);
         let per_page = match read >= 2.0 {
-            true => RANDOM_PAGE - (RANDOM_PAGE - SEQ_PAGE) * (read / pages).sqrt(),
-            false => RANDOM_PAGE,
+            true => {
+                costs.random_page_cost
+                    - (costs.random_page_cost - costs.seq_page_cost) * (read / pages).sqrt()
+            }
+            false => costs.random_page_cost,
         };
         // Building the bitmap adds a small cost per qualifying row.
-        let startup = index.total + 0.1 * CPU_OPERATOR * rows;
-        let per_row = CPU_TUPLE + CPU_OPERATOR * paths.operator_calls;
+        let startup =
+            penalty(costs.bitmapscan) + index.total + 0.1 * costs.cpu_operator_cost * rows;
+        let per_row = costs.cpu_tuple_cost + costs.cpu_operator_cost * paths.operator_calls;
         Path {
-            scan_kind: ScanKind::Bitmap { path: at },
+            scan_kind,
             startup,
             total: startup + read * per_page + per_row * fetched,
             rows,
@@ -189,8 +225,9 @@ impl Path {
     }
 
     /// Adds a full sort on the requested keys.
-    fn sort(self, keys: usize, requirements: &ScanRequirements) -> Path {
-        let (startup, run) = sort_costs(self.rows, requirements);
+    fn sort(self, costs: &PlannerSettings, keys: usize, requirements: &ScanRequirements) -> Path {
+        let (startup, run) = sort_costs(costs, self.rows, requirements);
+        let startup = startup + penalty(costs.sort);
         Path {
             startup: self.total + startup,
             total: self.total + startup + run,
@@ -205,22 +242,24 @@ impl Path {
     fn incremental_sort(
         self,
         paths: &AccessPaths,
-        sizes: &Sizes,
+        sizes: &Sizes<'_>,
         keys: usize,
         requirements: &ScanRequirements,
     ) -> Path {
+        let costs = &sizes.input.settings;
         let rows = self.rows.max(2.0);
         let groups = paths
             .estimate_groups(self.sorted_keys, sizes, self.rows)
             .min(rows);
         let run = self.total - self.startup;
-        let (group_startup, group_run) = sort_costs(rows / groups, requirements);
+        let (group_startup, group_run) = sort_costs(costs, rows / groups, requirements);
         let startup = group_startup + self.startup + run / groups;
         let remaining_groups = groups - 1.0;
         let mut run_cost = group_run
             + (group_run + group_startup) * remaining_groups
             + run / groups * remaining_groups;
-        run_cost += (CPU_TUPLE + COMPARISON) * rows + 2.0 * CPU_TUPLE * groups;
+        run_cost += (costs.cpu_tuple_cost + 2.0 * costs.cpu_operator_cost) * rows
+            + 2.0 * costs.cpu_tuple_cost * groups;
         Path {
             startup,
             total: startup + run_cost,
@@ -230,9 +269,9 @@ impl Path {
     }
 
     /// Adds row locking, `OFFSET` and `LIMIT` on top of the path.
-    fn limit(mut self, requirements: &ScanRequirements) -> Path {
+    fn limit(mut self, costs: &PlannerSettings, requirements: &ScanRequirements) -> Path {
         if requirements.locks_rows {
-            self.total += CPU_TUPLE * self.rows;
+            self.total += costs.cpu_tuple_cost * self.rows;
         }
         let rows = self.rows;
         let run = self.total - self.startup;
@@ -251,7 +290,7 @@ impl Path {
 }
 
 /// Returns the startup cost and the run cost of sorting `rows` rows.
-fn sort_costs(rows: f64, requirements: &ScanRequirements) -> (f64, f64) {
+fn sort_costs(costs: &PlannerSettings, rows: f64, requirements: &ScanRequirements) -> (f64, f64) {
     let rows = rows.max(2.0);
     let retained_rows = match requirements.limit {
         Some(limit) if limit + requirements.offset < rows => limit.max(1.0) + requirements.offset,
@@ -261,12 +300,15 @@ fn sort_costs(rows: f64, requirements: &ScanRequirements) -> (f64, f64) {
         true => 2.0 * retained_rows,
         false => rows,
     };
-    (COMPARISON * rows * compared.log2(), CPU_OPERATOR * rows)
+    (
+        2.0 * costs.cpu_operator_cost * rows * compared.log2(),
+        costs.cpu_operator_cost * rows,
+    )
 }
 
 impl AccessPaths {
     /// Estimates the number of groups that the first `keys` sort keys form among `rows` rows.
-    fn estimate_groups(&self, keys: usize, sizes: &Sizes, rows: f64) -> f64 {
+    fn estimate_groups(&self, keys: usize, sizes: &Sizes<'_>, rows: f64) -> f64 {
         let mut product = 1.0;
         let mut max_distinct: f64 = 1.0;
         let mut counted = 0;
@@ -393,7 +435,7 @@ impl PathList {
     pub(super) fn with_sort(
         self,
         paths: &AccessPaths,
-        sizes: &Sizes,
+        sizes: &Sizes<'_>,
         keys: usize,
         requirements: &ScanRequirements,
     ) -> PathList {
@@ -405,9 +447,9 @@ impl PathList {
                 continue;
             }
             if path.scan_kind == cheapest {
-                sorted.add(path.sort(keys, requirements));
+                sorted.add(path.sort(&sizes.input.settings, keys, requirements));
             }
-            if path.sorted_keys > 0 {
+            if path.sorted_keys > 0 && sizes.input.settings.incremental_sort {
                 sorted.add(path.incremental_sort(paths, sizes, keys, requirements));
             }
         }
@@ -415,10 +457,10 @@ impl PathList {
     }
 
     /// Returns the paths with row locking and `LIMIT` added on top.
-    pub(super) fn with_limit(self, requirements: &ScanRequirements) -> PathList {
+    pub(super) fn with_limit(self, sizes: &Sizes<'_>, requirements: &ScanRequirements) -> PathList {
         let mut limited = PathList::new(self.consider_startup);
         for path in self.list {
-            limited.add(path.limit(requirements));
+            limited.add(path.limit(&sizes.input.settings, requirements));
         }
         limited
     }

@@ -1,25 +1,34 @@
 //! Cost-based access path selection for one table: a sequential scan, a forward or backward index
 //! scan, or a bitmap scan, followed by a sort if needed.
 //!
-//! Costs depend on relation sizes, the default selectivities that apply without statistics, and
-//! `LIMIT`. The formulas and constants come from the manual (20.7.2 "Planner Cost Constants", 76.1
-//! "Row Estimation Examples", 64.6 "Index Cost Estimation Functions") and were tested against
-//! PostgreSQL 15 with default settings. [`AccessPaths`] holds the information from the statement;
-//! [`Sizes`] and [`ScanRequirements`] hold the information that is known only at run time.
+//! Costs depend on relation sizes, statistics, the planner's settings and `LIMIT`. The formulas and
+//! constants come from the manual (20.7.2 "Planner Cost Constants", 76.1 "Row Estimation Examples",
+//! 64.6 "Index Cost Estimation Functions") and were tested against PostgreSQL 15. [`AccessPaths`]
+//! holds the information from the statement; [`PlannerInput`], [`Sizes`] and [`ScanRequirements`]
+//! hold the information that is known only at run time.
 
 mod cache;
 mod estimate;
 mod paths;
 mod selectivity;
+mod settings;
 mod size;
+mod statistics;
 
 pub use self::estimate::ScanKind;
 pub use self::paths::{OrderKey, build_access_paths};
+pub use self::settings::PlannerSettings;
 pub use self::size::{estimated_rows, rows_per_page};
+pub use self::statistics::ColumnStats;
+
+use rowlock_model::Value;
+
+pub(crate) use self::selectivity::UNKNOWN_VALUE;
 
 use self::cache::PathCache;
 use self::estimate::{Path, PathList};
 use self::selectivity::Selectivity;
+use crate::plan::catalog::{Table, TableStats};
 use crate::plan::query::KeyCondition;
 
 /// The candidate access paths for one table.
@@ -79,11 +88,52 @@ pub struct IndexPath {
     sorted_keys: (usize, usize),
     /// Whether to consider the index even without index conditions, because it is partial.
     always_considered: bool,
+    /// The column that determines how closely index order follows physical order, and the share of
+    /// its correlation that applies to the index.
+    correlated_column: Option<(usize, f64)>,
+    /// Whether the path finds the rows of one arm of an `OR`, so that it is usable only together
+    /// with the paths of the other arms.
+    pub is_or_arm: bool,
+}
+
+impl IndexPath {
+    /// Returns whether the path finds at most one row.
+    pub fn is_unique_lookup(&self) -> bool {
+        self.is_unique_lookup && !self.is_or_arm
+    }
+
+    /// Returns whether the path reads only a part of the table, which makes it cheaper than a
+    /// sequential scan if that part is small enough.
+    pub fn is_selective(&self) -> bool {
+        !self.is_or_arm && (self.always_considered || self.keys.iter().any(|k| k.key == 0))
+    }
+
+    /// Returns the direction in which the index provides leading sort keys, if it provides any.
+    /// `true` is backward.
+    pub fn sorted_direction(&self) -> Option<bool> {
+        let (forward, backward) = self.sorted_keys;
+        (forward + backward > 0).then_some(backward > forward)
+    }
+}
+
+/// The inputs of the planner that depend on the session and on the execution.
+#[derive(Clone, Copy, Debug)]
+pub struct PlannerInput<'a> {
+    /// The session's settings.
+    pub settings: PlannerSettings,
+    /// The statistics of the table.
+    pub stats: Option<&'a TableStats>,
+    /// The values of the statement's parameters.
+    pub params: &'a [Value],
+    /// The position in the table of the only index to consider, if the choice is restricted.
+    pub only_index: Option<usize>,
 }
 
 /// The sizes of a table and its indexes at planning time.
 #[derive(Clone, Debug)]
-pub struct Sizes {
+pub struct Sizes<'a> {
+    table: &'a Table,
+    input: PlannerInput<'a>,
     /// The number of pages that the planner assumes.
     pub pages: f64,
     /// The number of rows that the planner assumes.
@@ -132,16 +182,19 @@ pub struct CostedPath {
 impl AccessPaths {
     /// Returns the planner's size estimates for a table with `pages` pages, whose indexes have
     /// `index_pages`.
-    pub fn sizes(
+    pub fn sizes<'a>(
         &self,
-        table: &crate::plan::catalog::Table,
+        table: &'a Table,
+        input: PlannerInput<'a>,
         pages: usize,
         index_pages: impl Fn(usize) -> usize,
-    ) -> Sizes {
+    ) -> Sizes<'a> {
         let list = self.index_paths.iter();
         Sizes {
-            pages: size::assumed_pages(table, pages) as f64,
-            rows: size::assumed_rows(table, pages),
+            table,
+            input,
+            pages: size::assumed_pages(input.stats, pages) as f64,
+            rows: size::assumed_rows(table, input.stats, pages),
             index_pages: list
                 .map(|index_path| index_pages(index_path.index) as f64)
                 .collect(),
@@ -151,7 +204,7 @@ impl AccessPaths {
     /// Returns the cheapest access path with its cost.
     pub fn estimate(
         &self,
-        sizes: &Sizes,
+        sizes: &Sizes<'_>,
         requirements: &ScanRequirements,
         order: usize,
     ) -> CostedPath {
@@ -163,11 +216,18 @@ impl AccessPaths {
             0 => 0,
             _ => self.sort_keys.len(),
         };
-        let rows = clamp_rows(sizes.rows * self.selectivity.for_rows(sizes.rows));
+        let rows = clamp_rows(sizes.rows * self.selectivity.estimate(sizes));
         let mut scans = PathList::new(fraction > 0.0);
         scans.add(Path::sequential(self, sizes, rows));
         let mut best: Option<Path> = None;
         for (at, index_path) in self.index_paths.iter().enumerate() {
+            let is_excluded = sizes
+                .input
+                .only_index
+                .is_some_and(|i| i != index_path.index);
+            if is_excluded || index_path.is_or_arm {
+                continue;
+            }
             let base = estimate::index_costs(index_path, sizes, at);
             let forward = index_path.sorted_keys.0.min(keys);
             let backward = index_path.sorted_keys.1.min(keys);
@@ -181,13 +241,19 @@ impl AccessPaths {
             if backward > 0 {
                 scans.add(walk(true, backward));
             }
-            let selects = index_path.index_selectivity.for_rows(sizes.rows) < 1.0;
+            let selects = index_path.index_selectivity.estimate(sizes) < 1.0;
             let is_candidate = !index_path.keys.is_empty() || index_path.always_considered;
             if is_candidate && (forward == 0 || selects) {
-                let bitmap = Path::bitmap(self, at, &base, sizes, rows);
+                let bitmap = Path::bitmap(self, ScanKind::Bitmap { path: at }, &base, sizes, rows);
                 if best.is_none_or(|b| bitmap.is_cheaper_bitmap(&b)) {
                     best = Some(bitmap);
                 }
+            }
+        }
+        if let Some(union) = estimate::union_costs(self, sizes, rows) {
+            let bitmap = Path::bitmap(self, ScanKind::BitmapOr, &union, sizes, rows);
+            if best.is_none_or(|b| bitmap.is_cheaper_bitmap(&b)) {
+                best = Some(bitmap);
             }
         }
         if let Some(bitmap) = best {
@@ -196,7 +262,7 @@ impl AccessPaths {
         if keys > 0 {
             scans = scans.with_sort(self, sizes, keys, requirements);
         }
-        let chosen = scans.with_limit(requirements).cheapest(fraction);
+        let chosen = scans.with_limit(sizes, requirements).cheapest(fraction);
         let sorted = match chosen.presorted_keys {
             all if all == keys => order,
             0 => 0,
@@ -211,6 +277,14 @@ impl AccessPaths {
             total: chosen.total,
             rows,
         }
+    }
+}
+
+impl Sizes<'_> {
+    /// Returns the statistics of a column, unless its type has changed since they were collected.
+    fn column(&self, column: usize) -> Option<&ColumnStats> {
+        let stats = self.input.stats?.columns.get(column)?.as_ref()?;
+        (stats.ty == self.table.columns[column].declared.ty).then_some(stats)
     }
 }
 

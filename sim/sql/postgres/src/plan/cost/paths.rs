@@ -86,6 +86,13 @@ pub fn build_access_paths(
             ));
         }
     }
+    list.extend(
+        conditions
+            .iter()
+            .find_map(|c| or_arm_paths(&subject, c))
+            .into_iter()
+            .flatten(),
+    );
     let all = conditions.iter().map(|c| &c.expr);
     Some(AccessPaths {
         selectivity: subject.conjunction_selectivity(all.clone()),
@@ -98,6 +105,48 @@ pub fn build_access_paths(
         index_paths: list,
         cache: PathCache::default(),
     })
+}
+
+/// Returns the most specific index path for each arm of an `OR`, or `None` if the condition is not an
+/// `OR` or an arm has no index.
+fn or_arm_paths(
+    subject: &SelectivityEstimator<'_>,
+    condition: &Conjunct,
+) -> Option<Vec<IndexPath>> {
+    if !matches!(condition.expr, Expr::Or(_)) {
+        return None;
+    }
+    let mut pending = vec![&condition.expr];
+    let mut paths = Vec::new();
+    while let Some(arm) = pending.pop() {
+        let parts = match arm {
+            Expr::Or(arms) => {
+                pending.extend(arms.iter().rev());
+                continue;
+            }
+            Expr::And(parts) => &parts[..],
+            one => std::slice::from_ref(one),
+        };
+        let conjunct = |expr: &Expr| Conjunct {
+            expr: expr.clone(),
+            ..*condition
+        };
+        let parts: Vec<Conjunct> = parts.iter().map(conjunct).collect();
+        let indexes = subject.table.indexes.iter().enumerate();
+        let best = indexes
+            .filter(|(at, index)| {
+                subject.usable[*at] && !matches!(index.method, IndexMethod::Gin { .. })
+            })
+            .map(|(at, index)| (at, key_conditions(index, subject.entry, &parts, false)))
+            .filter(|(_, keys)| keys.iter().any(|k| k.key == 0))
+            .map(|(at, keys)| build_index_path(subject, at, &parts, keys, &[], true, &|_| false))
+            .max_by_key(|path| (path.is_unique_lookup, path.keys.len()))?;
+        paths.push(IndexPath {
+            is_or_arm: true,
+            ..best
+        });
+    }
+    Some(paths)
 }
 
 fn build_index_path(
@@ -196,6 +245,11 @@ fn build_index_path(
             false => (0, 0),
         },
         always_considered: predicate.is_some(),
+        correlated_column: index.keys[0]
+            .column
+            .filter(|_| ordered)
+            .map(|column| (column, if index.keys.len() > 1 { 0.75 } else { 1.0 })),
+        is_or_arm: false,
         keys,
     }
 }

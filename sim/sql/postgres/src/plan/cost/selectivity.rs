@@ -1,10 +1,11 @@
-//! Selectivity estimation, using PostgreSQL's defaults for tables without statistics (manual, 76.1
+//! Selectivity estimation, from column statistics or else from PostgreSQL's defaults (manual, 76.1
 //! "Row Estimation Examples").
 
 use rowlock_model::Value;
 
+use super::Sizes;
 use crate::plan::catalog::Table;
-use crate::plan::expr::{Compare, Expr, Function};
+use crate::plan::expr::{Compare, Comparison, Expr, Function};
 use crate::plan::types::Type;
 use crate::plan::walk;
 
@@ -27,8 +28,10 @@ const OTHER: f64 = 0.5;
 /// The assumed number of elements in an array of unknown length.
 pub(super) const ELEMENTS: usize = 10;
 
-/// The estimated fraction of rows that satisfy a predicate, using PostgreSQL's defaults for tables
-/// without statistics.
+/// An expression that stands for a value that is not known at planning time.
+pub(crate) const UNKNOWN_VALUE: Expr = Expr::Param(usize::MAX);
+
+/// The estimated fraction of rows that satisfy a predicate.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Selectivity {
     Constant(f64),
@@ -39,34 +42,102 @@ pub(super) enum Selectivity {
     Not(Box<Selectivity>),
     All(Vec<Selectivity>),
     Any(Vec<Selectivity>),
-    /// Equality with any of this many values, which are known to be distinct.
-    DistinctAny(Box<Selectivity>, usize),
+    /// Any of several predicates that are assumed to exclude each other.
+    Disjoint(Vec<Selectivity>),
+    /// `IS NULL` on a column.
+    IsNull(usize),
+    /// A comparison of a column with a value.
+    Column(Box<ColumnComparison>),
+    /// A lower and an upper bound on the same expression.
+    Range(Box<(Selectivity, Selectivity)>),
+}
+
+/// A predicate of the form `column op operand`.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct ColumnComparison {
+    column: usize,
+    op: Compare,
+    by: Comparison,
+    operand: Operand,
+    /// The estimate to use without statistics.
+    default: Selectivity,
+}
+
+/// The value that a column is compared with.
+#[derive(Clone, Debug, PartialEq)]
+enum Operand {
+    Const(Value),
+    Param(usize),
+    /// A value that the simulator does not compute at planning time.
+    Unknown,
+}
+
+impl ColumnComparison {
+    /// Returns the estimate from the column's statistics, if there is one.
+    fn estimate(&self, sizes: &Sizes<'_>) -> Option<f64> {
+        let value = match &self.operand {
+            Operand::Const(value) => Some(value),
+            Operand::Param(index) => sizes.input.params.get(*index),
+            Operand::Unknown => None,
+        };
+        sizes
+            .column(self.column)?
+            .selectivity(self.op, value, &self.by, sizes.rows)
+    }
+}
+
+/// Removes the casts that do not change how a value compares.
+fn without_casts(e: &Expr) -> &Expr {
+    let is_text = |ty: &Type| matches!(ty, Type::Text | Type::Varchar);
+    match e {
+        Expr::Cast { expr, from, to, .. }
+            if is_integer(*from) && is_integer(*to) || is_text(from) && is_text(to) =>
+        {
+            without_casts(expr)
+        }
+        other => other,
+    }
 }
 
 impl Selectivity {
-    /// Returns the selectivity for a table with `rows` rows.
-    pub(super) fn for_rows(&self, rows: f64) -> f64 {
+    /// Returns the selectivity for a table with the given size and statistics.
+    pub(super) fn estimate(&self, sizes: &Sizes<'_>) -> f64 {
+        let rows = sizes.rows.max(1.0);
+        let any = |list: &[Selectivity]| {
+            list.iter().fold(0.0, |sum, selectivity| {
+                let one = selectivity.estimate(sizes);
+                sum + one - sum * one
+            })
+        };
         let fraction = match self {
             Selectivity::Constant(fraction) => *fraction,
-            Selectivity::UniqueEq => 1.0 / rows.max(1.0),
-            Selectivity::Eq => 1.0 / DISTINCT.min(rows.max(1.0)),
-            Selectivity::Not(selectivity) => 1.0 - selectivity.for_rows(rows),
-            Selectivity::All(list) => list.iter().map(|c| c.for_rows(rows)).product(),
-            Selectivity::Any(list) => list.iter().fold(0.0, |sum, selectivity| {
-                let one = selectivity.for_rows(rows);
-                sum + one - sum * one
-            }),
-            Selectivity::DistinctAny(selectivity, count) => {
-                let one = selectivity.for_rows(rows);
-                let disjoint_sum = one * *count as f64;
-                match disjoint_sum <= 1.0 {
-                    true => disjoint_sum,
-                    false => 1.0 - (1.0 - one).powi(*count as i32),
-                }
-            }
+            Selectivity::UniqueEq => 1.0 / rows,
+            Selectivity::Eq => 1.0 / DISTINCT.min(rows),
+            Selectivity::Not(selectivity) => 1.0 - selectivity.estimate(sizes),
+            Selectivity::All(list) => list.iter().map(|c| c.estimate(sizes)).product(),
+            Selectivity::Any(list) => any(list),
+            Selectivity::Disjoint(list) => match list.iter().map(|c| c.estimate(sizes)).sum() {
+                sum @ ..=1.0 => sum,
+                _ => any(list),
+            },
+            Selectivity::IsNull(column) => sizes.column(*column).map_or(NULL, |c| c.null_fraction),
+            Selectivity::Column(test) => test
+                .estimate(sizes)
+                .unwrap_or_else(|| test.default.estimate(sizes)),
+            Selectivity::Range(bounds) => range_selectivity(bounds, sizes).unwrap_or(RANGE),
         };
         fraction.clamp(0.0, 1.0)
     }
+}
+
+/// Estimates the selectivity of a range from column statistics, if both bounds have an estimate.
+fn range_selectivity(bounds: &(Selectivity, Selectivity), sizes: &Sizes<'_>) -> Option<f64> {
+    let (Selectivity::Column(low), Selectivity::Column(high)) = bounds else {
+        return None;
+    };
+    // Each bound excludes the NULLs, which must be subtracted only once.
+    let nulls = sizes.column(low.column)?.null_fraction;
+    Some(low.estimate(sizes)? + high.estimate(sizes)? - 1.0 + nulls)
 }
 
 /// Estimates the selectivity of predicates on one range table entry.
@@ -120,7 +191,31 @@ impl SelectivityEstimator<'_> {
         }
     }
 
-    fn compare(&self, op: Compare, sides: &(Expr, Expr)) -> Selectivity {
+    /// Returns the selectivity of a comparison, which uses column statistics if there are any.
+    fn compare(&self, op: Compare, by: &Comparison, sides: &(Expr, Expr)) -> Selectivity {
+        let default = self.default_for_comparison(op, sides);
+        let (left, right) = (without_casts(&sides.0), without_casts(&sides.1));
+        let (column, op, operand) = match (self.column(left), self.column(right)) {
+            _ if default == Selectivity::UniqueEq => return default,
+            (Some(column), None) => (column, op, right),
+            (None, Some(column)) => (column, op.flipped(), left),
+            _ => return default,
+        };
+        let operand = match operand {
+            Expr::Const(value) => Operand::Const(value.clone()),
+            Expr::Param(index) => Operand::Param(*index),
+            _ => Operand::Unknown,
+        };
+        Selectivity::Column(Box::new(ColumnComparison {
+            column,
+            op,
+            by: by.clone(),
+            operand,
+            default,
+        }))
+    }
+
+    fn default_for_comparison(&self, op: Compare, sides: &(Expr, Expr)) -> Selectivity {
         let equal = || match (self.column(&sides.0), self.column(&sides.1)) {
             (Some(_), Some(_)) => Selectivity::Eq,
             _ => self.equality(self.variable_side(sides)),
@@ -147,24 +242,31 @@ impl SelectivityEstimator<'_> {
             Expr::And(list) => self.conjunction_selectivity(list),
             Expr::Or(list) => Selectivity::Any(list.iter().map(|e| self.selectivity(e)).collect()),
             Expr::Not(e) => Selectivity::Not(Box::new(self.selectivity(e))),
-            Expr::Compare { op, sides, .. } => self.compare(*op, sides),
+            Expr::Compare { op, by, sides } => self.compare(*op, by, sides),
             Expr::CompareRows { op, fields } => match fields.first() {
-                Some((a, b, _)) => self.compare(*op, &(a.clone(), b.clone())),
+                Some((a, b, by)) => self.compare(*op, by, &(a.clone(), b.clone())),
                 None => Selectivity::Constant(OTHER),
             },
             Expr::Distinct {
-                distinct, sides, ..
+                distinct,
+                by,
+                sides,
             } => {
-                let equal = self.compare(Compare::Eq, sides);
+                let equal = self.compare(Compare::Eq, by, sides);
                 match distinct {
                     true => Selectivity::Not(Box::new(equal)),
                     false => equal,
                 }
             }
-            Expr::IsNull { negated, .. } => match negated {
-                true => Selectivity::Constant(1.0 - NULL),
-                false => Selectivity::Constant(NULL),
-            },
+            Expr::IsNull { expr, negated } => {
+                let null = self
+                    .column(expr)
+                    .map_or(Selectivity::Constant(NULL), Selectivity::IsNull);
+                match negated {
+                    true => Selectivity::Not(Box::new(null)),
+                    false => null,
+                }
+            }
             Expr::IsBool {
                 expr,
                 value,
@@ -173,7 +275,7 @@ impl SelectivityEstimator<'_> {
                 true => self.selectivity(expr),
                 false => Selectivity::Not(Box::new(self.selectivity(expr))),
             },
-            Expr::AnyOfArray { op, all, sides, .. } => self.array(*op, *all, sides),
+            Expr::AnyOfArray { op, all, by, sides } => self.array(*op, *all, by, sides),
             Expr::Call { function, .. } => match function {
                 Function::ArrayContains => Selectivity::Constant(MATCH),
                 Function::JsonbContains => Selectivity::Constant(JSON_CONTAINS),
@@ -181,30 +283,34 @@ impl SelectivityEstimator<'_> {
                 _ => Selectivity::Constant(FUNCTION),
             },
             Expr::Host { .. } | Expr::Routine { .. } => Selectivity::Constant(FUNCTION),
-            Expr::Column { .. } => self.equality(e),
+            Expr::Column { .. } => {
+                let sides = (e.clone(), Expr::Const(Value::Bool(true)));
+                self.compare(Compare::Eq, &Comparison::Plain, &sides)
+            }
             _ => Selectivity::Constant(OTHER),
         }
     }
 
-    fn array(&self, op: Compare, all: bool, sides: &(Expr, Expr)) -> Selectivity {
-        let one = match op {
-            Compare::Eq => self.equality(&sides.0),
-            Compare::Ne => Selectivity::Not(Box::new(self.equality(&sides.0))),
-            _ => Selectivity::Constant(INEQUALITY),
+    fn array(&self, op: Compare, all: bool, by: &Comparison, sides: &(Expr, Expr)) -> Selectivity {
+        let one = |op: Compare, item: Expr| self.compare(op, by, &(sides.0.clone(), item));
+        let items: Option<Vec<Expr>> = match &sides.1 {
+            Expr::Array(items) => Some(items.clone()),
+            Expr::Const(Value::Array(items)) => {
+                Some(items.iter().cloned().map(Expr::Const).collect())
+            }
+            _ => None,
         };
-        let (count, known) = match &sides.1 {
-            Expr::Array(items) => (items.len(), true),
-            Expr::Const(Value::Array(items)) => (items.len(), true),
-            _ => (ELEMENTS, false),
+        let each = |op: Compare| match &items {
+            Some(items) => items.iter().map(|item| one(op, item.clone())).collect(),
+            None => vec![one(op, UNKNOWN_VALUE); ELEMENTS],
         };
         match (all, op) {
-            (false, Compare::Eq) if known => Selectivity::DistinctAny(Box::new(one), count),
-            (true, Compare::Ne) if known => {
-                let equal = Box::new(self.equality(&sides.0));
-                Selectivity::Not(Box::new(Selectivity::DistinctAny(equal, count)))
+            (false, Compare::Eq) if items.is_some() => Selectivity::Disjoint(each(op)),
+            (true, Compare::Ne) if items.is_some() => {
+                Selectivity::Not(Box::new(Selectivity::Disjoint(each(Compare::Eq))))
             }
-            (false, _) => Selectivity::Any(vec![one; count]),
-            (true, _) => Selectivity::All(vec![one; count]),
+            (false, _) => Selectivity::Any(each(op)),
+            (true, _) => Selectivity::All(each(op)),
         }
     }
 
@@ -215,20 +321,24 @@ impl SelectivityEstimator<'_> {
         list: impl IntoIterator<Item = &'e Expr>,
     ) -> Selectivity {
         let mut parts = Vec::new();
-        let mut bounds: Vec<(&Expr, bool, bool)> = Vec::new();
+        let mut bounds: Vec<(&Expr, [Option<Selectivity>; 2])> = Vec::new();
         for e in list {
             let Some((of, lower)) = self.bound(e) else {
                 parts.push(self.selectivity(e));
                 continue;
             };
-            match bounds.iter_mut().find(|(candidate, ..)| *candidate == of) {
-                Some((_, low, high)) => (*low, *high) = (*low | lower, *high | !lower),
-                None => bounds.push((of, lower, !lower)),
-            }
+            let at = bounds
+                .iter()
+                .position(|(candidate, _)| *candidate == of)
+                .unwrap_or_else(|| {
+                    bounds.push((of, [None, None]));
+                    bounds.len() - 1
+                });
+            bounds[at].1[usize::from(!lower)] = Some(self.selectivity(e));
         }
-        let bounds = bounds.into_iter().map(|(_, low, high)| match low && high {
-            true => Selectivity::Constant(RANGE),
-            false => Selectivity::Constant(INEQUALITY),
+        let bounds = bounds.into_iter().filter_map(|(_, sides)| match sides {
+            [Some(low), Some(high)] => Some(Selectivity::Range(Box::new((low, high)))),
+            [low, high] => low.or(high),
         });
         parts.extend(bounds);
         Selectivity::All(parts)

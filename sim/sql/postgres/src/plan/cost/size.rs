@@ -2,7 +2,7 @@
 //! is derived from the column widths and the page count, which is at least ten for a table without
 //! statistics.
 
-use crate::plan::catalog::{Column, Index, Table};
+use crate::plan::catalog::{Column, Index, Table, TableStats};
 use crate::plan::types::{Modifier, Type};
 
 /// The bytes of a page that are available for tuples.
@@ -66,18 +66,19 @@ pub fn estimated_rows(table: &Table, pages: usize) -> usize {
     rows_per_page(table) * pages.max(MIN_PAGES)
 }
 
-/// Returns the page count that the planner assumes for the table.
-pub(super) fn assumed_pages(table: &Table, pages: usize) -> usize {
-    match table.stats {
+/// Returns the page count that the planner assumes for a table.
+pub(super) fn assumed_pages(stats: Option<&TableStats>, pages: usize) -> usize {
+    match stats {
         Some(_) => pages,
         None => pages.max(MIN_PAGES),
     }
 }
 
 /// Returns the row count that the planner assumes for the table.
-pub(super) fn assumed_rows(table: &Table, pages: usize) -> f64 {
-    match table.stats {
-        Some(stats) => (stats.rows / stats.pages.max(1) as f64 * pages as f64).round_ties_even(),
+pub(super) fn assumed_rows(table: &Table, stats: Option<&TableStats>, pages: usize) -> f64 {
+    match stats {
+        Some(stats) if stats.pages == 0 => (rows_per_page(table) * pages) as f64,
+        Some(stats) => (stats.rows / stats.pages as f64 * pages as f64).round_ties_even(),
         None => estimated_rows(table, pages) as f64,
     }
 }
