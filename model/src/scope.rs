@@ -16,10 +16,8 @@ pub struct Scope {
     pub server: String,
     /// The name of each kind of process and its number of instances.
     pub processes: Vec<(String, usize)>,
-    /// The bounds on faults, clock advances, sleeps and rounds.
+    /// The bounds on faults, clock advances, sleeps, rounds and preemptions.
     pub bounds: Bounds,
-    /// The maximum number of preempted statements per run. With 0, statements are atomic.
-    pub preemptions: u32,
     /// The number of alternative query plans explored, or `None` if none were looked for.
     pub plans: Option<u32>,
     /// The number of server connections of the pooler, or 0 if there is no pooler.
@@ -89,7 +87,7 @@ impl fmt::Display for Scope {
             let rounds = counted(bounds.rounds, "round", "rounds");
             write!(f, "; {rounds} per process")?;
         }
-        match self.preemptions {
+        match bounds.preemptions {
             0 => f.write_str("; atomic statements")?,
             count => write!(f, "; {}", counted(count, "preemption", "preemptions"))?,
         }

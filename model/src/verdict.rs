@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::plan::PlanCoverage;
 use crate::schedule::Schedule;
 use crate::scope::Scope;
 
@@ -208,6 +209,9 @@ pub struct Exploration {
     pub bounds: Bounds,
     /// The search statistics.
     pub counts: Counts,
+    /// The alternative query plans that were explored. Their searches are not part of `counts`.
+    #[serde(default)]
+    pub plans: PlanCoverage,
     /// Everything that the verdict depends on besides the program, including the bounds.
     pub scope: Scope,
     /// Remarks on the verdict, one sentence each, such as a step that never ran.
@@ -223,6 +227,7 @@ impl Exploration {
             counts: Counts::default(),
             scope,
             notes: Vec::new(),
+            plans: PlanCoverage::default(),
         }
     }
 }

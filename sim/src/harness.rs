@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use rowlock_engine::database::{self, BoxedEngine, Engine, Progress, Request, ServerEvent};
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
@@ -43,6 +44,8 @@ pub struct SimHarness {
     /// The point at which each session pauses in its next step.
     pauses: Vec<(SessionId, PauseAt)>,
     holds_waiters: bool,
+    /// The query plans to use after each reset, once the caller has set any.
+    plans: Option<Vec<PlanChoice>>,
 }
 
 impl fmt::Debug for SimHarness {
@@ -88,6 +91,7 @@ impl SimHarness {
             held: Vec::new(),
             pauses: Vec::new(),
             holds_waiters: true,
+            plans: None,
         }
     }
 
@@ -267,6 +271,9 @@ impl Harness for SimHarness {
                 self.db.terminate(session);
             }
         }
+        if let Some(plans) = &self.plans {
+            self.db.use_plans(plans);
+        }
         Ok(())
     }
 
@@ -359,6 +366,14 @@ impl Harness for SimHarness {
 
     fn server_id_kind(&self, number: i64) -> Option<ServerIdKind> {
         rowlock_engine::server_ids::server_id_kind(self.db.dialect(), number)
+    }
+
+    fn set_plans(&mut self, plans: &[PlanChoice]) {
+        self.plans = Some(plans.to_vec());
+    }
+
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        self.db.alternative_plans()
     }
 
     fn set_decisions(&mut self, choices: &[u16]) {

@@ -7,6 +7,7 @@
 mod free;
 mod gate;
 mod mysql;
+mod plans;
 mod pooled;
 pub(crate) mod postgres;
 mod split;
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::select_all;
 use rowlock_model::preemption::{PauseAt, PreemptionPoint};
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value,
@@ -80,6 +82,7 @@ pub struct LiveHarness {
     may_terminate: bool,
     /// The backends that are known to have exited.
     exited_backends: Vec<i64>,
+    plans: plans::ForcedPlans,
     server: Server,
     runtime: Runtime,
 }
@@ -253,6 +256,7 @@ impl LiveHarness {
             pauses: Vec::new(),
             may_terminate: false,
             exited_backends: Vec::new(),
+            plans: plans::ForcedPlans::default(),
             server,
             runtime,
         }
@@ -303,6 +307,7 @@ impl LiveHarness {
 
     /// Sends a statement without waiting for the response.
     fn start(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError> {
+        let statement = &self.force_plans(session, statement)?;
         self.slot(session)?.start(statement);
         Ok(())
     }
@@ -508,6 +513,7 @@ impl Harness for LiveHarness {
         self.pauses.clear();
         self.may_terminate = false;
         self.exited_backends.clear();
+        let setup = &self.plans.begin_run(setup);
         on!(&mut self.server, server => self.runtime.block_on(server.reset(setup)))
     }
 
@@ -561,6 +567,14 @@ impl Harness for LiveHarness {
             _ if size == 0 => Ok(()),
             _ => Err(harness_error("a pooler is only supported for PostgreSQL")),
         }
+    }
+
+    fn set_plans(&mut self, plans: &[PlanChoice]) {
+        self.plans.requested = plans.to_vec();
+    }
+
+    fn unforced_plans(&self) -> Vec<PlanChoice> {
+        self.plans.unforced.clone()
     }
 
     fn count_found_rows(&mut self, found_rows: bool) {

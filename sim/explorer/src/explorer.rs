@@ -11,6 +11,7 @@ use rowlock_engine::database::{
     StatementId,
 };
 use rowlock_engine::trace::TraceLevel;
+use rowlock_model::plan::{PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Limits, Verdict, Violation};
@@ -64,6 +65,8 @@ pub struct Explorer {
     /// Whether memoized steps are also executed and compared, which only tests request.
     pub(crate) verifies_memoization: bool,
     guarantees: Vec<Guarantee>,
+    /// The plan mode, if the caller chose one.
+    pub(crate) plan_mode: Option<PlanMode>,
 }
 
 /// The result of an exploration, with additional statistics.
@@ -122,6 +125,7 @@ impl Explorer {
             shuffled: None,
             verifies_memoization: false,
             guarantees: Vec::new(),
+            plan_mode: None,
         }
     }
 
@@ -382,7 +386,11 @@ impl Explorer {
     ) -> Result<DetailedExploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
-            Ok(mut run) => run.in_passes(0, &mut |run| run.search(&limits, progress, detailed)),
+            Ok(mut run) => {
+                let mut found = run.in_passes(0, &mut |run| run.search(&limits, progress, detailed))?;
+                found.exploration = run.explore_plans(found.exploration, &limits, progress)?;
+                Ok(found)
+            }
             Err(exploration) => Ok(without_details(exploration)),
         }
     }
@@ -436,7 +444,12 @@ impl Explorer {
     /// errors, see [`run`](Self::run).
     pub fn replay(self, schedule: &Schedule) -> Result<ReplayResult, ExploreError> {
         match self.start()? {
-            Ok(mut run) => run.global.replay_schedule(&mut run.checks, schedule),
+            Ok(mut run) => {
+                run.global.use_plans(&schedule.plans);
+                let mut replayed = run.global.replay_schedule(&mut run.checks, schedule)?;
+                replayed.schedule.plans.clone_from(&schedule.plans);
+                Ok(replayed)
+            }
             Err(exploration) => Ok(match exploration.verdict {
                 Verdict::Violated(violation) => ReplayResult {
                     violation: Some((violation.property, violation.detail)),
@@ -499,19 +512,24 @@ impl Explorer {
             if self.guarantees.contains(&Guarantee::Serializable) {
                 global.enable_transaction_logs();
             }
+            if self.plan_mode != Some(PlanMode::Default) {
+                // From here on, the server collects the alternative plans of the statements.
+                global.use_plans(&[]);
+            }
             global.start().map(|()| global)
         });
         match started {
             Ok(global) => Ok(Ok(ActiveExploration {
                 global,
                 checks,
-                bounds: self.bounds,
+                bounds: scope.bounds.clone(),
                 scope,
                 specs: self.specs,
                 contention_expected: self.contention_expected,
                 guarantees: self.guarantees,
                 reductions: self.reductions,
                 injected_bug: self.injected_bug,
+                plan_mode: self.plan_mode.unwrap_or_default(),
             })),
             Err(abort) => conclude(abort, scope),
         }
@@ -543,11 +561,11 @@ impl Explorer {
     /// Returns the scope that a verdict of this explorer has.
     pub fn scope(&self) -> Scope {
         let processes = self.specs.iter();
+        let preempts = self.granularity == Granularity::Row && self.db.is_preemptible();
         Scope {
             server: self.db.dialect().name().to_owned(),
             processes: processes.map(|p| (p.name.clone(), p.count)).collect(),
-            bounds: self.bounds.clone(),
-            preemptions: 0,
+            bounds: Bounds { preemptions: if preempts { self.bounds.preemptions } else { 0 }, ..self.bounds },
             plans: None,
             pool_size: self.db.pool_size(),
             detects_crashes_immediately: self.detect_crashes_immediately,
@@ -602,6 +620,7 @@ pub(crate) struct ActiveExploration {
     pub(crate) guarantees: Vec<Guarantee>,
     pub(crate) reductions: Reductions,
     injected_bug: InjectedBug,
+    pub(crate) plan_mode: PlanMode,
 }
 
 impl ActiveExploration {
@@ -620,7 +639,8 @@ impl ActiveExploration {
             verdict,
             bounds: self.bounds.clone(),
             counts,
-            scope: self.scope,
+            scope: self.scope.clone(),
+            plans: PlanCoverage::default(),
         }
     }
 

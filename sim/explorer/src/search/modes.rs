@@ -32,7 +32,7 @@ impl Explorer {
     ) -> Result<Exploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
-            Ok(mut run) => run.in_passes(0, &mut |run| run.delay_bounded_pass(&limits, progress)),
+            Ok(mut run) => { let found = run.in_passes(0, &mut |run| run.delay_bounded_pass(&limits, progress))?; run.explore_plans(found, &limits, progress) }
             Err(exploration) => Ok(exploration),
         }
     }
@@ -65,14 +65,15 @@ impl Explorer {
                 return Err(ExploreError::Checkpoint(reason.to_owned()));
             }
         };
-        run.in_passes(first, &mut |run| {
+        let found = run.in_passes(first, &mut |run| {
             let bound = run.global.budget.preemptions.to_le_bytes();
             let mut checkpoints = Checkpoints {
                 due: &mut *checkpoints.due,
                 save: &mut |bytes| (checkpoints.save)(&[&bound, bytes].concat()),
             };
             run.checkpointed_pass(&limits, from.take(), &mut checkpoints, progress)
-        })
+        })?;
+        run.explore_plans(found, &limits, progress)
     }
 
     /// Like [`run_with`](Self::run_with), but uses stateless DPOR: one execution per ordering of
@@ -84,7 +85,7 @@ impl Explorer {
     pub fn run_dpor(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
-            Ok(mut run) => run.in_passes(0, &mut |run| run.dpor_pass(&limits, progress)),
+            Ok(mut run) => { let found = run.in_passes(0, &mut |run| run.dpor_pass(&limits, progress))?; run.explore_plans(found, &limits, progress) }
             Err(exploration) => Ok(exploration),
         }
     }
