@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use rowlock::PostgresVersion;
 use rowlock::internals::model::Isolation;
 use rowlock::internals::scenarios::Source;
 use rowlock::internals::scenarios::spec::{
@@ -104,7 +105,7 @@ fn run(directory: &Path, name: &str, level: Isolation, numbers: &[usize]) -> Spe
     };
     let start = Instant::now();
     let mut runs = Vec::new();
-    let mut harness = SimSpecHarness::new(Some(level));
+    let mut harness = SimSpecHarness::new(PostgresVersion::V15, Some(level));
     let is_selected = |number: usize| numbers.is_empty() || numbers.contains(&number);
     let ended = spec::run(&spec, name, &mut harness, is_selected, |run| runs.push(run));
     let elapsed = start.elapsed();

@@ -51,7 +51,7 @@ struct Count {
 fn main() -> Result<(), Box<dyn Error>> {
     println!("reader at         orders  a writer aborted  the reader aborted");
     for level in [Isolation::RepeatableRead, Isolation::Serializable] {
-        let mut harness = SimHarness::new("simulated PostgreSQL 15", Postgres::default);
+        let mut harness = SimHarness::new("simulated PostgreSQL", Postgres::default);
         let mut count = Count::default();
         let mut order = Vec::new();
         for_each_order([0; 3], &mut order, &mut |order| {

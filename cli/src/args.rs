@@ -148,8 +148,8 @@ pub(crate) struct Check {
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) filter: CaseFilter,
-    /// Check only this simulated database: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite
-    /// (repeatable)
+    /// Check only this simulated database: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite,
+    /// optionally with a version, such as sim:postgres:16 (repeatable)
     #[arg(long, value_name = "DATABASE")]
     pub(crate) on: Vec<String>,
     /// State-space reductions to apply: `all` (everything except `relative-times`), `none`, or a
@@ -368,8 +368,8 @@ pub(crate) struct Mysqltest {
 /// Options that select the server to run on.
 #[derive(Clone, clap::Args)]
 pub(crate) struct Target {
-    /// Where to run: sim or sim:DATABASE (the simulator); postgres, mysql, mariadb (or a version,
-    /// such as mariadb:11.8), sqlite or sqlite:wal (a temporary real server; postgres uses
+    /// Where to run: sim or sim:DATABASE[:VERSION] (the simulator); postgres, mysql, mariadb (or a
+    /// version, such as postgres:18), sqlite or sqlite:wal (a temporary real server; postgres uses
     /// ROWLOCK_POSTGRES_URL if it is set); or the URL of a disposable database
     #[arg(
         long,

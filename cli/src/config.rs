@@ -4,9 +4,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rowlock::internals::scenarios::versions;
 use rowlock::live::Target as LiveTarget;
-use rowlock::run::Checkpoint;
-use rowlock::{Dialect, Guarantee, Isolation, Limits, Reductions, Strategy};
+use rowlock::run::{Checkpoint, ScheduleFile};
+use rowlock::{
+    DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, Limits, Reductions,
+    ServerVersion, Strategy,
+};
 
 use crate::args;
 use crate::exit::Failure;
@@ -82,7 +86,7 @@ impl Check {
 /// Selects cases by database, isolation level and variant. An empty list matches everything.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CaseFilter {
-    pub(crate) databases: Vec<Dialect>,
+    pub(crate) databases: Vec<DatabaseName>,
     pub(crate) isolations: Vec<Isolation>,
     pub(crate) variants: Vec<String>,
 }
@@ -103,12 +107,24 @@ impl CaseFilter {
         })
     }
 
+    /// Returns whether a schedule file matches the filter. It can be replayed on any version of its
+    /// database.
+    pub(crate) fn includes_file(&self, file: &ScheduleFile) -> bool {
+        let mut versions = ServerVersion::all_of(file.database);
+        versions.any(|version| self.includes(&file.variant, version, file.isolation))
+    }
+
     /// Returns whether a case matches the filter.
-    pub(crate) fn includes(&self, variant: &str, database: Dialect, isolation: Isolation) -> bool {
+    pub(crate) fn includes(
+        &self,
+        variant: &str,
+        version: ServerVersion,
+        isolation: Isolation,
+    ) -> bool {
         fn any<T: PartialEq>(list: &[T], item: &T) -> bool {
             list.is_empty() || list.contains(item)
         }
-        any(&self.databases, &database)
+        (self.databases.is_empty() || self.databases.iter().any(|name| name.includes(version)))
             && any(&self.isolations, &isolation)
             && (self.variants.is_empty() || self.variants.iter().any(|v| v == variant))
     }
@@ -117,8 +133,8 @@ impl CaseFilter {
 /// The backend that schedules run on.
 #[derive(Clone, Debug)]
 pub(crate) enum Target {
-    /// The simulator for the database that each schedule targets.
-    Simulator,
+    /// The simulator for the database that each schedule targets, or for the one named here.
+    Simulator(Option<DatabaseName>),
     /// A live server.
     Live(LiveTarget),
 }
@@ -126,8 +142,11 @@ pub(crate) enum Target {
 impl Target {
     /// Resolves `--on`. Error messages never include a URL, because it may contain a password.
     pub(crate) fn from_args(args: &args::Target) -> Result<Target, Failure> {
-        if args.on == "sim" || args.on.strip_prefix("sim:").is_some_and(is_database) {
-            return Ok(Target::Simulator);
+        if args.on == "sim" {
+            return Ok(Target::Simulator(None));
+        }
+        if args.on.starts_with("sim:") && !args.on.contains('@') {
+            return Ok(Target::Simulator(Some(parse_simulated(&args.on)?)));
         }
         let url = args
             .postgres_url
@@ -152,10 +171,34 @@ impl Target {
             Failure::Usage(format!("{origin}: {e}"))
         })
     }
+
+    /// Returns the simulated version that the target names, if any.
+    pub(crate) fn version(&self) -> Option<ServerVersion> {
+        match self {
+            Target::Simulator(name) => name.and_then(DatabaseName::version),
+            Target::Live(LiveTarget::PostgresVersion(number)) => {
+                ServerVersion::from_release(Dialect::Postgres, number)
+            }
+            Target::Live(LiveTarget::MySql(flavor, Some(number))) => {
+                ServerVersion::from_release(flavor.dialect(), number)
+            }
+            Target::Live(_) => None,
+        }
+    }
+
+    /// Returns the versions of the databases that name none: the target's own version, then those
+    /// from the environment, then the newest.
+    pub(crate) fn default_versions(&self) -> Result<DefaultVersions, Failure> {
+        let defaults = default_versions()?;
+        Ok(self
+            .version()
+            .map_or(defaults, |version| defaults.with(version)))
+    }
 }
 
-fn is_database(name: &str) -> bool {
-    name.parse::<Dialect>().is_ok()
+/// Returns the newest versions, or those that the environment names.
+pub(crate) fn default_versions() -> Result<DefaultVersions, Failure> {
+    versions::default_versions().map_err(|error| Failure::Usage(error.to_string()))
 }
 
 /// The configuration of `rowlock replay` and `rowlock mirror`.
@@ -174,8 +217,10 @@ impl Replay {
     pub(crate) fn from_args(args: args::Replay) -> Result<Replay, Failure> {
         let target = Target::from_args(&args.target)?;
         let mut filter = CaseFilter::from_args(&args.filter)?;
-        if let Target::Live(live) = &target {
-            filter.databases = vec![live.dialect()];
+        if let Some(version) = target.version() {
+            filter.databases = vec![DatabaseName::Version(version)];
+        } else if let Target::Live(live) = &target {
+            filter.databases = vec![DatabaseName::Product(live.dialect())];
         }
         Ok(Replay {
             paths: args.paths,
@@ -241,8 +286,8 @@ fn parse_range(text: &str) -> Result<std::ops::RangeInclusive<usize>, Failure> {
     }
 }
 
-/// Parses a simulated target such as `sim:postgres`.
-fn parse_simulated(on: &str) -> Result<Dialect, Failure> {
+/// Parses a simulated target such as `sim:postgres` or `sim:postgres:16`.
+fn parse_simulated(on: &str) -> Result<DatabaseName, Failure> {
     let Some(name) = on.strip_prefix("sim:") else {
         return Err(Failure::Usage(format!(
             "--on {on}: `check` explores simulated databases, such as sim:postgres; for a live \
@@ -407,7 +452,7 @@ mod tests {
     fn check_rejects_live_target() {
         assert!(matches!(
             parse_simulated("sim:postgres"),
-            Ok(Dialect::Postgres)
+            Ok(DatabaseName::Product(Dialect::Postgres))
         ));
         let Err(Failure::Usage(message)) = parse_simulated("postgres") else {
             panic!("accepted");
@@ -442,12 +487,12 @@ mod tests {
     #[test]
     fn empty_filter_matches_everything() {
         let filter = CaseFilter::default();
-        assert!(filter.includes("", Dialect::Sqlite, Isolation::Serializable));
+        assert!(filter.includes("", ServerVersion::Sqlite, Isolation::Serializable));
         let filter = CaseFilter {
             variants: vec!["fixed".into()],
             ..CaseFilter::default()
         };
-        assert!(!filter.includes("", Dialect::Sqlite, Isolation::Serializable));
-        assert!(filter.includes("fixed", Dialect::Sqlite, Isolation::Serializable));
+        assert!(!filter.includes("", ServerVersion::Sqlite, Isolation::Serializable));
+        assert!(filter.includes("fixed", ServerVersion::Sqlite, Isolation::Serializable));
     }
 }

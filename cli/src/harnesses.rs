@@ -1,32 +1,41 @@
 //! Creates the harnesses that run schedules, on the simulator or on a live server.
 
-use rowlock::internals::scenarios::harness::Harness;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowlock::internals::real::server;
+use rowlock::internals::scenarios::harness::{Harness, HarnessError};
 use rowlock::internals::sim::harness::SimHarness;
-use rowlock::live::LiveHarness;
-use rowlock::servers::MySql;
-use rowlock::{DbError, Dialect};
+use rowlock::live::{LiveHarness, Target as LiveTarget};
+use rowlock::servers::{MySql, Pooler};
+use rowlock::{DbError, ServerVersion};
 
-use crate::config::Target;
+use crate::config::{self, Target};
 use crate::exit::Failure;
+use crate::input::{self, InputFile};
+use crate::output::Output;
+use crate::scripts::{ReplayItem, select_items};
 
-/// Returns an empty simulated MySQL 9.7 or MariaDB 10.11 database with default settings.
-pub(crate) fn simulated_mysql(dialect: Dialect) -> MySql {
-    match dialect {
-        Dialect::MariaDb => rowlock::mariadb(),
+/// Returns an empty simulated MySQL or MariaDB database with default settings.
+pub(crate) fn simulated_mysql(version: ServerVersion) -> MySql {
+    match version {
+        ServerVersion::MariaDb(version) => rowlock::mariadb_version(version),
         _ => rowlock::mysql(),
     }
 }
 
-/// Returns a harness for the simulator of `dialect`.
-pub(crate) fn simulated(dialect: Dialect) -> Box<dyn Harness> {
-    Box::new(match dialect {
+/// Returns a harness for the simulator of `version`.
+pub(crate) fn simulated(version: ServerVersion) -> Box<dyn Harness> {
+    let name = format!("simulated {version}");
+    Box::new(match version {
         // The pool size is set later, by a schedule that uses a pooler.
-        Dialect::Postgres => {
-            SimHarness::new("simulated PostgreSQL 15", || rowlock::pooled_postgres(0))
+        ServerVersion::Postgres(version) => SimHarness::new(name, move || {
+            Pooler::new(rowlock::postgres_version(version), 0)
+        }),
+        ServerVersion::MySql | ServerVersion::MariaDb(_) => {
+            SimHarness::new(name, move || simulated_mysql(version))
         }
-        Dialect::MySql => SimHarness::new("simulated MySQL 9.7", rowlock::mysql),
-        Dialect::MariaDb => SimHarness::new("simulated MariaDB 10.11", rowlock::mariadb),
-        Dialect::Sqlite => SimHarness::new("simulated SQLite 3.51", rowlock::sqlite),
+        ServerVersion::Sqlite => SimHarness::new(name, rowlock::sqlite),
     })
 }
 
@@ -35,58 +44,156 @@ pub(crate) fn simulated(dialect: Dialect) -> Box<dyn Harness> {
 /// # Errors
 /// Fails if an option affects behavior and is not supported.
 pub(crate) fn simulated_with(
-    dialect: Dialect,
+    version: ServerVersion,
     options: &[String],
 ) -> Result<Box<dyn Harness>, DbError> {
-    simulated_mysql(dialect).started_with(options)?;
+    simulated_mysql(version).started_with(options)?;
     let options = options.to_vec();
-    let version = format!("simulated {dialect}");
     let fresh = move || {
-        let server = simulated_mysql(dialect).started_with(&options);
+        let server = simulated_mysql(version).started_with(&options);
         server.expect("the options were validated above")
     };
-    Ok(Box::new(SimHarness::new(version, fresh)))
+    Ok(Box::new(SimHarness::new(
+        format!("simulated {version}"),
+        fresh,
+    )))
+}
+
+/// A harness, and the simulated version that is closest to its server.
+pub(crate) type VersionedHarness<'a> = (&'a mut dyn Harness, ServerVersion);
+
+/// An open harness.
+struct OpenHarness {
+    harness: Box<dyn Harness>,
+    /// The server's own description, such as `PostgreSQL 15.18`.
+    description: String,
+    /// The server's version, or `None` if that version is not simulated.
+    version: Option<ServerVersion>,
 }
 
 /// The harnesses of one command. Each is opened on first use and reused for all schedules of its
-/// database.
+/// version.
 pub(crate) struct HarnessCache<'a> {
     target: &'a Target,
-    open: Vec<(Dialect, Box<dyn Harness>)>,
+    output: &'a Output,
+    /// The harnesses, by the version that was asked for when they were opened. The key `None`
+    /// stands for the server that the target names.
+    open: BTreeMap<Option<ServerVersion>, OpenHarness>,
+    /// Whether a real server is installed, for each version that has been looked up.
+    installed: BTreeMap<ServerVersion, bool>,
+    /// The versions that have been reported as unavailable.
+    reported: BTreeSet<ServerVersion>,
 }
 
-impl HarnessCache<'_> {
-    /// Creates an empty cache.
-    pub(crate) fn new(target: &Target) -> HarnessCache<'_> {
+impl<'a> HarnessCache<'a> {
+    /// Creates an empty cache that prints its warnings to `output`.
+    pub(crate) fn new(target: &'a Target, output: &'a Output) -> HarnessCache<'a> {
         HarnessCache {
             target,
-            open: Vec::new(),
+            output,
+            open: BTreeMap::new(),
+            installed: BTreeMap::new(),
+            reported: BTreeSet::new(),
         }
     }
 
-    /// Returns the harness for `dialect`, opening it if necessary.
+    /// Reads the files of a replay. A case that names no version gets the version of the server
+    /// that it will run on, so that its expected outcomes are those of that server.
+    ///
+    /// # Errors
+    /// Fails if a file is invalid or the server is unusable.
+    pub(crate) fn load_schedules(
+        &mut self,
+        config: &config::Replay,
+    ) -> Result<Vec<InputFile>, Failure> {
+        let defaults = self.target.default_versions()?;
+        let loaded = input::load_schedules(&config.paths, defaults)?;
+        let items = select_items(&loaded, &config.filter, &config.pinned);
+        let unnamed = items.iter().find(|item| !item.names_version());
+        let (Some(item), Target::Live(_)) = (unnamed, self.target) else {
+            return Ok(loaded);
+        };
+        let (wanted, key) = (item.version, self.key(item));
+        let open = self.open(key)?;
+        match open.version.filter(|found| *found != wanted) {
+            Some(found) => input::load_schedules(&config.paths, defaults.with(found)),
+            None => Ok(loaded),
+        }
+    }
+
+    /// Returns the harness for a schedule, opening it if necessary. If the server is not of the
+    /// schedule's version, prints a warning. The result is then `None` for a case that names its
+    /// version, because its outcomes are not expected to hold on another.
     ///
     /// # Errors
     /// Fails if the server does not start, is unreachable or must not be used.
-    pub(crate) fn get_or_open(&mut self, dialect: Dialect) -> Result<&mut dyn Harness, Failure> {
-        let at = match self.open.iter().position(|(open, _)| *open == dialect) {
-            Some(at) => at,
-            None => {
-                let harness = self.start(dialect)?;
-                self.open.push((dialect, harness));
-                self.open.len() - 1
-            }
-        };
-        Ok(&mut *self.open[at].1)
+    pub(crate) fn get_or_open(
+        &mut self,
+        item: &ReplayItem<'_>,
+    ) -> Result<Option<VersionedHarness<'_>>, Failure> {
+        let (wanted, key) = (item.version, self.key(item));
+        let open = self.open(key)?;
+        let (found, server) = (open.version, open.description.clone());
+        if found != Some(wanted) && item.case.version.is_some() {
+            self.output.error_line(&format!(
+                "warning: {}: {}: not replayed, because it requires {wanted} and the server is \
+                 {server}",
+                item.case.name(),
+                item.name
+            ));
+            return Ok(None);
+        }
+        if found != Some(wanted) && self.reported.insert(wanted) {
+            self.output.error_line(&format!(
+                "warning: replaying schedules for {wanted} on {server}; results can differ \
+                 between versions"
+            ));
+        }
+        let harness = &mut *self.open(key)?.harness;
+        Ok(Some((harness, found.unwrap_or(wanted))))
     }
 
-    fn start(&self, dialect: Dialect) -> Result<Box<dyn Harness>, Failure> {
+    /// Chooses the harness for a schedule. The schedule's version decides only if the target leaves
+    /// the version open, and a real server of that version is installed.
+    fn key(&mut self, item: &ReplayItem<'_>) -> Option<ServerVersion> {
+        let wanted = item.version;
         match self.target {
-            Target::Simulator => Ok(simulated(dialect)),
-            Target::Live(target) => match LiveHarness::open(target) {
-                Ok(harness) => Ok(Box::new(harness)),
-                Err(error) => Err(Failure::Environment(error.message)),
-            },
+            Target::Simulator(_) => Some(self.target.version().unwrap_or(wanted)),
+            Target::Live(LiveTarget::Postgres | LiveTarget::MySql(_, None)) => {
+                let mut open = self.open.iter();
+                if let Some((key, _)) = open.find(|(_, open)| open.version == Some(wanted)) {
+                    return *key;
+                }
+                if !item.names_version() && server::is_selected_by_variable(wanted.dialect()) {
+                    return None;
+                }
+                let installed = self.installed.entry(wanted);
+                let is_installed = *installed.or_insert_with(|| server::is_installed(wanted));
+                is_installed.then_some(wanted)
+            }
+            Target::Live(_) => None,
         }
+    }
+
+    fn open(&mut self, key: Option<ServerVersion>) -> Result<&mut OpenHarness, Failure> {
+        let vacant = match self.open.entry(key) {
+            Entry::Occupied(open) => return Ok(open.into_mut()),
+            Entry::Vacant(vacant) => vacant,
+        };
+        let environment = |error: HarnessError| Failure::Environment(error.message);
+        let mut harness: Box<dyn Harness> = match (self.target, key) {
+            (Target::Live(target), _) => {
+                let target = key.map_or_else(|| target.clone(), LiveTarget::from);
+                Box::new(LiveHarness::open(&target).map_err(environment)?)
+            }
+            (Target::Simulator(_), Some(version)) => simulated(version),
+            (Target::Simulator(_), None) => unreachable!("a simulator always has a version"),
+        };
+        let description = harness.version().map_err(environment)?;
+        Ok(vacant.insert(OpenHarness {
+            version: ServerVersion::from_release(harness.dialect(), &description),
+            harness,
+            description,
+        }))
     }
 }

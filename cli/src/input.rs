@@ -1,33 +1,45 @@
 //! Finds, reads and parses the input files named on the command line.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use rowlock::internals::scenarios::scenario::default_isolation;
 use rowlock::internals::scenarios::spec::Spec;
 use rowlock::report::Diagnostic;
-use rowlock::run::{FileError, Scenario, ScheduleFile, Source};
-use rowlock::{Dialect, Isolation};
+use rowlock::run::{Case, FileError, Scenario, ScheduleFile, Source};
+use rowlock::{DatabaseName, DefaultVersions, Dialect, ServerVersion};
 
+use crate::config::{CaseFilter, default_versions};
 use crate::exit::Failure;
 
 /// Reads the scenarios in `paths`. Directories are searched for `*.toml` and `*.spec` files.
-/// Isolation specs do not state an isolation level, so they use `levels`, or the server's default
-/// if it is empty.
+/// Isolation specs do not state an isolation level, so they use the levels of `filter`, or the
+/// server's default if it has none. A case that names no version gets those that `filter` names.
 ///
 /// # Errors
 /// Returns the diagnostics of all invalid files. Nothing runs if any file is invalid.
 pub(crate) fn load_scenarios(
     paths: &[PathBuf],
-    levels: &[Isolation],
+    filter: &CaseFilter,
 ) -> Result<Vec<Scenario>, Failure> {
     let mut problems = Vec::new();
     let mut scenarios = Vec::new();
     let default = [default_isolation(Dialect::Postgres)];
+    let levels = &filter.isolations[..];
     let levels = if levels.is_empty() { &default } else { levels };
-    let read = |file: &Path, source| match file.extension().is_some_and(|e| e == "spec") {
-        true => Scenario::from_spec(source, levels),
-        false => Scenario::parse(source),
+    let defaults = default_versions()?;
+    let read = |file: &Path, source: Source| {
+        on_versions(&filter.databases, defaults, |defaults| {
+            if file.extension().is_none_or(|e| e != "spec") {
+                return Scenario::parse_with(source.clone(), defaults);
+            }
+            let mut scenario = Scenario::from_spec(source.clone(), levels)?;
+            for case in &mut scenario.cases {
+                case.version = ServerVersion::Postgres(defaults.postgres);
+            }
+            Ok(scenario)
+        })
     };
     for file in expand_paths(paths, &["toml", "spec"])? {
         match read_source(&file).map(|source| read(&file, source)) {
@@ -49,6 +61,28 @@ pub(crate) fn load_scenarios(
     } else {
         Err(Failure::Files(problems))
     }
+}
+
+/// Parses a scenario, and repeats each case that names no version for every version in `requested`.
+/// The file is parsed once per version, because its expectations can depend on the version.
+fn on_versions(
+    requested: &[DatabaseName],
+    defaults: DefaultVersions,
+    parse: impl Fn(DefaultVersions) -> Result<Scenario, FileError>,
+) -> Result<Scenario, FileError> {
+    let mut scenario = parse(defaults)?;
+    let versions: BTreeSet<ServerVersion> = requested.iter().filter_map(|n| n.version()).collect();
+    let is_replaced = |case: &Case| !case.names_version && versions.contains(&case.version);
+    scenario.cases.retain(|case| !is_replaced(case));
+    for &version in &versions {
+        let cases = parse(defaults.with(version))?.cases.into_iter();
+        let unnamed = cases.filter(|case| !case.names_version && case.version == version);
+        scenario.cases.extend(unnamed.map(|case| Case {
+            names_version: true,
+            ..case
+        }));
+    }
+    Ok(scenario)
 }
 
 /// Reads the isolation specs in `paths`.
@@ -79,19 +113,22 @@ pub(crate) fn load_specs(paths: &[PathBuf]) -> Result<Vec<(Source, Spec)>, Failu
 pub(crate) enum InputFile {
     /// A scenario, which may contain pinned schedules.
     Scenario(Box<Scenario>),
-    /// A schedule file and its path.
-    Schedule(String, Box<ScheduleFile>),
+    /// A schedule file with its path, and the version that it records or else the default one.
+    Schedule(String, Box<ScheduleFile>, ServerVersion),
 }
 
 /// Reads the scenarios and schedule files in `paths`. Directories are searched for both.
 ///
 /// # Errors
 /// Returns the diagnostics of all invalid files. Nothing runs if any file is invalid.
-pub(crate) fn load_schedules(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {
+pub(crate) fn load_schedules(
+    paths: &[PathBuf],
+    defaults: DefaultVersions,
+) -> Result<Vec<InputFile>, Failure> {
     let mut problems = Vec::new();
     let mut loaded = Vec::new();
     for file in expand_paths(paths, &["toml", "schedule"])? {
-        match read_source(&file).map(load) {
+        match read_source(&file).map(|source| load(source, defaults)) {
             Ok(Ok(file)) => loaded.push(file),
             Ok(Err(error)) => problems.extend(diagnostics(&error)),
             Err(problem) => problems.push(*problem),
@@ -110,13 +147,16 @@ fn is_schedule(source: &Source) -> bool {
     source.text.starts_with("rowlock schedule") || source.path.ends_with(".schedule")
 }
 
-fn load(source: Source) -> Result<InputFile, FileError> {
+fn load(source: Source, defaults: DefaultVersions) -> Result<InputFile, FileError> {
     if is_schedule(&source) {
         let path = source.path.to_string();
         let file = ScheduleFile::parse(source)?;
-        return Ok(InputFile::Schedule(path, Box::new(file)));
+        let version = defaults.resolve(file.database_name());
+        return Ok(InputFile::Schedule(path, Box::new(file), version));
     }
-    Ok(InputFile::Scenario(Box::new(Scenario::parse(source)?)))
+    Ok(InputFile::Scenario(Box::new(Scenario::parse_with(
+        source, defaults,
+    )?)))
 }
 
 /// Expands `paths` into files. A directory contributes its files with one of `extensions`, in

@@ -1,11 +1,11 @@
 //! Collects the schedules that a command runs, from schedule files and from the pinned schedules of
 //! scenarios.
 
-use rowlock::ErrorClass;
 use rowlock::internals::scenarios::pinned::Pinned;
 use rowlock::internals::scenarios::replay::{ReplayError, ReplaySource};
 use rowlock::report::{Case as ReportCase, Diagnostic};
 use rowlock::run::{Case, Scenario};
+use rowlock::{ErrorClass, ServerVersion};
 
 use crate::config::CaseFilter;
 use crate::exit::Failure;
@@ -15,6 +15,8 @@ use crate::input::InputFile;
 pub(crate) struct ReplayItem<'a> {
     /// The case that the schedule belongs to.
     pub(crate) case: ReportCase,
+    /// The version that the expected outcomes are for.
+    pub(crate) version: ServerVersion,
     /// The name of the pinned schedule, or `schedule`.
     pub(crate) name: String,
     /// The schedule to run.
@@ -30,6 +32,7 @@ pub(crate) fn report_case(scenario: &Scenario, case: &Case) -> ReportCase {
         title: scenario.title.to_string(),
         variant: (!case.variant.is_empty()).then(|| case.variant.to_string()),
         database: case.database,
+        version: case.database_name().version(),
         isolation: case.isolation,
         seed: None,
     }
@@ -46,22 +49,24 @@ pub(crate) fn select_items<'a>(
         match file {
             InputFile::Scenario(scenario) => {
                 for case in &scenario.cases {
-                    if filter.includes(&case.variant, case.database, case.isolation) {
+                    if filter.includes(&case.variant, case.version, case.isolation) {
                         items.extend(pinned_items(scenario, case, names));
                     }
                 }
             }
-            InputFile::Schedule(path, file) => {
-                if filter.includes(&file.variant, file.database, file.isolation) {
+            InputFile::Schedule(path, file, version) => {
+                if filter.includes_file(file) {
                     items.push(ReplayItem {
                         case: ReportCase {
                             file: path.clone(),
                             title: file.title.to_string(),
                             variant: None,
                             database: file.database,
+                            version: None,
                             isolation: file.isolation,
                             seed: None,
                         },
+                        version: *version,
                         name: "schedule".to_owned(),
                         script: ReplaySource::File(file),
                         scenario: None,
@@ -84,6 +89,7 @@ pub(crate) fn pinned_items<'a>(
     pinned
         .map(|pinned| ReplayItem {
             case: report_case(scenario, case),
+            version: case.version,
             name: pinned.name.to_string(),
             script: ReplaySource::Pinned(case, pinned),
             scenario: Some((scenario, case)),
@@ -102,6 +108,14 @@ pub(crate) enum ReplayFailure {
 }
 
 impl ReplayItem<'_> {
+    /// Returns whether the file names the version, as opposed to relying on the default.
+    pub(crate) fn names_version(&self) -> bool {
+        match self.script {
+            ReplaySource::File(file) => file.version.is_some(),
+            ReplaySource::Pinned(case, _) => case.names_version,
+        }
+    }
+
     /// Classifies a replay error and locates it in the file where possible.
     pub(crate) fn classify_error(&self, error: ReplayError) -> ReplayFailure {
         let title = format!("{}: {error}", self.name);

@@ -7,7 +7,8 @@
 //!   `Host` is the runtime of the process that opens it.
 //! * [`Value`], [`QueryResult`] and [`DbError`] are the arguments, results and errors of
 //!   statements.
-//! * [`dialect`] names the database products and isolation levels.
+//! * [`dialect`] names the database products and isolation levels, and [`version`] the versions
+//!   of each product.
 //! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
 //!   check.
 //! * [`plan`] describes the alternative query plans of a statement.
@@ -31,6 +32,7 @@ pub mod session;
 pub mod sql_text;
 pub mod value;
 pub mod verdict;
+pub mod version;
 
 pub use dialect::{Dialect, Isolation};
 pub use error::{DbError, ErrorClass};
@@ -40,3 +42,6 @@ pub use session::{
     BatchResult, Column, Elapsed, Host, Notice, QueryResult, Row, Session, Task, TransactionStatus,
 };
 pub use value::Value;
+pub use version::{
+    DatabaseName, DefaultVersions, MariaDbVersion, PostgresVersion, ServerVersion, VersionError,
+};

@@ -70,6 +70,11 @@ impl LiveSpecHarness {
                 let server = PostgresServer::start().map_err(|e| harness_error(e.to_string()))?;
                 runtime.block_on(PostgresHarness::on_server(Arc::new(server), timeouts))?
             }
+            Target::PostgresVersion(version) => {
+                let server = PostgresServer::start_version(version)
+                    .map_err(|e| harness_error(e.to_string()))?;
+                runtime.block_on(PostgresHarness::on_server(Arc::new(server), timeouts))?
+            }
             Target::PostgresUrl(target) => {
                 runtime.block_on(PostgresHarness::on_url(target, timeouts))?
             }

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use rowlock_model::{DbError, Dialect};
+use rowlock_model::{DbError, Dialect, ServerVersion};
 
 use crate::error::UrlError;
 use crate::mysql::MySqlTarget;
@@ -14,7 +14,7 @@ use crate::sqlite::{Journal, SqliteTarget};
 /// A server to run on, as specified by `--on`.
 ///
 /// * `postgres`: a throwaway server started from installed binaries.
-/// * `mysql`, `mariadb`: likewise; `mariadb:11.8` selects a version.
+/// * `mysql`, `mariadb`: likewise. `postgres:18` and `mariadb:11.8` select a version.
 /// * `sqlite`, `sqlite:wal`: a temporary file with a rollback journal or a write-ahead log.
 /// * `postgres://...`, `mysql://...`, `mariadb://...`: an existing database that is marked as
 ///   disposable; see [`Target::DISPOSABLE`].
@@ -23,6 +23,8 @@ use crate::sqlite::{Journal, SqliteTarget};
 pub enum Target {
     /// A throwaway PostgreSQL server.
     Postgres,
+    /// A throwaway PostgreSQL server of a specific version.
+    PostgresVersion(String),
     /// A throwaway MySQL or MariaDB server, optionally of a specific version.
     MySql(Flavor, Option<String>),
     /// A temporary SQLite file.
@@ -39,7 +41,7 @@ pub enum Target {
 pub enum TargetError {
     /// The name is not that of a known server.
     #[error(
-        "unknown server `{0}`; expected postgres, mysql, mariadb, mysql:VERSION, mariadb:VERSION, \
+        "unknown server `{0}`; expected postgres, mysql, mariadb (each with an optional :VERSION), \
          sqlite, sqlite:wal, or a URL (postgres://..., mysql://..., mariadb://...)"
     )]
     Unknown(String),
@@ -64,10 +66,25 @@ impl Target {
     /// Returns the dialect of the target.
     pub fn dialect(&self) -> Dialect {
         match self {
-            Target::Postgres | Target::PostgresUrl(_) => Dialect::Postgres,
+            Target::Postgres | Target::PostgresVersion(_) | Target::PostgresUrl(_) => {
+                Dialect::Postgres
+            }
             Target::MySql(flavor, _) => flavor.dialect(),
             Target::MySqlUrl(_, dialect) => *dialect,
             Target::Sqlite(_) => Dialect::Sqlite,
+        }
+    }
+}
+
+/// A throwaway server of this version.
+impl From<ServerVersion> for Target {
+    fn from(version: ServerVersion) -> Target {
+        let number = version.number().to_owned();
+        match version {
+            ServerVersion::Postgres(_) => Target::PostgresVersion(number),
+            ServerVersion::MySql => Target::MySql(Flavor::MySql, Some(number)),
+            ServerVersion::MariaDb(_) => Target::MySql(Flavor::MariaDb, Some(number)),
+            ServerVersion::Sqlite => Target::Sqlite(Journal::Rollback),
         }
     }
 }
@@ -77,7 +94,6 @@ impl FromStr for Target {
 
     fn from_str(text: &str) -> Result<Target, TargetError> {
         match text {
-            "postgres" => return Ok(Target::Postgres),
             "sqlite" => return Ok(Target::Sqlite(Journal::Rollback)),
             "sqlite:wal" => return Ok(Target::Sqlite(Journal::Wal)),
             _ => {}
@@ -90,6 +106,7 @@ impl FromStr for Target {
         if version.is_none_or(is_number) {
             let version = version.map(str::to_owned);
             match name {
+                "postgres" => return Ok(version.map_or(Target::Postgres, Target::PostgresVersion)),
                 "mysql" => return Ok(Target::MySql(Flavor::MySql, version)),
                 "mariadb" => return Ok(Target::MySql(Flavor::MariaDb, version)),
                 _ => {}

@@ -4,7 +4,7 @@
 
 use rowlock_model::schedule::{Choice, Event, Statement};
 use rowlock_model::verdict::{Bounds, Interleavings, Verdict};
-use rowlock_model::{Outcome, Value};
+use rowlock_model::{Outcome, ServerVersion, Value};
 use serde::Serialize;
 
 use crate::frame::Frame;
@@ -52,6 +52,8 @@ pub(crate) struct CaseKeys<'a> {
     file: &'a str,
     variant: Option<&'a str>,
     database: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<&'static str>,
     isolation: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     seed: Option<u64>,
@@ -63,6 +65,7 @@ impl<'a> CaseKeys<'a> {
             file: &case.file,
             variant: case.variant.as_deref(),
             database: case.database.name(),
+            version: case.version.map(ServerVersion::number),
             isolation: case.isolation.name(),
             seed: case.seed,
         }
@@ -396,6 +399,7 @@ mod tests {
                 title: "t".into(),
                 variant: None,
                 database: Dialect::Postgres,
+                version: None,
                 isolation: Isolation::ReadCommitted,
                 seed: None,
             },

@@ -374,6 +374,7 @@ mod tests {
                 title: "t".into(),
                 variant: None,
                 database: Dialect::Postgres,
+                version: None,
                 isolation: Isolation::ReadCommitted,
                 seed: None,
             },

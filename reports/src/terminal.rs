@@ -5,7 +5,7 @@ use std::time::Duration;
 use anstyle::Style;
 use rowlock_model::schedule::{Event, Schedule};
 use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
-use rowlock_model::{Dialect, Isolation, Outcome};
+use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
 
 use crate::frame::Frame;
 use crate::layout::{padding, pluralize, width};
@@ -23,6 +23,8 @@ pub struct Case {
     pub variant: Option<String>,
     /// The database.
     pub database: Dialect,
+    /// The version of the database, if it was requested by name.
+    pub version: Option<ServerVersion>,
     /// The isolation level.
     pub isolation: Isolation,
     /// The seed of the case's random schedules, if it is run with several seeds.
@@ -45,7 +47,12 @@ impl Case {
     /// Returns the database and isolation level as scenario files write them, such as
     /// `postgres/read committed`.
     pub fn target(&self) -> String {
-        format!("{}/{}", self.database, self.isolation)
+        format!("{}/{}", self.database_name(), self.isolation)
+    }
+
+    /// Returns the database as it was named, with or without a version.
+    pub fn database_name(&self) -> DatabaseName {
+        DatabaseName::new(self.database, self.version)
     }
 }
 
@@ -339,6 +346,7 @@ mod tests {
                 title: "two workers claim one job".into(),
                 variant: Some("fixed".into()),
                 database: Dialect::Postgres,
+                version: None,
                 isolation: Isolation::ReadCommitted,
                 seed: None,
             },

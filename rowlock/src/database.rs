@@ -3,7 +3,13 @@
 use rowlock_engine::database::BoxedEngine;
 #[cfg(feature = "postgres")]
 use rowlock_engine::pooler::Pooler;
-use rowlock_model::Dialect;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+use rowlock_model::DefaultVersions;
+#[cfg(feature = "mysql")]
+use rowlock_model::MariaDbVersion;
+#[cfg(feature = "postgres")]
+use rowlock_model::PostgresVersion;
+use rowlock_model::ServerVersion;
 #[cfg(feature = "mysql")]
 use rowlock_mysql::MySql;
 #[cfg(feature = "mysql")]
@@ -13,18 +19,36 @@ use rowlock_postgres::Postgres;
 #[cfg(feature = "sqlite")]
 use rowlock_sqlite::Sqlite;
 
-/// Returns an empty database on a simulated PostgreSQL server.
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+fn default_versions() -> DefaultVersions {
+    rowlock_scenarios::versions::default_versions().unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// Returns an empty database on a simulated PostgreSQL server. Its version is the newest, or the
+/// one that `ROWLOCK_POSTGRES_VERSION` names.
+///
+/// # Panics
+/// Panics if the environment names a version that is not simulated.
 #[cfg(feature = "postgres")]
 pub fn postgres() -> Postgres {
-    Postgres::default()
+    postgres_version(default_versions().postgres)
+}
+
+/// Like [`postgres`], for a specific version.
+#[cfg(feature = "postgres")]
+pub fn postgres_version(version: PostgresVersion) -> Postgres {
+    Postgres::with_version(version)
 }
 
 /// Returns a simulated PostgreSQL database behind a transaction-mode pooler, such as PgBouncer,
 /// with `connections` server connections. The connection that a transaction receives is
-/// nondeterministic.
+/// nondeterministic. For a specific version, pass [`postgres_version`] to [`Pooler::new`].
+///
+/// # Panics
+/// See [`postgres`].
 #[cfg(feature = "postgres")]
 pub fn pooled_postgres(connections: u8) -> Pooler<Postgres> {
-    Pooler::new(Postgres::default(), connections)
+    Pooler::new(postgres(), connections)
 }
 
 /// Returns an empty database on a simulated MySQL 9.7 server. Use [`MySql::with_found_rows`] to
@@ -34,10 +58,20 @@ pub fn mysql() -> MySql {
     MySql::new(Flavor::MYSQL)
 }
 
-/// Returns an empty database on a simulated MariaDB 10.11 server.
+/// Returns an empty database on a simulated MariaDB server. Its version is the newest, or the one
+/// that `ROWLOCK_MARIADB_VERSION` names.
+///
+/// # Panics
+/// Panics if the environment names a version that is not simulated.
 #[cfg(feature = "mysql")]
 pub fn mariadb() -> MySql {
-    MySql::new(Flavor::MARIADB_10_11)
+    mariadb_version(default_versions().mariadb)
+}
+
+/// Like [`mariadb`], for a specific version.
+#[cfg(feature = "mysql")]
+pub fn mariadb_version(version: MariaDbVersion) -> MySql {
+    MySql::new(Flavor::mariadb(version))
 }
 
 /// Returns an empty simulated SQLite database that uses a rollback journal. Run
@@ -47,23 +81,23 @@ pub fn sqlite() -> Sqlite {
     Sqlite::default()
 }
 
-/// Returns an empty simulated server, or `None` if the dialect's Cargo feature is disabled.
+/// Returns an empty simulated server, or `None` if the product's Cargo feature is disabled.
 ///
 /// `pool_size` is the number of server connections of a PostgreSQL pooler, or `None` for no pooler.
 #[cfg_attr(not(feature = "postgres"), expect(unused_variables))]
-pub(crate) fn simulator(dialect: Dialect, pool_size: Option<u8>) -> Option<BoxedEngine> {
-    match dialect {
+pub(crate) fn simulator(version: ServerVersion, pool_size: Option<u8>) -> Option<BoxedEngine> {
+    match version {
         #[cfg(feature = "postgres")]
-        Dialect::Postgres => Some(match pool_size {
-            Some(size) => Box::new(pooled_postgres(size)),
-            None => Box::new(postgres()),
+        ServerVersion::Postgres(version) => Some(match pool_size {
+            Some(size) => Box::new(Pooler::new(postgres_version(version), size)),
+            None => Box::new(postgres_version(version)),
         }),
         #[cfg(feature = "mysql")]
-        Dialect::MySql => Some(Box::new(mysql())),
+        ServerVersion::MySql => Some(Box::new(mysql())),
         #[cfg(feature = "mysql")]
-        Dialect::MariaDb => Some(Box::new(mariadb())),
+        ServerVersion::MariaDb(version) => Some(Box::new(mariadb_version(version))),
         #[cfg(feature = "sqlite")]
-        Dialect::Sqlite => Some(Box::new(sqlite())),
+        ServerVersion::Sqlite => Some(Box::new(sqlite())),
         #[cfg(not(all(feature = "postgres", feature = "mysql", feature = "sqlite")))]
         _ => None,
     }

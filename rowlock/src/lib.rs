@@ -7,9 +7,9 @@ mod verify;
 #[cfg(feature = "sqlite")]
 pub use database::sqlite;
 #[cfg(feature = "mysql")]
-pub use database::{mariadb, mysql};
+pub use database::{mariadb, mariadb_version, mysql};
 #[cfg(feature = "postgres")]
-pub use database::{pooled_postgres, postgres};
+pub use database::{pooled_postgres, postgres, postgres_version};
 pub use rowlock_engine::database::{BoxedEngine, Engine, Response};
 pub use rowlock_explorer::runtime::{SimHost, SimSession, SimTask};
 pub use rowlock_explorer::{
@@ -21,6 +21,9 @@ pub use rowlock_model::schedule::{Choice, Event, Granularity, ProcessId, Schedul
 pub use rowlock_model::verdict::{
     Bounds, Counts, Exploration, Interleavings, Limits, Unsupported, Verdict, Violation,
 };
+pub use rowlock_model::version::{
+    DatabaseName, DefaultVersions, MariaDbVersion, PostgresVersion, ServerVersion, VersionError,
+};
 pub use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Guarantee, Host, Isolation, Notice,
     Outcome, QueryResult, Row, Session, Task, TransactionStatus, Value,
@@ -28,7 +31,7 @@ pub use rowlock_model::{
 pub use verify::Verify;
 
 /// The types of the simulated servers, for options that `postgres()` and the other constructors
-/// do not offer. For example, `MySql::new(Flavor::MARIADB_11_8)` simulates MariaDB 11.8.
+/// do not offer. For example, `MySql::new(Flavor::MARIADB_11_8.with_snapshot_isolation(false))`.
 pub mod servers {
     pub use rowlock_engine::pooler::Pooler;
     #[cfg(feature = "mysql")]

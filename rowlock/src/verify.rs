@@ -129,6 +129,7 @@ impl ScheduleMetadata {
                 detail: "".into(),
                 check: None,
                 database,
+                version: Some(explorer.database().server_version()),
                 isolation: rowlock_scenarios::scenario::default_isolation(database),
                 bounds: explorer.fault_bounds().clone(),
                 granularity: explorer.current_granularity(),

@@ -16,6 +16,7 @@ pub mod schedule;
 pub mod script;
 pub mod source;
 pub mod spec;
+pub mod versions;
 
 pub use scenario::{Case, Scenario};
 pub use source::{FileError, Source};

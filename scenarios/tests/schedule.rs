@@ -11,7 +11,8 @@ use rowlock_model::schedule::{
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{
-    Column, DbError, Dialect, ErrorClass, Isolation, Notice, Outcome, QueryResult, Value,
+    Column, DbError, Dialect, ErrorClass, Isolation, Notice, Outcome, QueryResult, ServerVersion,
+    Value,
 };
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
@@ -233,6 +234,7 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
             detail: texts[3].clone(),
             check,
             database,
+            version: ServerVersion::all_of(database).nth(texts[1].len() % 5),
             isolation,
             bounds,
             granularity,

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, ErrorClass, Row, Value};
+use rowlock_model::{DbError, ErrorClass, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::parse::{self, StatementKind};
 use rowlock_sql_postgres::plan::catalog::{
     Catalog, EnumType, ForeignKey, Relation, RelationId, Sequence, Table, VirtualTable,
@@ -84,6 +84,10 @@ impl Schema {
 }
 
 impl Catalog for Schema {
+    fn server_version(&self) -> PostgresVersion {
+        PostgresVersion::V15
+    }
+
     fn relation(&self, _: Option<&str>, name: &str) -> Option<Relation> {
         if name == "pg_locks" {
             return Some(Relation::Virtual(Arc::new(VirtualTable {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use libtest_mimic::{Arguments, Failed, Trial};
+use rowlock_model::PostgresVersion;
 use rowlock_scenarios::Source;
 use rowlock_scenarios::spec::{self, Expected, PermutationStatus, Spec};
 use rowlock_sim::spec_harness::SimSpecHarness;
@@ -92,7 +93,7 @@ fn run_spec(suite: &Path, name: &str, permutations: &[usize]) -> Result<(), Fail
     spec::run(
         &spec,
         name,
-        &mut SimSpecHarness::new(None),
+        &mut SimSpecHarness::new(PostgresVersion::V15, None),
         is_selected,
         |run| {
             runs.push(run);

@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use rowlock_model::PostgresVersion;
 use rowlock_scenarios::Source;
 use rowlock_scenarios::spec::{self, Expected, PermutationStatus, Spec};
 use rowlock_sim::spec_harness::SimSpecHarness;
@@ -37,7 +38,7 @@ fn run_file(path: &Path) -> Vec<String> {
     };
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let mut runs = Vec::new();
-    let mut harness = SimSpecHarness::new(None);
+    let mut harness = SimSpecHarness::new(PostgresVersion::V15, None);
     spec::run(&spec, &name, &mut harness, |_| true, |run| runs.push(run)).expect("the spec runs");
     let outputs: Vec<(usize, &str)> = runs.iter().map(|r| (r.number, r.output.as_str())).collect();
     let differences = expected.compare(&spec.header(), &outputs);

@@ -27,7 +27,7 @@ use crate::{config, harnesses, input, interrupt};
 
 /// Checks every selected case.
 pub(crate) fn run(config: config::Check, output: &Output) -> Result<Exit, Failure> {
-    let scenarios = input::load_scenarios(&config.paths, &config.filter.isolations)?;
+    let scenarios = input::load_scenarios(&config.paths, &config.filter)?;
     let cases = with_seeds(select_cases(&scenarios, &config.filter), &config);
     if cases.is_empty() {
         return Err(Failure::Usage(
@@ -86,7 +86,7 @@ fn select_cases<'a>(
     let all = scenarios
         .iter()
         .flat_map(|scenario| scenario.cases.iter().map(move |case| (scenario, case)));
-    all.filter(|(_, case)| filter.includes(&case.variant, case.database, case.isolation))
+    all.filter(|(_, case)| filter.includes(&case.variant, case.version, case.isolation))
         .map(|(scenario, case)| SelectedCase {
             scenario,
             case,
@@ -202,7 +202,7 @@ impl Check<'_> {
     /// Replays a pinned schedule on the simulator. The simulator is deterministic, so there are no
     /// retries.
     fn replay_pinned(&mut self, item: &ReplayItem<'_>) -> Result<(), Failure> {
-        let mut harness = harnesses::simulated(item.case.database);
+        let mut harness = harnesses::simulated(item.version);
         self.tally.pinned += 1;
         let run = match replay(&mut *harness, item.script) {
             Ok(run) => run,

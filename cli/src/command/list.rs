@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use rowlock::internals::reports::style::paint;
 use rowlock::run::Scenario;
 
+use crate::config::CaseFilter;
 use crate::exit::{Exit, Failure};
 use crate::input;
 use crate::output::Output;
 
 /// Lists every case of the scenarios in `paths`.
 pub(crate) fn run(paths: &[PathBuf], output: &Output) -> Result<Exit, Failure> {
-    for scenario in input::load_scenarios(paths, &[])? {
+    for scenario in input::load_scenarios(paths, &CaseFilter::default())? {
         list(&scenario, output)?;
     }
     Ok(Exit::Passed)

@@ -10,32 +10,33 @@ use crate::command::replay::{no_schedule_error, report_replay_error};
 use crate::config::{self, Target};
 use crate::exit::{Exit, Failure};
 use crate::harnesses::{self, HarnessCache};
-use crate::input;
 use crate::output::Output;
 use crate::scripts::select_items;
 
 /// Runs every selected schedule on the simulator and on the live server.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
-    if matches!(config.target, Target::Simulator) {
+    if matches!(config.target, Target::Simulator(_)) {
         return Err(Failure::Usage(
             "--on sim: `mirror` compares the simulator with a live server; specify one, \
              such as --on postgres"
                 .to_owned(),
         ));
     }
-    let loaded = input::load_schedules(&config.paths)?;
+    let mut live = HarnessCache::new(&config.target, output);
+    let loaded = live.load_schedules(&config)?;
     let items = select_items(&loaded, &config.filter, &config.pinned);
     if items.is_empty() {
         return Err(no_schedule_error(&loaded));
     }
     let columns = Columns::fitting(items.iter().map(|item| &item.case));
-    let mut live = HarnessCache::new(&config.target);
     let mut exit = Exit::Passed;
     let mut same: u64 = 0;
     for item in &items {
-        let dialect = item.case.database;
-        let mut simulated = harnesses::simulated(dialect);
-        let live = live.get_or_open(dialect)?;
+        let Some((live, version)) = live.get_or_open(item)? else {
+            exit = exit.combine(Exit::Inconclusive);
+            continue;
+        };
+        let mut simulated = harnesses::simulated(version);
         let mirror = match mirror(&mut *simulated, live, item.script) {
             Ok(mirror) => mirror,
             Err(error) => {

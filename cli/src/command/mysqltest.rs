@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use rowlock::Dialect;
 use rowlock::internals::real::server::MySqlServer;
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::mysqltest::{self, TestError};
 use rowlock::live::{LiveHarness, Target as LiveTarget};
+use rowlock::{DatabaseName, Dialect};
 
 use crate::config::Target;
 use crate::exit::{Exit, Failure};
@@ -21,7 +21,7 @@ pub(crate) fn run(args: args::Mysqltest, output: &Output) -> Result<Exit, Failur
     let mut exit = Exit::Passed;
     let mut equal = 0;
     for script in &args.paths {
-        let mut harness = open_harness(&target, &args.target.on, script)?;
+        let mut harness = open_harness(&target, script)?;
         let script_root = mysqltest::test_root(script);
         let root = args
             .root
@@ -80,12 +80,12 @@ fn compare(script: &Path, actual: &str, output: &Output) -> Result<Exit, Failure
 }
 
 /// Creates the harness for a script, applying the script's server options.
-fn open_harness(target: &Target, on: &str, script: &Path) -> Result<Box<dyn Harness>, Failure> {
+fn open_harness(target: &Target, script: &Path) -> Result<Box<dyn Harness>, Failure> {
     let environment = |message: String| Failure::Environment(message);
     match target {
-        Target::Simulator => {
-            let database = on.strip_prefix("sim:").and_then(|name| name.parse().ok());
-            let database = database.unwrap_or(Dialect::MySql);
+        Target::Simulator(name) => {
+            let name = name.unwrap_or(DatabaseName::Product(Dialect::MySql));
+            let database = target.default_versions()?.resolve(name);
             let options = mysqltest::server_options(script);
             harnesses::simulated_with(database, &options)
                 .map_err(|error| Failure::Usage(error.to_string()))

@@ -13,26 +13,29 @@ use crate::args::Format;
 use crate::config::{self, CaseFilter, Target};
 use crate::exit::{Exit, Failure};
 use crate::harnesses::{self, HarnessCache};
-use crate::input::{self, InputFile};
+use crate::input::InputFile;
 use crate::output::Output;
 use crate::scripts::{ReplayFailure, ReplayItem, select_items};
 
 /// Runs every selected schedule.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
-    let loaded = input::load_schedules(&config.paths)?;
+    let mut harnesses = HarnessCache::new(&config.target, output);
+    let loaded = harnesses.load_schedules(&config)?;
     let items = select_items(&loaded, &config.filter, &config.pinned);
     if items.is_empty() {
         return Err(no_schedule_error(&loaded));
     }
     let columns = Columns::fitting(items.iter().map(|item| &item.case));
-    let mut harnesses = HarnessCache::new(&config.target);
     let mut exit = Exit::Passed;
     let mut confirmed: u64 = 0;
     for item in &items {
-        let harness = harnesses.get_or_open(item.case.database)?;
+        let Some((harness, version)) = harnesses.get_or_open(item)? else {
+            exit = exit.combine(Exit::Inconclusive);
+            continue;
+        };
         let simulated = match config.target {
-            Target::Simulator => None,
-            _ => Some(harnesses::simulated(item.case.database)),
+            Target::Simulator(_) => None,
+            _ => Some(harnesses::simulated(version)),
         };
         let (run, tries) = match replay_with_retries(harness, simulated, item.script, config.tries)
         {

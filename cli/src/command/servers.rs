@@ -1,16 +1,27 @@
 //! `rowlock servers`: lists the database servers available for replay on this machine.
 
-use rowlock::Dialect;
 use rowlock::internals::real::server::{self, Installed};
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::live::{LiveHarness, Target};
+use rowlock::{DatabaseName, Dialect, ServerVersion};
 
+use crate::config::default_versions;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// Lists the installed servers. If `start` is set, also starts one server per database.
+/// Lists the simulated versions and the installed servers. If `start` is set, also starts one
+/// server per database.
 pub(crate) fn run(start: bool, output: &Output) -> Result<Exit, Failure> {
-    output.line("sim       built-in simulator")?;
+    let defaults = default_versions()?;
+    for dialect in Dialect::ALL {
+        let default = defaults.resolve(DatabaseName::Product(dialect));
+        let others = ServerVersion::all_of(dialect).filter(|version| *version != default);
+        let others: Vec<&str> = others.map(ServerVersion::number).collect();
+        output.line(&match others[..] {
+            [] => format!("sim       {default}"),
+            _ => format!("sim       {default} (default), {}", others.join(", ")),
+        })?;
+    }
     let found = server::installed();
     for server in &found {
         output.line(&describe(server))?;

@@ -9,7 +9,7 @@ use rowlock::report::{Timeline, terminal};
 use rowlock::run::{Case, Scenario, ScheduleFile};
 
 use crate::args;
-use crate::config::CaseFilter;
+use crate::config::{CaseFilter, default_versions};
 use crate::exit::{Exit, Failure};
 use crate::input::{self, InputFile};
 use crate::output::Output;
@@ -17,17 +17,17 @@ use crate::output::Output;
 /// Prints every selected case.
 pub(crate) fn run(args: &args::Show, output: &Output) -> Result<Exit, Failure> {
     let filter = CaseFilter::from_args(&args.filter)?;
-    for file in input::load_schedules(&args.paths)? {
+    for file in input::load_schedules(&args.paths, default_versions()?)? {
         match file {
             InputFile::Scenario(scenario) => {
                 print_header(&scenario, output)?;
                 for case in &scenario.cases {
-                    if filter.includes(&case.variant, case.database, case.isolation) {
+                    if filter.includes(&case.variant, case.version, case.isolation) {
                         print_case(case, &args.pinned, output)?;
                     }
                 }
             }
-            InputFile::Schedule(path, file) => print_schedule(&path, &file, output)?,
+            InputFile::Schedule(path, file, _) => print_schedule(&path, &file, output)?,
         }
     }
     Ok(Exit::Passed)

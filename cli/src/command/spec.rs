@@ -63,7 +63,10 @@ struct Harnesses {
 
 fn open_harness(target: &Target, config: &config::Spec) -> Result<Box<dyn SpecHarness>, Failure> {
     match target {
-        Target::Simulator => Ok(Box::new(SimSpecHarness::new(config.isolation))),
+        Target::Simulator(_) => {
+            let version = target.default_versions()?.postgres;
+            Ok(Box::new(SimSpecHarness::new(version, config.isolation)))
+        }
         Target::Live(target) => {
             rowlock::internals::real::LiveSpecHarness::open(target, config.isolation)
                 .map(|harness| Box::new(harness) as Box<dyn SpecHarness>)

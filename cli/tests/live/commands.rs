@@ -70,6 +70,8 @@ fn root() -> PathBuf {
 fn rowlock(arguments: &[impl AsRef<OsStr>]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_rowlock"))
         .args(arguments)
+        .env("ROWLOCK_POSTGRES_VERSION", "15")
+        .env("ROWLOCK_MARIADB_VERSION", "10.11")
         .current_dir(root())
         .output()
         .expect("the command runs")

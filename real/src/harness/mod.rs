@@ -164,6 +164,11 @@ impl LiveHarness {
                 let server = PostgresServer::start().map_err(|e| harness_error(e.to_string()))?;
                 LiveHarness::on_server(Arc::new(server), timeouts)
             }
+            Target::PostgresVersion(version) => {
+                let server = PostgresServer::start_version(version)
+                    .map_err(|e| harness_error(e.to_string()))?;
+                LiveHarness::on_server(Arc::new(server), timeouts)
+            }
             Target::PostgresUrl(target) => {
                 let runtime = runtime()?;
                 let server = runtime.block_on(PostgresHarness::on_url(target, timeouts))?;

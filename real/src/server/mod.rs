@@ -19,7 +19,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use rowlock_model::Dialect;
+use rowlock_model::{Dialect, ServerVersion};
 use tempfile::TempDir;
 
 use crate::directory::CleanupGuard;
@@ -72,6 +72,36 @@ pub struct Installed {
     pub directory: Option<PathBuf>,
 }
 
+impl Installed {
+    /// Returns the simulated version that this server belongs to, if any.
+    pub fn server_version(&self) -> Option<ServerVersion> {
+        ServerVersion::from_release(self.dialect, &self.version)
+    }
+}
+
+/// Returns whether a server of this version is installed.
+pub fn is_installed(version: ServerVersion) -> bool {
+    let found = match version {
+        ServerVersion::Postgres(_) => postgres::installed(),
+        ServerVersion::MySql | ServerVersion::MariaDb(_) => mysql::installed(),
+        ServerVersion::Sqlite => return true,
+    };
+    let mut versions = found.iter().map(Installed::server_version);
+    versions.any(|found| found == Some(version))
+}
+
+/// Returns whether an environment variable such as `ROWLOCK_POSTGRES_BIN` selects the preferred
+/// server of a product.
+pub fn is_selected_by_variable(dialect: Dialect) -> bool {
+    let variable = match dialect {
+        Dialect::Postgres => postgres::DIRECTORY_VARIABLE,
+        Dialect::MySql => Flavor::MySql.directory_variable(),
+        Dialect::MariaDb => Flavor::MariaDb.directory_variable(),
+        Dialect::Sqlite => return false,
+    };
+    std::env::var_os(variable).is_some_and(|value| !value.is_empty())
+}
+
 /// Returns every usable server. For each database, the preferred one comes first.
 pub fn installed() -> Vec<Installed> {
     let mut found = postgres::installed();
@@ -82,6 +112,13 @@ pub fn installed() -> Vec<Installed> {
         directory: None,
     });
     found
+}
+
+/// Returns whether a version such as `11.8.9` matches a requested prefix such as `11`, `11.8` or
+/// `11.8.9`.
+fn version_matches(found: &str, requested: &str) -> bool {
+    let rest = found.strip_prefix(requested);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 /// Returns the server directories that `./provision` unpacked, sorted by path.

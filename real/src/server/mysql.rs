@@ -11,7 +11,10 @@ use rowlock_model::Dialect;
 use tempfile::TempDir;
 
 use super::user::User;
-use super::{Installed, ServerError, SupervisedProcess, from_template, run_tool, template_name};
+use super::{
+    Installed, ServerError, SupervisedProcess, from_template, run_tool, template_name,
+    version_matches,
+};
 use crate::directory::private_directory;
 use crate::mysql::MySqlTarget;
 
@@ -62,7 +65,7 @@ impl Flavor {
     }
 
     /// Returns the environment variable that names the directory to search first.
-    fn directory_variable(self) -> &'static str {
+    pub(super) fn directory_variable(self) -> &'static str {
         match self {
             Flavor::MySql => "ROWLOCK_MYSQL_BIN",
             Flavor::MariaDb => "ROWLOCK_MARIADB_BIN",
@@ -300,13 +303,6 @@ fn version(program: &Path, flavor: Flavor) -> Option<String> {
     let mut words = text.split_whitespace().skip_while(|word| *word != "Ver");
     let number = words.nth(1)?.split('-').next()?;
     Some(number.to_owned())
-}
-
-/// Returns whether a version such as `11.8.9` matches a requested prefix such as `11`, `11.8` or
-/// `11.8.9`.
-fn version_matches(found: &str, requested: &str) -> bool {
-    let rest = found.strip_prefix(requested);
-    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 /// Returns every installed MySQL and MariaDB server.

@@ -11,12 +11,15 @@ use rowlock_model::Dialect;
 use tempfile::TempDir;
 
 use super::user::User;
-use super::{Installed, ServerError, SupervisedProcess, from_template, run_tool, template_name};
+use super::{
+    Installed, ServerError, SupervisedProcess, from_template, run_tool, template_name,
+    version_matches,
+};
 use crate::directory::private_directory;
 use crate::postgres::PostgresTarget;
 
 /// The environment variable that names the first directory to search for `postgres` and `initdb`.
-const DIRECTORY_VARIABLE: &str = "ROWLOCK_POSTGRES_BIN";
+pub(super) const DIRECTORY_VARIABLE: &str = "ROWLOCK_POSTGRES_BIN";
 
 /// The name of the superuser on temporary servers.
 const SUPERUSER: &str = "postgres";
@@ -64,6 +67,25 @@ impl PostgresServer {
     /// Fails if PostgreSQL is not installed or does not start.
     pub fn start() -> Result<PostgresServer, ServerError> {
         let binaries = directories().into_iter().next().ok_or_else(not_installed)?;
+        PostgresServer::start_from(&binaries)
+    }
+
+    /// Starts an installed version that matches `requested`. For example, `18` matches any release
+    /// of PostgreSQL 18.
+    ///
+    /// # Errors
+    /// Fails if no such version is installed or it does not start.
+    pub fn start_version(requested: &str) -> Result<PostgresServer, ServerError> {
+        let matches = |binaries: &PathBuf| {
+            version(binaries).is_some_and(|found| version_matches(&found, requested))
+        };
+        let binaries = directories().into_iter().find(matches).ok_or_else(|| {
+            ServerError::NotInstalled(format!(
+                "PostgreSQL {requested} is not installed: no matching `postgres` found on the \
+                 PATH, under /usr/lib/postgresql, in ${DIRECTORY_VARIABLE} or in the download \
+                 directory; ./provision can download versions 15 to 18"
+            ))
+        })?;
         PostgresServer::start_from(&binaries)
     }
 
@@ -192,7 +214,8 @@ fn version(binaries: &Path) -> Option<String> {
 }
 
 /// Returns the directories that contain server binaries, in order of preference: the environment
-/// variable, `PATH`, then packaged versions from newest to oldest.
+/// variable, `PATH`, packaged versions from newest to oldest, then those that `./provision`
+/// downloaded.
 fn directories() -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();
@@ -234,6 +257,7 @@ fn directories() -> Vec<PathBuf> {
         .rev()
         .map(|(_, directory)| directory)
         .chain([PathBuf::from("/usr/local/pgsql/bin")])
+        .chain(super::provisioned().map(|server| server.join("pgbin")))
         .for_each(add);
     found
 }

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_model::Dialect;
+use rowlock_model::{DefaultVersions, ServerVersion};
 use rowlock_real::server::{Flavor, Installed};
-use rowlock_real::{Journal, LiveHarness, Target};
+use rowlock_real::{LiveHarness, Target};
 use rowlock_scenarios::replay::{Conclusion, Replay, ReplaySource, StepVerdict, replay};
 use rowlock_scenarios::scenario::{Case, Scenario};
 use rowlock_scenarios::source::Source;
@@ -19,7 +19,7 @@ const ATTEMPTS: usize = 20;
 
 /// The idle harnesses. Each has its own server, so that one schedule cannot affect the snapshots of
 /// another.
-type HarnessPool = Arc<Mutex<Vec<(Dialect, LiveHarness)>>>;
+type HarnessPool = Arc<Mutex<Vec<(ServerVersion, LiveHarness)>>>;
 
 pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
     let harnesses = HarnessPool::default();
@@ -32,7 +32,8 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         let text = std::fs::read_to_string(&file).expect("a scenario can be read");
         let name = file.file_stem().unwrap_or_default().to_string_lossy();
         let source = Source::new(file.display().to_string(), text);
-        let scenario = Scenario::parse(source).unwrap_or_else(|error| panic!("{error}"));
+        let scenario = Scenario::parse_with(source, DefaultVersions::OLDEST)
+            .unwrap_or_else(|error| panic!("{error}"));
         for case in scenario.cases {
             let database = case.database;
             let case = Arc::new(case);
@@ -74,12 +75,12 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 fn confirm(harnesses: &HarnessPool, case: &Case, index: usize) -> Result<(), Failed> {
     let idle = {
         let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
-        let at = harnesses.iter().position(|(d, _)| *d == case.database);
+        let at = harnesses.iter().position(|(d, _)| *d == case.version);
         at.map(|at| harnesses.remove(at).1)
     };
     let mut harness = match idle {
         Some(harness) => harness,
-        None => LiveHarness::open(&target(case.database))?,
+        None => LiveHarness::open(&target(case.version))?,
     };
     let mut last = None;
     for _ in 0..ATTEMPTS {
@@ -97,7 +98,7 @@ fn confirm(harnesses: &HarnessPool, case: &Case, index: usize) -> Result<(), Fai
         }
     }
     let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
-    harnesses.push((case.database, harness));
+    harnesses.push((case.version, harness));
     match last {
         Some(run) if run.conclusion == Conclusion::Confirmed => Ok(()),
         Some(run) => Err(report(&run).into()),
@@ -105,13 +106,11 @@ fn confirm(harnesses: &HarnessPool, case: &Case, index: usize) -> Result<(), Fai
     }
 }
 
-/// Returns the server on which the schedules of a database were recorded.
-fn target(database: Dialect) -> Target {
-    match database {
-        Dialect::Postgres => Target::Postgres,
-        Dialect::MySql => Target::MySql(Flavor::MySql, None),
-        Dialect::MariaDb => Target::MySql(Flavor::MariaDb, Some("10.11".to_owned())),
-        Dialect::Sqlite => Target::Sqlite(Journal::Rollback),
+/// Returns the server on which the schedules of a version were recorded.
+fn target(version: ServerVersion) -> Target {
+    match version {
+        ServerVersion::MySql => Target::MySql(Flavor::MySql, None),
+        _ => Target::from(version),
     }
 }
 

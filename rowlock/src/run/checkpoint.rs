@@ -31,10 +31,11 @@ pub(crate) fn header(scenario: &Scenario, case: &Case, mode: &ExploreOptions) ->
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     });
     format!(
-        "rowlock {version}, {hash:016x} of {} bytes, {} {}, {guarantees:?}, symmetry {symmetry}\n",
+        "rowlock {version}, {hash:016x} of {} bytes, {} {} on {}, {guarantees:?}, symmetry {symmetry}\n",
         text.len(),
         case.variant,
-        case.key()
+        case.key(),
+        case.version
     )
 }
 

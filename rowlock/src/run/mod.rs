@@ -105,7 +105,7 @@ pub fn check_case(
     on_progress: &mut OnProgress<'_>,
 ) -> CaseOutcome {
     let pool_size = (case.pooler > 0).then_some(case.pooler);
-    let Some(db) = database::simulator(case.database, pool_size) else {
+    let Some(db) = database::simulator(case.version, pool_size) else {
         let message = format!(
             "{} is not enabled in the Cargo features of `rowlock`",
             case.database

@@ -25,6 +25,7 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
         detail: violation.detail.as_str().into(),
         check: check_query(case, &violation.property),
         database: case.database,
+        version: Some(case.version),
         isolation: case.isolation,
         bounds: case.bounds.clone(),
         granularity: case.granularity,
@@ -52,7 +53,7 @@ pub fn schedule_file_name(case: &ReportCase) -> String {
     let stem = Path::new(&case.file).file_stem().unwrap_or_default();
     let mut parts = vec![stem.to_string_lossy().into_owned()];
     parts.extend(case.variant.clone());
-    parts.push(case.database.to_string());
+    parts.push(case.database_name().to_string());
     parts.push(case.isolation.to_string());
     parts.extend(case.seed.map(|seed| format!("seed-{seed}")));
     let name = parts.join("-");

@@ -1,7 +1,7 @@
 //! Runs a script on a simulated server.
 
 use goldenscript::{Command, Context, Runner};
-use rowlock::{Dialect, Engine, Granularity, Isolation, SessionId};
+use rowlock::{Dialect, Engine, Granularity, Isolation, PostgresVersion, SessionId};
 use rowlock_engine::database::{Configure, Progress, Request, Response, ServerEvent};
 use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
@@ -75,7 +75,7 @@ impl SimulatedDatabase {
         };
         match dialect {
             Dialect::Postgres => {
-                let mut database = Box::<Postgres>::default();
+                let mut database = Box::new(Postgres::with_version(PostgresVersion::V15));
                 database.enable_system_views();
                 database.keep_notices();
                 SimulatedDatabase::Postgres(database)

@@ -15,12 +15,15 @@ use std::time::Duration;
 
 use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
-use rowlock_model::{Dialect, ErrorClass, Guarantee, Isolation, Value};
+use rowlock_model::{
+    DatabaseName, DefaultVersions, Dialect, ErrorClass, Guarantee, Isolation, ServerVersion, Value,
+};
 
 use crate::binding::BoundStatement;
 use crate::expr::{Expr, Layout, Name};
 use crate::pinned::Pinned;
-use crate::source::{FileError, Source, Text};
+use crate::source::{FileError, Problem, Source, Text};
+use crate::versions::default_versions;
 
 pub(crate) use process::unknown_name;
 pub use reader::parse_duration;
@@ -41,12 +44,23 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Parses and validates a scenario.
+    /// Parses and validates a scenario. A database without a version is the newest one, unless
+    /// `ROWLOCK_POSTGRES_VERSION` or `ROWLOCK_MARIADB_VERSION` names another.
+    ///
+    /// # Errors
+    /// Returns every problem in the file, each with its location. Also fails if one of those
+    /// variables names an unknown version.
+    pub fn parse(source: Source) -> Result<Scenario, FileError> {
+        let defaults = defaults_for(&source)?;
+        parse::scenario(source, defaults)
+    }
+
+    /// Like [`parse`](Self::parse), with the versions of the databases that name none.
     ///
     /// # Errors
     /// Returns every problem in the file, each with its location.
-    pub fn parse(source: Source) -> Result<Scenario, FileError> {
-        parse::scenario(source)
+    pub fn parse_with(source: Source, defaults: DefaultVersions) -> Result<Scenario, FileError> {
+        parse::scenario(source, defaults)
     }
 
     /// Converts a PostgreSQL isolation spec ([`crate::spec`]) into a scenario with one case per
@@ -58,8 +72,16 @@ impl Scenario {
     /// Returns every problem in the file with its location, including names that cannot be used in
     /// a schedule.
     pub fn from_spec(source: Source, levels: &[Isolation]) -> Result<Scenario, FileError> {
-        spec::scenario(source, levels)
+        let version = ServerVersion::Postgres(defaults_for(&source)?.postgres);
+        spec::scenario(source, levels, version)
     }
+}
+
+/// Reads the default versions from the environment, and reports a failure as a problem of `source`.
+fn defaults_for(source: &Source) -> Result<DefaultVersions, FileError> {
+    default_versions().map_err(|error| {
+        FileError::new(source.clone(), vec![Problem::new(0..0, error.to_string())])
+    })
 }
 
 /// One variant of a scenario on one database at one isolation level. This is the unit that is
@@ -72,6 +94,10 @@ pub struct Case {
     pub description: Arc<str>,
     /// The database.
     pub database: Dialect,
+    /// The version of the database. The expected verdict and outcomes are those for this version.
+    pub version: ServerVersion,
+    /// Whether the version was requested by name, as opposed to being the default.
+    pub names_version: bool,
     /// The isolation level of sessions that do not specify their own.
     pub isolation: Isolation,
     /// The script that creates the initial state, sent as a single batch.
@@ -101,9 +127,15 @@ pub struct Case {
 }
 
 impl Case {
-    /// Returns the key that identifies this case in the file, such as `postgres/read committed`.
+    /// Returns the database as it was named, with or without a version.
+    pub fn database_name(&self) -> DatabaseName {
+        DatabaseName::new(self.database, self.names_version.then_some(self.version))
+    }
+
+    /// Returns the key that identifies this case in the file, such as `postgres/read committed` or
+    /// `postgres:18/serializable`.
     pub fn key(&self) -> String {
-        format!("{}/{}", self.database, self.isolation)
+        format!("{}/{}", self.database_name(), self.isolation)
     }
 }
 

@@ -1,16 +1,16 @@
 //! Parses the top level of a scenario file and expands its variants into cases with expected
 //! verdicts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
-use rowlock_model::{Dialect, Guarantee, Isolation};
+use rowlock_model::{DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, ServerVersion};
 use toml::de::DeTable;
 
-use super::levels::databases;
+use super::levels::{databases, overlap};
 use super::process::{Context, processes};
 use super::property::{Groups, property};
 use super::reader::{Reader, Table, nearest};
@@ -38,7 +38,7 @@ const VARIANT_KEYS: [&str; 17] = [
     "expect",
 ];
 
-pub(super) fn scenario(source: Source) -> Result<Scenario, FileError> {
+pub(super) fn scenario(source: Source, defaults: DefaultVersions) -> Result<Scenario, FileError> {
     let text = source.text.clone();
     let (document, errors) = DeTable::parse_recoverable(&text);
     if !errors.is_empty() {
@@ -53,14 +53,18 @@ pub(super) fn scenario(source: Source) -> Result<Scenario, FileError> {
         problems: Vec::new(),
     };
     let top = Table::new("a scenario", document.get_ref(), 0..0);
-    let scenario = parse_file(top, &mut reader);
+    let scenario = parse_file(top, defaults, &mut reader);
     match scenario {
         Some(scenario) if reader.problems.is_empty() => Ok(scenario),
         _ => Err(FileError::new(reader.source, reader.problems)),
     }
 }
 
-fn parse_file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
+fn parse_file(
+    mut top: Table<'_>,
+    defaults: DefaultVersions,
+    reader: &mut Reader,
+) -> Option<Scenario> {
     let title = top.required_text(reader, "title");
     let description = top.text(reader, "description");
     let sources = top.texts(reader, "source").unwrap_or_default();
@@ -90,7 +94,13 @@ fn parse_file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
             }
             header = (name.text, description.map_or("".into(), |d| d.text));
         }
-        cases.extend(variant_cases(header, table, has_own_levels, reader));
+        cases.extend(variant_cases(
+            header,
+            table,
+            has_own_levels,
+            defaults,
+            reader,
+        ));
     }
     if cases.is_empty() && reader.problems.is_empty() {
         reader.problem(
@@ -112,6 +122,7 @@ fn variant_cases(
     header: (Arc<str>, Arc<str>),
     mut table: Table<'_>,
     has_own_levels: bool,
+    defaults: DefaultVersions,
     reader: &mut Reader,
 ) -> Vec<Case> {
     let whole = table.clone();
@@ -124,6 +135,7 @@ fn variant_cases(
                 header.clone(),
                 whole.clone(),
                 *database,
+                defaults.resolve(*database),
                 *isolation,
                 &databases,
                 reader,
@@ -138,11 +150,13 @@ fn variant_cases(
 fn case(
     (variant, description): (Arc<str>, Arc<str>),
     mut table: Table<'_>,
-    database: Dialect,
+    name: DatabaseName,
+    version: ServerVersion,
     isolation: Isolation,
-    declared: &[(Dialect, Vec<Isolation>)],
+    declared: &[(DatabaseName, Vec<Isolation>)],
     reader: &mut Reader,
 ) -> Option<Case> {
+    let database = name.dialect();
     table.ignore(&["databases", "isolation"]);
     let setup = table.text_for_database(reader, "setup", database);
     let bounds = bounds(&mut table, reader);
@@ -158,6 +172,7 @@ fn case(
     let guarantees = guarantees(&mut table, reader);
     let context = Context {
         database,
+        version,
         isolation,
         rounds: bounds.rounds,
         cancels: bounds.cancels,
@@ -195,6 +210,8 @@ fn case(
         variant,
         description,
         database,
+        version,
+        names_version: name.version().is_some(),
         isolation,
         setup,
         bounds,
@@ -348,7 +365,7 @@ fn check_variables(program: &Program, reader: &mut Reader) {
 fn pinned_schedules(
     table: &mut Table<'_>,
     context: Context,
-    declared: &[(Dialect, Vec<Isolation>)],
+    declared: &[(DatabaseName, Vec<Isolation>)],
     processes: &[Process],
     reader: &mut Reader,
 ) -> Vec<pinned::Pinned> {
@@ -368,16 +385,24 @@ fn pinned_schedules(
     found
 }
 
-/// A key of `outcome` or `expect`: one or more databases, each with an optional isolation level.
+/// A key of `outcome` or `expect`: one or more databases, each with an optional version and an
+/// optional isolation level.
 pub(super) struct Selector {
-    parts: Vec<(Dialect, Option<Isolation>)>,
+    parts: Vec<(DatabaseName, Option<Isolation>)>,
+}
+
+/// How closely a [`Selector`] matches a case. The more specific of two keys applies.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Specificity {
+    Product,
+    Version,
 }
 
 impl Selector {
     pub(super) fn parse(
         key: &str,
         span: Range<usize>,
-        declared: &[(Dialect, Vec<Isolation>)],
+        declared: &[(DatabaseName, Vec<Isolation>)],
         reader: &mut Reader,
     ) -> Option<Selector> {
         let mut parts = Vec::new();
@@ -392,45 +417,57 @@ impl Selector {
 
     fn part(
         part: &str,
-        declared: &[(Dialect, Vec<Isolation>)],
-    ) -> Result<(Dialect, Option<Isolation>), String> {
+        declared: &[(DatabaseName, Vec<Isolation>)],
+    ) -> Result<(DatabaseName, Option<Isolation>), String> {
         let (name, level) = match part.split_once('/') {
             Some((name, level)) => (name, Some(level)),
             None => (part, None),
         };
-        let database: Dialect = name.parse().map_err(|e| format!("{e}"))?;
+        let database: DatabaseName = name.parse().map_err(|e| format!("{e}"))?;
         let level: Option<Isolation> = match level {
             Some(level) => Some(level.parse().map_err(|e| format!("{e}"))?),
             None => None,
         };
-        let Some((_, levels)) = declared.iter().find(|(d, _)| *d == database) else {
+        let listed = || declared.iter().filter(|(d, _)| overlap(*d, database));
+        if listed().next().is_none() {
             return Err(format!("`{name}` is not listed in `databases`"));
-        };
+        }
         match level {
-            Some(level) if !levels.contains(&level) => Err(format!(
+            Some(level) if !listed().any(|(_, levels)| levels.contains(&level)) => Err(format!(
                 "`{level}` is not one of the isolation levels checked on {database}"
             )),
             _ => Ok((database, level)),
         }
     }
 
-    /// Returns whether the selector matches. A database without a level matches all of its levels.
-    pub(super) fn covers(&self, database: Dialect, isolation: Isolation) -> bool {
-        let mut parts = self.parts.iter();
-        parts.any(|(d, level)| *d == database && level.is_none_or(|level| level == isolation))
+    /// Returns how closely the selector matches a case, if at all. A database without a version or
+    /// level matches all of its versions or levels.
+    pub(super) fn matches(
+        &self,
+        version: ServerVersion,
+        isolation: Isolation,
+    ) -> Option<Specificity> {
+        let parts = self.parts.iter();
+        parts
+            .filter(|(name, level)| name.includes(version) && level.is_none_or(|l| l == isolation))
+            .map(|(name, _)| match name {
+                DatabaseName::Product(_) => Specificity::Product,
+                DatabaseName::Version(_) => Specificity::Version,
+            })
+            .max()
     }
 }
 
 fn expectations(
     table: &mut Table<'_>,
     context: Context,
-    declared: &[(Dialect, Vec<Isolation>)],
+    declared: &[(DatabaseName, Vec<Isolation>)],
     properties: &[Property],
     check: bool,
     reader: &mut Reader,
 ) -> Expectation {
     let table = table.table(reader, "expect", "expect");
-    let mut found: Option<Expectation> = None;
+    let mut found: BTreeMap<Specificity, Expectation> = BTreeMap::new();
     for item in table
         .map(|mut table| table.take_remaining())
         .unwrap_or_default()
@@ -446,18 +483,19 @@ fn expectations(
                 continue;
             }
         };
-        if selector.is_some_and(|s| s.covers(context.database, context.isolation)) {
-            if found.is_some() {
-                let message = format!(
-                    "duplicate expectation for {}/{}",
-                    context.database, context.isolation
-                );
-                reader.problem(item.key_span, message);
-            }
-            found = Some(value);
+        if let Some(key) = selector.and_then(|s| s.matches(context.version, context.isolation))
+            && found.insert(key, value).is_some()
+        {
+            let message = format!(
+                "duplicate expectation for {}/{}",
+                context.database, context.isolation
+            );
+            reader.problem(item.key_span, message);
         }
     }
-    found.unwrap_or(Expectation::Holds)
+    found
+        .pop_last()
+        .map_or(Expectation::Holds, |(_, value)| value)
 }
 
 /// The properties that the explorer always checks.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use rowlock_model::{Dialect, Isolation};
+use rowlock_model::{DatabaseName, Dialect, Isolation, ServerVersion};
 
 use super::parse::{Selector, granularity};
 use super::process::{Context, check_isolation, check_statement, is_label};
@@ -23,7 +23,7 @@ use crate::source::Text;
 pub(super) fn pinned(
     mut table: Table<'_>,
     context: Context,
-    declared: &[(Dialect, Vec<Isolation>)],
+    declared: &[(DatabaseName, Vec<Isolation>)],
     processes: &[Process],
     observers: &[Observer],
     reader: &mut Reader,
@@ -41,7 +41,7 @@ pub(super) fn pinned(
     let connect = table.text(reader, "connect");
     let levels = table.table(reader, "isolation", "isolation");
     let steps = table.tables(reader, "step", "a step");
-    let finals = finals(&mut table, context.database, reader);
+    let finals = finals(&mut table, context.version, reader);
     let has_steps = !steps.is_empty();
     if !has_steps && (connect.is_some() || levels.is_some()) {
         let message = "`connect` and `isolation` can only be set on a pinned schedule that has \
@@ -68,7 +68,7 @@ pub(super) fn pinned(
     };
     let schedule = schedule?;
     let tokens = parse_actions(&schedule, &names, &mut reader.problems);
-    let mut expected = None;
+    let (mut expected, mut best) = (None, None);
     for item in outcome?.take_remaining() {
         let key = Selector::parse(item.key, item.key_span.clone(), declared, reader);
         let texts: Vec<Text> = item
@@ -86,8 +86,9 @@ pub(super) fn pinned(
             reader.problem(item.value.span(), message);
         }
         let parsed = parse_outcomes(&texts, &names, &mut reader.problems);
-        if key.is_some_and(|key| key.covers(context.database, context.isolation)) {
-            expected = Some(parsed);
+        let specificity = key.and_then(|key| key.matches(context.version, context.isolation));
+        if specificity.is_some() && specificity >= best {
+            (expected, best) = (Some(parsed), specificity);
         }
     }
     let events =
@@ -150,20 +151,20 @@ pub(super) fn observers(
     found
 }
 
-fn finals(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Vec<Final> {
+fn finals(table: &mut Table<'_>, version: ServerVersion, reader: &mut Reader) -> Vec<Final> {
     let tables = table.tables(reader, "final", "a final query");
     let mut finals = Vec::new();
     for mut table in tables {
         let sql = table.required_text(reader, "sql");
         let rows = table.required_text(reader, "rows");
-        let databases = super::process::parse_list::<Dialect>(&mut table, "databases", reader);
+        let databases = super::process::parse_list::<DatabaseName>(&mut table, "databases", reader);
         table.finish(reader);
         let (Some(sql), Some(rows)) = (sql, rows) else {
             continue;
         };
-        check_statement(&sql, database, reader);
+        check_statement(&sql, version.dialect(), reader);
         let expected = Expected::parse(&rows.text);
-        let applies = databases.is_none_or(|list| list.iter().any(|(d, _)| *d == database));
+        let applies = databases.is_none_or(|list| list.iter().any(|(d, _)| d.includes(version)));
         match expected {
             Ok(rows) if applies => finals.push(Final { sql, rows }),
             Ok(_) => {}

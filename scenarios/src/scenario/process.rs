@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use rowlock_model::schedule::Granularity;
-use rowlock_model::{Dialect, ErrorClass, Isolation, Value};
+use rowlock_model::{Dialect, ErrorClass, Isolation, ServerVersion, Value};
 
 use super::reader::{Reader, Table, nearest, parse_duration};
 use super::{Body, Process, Program, Step, StepAction};
@@ -24,6 +24,7 @@ const RESERVED: [&str; 20] = [
 #[derive(Clone, Copy)]
 pub(super) struct Context {
     pub(super) database: Dialect,
+    pub(super) version: ServerVersion,
     pub(super) isolation: Isolation,
     pub(super) rounds: u32,
     pub(super) cancels: u32,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::sql_text::statements;
 use rowlock_model::verdict::Bounds;
-use rowlock_model::{Dialect, Isolation};
+use rowlock_model::{Dialect, Isolation, ServerVersion};
 
 use super::process::{check_name, is_label};
 use super::reader::Reader;
@@ -37,7 +37,11 @@ const ERROR_PROPERTIES: [(&str, &str); 5] = [
 ];
 
 /// Builds a scenario from a spec, with one case per variant and isolation level.
-pub(super) fn scenario(source: Source, levels: &[Isolation]) -> Result<Scenario, FileError> {
+pub(super) fn scenario(
+    source: Source,
+    levels: &[Isolation],
+    version: ServerVersion,
+) -> Result<Scenario, FileError> {
     let spec = Spec::parse_unexpanded(&source)?;
     let mut reader = Reader {
         source,
@@ -47,7 +51,14 @@ pub(super) fn scenario(source: Source, levels: &[Isolation]) -> Result<Scenario,
     for variant in variants(&spec) {
         let processes = processes(&spec, &variant, &mut reader);
         for level in levels {
-            cases.push(case(&spec, &variant, &processes, *level, &mut reader));
+            cases.push(case(
+                &spec,
+                &variant,
+                &processes,
+                version,
+                *level,
+                &mut reader,
+            ));
         }
     }
     if !reader.problems.is_empty() {
@@ -110,6 +121,7 @@ fn case(
     spec: &Spec,
     variant: &Variant,
     processes: &[Process],
+    version: ServerVersion,
     isolation: Isolation,
     reader: &mut Reader,
 ) -> Case {
@@ -123,6 +135,8 @@ fn case(
         variant: Arc::clone(&variant.name),
         description: "".into(),
         database: Dialect::Postgres,
+        version,
+        names_version: false,
         isolation,
         setup: join_setups(&spec.setups, &reader.source),
         // Allow one clock advance so that a timeout set by the spec can expire. It has no effect

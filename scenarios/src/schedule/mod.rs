@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rowlock_model::schedule::{Granularity, Schedule};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Bounds;
-use rowlock_model::{Dialect, Isolation};
+use rowlock_model::{DatabaseName, Dialect, Isolation, ServerVersion};
 
 use crate::source::{FileError, Source};
 
@@ -36,6 +36,8 @@ pub struct ScheduleFile {
     pub check: Option<Arc<str>>,
     /// The database.
     pub database: Dialect,
+    /// The version on which the schedule was found, if the file records it.
+    pub version: Option<ServerVersion>,
     /// The default isolation level of the sessions.
     pub isolation: Isolation,
     /// The faults that the exploration was allowed to inject.
@@ -75,6 +77,11 @@ pub struct ScheduleProcess {
 }
 
 impl ScheduleFile {
+    /// Returns the name of the database, with its version if the file records one.
+    pub fn database_name(&self) -> DatabaseName {
+        DatabaseName::new(self.database, self.version)
+    }
+
     /// Parses a schedule file.
     ///
     /// # Errors

@@ -8,7 +8,8 @@ use rowlock_model::schedule::{
 };
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{
-    Column, DbError, Dialect, ErrorClass, Isolation, Notice, Outcome, QueryResult, Row,
+    Column, DatabaseName, DbError, Dialect, ErrorClass, Isolation, Notice, Outcome, QueryResult,
+    Row,
 };
 
 use super::literal::{Cursor, ParseMessage};
@@ -42,6 +43,7 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
         detail: "".into(),
         check: None,
         database: Dialect::Postgres,
+        version: None,
         isolation: Isolation::ReadCommitted,
         bounds: Bounds::default(),
         granularity: Granularity::Statement,
@@ -214,7 +216,8 @@ fn header<'a>(
         "check" => file.check = Some(text(line, &mut cursor, lines)?),
         "setup" => file.setup = Some(text(line, &mut cursor, lines)?),
         "database" => {
-            file.database = parse_from_str(line, &mut cursor)?;
+            let name: DatabaseName = parse_from_str(line, &mut cursor)?;
+            (file.database, file.version) = (name.dialect(), name.version());
             seen.database = true;
         }
         "isolation" => {

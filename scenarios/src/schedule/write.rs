@@ -27,7 +27,7 @@ impl fmt::Display for ScheduleFile {
         if let Some(check) = &self.check {
             writeln!(f, "check{}", text(check))?;
         }
-        writeln!(f, "database: {}", self.database)?;
+        writeln!(f, "database: {}", self.database_name())?;
         writeln!(f, "isolation: {}", self.isolation)?;
         if self.bounds != Bounds::default() {
             writeln!(f, "bounds: {}", bounds(&self.bounds))?;

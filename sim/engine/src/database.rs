@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
+use rowlock_model::{
+    BatchResult, DbError, Dialect, Isolation, QueryResult, Row, ServerVersion, Value,
+};
 
 use crate::trace::{Tracer, VolatileInputs};
 use crate::uncommitted;
@@ -188,6 +190,9 @@ pub enum MemoMode {
 pub trait Database {
     /// Returns the database product that this server simulates.
     fn dialect(&self) -> Dialect;
+
+    /// Returns the product and version that this server simulates.
+    fn server_version(&self) -> ServerVersion;
 
     /// Opens a session with the default isolation level `isolation`, or the server's default if it
     /// is `None`.

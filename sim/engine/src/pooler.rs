@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{DbError, Dialect, Isolation, Row, TransactionStatus, Value};
+use rowlock_model::{DbError, Dialect, Isolation, Row, ServerVersion, TransactionStatus, Value};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::database::{
@@ -281,6 +281,10 @@ fn changes_tracked_setting(text: &str) -> bool {
 impl<D: Poolable> Database for Pooler<D> {
     fn dialect(&self) -> Dialect {
         self.db.dialect()
+    }
+
+    fn server_version(&self) -> ServerVersion {
+        self.db.server_version()
     }
 
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {

@@ -25,8 +25,8 @@ use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{
-    BatchResult, Column, DbError, Dialect, Isolation, QueryResult, Row, Session, TransactionStatus,
-    Value,
+    BatchResult, Column, DbError, Dialect, Isolation, PostgresVersion, QueryResult, Row,
+    ServerVersion, Session, TransactionStatus, Value,
 };
 
 use crate::{Control, Worker};
@@ -343,6 +343,10 @@ fn mul_add(sum: u128, number: i64, factor: u128) -> u128 {
 impl Database for Toy {
     fn dialect(&self) -> Dialect {
         Dialect::Postgres
+    }
+
+    fn server_version(&self) -> ServerVersion {
+        ServerVersion::Postgres(PostgresVersion::default())
     }
 
     fn connect(&mut self, _: Option<Isolation>) -> SessionId {

@@ -12,7 +12,9 @@ use rowlock_engine::database::{
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
+use rowlock_model::{
+    BatchResult, DbError, Dialect, Isolation, QueryResult, Row, ServerVersion, Value,
+};
 use rowlock_sql_mysql_sqlite::parse;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 use rustc_hash::FxHashMap;
@@ -532,6 +534,10 @@ impl MySql {
 impl Database for MySql {
     fn dialect(&self) -> Dialect {
         self.store.flavor.dialect()
+    }
+
+    fn server_version(&self) -> ServerVersion {
+        self.store.flavor.server_version()
     }
 
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {

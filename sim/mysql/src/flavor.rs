@@ -1,6 +1,6 @@
 //! All behavioral differences between the simulated MySQL and MariaDB versions.
 
-use rowlock_model::{Dialect, Isolation};
+use rowlock_model::{Dialect, Isolation, MariaDbVersion, ServerVersion};
 use rowlock_sql_mysql_sqlite::exec::storage::TieOrder;
 use rowlock_sql_mysql_sqlite::types::Collation;
 
@@ -62,6 +62,14 @@ impl Flavor {
         snapshot_isolation: true,
     };
 
+    /// Returns a version of MariaDB with its default configuration.
+    pub fn mariadb(version: MariaDbVersion) -> Flavor {
+        match version {
+            MariaDbVersion::V10_11 => Flavor::MARIADB_10_11,
+            MariaDbVersion::V11_8 => Flavor::MARIADB_11_8,
+        }
+    }
+
     /// Returns this flavor with `innodb_snapshot_isolation` set to `on`. Has no effect on MySQL.
     #[must_use]
     pub fn with_snapshot_isolation(self, on: bool) -> Flavor {
@@ -98,6 +106,15 @@ impl Flavor {
         match self.server {
             Server::MySql97 => Dialect::MySql,
             Server::MariaDb1011 | Server::MariaDb118 => Dialect::MariaDb,
+        }
+    }
+
+    /// Returns the product and version.
+    pub fn server_version(self) -> ServerVersion {
+        match self.server {
+            Server::MySql97 => ServerVersion::MySql,
+            Server::MariaDb1011 => ServerVersion::MariaDb(MariaDbVersion::V10_11),
+            Server::MariaDb118 => ServerVersion::MariaDb(MariaDbVersion::V11_8),
         }
     }
 

@@ -1,4 +1,4 @@
-//! A deterministic simulator of PostgreSQL 15.
+//! A deterministic simulator of PostgreSQL 15 to 18.
 //!
 //! [`Postgres`] is the server. It executes the plans of `rowlock-sql-postgres` on a [`Store`],
 //! which manages rows, transactions and locks by the rules in this crate's `README.md`.

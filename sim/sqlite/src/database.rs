@@ -10,7 +10,9 @@ use rowlock_engine::database::{
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
+use rowlock_model::{
+    BatchResult, DbError, Dialect, Isolation, QueryResult, Row, ServerVersion, Value,
+};
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::parse::Parsed;
@@ -201,6 +203,10 @@ impl Sqlite {
 impl Database for Sqlite {
     fn dialect(&self) -> Dialect {
         Dialect::Sqlite
+    }
+
+    fn server_version(&self) -> ServerVersion {
+        ServerVersion::Sqlite
     }
 
     fn connect(&mut self, _isolation: Option<Isolation>) -> SessionId {

@@ -12,7 +12,9 @@ use rowlock_engine::calendar;
 use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::value::civil;
-use rowlock_model::{BatchResult, DbError, ErrorClass, Isolation, Notice, QueryResult, Value};
+use rowlock_model::{
+    BatchResult, DbError, ErrorClass, Isolation, Notice, PostgresVersion, QueryResult, Value,
+};
 use rowlock_postgres::{DeadlockTimer, Message, Postgres, pid};
 use rowlock_scenarios::harness::HarnessError;
 use rowlock_scenarios::spec::{
@@ -34,6 +36,7 @@ struct Connection {
 #[derive(Debug, Default)]
 pub struct SimSpecHarness {
     db: Postgres,
+    version: PostgresVersion,
     isolation: Option<Isolation>,
     connections: Vec<Connection>,
     /// The waiting sessions, longest waiter first.
@@ -62,8 +65,10 @@ fn failure(message: impl Into<String>) -> HarnessError {
 impl SimSpecHarness {
     /// Creates a harness whose sessions default to `isolation`, or to the server's default if
     /// `None`.
-    pub fn new(isolation: Option<Isolation>) -> SimSpecHarness {
+    pub fn new(version: PostgresVersion, isolation: Option<Isolation>) -> SimSpecHarness {
         SimSpecHarness {
+            db: Postgres::with_version(version),
+            version,
             isolation,
             ..SimSpecHarness::default()
         }
@@ -167,7 +172,7 @@ impl SpecHarness for SimSpecHarness {
     }
 
     fn open(&mut self, names: &[String]) -> Result<(), HarnessError> {
-        *self = SimSpecHarness::new(self.isolation);
+        *self = SimSpecHarness::new(self.version, self.isolation);
         self.db.keep_notices();
         for name in names {
             let session = self.db.connect_client(self.isolation, name);

@@ -194,9 +194,9 @@ mod tests {
     /// Asserts that a spec gives the same output with and without the cache. Returns the number of
     /// exchanges cached at the end.
     fn assert_cache_is_transparent(text: &str) -> usize {
-        let mut harness = SimSpecHarness::new(None);
+        let mut harness = SimSpecHarness::default();
         let cached = outputs(text, &mut harness);
-        let uncached = outputs(text, &mut Uncached(SimSpecHarness::new(None)));
+        let uncached = outputs(text, &mut Uncached(SimSpecHarness::default()));
         assert_eq!(cached, uncached);
         let prefix = harness.cache.prefix;
         prefix.map_or(0, |prefix| prefix.exchanges.len())

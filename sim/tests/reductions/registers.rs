@@ -14,7 +14,10 @@ use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{DbError, Dialect, Isolation, QueryResult, Row, Session as _, Value};
+use rowlock_model::{
+    DbError, Dialect, Isolation, PostgresVersion, QueryResult, Row, ServerVersion, Session as _,
+    Value,
+};
 
 /// The number of registers.
 const REGISTERS: usize = 3;
@@ -52,6 +55,10 @@ impl Registers {
 impl Database for Registers {
     fn dialect(&self) -> Dialect {
         Dialect::Postgres
+    }
+
+    fn server_version(&self) -> ServerVersion {
+        ServerVersion::Postgres(PostgresVersion::default())
     }
 
     fn connect(&mut self, _: Option<Isolation>) -> SessionId {

@@ -29,6 +29,7 @@ mod shapes;
 mod statements;
 
 use libtest_mimic::{Failed, Trial};
+use rowlock::PostgresVersion;
 use rowlock::internals::model::Dialect;
 use rowlock::internals::mysql::{MySql, flavor};
 use rowlock::internals::postgres::Postgres;
@@ -78,6 +79,7 @@ impl Server {
 
     fn version(self) -> Option<&'static str> {
         match self {
+            Server::Postgres => Some("15"),
             Server::MariaDb => Some("10.11"),
             Server::MariaDb11 => Some("11.8"),
             _ => None,
@@ -88,7 +90,9 @@ impl Server {
     fn is_ignored(self, installed: &[Installed]) -> bool {
         let is_installed = installed.iter().any(|server| {
             server.dialect == self.dialect()
-                && self.version().is_none_or(|v| server.version.contains(v))
+                && self
+                    .version()
+                    .is_none_or(|v| server.version.contains(&format!(" {v}.")))
         });
         !is_installed && (!crate::is_live_required() || self == Server::MariaDb11)
     }
@@ -97,7 +101,7 @@ impl Server {
     fn real(self) -> Result<LiveHarness, Failed> {
         let version = self.version().map(str::to_owned);
         Ok(LiveHarness::open(&match self {
-            Server::Postgres => Target::Postgres,
+            Server::Postgres => Target::PostgresVersion("15".to_owned()),
             Server::MySql => Target::MySql(Flavor::MySql, version),
             Server::MariaDb | Server::MariaDb11 => Target::MySql(Flavor::MariaDb, version),
             Server::Sqlite => Target::Sqlite(Journal::Rollback),
@@ -109,7 +113,9 @@ impl Server {
         let name = format!("simulated {}", self.name());
         let mysql = |flavor| move || MySql::new(flavor);
         match self {
-            Server::Postgres => SimHarness::new(name, Postgres::default),
+            Server::Postgres => {
+                SimHarness::new(name, || Postgres::with_version(PostgresVersion::V15))
+            }
             Server::MySql => SimHarness::new(name, mysql(flavor::Flavor::MYSQL)),
             Server::MariaDb => SimHarness::new(name, mysql(flavor::Flavor::MARIADB_10_11)),
             Server::MariaDb11 => SimHarness::new(name, mysql(flavor::Flavor::MARIADB_11_8)),

@@ -17,7 +17,7 @@ pub(super) fn start(dialect: Dialect) -> Result<LiveHarness> {
     let target = match dialect {
         Dialect::MySql => Target::MySql(Flavor::MySql, None),
         Dialect::MariaDb => Target::MySql(Flavor::MariaDb, Some("10.11".to_owned())),
-        _ => Target::Postgres,
+        _ => Target::PostgresVersion("15".to_owned()),
     };
     Ok(LiveHarness::open(&target)?)
 }

@@ -25,7 +25,7 @@ use rowlock_engine::database::{
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{DbError, Dialect, Isolation, Row, Value};
+use rowlock_model::{DbError, Dialect, Isolation, Row, ServerVersion, Value};
 
 use self::server::{LazyServer, Operation, Outcome, union_footprints};
 
@@ -43,6 +43,10 @@ impl Memoized {
 impl Database for Memoized {
     fn dialect(&self) -> Dialect {
         self.0.borrow().db.dialect()
+    }
+
+    fn server_version(&self) -> ServerVersion {
+        self.0.borrow().db.server_version()
     }
 
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {

@@ -15,7 +15,10 @@ use rowlock_engine::database::{
 use rowlock_engine::pooler::Poolable;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{DbError, Dialect, Isolation, Notice, QueryResult, TransactionStatus, Value};
+use rowlock_model::{
+    DbError, Dialect, Isolation, Notice, PostgresVersion, QueryResult, ServerVersion,
+    TransactionStatus, Value,
+};
 use rowlock_sql_postgres::parse;
 use rowlock_sql_postgres::plan::types::Type;
 use rustc_hash::FxHashMap;
@@ -84,11 +87,20 @@ struct ActiveRequest<'a> {
 }
 
 impl Postgres {
-    /// Creates a server with an empty database and its clock set to `now_micros` (microseconds
-    /// since the Unix epoch).
+    /// Creates a server of the newest version with an empty database and its clock set to
+    /// `now_micros` (microseconds since the Unix epoch).
     pub fn new(now_micros: i64) -> Postgres {
+        Postgres::from_store(Store::new(now_micros))
+    }
+
+    /// Creates a server of the given version with an empty database.
+    pub fn with_version(version: PostgresVersion) -> Postgres {
+        Postgres::from_store(Store::with_version(START_MICROS, version))
+    }
+
+    fn from_store(store: Store) -> Postgres {
         Postgres {
-            store: Store::new(now_micros),
+            store,
             prepared: Vec::new(),
             texts: Vec::new(),
             ids: FxHashMap::default(),
@@ -334,6 +346,10 @@ impl Poolable for Postgres {
 impl Database for Postgres {
     fn dialect(&self) -> Dialect {
         Dialect::Postgres
+    }
+
+    fn server_version(&self) -> ServerVersion {
+        ServerVersion::Postgres(self.store.server_version)
     }
 
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use rowlock_engine::stamp;
 use rowlock_engine::world::{Digest, World};
+use rowlock_model::PostgresVersion;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_postgres::parse::control::Privilege;
 use rowlock_sql_postgres::plan::catalog::{
@@ -26,6 +27,8 @@ use crate::{Object, RelId};
 /// One version of the database schema.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Schema {
+    /// The version of the server, which determines the built-in objects and the accepted syntax.
+    pub(crate) server_version: PostgresVersion,
     /// The schemas other than `public`, with their OIDs.
     pub(crate) schemas: BTreeMap<Arc<str>, RelationId>,
     /// The search path for unqualified names. `None` means only `public`.
@@ -308,6 +311,10 @@ impl Schema {
 }
 
 impl catalog::Catalog for Schema {
+    fn server_version(&self) -> PostgresVersion {
+        self.server_version
+    }
+
     fn is_referenced(&self, id: RelationId) -> bool {
         self.references(id).next().is_some()
     }
@@ -417,6 +424,18 @@ impl catalog::Catalog for Schema {
 }
 
 impl Catalog {
+    /// Returns the catalog of an empty database.
+    pub(crate) fn new(server_version: PostgresVersion) -> Catalog {
+        let committed = Rc::new(Schema {
+            server_version,
+            ..Schema::default()
+        });
+        Catalog {
+            committed,
+            ..Catalog::default()
+        }
+    }
+
     /// Returns the schema that a session sees and a stamp that identifies its content.
     #[inline]
     pub(crate) fn view(&self, session: Option<SessionId>) -> (&Rc<Schema>, u64) {

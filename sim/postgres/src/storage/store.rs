@@ -10,6 +10,7 @@ use rowlock_engine::database::{Abstraction, Footprint, Mark};
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::{Digest, Renaming, Slot, World};
 use rowlock_engine::{server_ids, stamp};
+use rowlock_model::PostgresVersion;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_postgres::plan::catalog::Catalog as _;
 use rowlock_sql_postgres::plan::qualified::{self, PUBLIC};
@@ -62,6 +63,8 @@ type SearchPathCache = FxHashMap<(u64, Arc<[Arc<str>]>), (Rc<Schema>, u64)>;
 #[derive(Clone, Debug)]
 pub struct Store {
     pub(crate) world: World<Object>,
+    /// The version of PostgreSQL. It never changes, so it is not part of the state.
+    pub(crate) server_version: PostgresVersion,
     /// The slots of the state and the transaction of each session ever opened. Undoing the opening
     /// of a session leaves a stale entry, which the next session replaces.
     slots: Vec<(Slot, Slot)>,
@@ -125,8 +128,13 @@ const SERVER: Slot = Slot(0);
 const CATALOG: Slot = Slot(1);
 
 impl Store {
-    /// Creates an empty database with its clock set to `now_micros`.
+    /// Creates an empty database of the newest version with its clock set to `now_micros`.
     pub fn new(now_micros: i64) -> Store {
+        Store::with_version(now_micros, PostgresVersion::default())
+    }
+
+    /// Like [`new`](Self::new), for the given version.
+    pub fn with_version(now_micros: i64, server_version: PostgresVersion) -> Store {
         let mut world: World<Object> = World::new();
         // The counter holds the last assigned ID.
         world.counters_mut().xid = (server_ids::POSTGRES_TRANSACTION.start - 1) as u32;
@@ -142,12 +150,13 @@ impl Store {
         };
         let slot = world.create(None, Object::Server(server));
         assert_eq!(slot, SERVER);
-        let slot = world.create(None, Object::Catalog(Catalog::default()));
+        let slot = world.create(None, Object::Catalog(Catalog::new(server_version)));
         assert_eq!(slot, CATALOG);
         let slot = world.create(None, Object::Ssi(Ssi::default()));
         assert_eq!(slot, crate::txn::ssi::SLOT);
         Store {
             world,
+            server_version,
             slots: Vec::new(),
             search_path_cache: RefCell::default(),
             function_plans: FxHashMap::default(),

@@ -2,6 +2,7 @@
 //!
 //! An unqualified name is resolved using the session's search path.
 
+use rowlock_model::PostgresVersion;
 use std::fmt;
 use std::sync::Arc;
 
@@ -451,6 +452,10 @@ pub enum Relation {
 /// Resolves names. `schema` is the qualifier written in the statement; if it is `None`, the search
 /// path applies.
 pub trait Catalog {
+    /// Returns the version of the server, which determines the built-in objects and the accepted
+    /// syntax.
+    fn server_version(&self) -> PostgresVersion;
+
     /// Returns whether a schema with this name exists.
     fn has_schema(&self, name: &str) -> bool {
         name == PUBLIC

@@ -1,0 +1,33 @@
+//! Reads the default server versions from the environment.
+
+use rowlock_model::{DefaultVersions, Dialect, ServerVersion, VersionError};
+
+/// The environment variables that replace the default version of a product.
+const VARIABLES: [(&str, Dialect); 2] = [
+    ("ROWLOCK_POSTGRES_VERSION", Dialect::Postgres),
+    ("ROWLOCK_MARIADB_VERSION", Dialect::MariaDb),
+];
+
+/// The error for an environment variable that names a version that is not simulated.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{variable}: {error}")]
+pub struct VariableError {
+    variable: &'static str,
+    error: VersionError,
+}
+
+/// Returns the newest versions, or those that `ROWLOCK_POSTGRES_VERSION` and
+/// `ROWLOCK_MARIADB_VERSION` name. An empty variable counts as unset.
+///
+/// # Errors
+/// Fails if a variable names a version that is not simulated.
+pub fn default_versions() -> Result<DefaultVersions, VariableError> {
+    let mut defaults = DefaultVersions::default();
+    for (variable, dialect) in VARIABLES {
+        if let Some(number) = std::env::var_os(variable).filter(|value| !value.is_empty()) {
+            let version = ServerVersion::from_number(dialect, &number.to_string_lossy());
+            defaults = defaults.with(version.map_err(|error| VariableError { variable, error })?);
+        }
+    }
+    Ok(defaults)
+}
