@@ -72,7 +72,7 @@ impl ErrorClass {
             "23505" => ErrorClass::Unique,
             "57014" => ErrorClass::Cancelled,
             "25P02" => ErrorClass::TransactionAborted,
-            "57P01" | "57P02" | "57P03" | "57P05" | "25P03" => ErrorClass::ConnectionLost,
+            "57P01" | "57P02" | "57P03" | "57P05" | "25P03" | "25P04" => ErrorClass::ConnectionLost,
             _ => match code.get(..2) {
                 Some("08") => ErrorClass::ConnectionLost,
                 Some("23") => ErrorClass::Constraint,

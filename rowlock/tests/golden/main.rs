@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `simulated::SERVER/SCRIPT` | the simulator prints the script's expected output |
 //! | `live::SERVER/SCRIPT` | so does the real server, except for `pinned/SERVER.txt` |
+//! | `versions::postgres-N` | a newer PostgreSQL agrees with its simulator on all scripts (ignored) |
 //! | `omissions::SERVER` | `pinned/SERVER-omitted.txt` lists all that `live` leaves out |
 //!
 //! The tests for a server that is not installed are listed as ignored, with the reason. With
@@ -20,7 +21,7 @@ mod simulated;
 use std::sync::Arc;
 
 use libtest_mimic::{Arguments, Trial};
-use rowlock::Dialect;
+use rowlock::{Dialect, PostgresVersion, ServerVersion};
 use rowlock_real::server::installed;
 use rowlock_testing::needs_program;
 
@@ -61,12 +62,40 @@ fn main() -> Result<()> {
         }));
         suites.push(suite);
     }
+    for version in [
+        PostgresVersion::V16,
+        PostgresVersion::V17,
+        PostgresVersion::V18,
+    ] {
+        let name = format!(
+            "versions::postgres-{}",
+            ServerVersion::Postgres(version).number()
+        );
+        trials.push(test(name, move || check_newer_postgres(version)).with_ignored_flag(true));
+    }
     let conclusion = libtest_mimic::run(&arguments, trials);
     // Dropping a suite stops its servers.
     for suite in suites {
         suite.print_totals();
     }
     conclusion.exit()
+}
+
+/// Compares a real server of a newer version with its simulator, on all PostgreSQL scripts.
+fn check_newer_postgres(version: PostgresVersion) -> Result<()> {
+    let suite = LiveSuite::new(Dialect::Postgres);
+    let mut failures = Vec::new();
+    for mut script in Script::load_all(Dialect::Postgres)? {
+        script.newer = Some(version);
+        if let Err(error) = suite.check(&script) {
+            failures.push(format!("{}: {error}", script.name));
+        }
+    }
+    suite.print_totals();
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(failures.join("\n").into()),
+    }
 }
 
 fn test(name: String, run: impl FnOnce() -> Result<()> + Send + 'static) -> Trial {

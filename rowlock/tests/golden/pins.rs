@@ -9,7 +9,7 @@ use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use rowlock::Dialect;
+use rowlock::{Dialect, PostgresVersion, ServerVersion};
 
 use crate::script::Script;
 use crate::{Result, is_updating};
@@ -68,8 +68,11 @@ struct PinFile {
 }
 
 impl PinFile {
-    fn read(dialect: Dialect) -> Result<PinFile> {
-        let path = directory().join(format!("{}.txt", dialect.name()));
+    fn read(dialect: Dialect, newer: Option<PostgresVersion>) -> Result<PinFile> {
+        let path = directory().join(match newer.map(ServerVersion::Postgres) {
+            Some(version) => format!("{dialect}-{}.txt", version.number()),
+            None => format!("{dialect}.txt"),
+        });
         let mut header = String::new();
         let mut entries: Vec<(String, Difference)> = Vec::new();
         let mut reason = UNEXPLAINED;
@@ -134,7 +137,9 @@ pub(crate) fn directory() -> PathBuf {
 /// Returns the pinned differences of a script, in command order.
 pub(crate) fn pinned(script: &Script) -> Result<Vec<Difference>> {
     let _lock = FILES.lock().unwrap_or_else(PoisonError::into_inner);
-    let entries = PinFile::read(script.dialect)?.entries.into_iter();
+    let entries = PinFile::read(script.dialect, script.newer)?
+        .entries
+        .into_iter();
     let mut pinned: Vec<Difference> = entries.map(|(_, difference)| difference).collect();
     pinned.retain(|difference| difference.script == script.name);
     pinned.sort();
@@ -144,7 +149,7 @@ pub(crate) fn pinned(script: &Script) -> Result<Vec<Difference>> {
 /// Checks that exactly the differences in `found` are pinned for a script, each with a reason.
 pub(crate) fn check(script: &Script, found: &[Difference]) -> Result<()> {
     let _lock = FILES.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut file = PinFile::read(script.dialect)?;
+    let mut file = PinFile::read(script.dialect, script.newer)?;
     if is_updating() {
         file.replace(script, found);
         file.write()?;
@@ -176,7 +181,7 @@ pub(crate) fn check(script: &Script, found: &[Difference]) -> Result<()> {
 /// Checks that every pinned difference belongs to one of `scripts`.
 pub(crate) fn check_scripts_exist(dialect: Dialect, scripts: &[Script]) -> Result<()> {
     let _lock = FILES.lock().unwrap_or_else(PoisonError::into_inner);
-    for (_, pin) in PinFile::read(dialect)?.entries {
+    for (_, pin) in PinFile::read(dialect, None)?.entries {
         if !scripts.iter().any(|script| script.name == pin.script) {
             return Err(format!("the script of a pinned difference does not exist:\n{pin}").into());
         }

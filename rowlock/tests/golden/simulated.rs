@@ -51,11 +51,15 @@ pub(crate) fn check(script: &Script) -> Result<()> {
 /// Returns the expected output of a script, command by command.
 ///
 /// A script file groups its output by block, so this runs the simulator to find the part that
-/// belongs to each command, and verifies that the parts add up to the file.
+/// belongs to each command, and verifies that the parts add up to the file. On a newer version,
+/// the simulator's output is the expected one.
 pub(crate) fn transcript(script: &Script) -> Result<Transcript> {
     let mut server = Simulator::new(script.dialect);
+    if let Some(version) = script.newer {
+        server.database = SimulatedDatabase::postgres(version);
+    }
     let text = goldenscript::generate(&mut server, &script.text)?;
-    if text != script.text && !is_updating() {
+    if text != script.text && script.newer.is_none() && !is_updating() {
         let name = &script.name;
         return Err(format!("the `simulated` test of {name} must pass first").into());
     }
@@ -74,16 +78,18 @@ impl SimulatedDatabase {
             SimulatedDatabase::MySql(Box::new(MySql::with_database(flavor, MYSQL_DATABASE)))
         };
         match dialect {
-            Dialect::Postgres => {
-                let mut database = Box::new(Postgres::with_version(PostgresVersion::V15));
-                database.enable_system_views();
-                database.keep_notices();
-                SimulatedDatabase::Postgres(database)
-            }
+            Dialect::Postgres => SimulatedDatabase::postgres(PostgresVersion::V15),
             Dialect::MySql => innodb(Flavor::MYSQL),
             Dialect::MariaDb => innodb(Flavor::MARIADB_10_11),
             Dialect::Sqlite => SimulatedDatabase::Sqlite(Box::default()),
         }
+    }
+
+    fn postgres(version: PostgresVersion) -> SimulatedDatabase {
+        let mut database = Box::new(Postgres::with_version(version));
+        database.enable_system_views();
+        database.keep_notices();
+        SimulatedDatabase::Postgres(database)
     }
 
     fn engine(&self) -> &dyn Engine {

@@ -1,5 +1,5 @@
 //! Constructors for PostgreSQL errors. The SQLSTATE, message, DETAIL and constraint name match a
-//! version 15 server exactly. There is one function per error, so that each wording exists in one
+//! server exactly. There is one function per error, so that each wording exists in one
 //! place.
 
 use std::fmt::Display;
@@ -102,6 +102,11 @@ pub(crate) fn idle_in_transaction_timeout() -> DbError {
         "25P03",
         "terminating connection due to idle-in-transaction timeout",
     )
+}
+
+/// 25P04: `transaction_timeout` expired.
+pub(crate) fn transaction_timeout() -> DbError {
+    DbError::postgres("25P04", "terminating connection due to transaction timeout")
 }
 
 /// 57P05: `idle_session_timeout` expired.
@@ -294,6 +299,26 @@ pub(crate) fn foreign_key_still_referenced(
     .with_constraint(constraint)
 }
 
+/// 23001: the row is referenced by a foreign key with `RESTRICT` (since PostgreSQL 18).
+pub(crate) fn restrict_violation(
+    parent: &str,
+    constraint: &str,
+    columns: &str,
+    values: &str,
+    child: &str,
+) -> DbError {
+    DbError::postgres(
+        "23001",
+        format!(
+            "update or delete on table \"{parent}\" violates RESTRICT setting of foreign key constraint \"{constraint}\" on table \"{child}\""
+        ),
+    )
+    .with_detail(format!(
+        "Key ({columns})=({values}) is referenced from table \"{child}\"."
+    ))
+    .with_constraint(constraint)
+}
+
 /// 21000: `ON CONFLICT DO UPDATE` found a row that the same command inserted or updated.
 pub(crate) fn upsert_twice() -> DbError {
     DbError::postgres(
@@ -355,6 +380,11 @@ pub(crate) fn unknown_setting(name: &str) -> DbError {
     if crate::session::parameters::is_unmodeled(name) {
         return DbError::unsupported(format!("the parameter {name}"), None);
     }
+    unrecognized_parameter(name)
+}
+
+/// 42704: the server's version has no such setting.
+pub(crate) fn unrecognized_parameter(name: &str) -> DbError {
     DbError::postgres(
         "42704",
         format!("unrecognized configuration parameter \"{name}\""),

@@ -84,7 +84,7 @@ impl LiveSuite {
             Dialect::Sqlite => sqlite::run(steps)?,
             dialect => {
                 let idle = lock(&self.idle).pop();
-                let mut harness = idle.map_or_else(|| server::start(dialect), Ok)?;
+                let mut harness = idle.map_or_else(|| server::start(dialect, script.newer), Ok)?;
                 // After an error the server is in an unknown state, so it is not reused.
                 let outputs = server::run(&mut harness, steps)?;
                 lock(&self.idle).push(harness);
@@ -100,6 +100,14 @@ impl LiveSuite {
                     script, position, &step.text, &expected, &actual,
                 ));
             }
+        }
+        if script.newer.is_some() {
+            // A newer version's file lists only the differences that the recorded version lacks.
+            let known = pins::pinned(&Script {
+                newer: None,
+                ..script.clone()
+            })?;
+            found.retain(|difference| !known.contains(difference));
         }
         Ok(found)
     }

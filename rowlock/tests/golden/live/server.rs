@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rowlock::{Dialect, Isolation, SessionId};
+use rowlock::{Dialect, Isolation, PostgresVersion, ServerVersion, SessionId};
 use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHarness, Target};
 use rowlock_scenarios::harness::{Completion, Harness};
@@ -12,12 +12,12 @@ use crate::Result;
 use crate::output::{Output, Status, Wait};
 use crate::script::{Action, Step, is_innodb};
 
-/// Starts the server on which the scripts of a dialect were recorded.
-pub(super) fn start(dialect: Dialect) -> Result<LiveHarness> {
+/// Starts the server on which the scripts of a dialect were recorded, or a newer PostgreSQL.
+pub(super) fn start(dialect: Dialect, newer: Option<PostgresVersion>) -> Result<LiveHarness> {
     let target = match dialect {
         Dialect::MySql => Target::MySql(Flavor::MySql, None),
         Dialect::MariaDb => Target::MySql(Flavor::MariaDb, Some("10.11".to_owned())),
-        _ => Target::PostgresVersion("15".to_owned()),
+        _ => ServerVersion::Postgres(newer.unwrap_or(PostgresVersion::V15)).into(),
     };
     Ok(LiveHarness::open(&target)?)
 }

@@ -213,7 +213,7 @@ impl Postgres {
         if let Some(script) = self.scripts.get(text) {
             return script.clone();
         }
-        let script = parse(text);
+        let script = parse(text, self.store.server_version);
         self.scripts.insert(text.into(), script.clone());
         script
     }
@@ -227,9 +227,17 @@ impl Postgres {
             return timers;
         }
         let due = |since: i64, ms: i64| since + ms * 1_000;
+        let limit_ms = settings.transaction_timeout_ms;
+        if let Some(at) = state.transaction.and_then(|t| t.timer.due_micros)
+            && limit_ms > 0
+        {
+            timers.push((at, errors::transaction_timeout(), true));
+        }
+        // The server ignores a statement or idle timeout that is not shorter than that limit.
+        let is_in_force = |ms: i64| ms > 0 && (limit_ms == 0 || ms < limit_ms);
         if let Some(pending) = &state.pending {
             if matches!(pending.waiting, WaitReason::Interrupted(_)) {
-                return timers;
+                return Vec::new();
             }
             let waits =
                 matches!(pending.waiting, WaitReason::Lock) && !self.store.is_granted(session);
@@ -237,7 +245,7 @@ impl Postgres {
                 let at = due(pending.since_micros, settings.lock_timeout_ms);
                 timers.push((at, errors::lock_timeout(), false));
             }
-            if settings.statement_timeout_ms > 0 {
+            if is_in_force(settings.statement_timeout_ms) {
                 let at = due(pending.start_micros, settings.statement_timeout_ms);
                 timers.push((at, errors::statement_timeout(), false));
             }
@@ -246,7 +254,7 @@ impl Postgres {
                 let at = due(state.idle_since_micros, settings.idle_session_timeout_ms);
                 timers.push((at, errors::idle_session_timeout(), true));
             }
-        } else if settings.idle_in_transaction_session_timeout_ms > 0 {
+        } else if is_in_force(settings.idle_in_transaction_session_timeout_ms) {
             let ms = settings.idle_in_transaction_session_timeout_ms;
             let at = due(state.idle_since_micros, ms);
             timers.push((at, errors::idle_in_transaction_timeout(), true));
@@ -329,8 +337,9 @@ impl Postgres {
     }
 }
 
-fn parse(text: &str) -> Script {
-    let statements = parse::parse(text)?;
+fn parse(text: &str, version: PostgresVersion) -> Script {
+    let statements =
+        parse::parse(text).map_err(|error| parse::newer::refine_error(error, text, version))?;
     Ok(statements
         .into_iter()
         .map(|s| Rc::new(Parsed::new(s)))
@@ -353,7 +362,8 @@ impl Database for Postgres {
     }
 
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {
-        let settings = Settings::new(isolation.unwrap_or(Isolation::ReadCommitted));
+        let mut settings = Settings::new(isolation.unwrap_or(Isolation::ReadCommitted));
+        settings.server_version = self.store.server_version;
         let now = self.now_micros();
         self.store
             .open_session(SessionState::new(SettingStack::new(settings), now))
@@ -380,7 +390,7 @@ impl Database for Postgres {
         let id = StatementId(u32::try_from(self.prepared.len()).expect("fewer than 2^32 texts"));
         self.scan_sql_text(sql);
         let text: Arc<str> = sql.into();
-        self.prepared.push(parse(sql));
+        self.prepared.push(parse(sql, self.store.server_version));
         self.texts.push(Arc::clone(&text));
         self.ids.insert(text, id);
         id

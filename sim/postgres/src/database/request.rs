@@ -150,6 +150,7 @@ impl Postgres {
         }
         if self.store.session(session).transaction.is_some() {
             self.store.end_statement(session);
+            self.store.update_transaction_timer(session, Some(&result));
         }
         result
     }
@@ -234,6 +235,8 @@ impl Postgres {
             self.store.terminate_session(session, error.clone());
         } else {
             self.store.abort_request(session);
+            self.store
+                .update_transaction_timer(session, Some(&Err(error.clone())));
         }
         self.mark_idle(session);
         match pending.as_deref() {

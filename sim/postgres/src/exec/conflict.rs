@@ -30,7 +30,8 @@ enum SpeculativeInsert {
 }
 
 impl Exec<'_> {
-    /// Inserts a row or performs the conflict action. Returns the version that was written, if any.
+    /// Inserts a row or performs the conflict action. If a version was written, returns the one
+    /// that it replaces, if any, and the new one.
     pub(super) fn insert_on_conflict(
         &mut self,
         root: &Table,
@@ -38,7 +39,7 @@ impl Exec<'_> {
         conflict: &OnConflict,
         row: &Row,
         outer: OuterScope<'_>,
-    ) -> Result<Option<VersionId>, Stop> {
+    ) -> Result<Option<(Option<VersionId>, VersionId)>, Stop> {
         let table = &*leaf.table;
         let arbiters: Vec<usize> = if conflict.arbiters.is_empty() {
             if table.indexes.iter().any(|i| i.unique && i.deferrable) {
@@ -56,7 +57,7 @@ impl Exec<'_> {
                     // Without a conflict target, `DO NOTHING` applies to every constraint.
                     let lenient = conflict.arbiters.is_empty();
                     match self.insert_speculatively(table, &arbiters, row, lenient, outer)? {
-                        SpeculativeInsert::Inserted(version) => return Ok(Some(version)),
+                        SpeculativeInsert::Inserted(version) => return Ok(Some((None, version))),
                         SpeculativeInsert::Excluded => return Ok(None),
                         SpeculativeInsert::Conflict => {}
                     }
@@ -102,7 +103,7 @@ impl Exec<'_> {
                         }
                         let new = self.finish_row(table, new, outer)?;
                         return match self.replace(table, set, existing, new, outer)? {
-                            RowWriteResult::Done(version) => Ok(Some(version)),
+                            RowWriteResult::Done(version) => Ok(Some((Some(existing), version))),
                             RowWriteResult::Skip
                             | RowWriteResult::Deleted
                             | RowWriteResult::SelfModified => Ok(None),

@@ -118,7 +118,13 @@ impl Exec<'_> {
                 let nth = self.store.next_random_index(self.session);
                 Ok(Value::text(random_uuid(self.session, nth)))
             }),
-            F::Version => Ok(Value::text("PostgreSQL 15.18 (simulated)")),
+            F::TimeOrderedUuid => self
+                .run
+                .once_value(|| Ok(Value::text(self.store.next_time_ordered_uuid()))),
+            F::Version => {
+                let (release, _) = crate::session::version::release(self.store.server_version);
+                Ok(Value::text(format!("PostgreSQL {release} (simulated)")))
+            }
             F::CurrentDatabase => Ok(Value::text("rowlock")),
             F::CurrentUser => Ok(Value::Text(self.role())),
             F::SessionUser => Ok(Value::text(SUPERUSER)),

@@ -6,19 +6,24 @@
 //! counts as not matched, as it does if the target row was concurrently deleted. A key that another
 //! session inserts concurrently causes a unique violation: unlike `ON CONFLICT`, `MERGE` does not
 //! insert speculatively.
+//!
+//! If a concurrent update makes a target row stop matching, the `NOT MATCHED BY SOURCE` actions
+//! apply to it, and then the `NOT MATCHED` actions to the source row. A target row that did not
+//! match at first never starts to match.
 
-use rowlock_model::{DbError, Row};
+use rowlock_model::{DbError, PostgresVersion, Row};
 use rowlock_sql_postgres::plan::catalog::Timing;
 use rowlock_sql_postgres::plan::expr;
-use rowlock_sql_postgres::plan::write::{Assignment, Merge, MergeAction, MergeWhen};
+use rowlock_sql_postgres::plan::write::{Assignment, MatchKind, Merge, MergeAction, MergeWhen};
 
 use super::bound::{BoundRow, BoundRows, OuterScope};
+use super::select::RowSink;
 use super::trigger::{TriggerOp, assigned_columns};
-use super::write::RowWriteResult;
+use super::write::{RowChange, RowWriteResult};
 use super::{Exec, Flow, Stop};
 use crate::{RowLock, VersionId};
 
-/// The outcome of the `WHEN MATCHED` actions for a row.
+/// The outcome of the actions for a target row.
 enum MatchOutcome {
     /// The row has been handled.
     Done,
@@ -26,8 +31,18 @@ enum MatchOutcome {
     NotMatched,
 }
 
+/// Returns whether a row of the join includes a source row.
+fn has_source(bound: &[BoundRow]) -> bool {
+    bound[1..].iter().any(|entry| entry.row.is_some())
+}
+
 impl Exec<'_> {
-    pub(super) fn merge(&mut self, merge: &Merge, outer: OuterScope<'_>) -> Result<u64, Stop> {
+    pub(super) fn merge(
+        &mut self,
+        merge: &Merge,
+        outer: OuterScope<'_>,
+        sink: RowSink<'_>,
+    ) -> Result<u64, Stop> {
         self.open_ctes(&merge.with, outer);
         let updated: Vec<usize> = merge
             .actions
@@ -58,12 +73,12 @@ impl Exec<'_> {
             let mut bound = BoundRows::from(&*bound);
             if bound[0].version.is_some()
                 && let MatchOutcome::Done =
-                    exec.merge_matched(merge, &mut bound, outer, &mut affected)?
+                    exec.merge_matched(merge, &mut bound, outer, &mut affected, sink)?
             {
                 return Ok(Flow::Continue);
             }
             bound[0] = BoundRow::default();
-            exec.merge_not_matched(merge, &bound, outer, &mut affected)?;
+            exec.merge_not_matched(merge, &mut bound, outer, &mut affected, sink)?;
             Ok(Flow::Continue)
         })?;
         if deletes {
@@ -78,15 +93,15 @@ impl Exec<'_> {
         Ok(affected)
     }
 
-    /// Returns the first `MATCHED` or `NOT MATCHED` clause whose condition holds.
+    /// Returns the first clause of a kind whose condition holds.
     fn select_merge_clause<'m>(
         &mut self,
         merge: &'m Merge,
-        matched: bool,
+        kind: MatchKind,
         bound: &[BoundRow],
         outer: OuterScope<'_>,
     ) -> Result<Option<&'m MergeWhen>, Stop> {
-        for when in merge.actions.iter().filter(|w| w.matched == matched) {
+        for when in merge.actions.iter().filter(|w| w.kind == kind) {
             let Some(condition) = &when.condition else {
                 return Ok(Some(when));
             };
@@ -105,16 +120,23 @@ impl Exec<'_> {
         bound: &mut BoundRows,
         outer: OuterScope<'_>,
         affected: &mut u64,
+        sink: RowSink<'_>,
     ) -> Result<MatchOutcome, Stop> {
+        let mut kind = match has_source(bound) {
+            true => MatchKind::Matched,
+            false => MatchKind::TargetOnly,
+        };
+        // What remains to be done for the source row once the target row has been handled.
+        let mut rest = MatchOutcome::Done;
         loop {
             let Some(version) = bound[0].version else {
                 return Ok(MatchOutcome::NotMatched);
             };
-            let Some(when) = self.select_merge_clause(merge, true, bound, outer)? else {
-                return Ok(MatchOutcome::Done);
+            let Some(when) = self.select_merge_clause(merge, kind, bound, outer)? else {
+                return Ok(rest);
             };
             let outcome = match &when.action {
-                MergeAction::Nothing | MergeAction::Insert { .. } => return Ok(MatchOutcome::Done),
+                MergeAction::Nothing | MergeAction::Insert { .. } => return Ok(rest),
                 MergeAction::Delete => self.merge_delete(merge, version)?,
                 MergeAction::Update { set } => {
                     self.merge_update(merge, set, version, bound, outer)?
@@ -122,11 +144,25 @@ impl Exec<'_> {
             };
             self.trace_target(&merge.source, version, &outcome);
             match outcome {
-                RowWriteResult::Done(_) => {
+                RowWriteResult::Done(new) => {
                     *affected += 1;
+                    let change = if when.action == MergeAction::Delete {
+                        RowChange::Delete
+                    } else {
+                        let new = self.bind_written(&merge.table, &merge.source.range[0], new);
+                        RowChange::Update(std::mem::replace(&mut bound[0], new))
+                    };
+                    self.returning(&merge.returning, bound, change, outer, sink)?;
+                    return Ok(rest);
+                }
+                RowWriteResult::Skip => return Ok(rest),
+                // PostgreSQL 18 goes on to the `NOT MATCHED` actions even without a source row, with
+                // nulls in its place (observed on 18.6).
+                RowWriteResult::Deleted
+                    if !has_source(bound) && self.store.server_version < PostgresVersion::V18 =>
+                {
                     return Ok(MatchOutcome::Done);
                 }
-                RowWriteResult::Skip => return Ok(MatchOutcome::Done),
                 RowWriteResult::Deleted => return Ok(MatchOutcome::NotMatched),
                 RowWriteResult::SelfModified => {
                     return Err(DbError::postgres(
@@ -137,8 +173,13 @@ impl Exec<'_> {
                 }
                 RowWriteResult::Newer(newer) => {
                     bound[0] = self.bind_for_entry(&merge.source.range[0], newer);
-                    if !self.recheck_write_predicate(&merge.source, bound, outer)? {
-                        return Ok(MatchOutcome::NotMatched);
+                    if kind == MatchKind::Matched {
+                        let mut again = bound.clone();
+                        let passed =
+                            self.recheck_write_predicate(&merge.source, &mut again, outer)?;
+                        if !passed || again[0].version.is_none() || !has_source(&again) {
+                            (kind, rest) = (MatchKind::TargetOnly, MatchOutcome::NotMatched);
+                        }
                     }
                 }
             }
@@ -180,14 +221,15 @@ impl Exec<'_> {
     fn merge_not_matched(
         &mut self,
         merge: &Merge,
-        bound: &[BoundRow],
+        bound: &mut [BoundRow],
         outer: OuterScope<'_>,
         affected: &mut u64,
+        sink: RowSink<'_>,
     ) -> Result<(), Stop> {
         let Some(MergeWhen {
             action: MergeAction::Insert { values },
             ..
-        }) = self.select_merge_clause(merge, false, bound, outer)?
+        }) = self.select_merge_clause(merge, MatchKind::SourceOnly, bound, outer)?
         else {
             return Ok(());
         };
@@ -197,8 +239,9 @@ impl Exec<'_> {
             return Ok(());
         };
         let row = self.finish_row(&leaf.table, row, outer)?;
-        self.store_row(&leaf.table, &row, outer)?;
+        let version = self.store_row(&leaf.table, &row, outer)?;
         *affected += 1;
-        Ok(())
+        bound[0] = self.bind_for_leaf(&leaf, version);
+        self.returning(&merge.returning, bound, RowChange::Insert, outer, sink)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Row, Value};
+use rowlock_model::{DbError, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{ForeignKey, ReferentialAction, Table, Timing};
 use rowlock_sql_postgres::plan::descendants;
 use rowlock_sql_postgres::plan::write::Assignment;
@@ -46,7 +46,9 @@ impl Exec<'_> {
                 self.defer(child, &key.name, queued)
             }
             ReferentialAction::NoAction => self.no_action(child, key, old, parent_leaf),
-            ReferentialAction::Restrict => self.restrict(child, key, &old_values, parent_leaf),
+            ReferentialAction::Restrict => {
+                self.restrict(child, key, &old_values, parent_leaf, action)
+            }
             ReferentialAction::Cascade => match new {
                 None => self.cascade_delete(child, key, &old_values),
                 Some(new) => {
@@ -96,16 +98,24 @@ impl Exec<'_> {
         if self.lock_parent(&parent, key, &values)? {
             return Ok(());
         }
-        self.restrict(child, key, &values, parent_leaf)
+        self.restrict(
+            child,
+            key,
+            &values,
+            parent_leaf,
+            ReferentialAction::NoAction,
+        )
     }
 
-    /// Fails with a foreign key violation (23503) if a child row has these values.
+    /// Fails with a foreign key violation (23503) if a child row has these values. Since
+    /// PostgreSQL 18, `RESTRICT` has its own error (23001).
     fn restrict(
         &mut self,
         child: &Arc<Table>,
         key: &ForeignKey,
         values: &[Value],
         parent_leaf: RelId,
+        action: ReferentialAction,
     ) -> Result<(), Stop> {
         let leaves = self.lock_child_leaves(child, key, values, LockMode::RowShare)?;
         let found = self.nested(true, |exec| {
@@ -132,10 +142,11 @@ impl Exec<'_> {
             ),
             _ => (Arc::clone(&parent.name), Arc::clone(&key.name)),
         };
-        Err(
-            errors::foreign_key_still_referenced(&table, &name, &columns, &formatted, &child.name)
-                .into(),
-        )
+        let error = match (action, self.store.server_version >= PostgresVersion::V18) {
+            (ReferentialAction::Restrict, true) => errors::restrict_violation,
+            _ => errors::foreign_key_still_referenced,
+        };
+        Err(error(&table, &name, &columns, &formatted, &child.name).into())
     }
 
     /// Locks and returns the tables that can hold child rows.

@@ -153,6 +153,7 @@ pub(super) fn write(visitor: &mut impl Visitor, w: &Write) {
         }
         Write::Merge(merge) => {
             source(visitor, &merge.source, 1, |_| false);
+            exprs(visitor, &merge.returning.exprs);
             for when in &merge.actions {
                 exprs(visitor, &when.condition);
                 match &when.action {

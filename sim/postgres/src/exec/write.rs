@@ -11,7 +11,7 @@ use rowlock_engine::uncommitted;
 use rowlock_model::{Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Table, Timing};
 use rowlock_sql_postgres::plan::expr::Host as _;
-use rowlock_sql_postgres::plan::query::{Cte, Source};
+use rowlock_sql_postgres::plan::query::{Cte, RangeEntry, Source};
 use rowlock_sql_postgres::plan::write::{
     Assignment, ConflictAction, Delete, Insert, OnConflict, Returning, Update, Write,
 };
@@ -40,7 +40,7 @@ impl Exec<'_> {
             Write::Insert(insert) => self.insert(insert, outer, sink),
             Write::Update(update) => self.update(update, outer, sink),
             Write::Delete(delete) => self.delete(delete, outer, sink),
-            Write::Merge(merge) => self.merge(merge, outer),
+            Write::Merge(merge) => self.merge(merge, outer, sink),
         }
     }
 
@@ -108,15 +108,19 @@ impl Exec<'_> {
         let row = self.finish_row(&leaf.table, row, outer)?;
         self.open_indexes(&leaf.table);
         let written = match &insert.conflict {
-            None => Some(self.store_row(&leaf.table, &row, outer)?),
+            None => Some((None, self.store_row(&leaf.table, &row, outer)?)),
             Some(conflict) => {
                 self.insert_on_conflict(&insert.table, &leaf, conflict, &row, outer)?
             }
         };
-        if let Some(version) = written {
+        if let Some((old, version)) = written {
             *affected += 1;
             let bound = [self.bind_for_leaf(&leaf, version)];
-            self.returning(&insert.returning, &bound, outer, sink)?;
+            let change = match old {
+                Some(old) => RowChange::Update(self.bind_for_leaf(&leaf, old)),
+                None => RowChange::Insert,
+            };
+            self.returning(&insert.returning, &bound, change, outer, sink)?;
         }
         Ok(())
     }
@@ -188,8 +192,9 @@ impl Exec<'_> {
                         if update.returning.columns.is_empty() {
                             return Ok(Flow::Continue);
                         }
-                        bound[0] = exec.bind_written(update, new);
-                        exec.returning(&update.returning, &bound, outer, sink)?;
+                        let new = exec.bind_written(&update.table, target, new);
+                        let change = RowChange::Update(std::mem::replace(&mut bound[0], new));
+                        exec.returning(&update.returning, &bound, change, outer, sink)?;
                         return Ok(Flow::Continue);
                     }
                     RowWriteResult::Skip
@@ -313,8 +318,12 @@ impl Exec<'_> {
     }
 
     /// Binds the row that an update wrote, for its `RETURNING` clause.
-    fn bind_written(&self, update: &Update, version: VersionId) -> BoundRow {
-        let target = &update.source.range[0];
+    pub(super) fn bind_written(
+        &self,
+        root: &Table,
+        target: &RangeEntry,
+        version: VersionId,
+    ) -> BoundRow {
         let Some(members) = &target.members else {
             return self.bind(version);
         };
@@ -325,7 +334,7 @@ impl Exec<'_> {
         // The row moved to a partition that the statement did not scan.
         let table = self.table(stored);
         let leaf = Leaf {
-            map: rowlock_sql_postgres::plan::column_map(&update.table, &table),
+            map: rowlock_sql_postgres::plan::column_map(root, &table),
             table,
         };
         self.bind_for_leaf(&leaf, version)
@@ -509,7 +518,7 @@ impl Exec<'_> {
                 match outcome {
                     RowWriteResult::Done(_) => {
                         affected += 1;
-                        exec.returning(&delete.returning, &bound, outer, sink)?;
+                        exec.returning(&delete.returning, &bound, RowChange::Delete, outer, sink)?;
                         return Ok(Flow::Continue);
                     }
                     RowWriteResult::Skip
@@ -561,19 +570,49 @@ impl Exec<'_> {
         }
     }
 
-    fn returning(
+    /// Emits the `RETURNING` row of a change. Entry 0 of `bound` is the new row, or the old one for
+    /// a delete.
+    pub(super) fn returning(
         &mut self,
         returning: &Returning,
         bound: &[BoundRow],
+        change: RowChange,
         outer: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<(), Stop> {
         if returning.columns.is_empty() {
             return Ok(());
         }
-        let row = self.project(&returning.exprs, bound, outer)?;
+        let row = match returning.change_entry {
+            None => self.project(&returning.exprs, bound, outer)?,
+            Some(first) => {
+                let mut rows = bound[..first].to_vec();
+                rows.extend(change.entries(bound[0].clone()));
+                self.project(&returning.exprs, &rows, outer)?
+            }
+        };
         sink(self, row.into())?;
         Ok(())
+    }
+}
+
+/// What a statement did to a row.
+pub(super) enum RowChange {
+    Insert,
+    /// Holds the old row.
+    Update(BoundRow),
+    Delete,
+}
+
+impl RowChange {
+    /// Returns the entries that [`Returning::change_entry`] describes.
+    fn entries(self, target: BoundRow) -> [BoundRow; 3] {
+        let (old, new, action) = match self {
+            RowChange::Insert => (BoundRow::default(), target, "INSERT"),
+            RowChange::Update(old) => (old, target, "UPDATE"),
+            RowChange::Delete => (target, BoundRow::default(), "DELETE"),
+        };
+        [old, new, BoundRow::computed([Value::text(action)].into())]
     }
 }
 

@@ -1,8 +1,8 @@
 //! Acquires heavyweight locks and manages the resulting waits.
 
 use rowlock_engine::world::Slot;
-use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
+use rowlock_model::{DbError, PostgresVersion};
 
 use super::queue::QueuePlacement;
 use super::{LockMode, LockModeSet, LockQueue, LockScope, Tag, WaitPolicy, WaitRecord};
@@ -127,11 +127,16 @@ impl Store {
             self.leave_fast_path(session, tag, LockModeSet::default().with(mode));
             return LockRequestResult::Granted;
         }
-        if policy != WaitPolicy::Block {
+        let placement = queue.find_placement(session, mode);
+        // Since PostgreSQL 17, a request that must not wait also passes the sessions that wait for
+        // a lock that the requester holds.
+        let passes = matches!(placement, QueuePlacement::Granted)
+            && self.server_version >= PostgresVersion::V17;
+        if policy != WaitPolicy::Block && !passes {
             self.drop_idle_queue(slot);
             return LockRequestResult::NotAvailable;
         }
-        match queue.find_placement(session, mode) {
+        match placement {
             QueuePlacement::Granted => {
                 self.queue_mut(slot).hold(session, mode);
                 self.record_held_lock(session, tag, mode, scope);

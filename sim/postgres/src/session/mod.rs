@@ -6,3 +6,4 @@ pub(crate) mod result_interner;
 pub(crate) mod settings;
 pub(crate) mod state;
 pub(crate) mod statement;
+pub(crate) mod version;

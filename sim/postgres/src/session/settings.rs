@@ -14,14 +14,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::world::{Digest, Renaming};
-use rowlock_model::{DbError, Isolation};
+use rowlock_model::{DbError, Isolation, PostgresVersion};
 use smallvec::SmallVec;
 
+use super::version;
 use crate::errors;
 
 /// The setting values of one session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Settings {
+    /// The version of the server, which determines the parameters that exist.
+    pub(crate) server_version: PostgresVersion,
+    /// The maximum duration of a transaction in milliseconds. 0 disables the timeout.
+    pub(crate) transaction_timeout_ms: i64,
     /// The maximum duration of a lock wait in milliseconds. 0 disables the timeout.
     pub(crate) lock_timeout_ms: i64,
     /// The maximum duration of a statement in milliseconds. 0 disables the timeout.
@@ -46,6 +51,8 @@ impl Settings {
     /// Returns the initial settings of a new session.
     pub(crate) fn new(default_isolation: Isolation) -> Settings {
         Settings {
+            server_version: PostgresVersion::default(),
+            transaction_timeout_ms: 0,
             lock_timeout_ms: 0,
             statement_timeout_ms: 0,
             idle_in_transaction_session_timeout_ms: 0,
@@ -97,8 +104,9 @@ const FIXED: [(&str, &str, &[&str]); 11] = [
     ),
     // Must match `MAX_PREPARED_TRANSACTIONS`.
     ("max_prepared_transactions", "10", &[]),
-    ("server_version", "15.18", &[]),
-    ("server_version_num", "150018", &[]),
+    // These two values come from `version::show`.
+    ("server_version", "", &[]),
+    ("server_version_num", "", &[]),
     ("server_encoding", "UTF8", &[]),
 ];
 
@@ -152,6 +160,7 @@ fn stored(name: &str) -> Option<&'static str> {
 impl Settings {
     fn timeout(&mut self, name: &str) -> Option<&mut i64> {
         Some(match name {
+            "transaction_timeout" => &mut self.transaction_timeout_ms,
             "lock_timeout" => &mut self.lock_timeout_ms,
             "statement_timeout" => &mut self.statement_timeout_ms,
             "idle_in_transaction_session_timeout" => {
@@ -178,6 +187,7 @@ impl Settings {
     /// error if the setting is not modeled.
     pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), DbError> {
         let name = name.to_ascii_lowercase();
+        version::check_parameter(self.server_version, &name)?;
         if let Some(timeout) = self.timeout(&name) {
             let lowest = i64::from(name == "deadlock_timeout");
             *timeout = parse_milliseconds(&name, value, lowest)?;
@@ -250,6 +260,7 @@ impl Settings {
     /// Returns whether any timeout is configured.
     pub(crate) fn has_timeouts(&self) -> bool {
         self.lock_timeout_ms != 0
+            || self.transaction_timeout_ms != 0
             || self.statement_timeout_ms != 0
             || self.idle_in_transaction_session_timeout_ms != 0
             || self.idle_session_timeout_ms != 0
@@ -270,6 +281,7 @@ impl Settings {
     /// Returns 42704 for an unknown name.
     pub(crate) fn reset(&mut self, name: &str, start: &Settings) -> Result<(), DbError> {
         let name = name.to_ascii_lowercase();
+        version::check_parameter(self.server_version, &name)?;
         let mut start = start.clone();
         if let (Some(to), Some(from)) = (self.timeout(&name), start.timeout(&name)) {
             *to = *from;
@@ -297,8 +309,13 @@ impl Settings {
     /// Returns 42704 for an unknown name.
     pub(crate) fn show(&self, name: &str) -> Result<Arc<str>, DbError> {
         let name = name.to_ascii_lowercase();
+        version::check_parameter(self.server_version, &name)?;
+        if let Some(value) = version::show(self.server_version, &name) {
+            return Ok(value.into());
+        }
         let on_off = |b: bool| -> Arc<str> { if b { "on" } else { "off" }.into() };
         Ok(match name.as_str() {
+            "transaction_timeout" => format_milliseconds(self.transaction_timeout_ms),
             "lock_timeout" => format_milliseconds(self.lock_timeout_ms),
             "statement_timeout" => format_milliseconds(self.statement_timeout_ms),
             "idle_in_transaction_session_timeout" => {

@@ -11,6 +11,7 @@ use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus};
 
 use super::notify::NotifyState;
 use super::settings::{SettingStack, Settings};
+use crate::session::version::TransactionTimer;
 use crate::utility::cursor::Cursor;
 use crate::{Object, RelId, Snapshot, StatementJournal, VersionId};
 
@@ -51,6 +52,8 @@ pub(crate) struct Transaction {
     pub(crate) snapshot: Option<Snapshot>,
     /// Whether a query has run, which fixes the isolation level.
     pub(crate) queried: bool,
+    /// The timer of `transaction_timeout`.
+    pub(crate) timer: TransactionTimer,
 }
 
 /// An open savepoint.
@@ -269,6 +272,10 @@ impl SessionState {
             transaction.modes.hash(digest);
             digest.timestamp(transaction.start_micros);
             transaction.queried.hash(digest);
+            if let Some(due_micros) = transaction.timer.due_micros {
+                digest.word(2);
+                digest.timestamp(due_micros);
+            }
             if let Some(snapshot) = &transaction.snapshot {
                 snapshot.digest(world, digest);
             }

@@ -18,6 +18,7 @@ use rowlock_sql_postgres::plan::{
 
 use super::state::{BlockState, DeferredCheck, Transaction, TransactionModes, WaitReason};
 use crate::exec::{Exec, PlanInfo, StatementContext, locking_command_name};
+use crate::session::version::TransactionTimer;
 use crate::storage::catalog::Schema;
 use crate::storage::object::name;
 use crate::utility::control;
@@ -164,7 +165,8 @@ pub(crate) fn plan_function_statement(
     types: &[Type],
     variables: &Variables,
 ) -> Result<Planned, PlanError> {
-    let statements = parse::parse(text)?;
+    let statements = parse::parse(text)
+        .map_err(|error| parse::newer::refine_error(error, text, schema.server_version))?;
     let [statement] = &statements[..] else {
         return Err(DbError::unsupported("a multi-statement command in a function", None).into());
     };
@@ -312,7 +314,9 @@ impl Postgres {
             start_micros: attempt.start_micros,
             snapshot: None,
             queried: false,
+            timer: TransactionTimer::default(),
         });
+        self.store.update_transaction_timer(session, None);
     }
 
     /// Advances the clock so that a transaction that stores its start time does not share it with

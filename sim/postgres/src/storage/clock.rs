@@ -6,8 +6,10 @@
 
 use rowlock_engine::clock;
 use rowlock_engine::database::{Abstraction, Progress, Request, Response};
+use rowlock_model::server_id::UUID_NODE;
 use rowlock_model::{QueryResult, Value};
 
+use super::object::name;
 use crate::Store;
 
 impl Store {
@@ -40,6 +42,23 @@ impl Store {
         if self.tracks_clock() {
             self.world.mark_clock_observed();
         }
+    }
+
+    /// Returns a version 7 UUID. The server's have a precision below one microsecond, so they ascend
+    /// in the order of the calls of all sessions. A counter takes the place of that fraction.
+    pub(crate) fn next_time_ordered_uuid(&mut self) -> String {
+        self.mark_clock_observed();
+        self.world.footprint.write(name::CLOCK);
+        let server = self.server_mut();
+        server.time_ordered_uuids += 1;
+        let (ms, count) = (server.now_micros / 1_000, server.time_ordered_uuids);
+        format!(
+            "{:08x}-{:04x}-7{:03x}-{:04x}-{UUID_NODE}",
+            ms >> 16,
+            ms & 0xffff,
+            count >> 14 & 0xfff,
+            count & 0x3fff | 0x8000,
+        )
     }
 
     /// Starts tracking a request. A timestamp argument counts as an observation.

@@ -43,6 +43,8 @@ pub struct Server {
     pub prepared: Vec<Prepared>,
     /// The listening sessions, in the order in which they started listening.
     pub listeners: Vec<SessionId>,
+    /// The number of calls of `uuidv7()`.
+    pub time_ordered_uuids: u32,
 }
 
 impl Server {
@@ -53,6 +55,7 @@ impl Server {
         self.sessions.hash(digest);
         self.digest_prepared(digest);
         self.listeners.hash(digest);
+        self.time_ordered_uuids.hash(digest);
     }
 }
 
@@ -147,6 +150,7 @@ impl Store {
             recent: Vec::new(),
             prepared: Vec::new(),
             listeners: Vec::new(),
+            time_ordered_uuids: 0,
         };
         let slot = world.create(None, Object::Server(server));
         assert_eq!(slot, SERVER);

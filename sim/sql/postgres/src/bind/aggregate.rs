@@ -1,6 +1,6 @@
 //! Binds aggregate calls, window function calls and grouping.
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, PostgresVersion};
 use sqlparser::ast;
 
 use super::call::Call;
@@ -244,6 +244,10 @@ impl Binder<'_> {
                 (F::AvgNumeric, Type::Numeric)
             }
             ("avg", Type::Float4 | Type::Float8) => (F::AvgFloat, Type::Float8),
+            ("any_value", _) if self.has_newer_function(&call.name) => (F::AnyValue, ty),
+            ("min" | "max", Type::Bytea) if self.is_at_least(PostgresVersion::V18) => {
+                return unsupported(format!("{}(bytea)", call.name), call.at);
+            }
             (
                 "min" | "max",
                 Type::Bool | Type::Uuid | Type::Json | Type::Jsonb | Type::Bytea | Type::Xid,

@@ -155,7 +155,8 @@ impl Binder<'_> {
         if call.schema.is_some() {
             return self.user_call(&call);
         }
-        if super::aggregate::is_aggregate(&call.name) || call.over.is_some() {
+        let is_any_value = call.name == "any_value" && self.has_newer_function(&call.name);
+        if super::aggregate::is_aggregate(&call.name) || is_any_value || call.over.is_some() {
             return self.aggregate_call(&call);
         }
         if !call.is_plain() {
@@ -188,6 +189,9 @@ impl Binder<'_> {
                     format!("window function {} requires an OVER clause", call.name),
                     call.at,
                 );
+            }
+            "merge_action" if call.args.is_empty() && self.has_newer_function(&call.name) => {
+                return self.merge_action_call(call.at);
             }
             "pg_typeof" => return self.pg_typeof(&call),
             "make_interval" if call.names.iter().any(Option::is_some) => {
@@ -278,6 +282,9 @@ impl Binder<'_> {
             None => functions::candidates(name),
             Some(_) => Vec::new(),
         };
+        if is_plain && self.has_newer_function(name) {
+            candidates.extend(functions::newer_candidates(name));
+        }
         candidates.extend(self.user_candidates(schema, name, &types));
         match resolve_overload(&candidates, &types) {
             Ok(chosen) => self.build_call(&chosen, args, at),
@@ -290,6 +297,7 @@ impl Binder<'_> {
                 }
                 if is_plain
                     && (builtins::has_function(name, &type_names)
+                        || self.has_newer_function(name)
                         || (candidates.is_empty() && is_unmodeled_builtin(name)))
                     && self.catalog.routines(None, name).is_empty()
                 {

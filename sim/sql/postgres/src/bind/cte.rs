@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, PostgresVersion};
 use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier, visit_relations};
 
 use super::names::{ExprContext, Level};
@@ -67,7 +67,13 @@ impl<'c> Binder<'c> {
         let at = crate::parse::tokens::start_of(alias.name.span);
         reject_if(from.is_some(), "FROM in WITH", at)?;
         reject_if(alias.at.is_some(), "AT in an alias", at)?;
-        if let SetExpr::Insert(tree) | SetExpr::Update(tree) | SetExpr::Delete(tree) = &*query.body
+        if matches!(*query.body, SetExpr::Merge(_)) && !self.is_at_least(PostgresVersion::V17) {
+            return error("0A000", "MERGE not supported in WITH query", at);
+        }
+        if let SetExpr::Insert(tree)
+        | SetExpr::Update(tree)
+        | SetExpr::Delete(tree)
+        | SetExpr::Merge(tree) = &*query.body
         {
             if self.levels.len() > 1 {
                 return error(

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, PostgresVersion};
 use sqlparser::ast::{self, JoinConstraint, JoinOperator, TableFactor};
 
 use super::names::{ExprContext, NamedColumn, Namespace, entry};
@@ -516,13 +516,13 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
     ) -> Result<FromItem, DbError> {
         let at = self.parenthesis_before(start_offset(subquery, self.begin));
-        let Some(alias) = alias else {
+        if alias.is_none() && !self.is_at_least(PostgresVersion::V16) {
             let kind = match &*subquery.body {
                 ast::SetExpr::Values(_) => "VALUES",
                 _ => "subquery",
             };
             return error("42601", format!("{kind} in FROM must have an alias"), at);
-        };
+        }
         let hidden = if lateral {
             None
         } else {
@@ -534,12 +534,12 @@ impl Binder<'_> {
         }
         let query = query?;
         let columns = query.columns.clone();
-        let display_name = ident(&alias.name);
+        let display_name = alias.map(|alias| ident(&alias.name)).unwrap_or_default();
         let item = self.item(
             &display_name,
             RangeKind::Subquery(Box::new(query)),
             columns,
-            Some(alias),
+            alias,
             at,
         )?;
         if let Some(entry) = self.level().range.last_mut() {

@@ -31,6 +31,15 @@ pub(super) fn candidates(name: &str) -> Vec<Candidate> {
     stateful_functions(name)
 }
 
+/// Returns the modeled overloads that were added after PostgreSQL 15.
+pub(super) fn newer_candidates(name: &str) -> Vec<Candidate> {
+    match name {
+        "uuidv4" => vec![host(&[], Uuid, HostFunction::RandomUuid)],
+        "uuidv7" => vec![host(&[], Uuid, HostFunction::TimeOrderedUuid)],
+        _ => Vec::new(),
+    }
+}
+
 fn pure(args: &[Type], result: Type, function: Function) -> Candidate {
     candidate(args, result, Implementation::Pure(function))
 }

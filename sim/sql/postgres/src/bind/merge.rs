@@ -1,6 +1,6 @@
 //! Binds `MERGE`.
 
-use rowlock_model::{DbError, Value};
+use rowlock_model::{DbError, PostgresVersion, Value};
 use sqlparser::ast;
 
 use super::names::ExprContext;
@@ -8,9 +8,9 @@ use super::write::is_default;
 use super::{Binder, CteList, error, reject_if, start_offset, unsupported};
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Identity, Table};
-use crate::plan::expr::Expr;
-use crate::plan::query::{From, Join, OutputColumn, Source};
-use crate::plan::write::{Merge, MergeAction, MergeWhen, Write};
+use crate::plan::expr::{Compare, Expr};
+use crate::plan::query::{Conjunct, From, Join, OutputColumn, Source};
+use crate::plan::write::{MatchKind, Merge, MergeAction, MergeWhen, Write};
 
 impl Binder<'_> {
     /// Binds `MERGE INTO target USING source ON .. WHEN ..` inside its query level.
@@ -33,7 +33,8 @@ impl Binder<'_> {
         if !into {
             return error("42601", "syntax error at or near \"MERGE\"", at);
         }
-        reject_if(output.is_some(), "RETURNING in MERGE", at)?;
+        let kinds = self.match_kinds(clauses)?;
+        let items = self.merge_returning_items(output.as_ref(), at)?;
         let target = ast::TableWithJoins {
             relation: table.clone(),
             joins: Vec::new(),
@@ -48,23 +49,14 @@ impl Binder<'_> {
             return unsupported("MERGE without a source", at);
         };
         let source_names = std::mem::take(&mut self.level().names);
-        let both = target_names.join(source_names.clone());
+        let both = target_names.clone().join(source_names.clone());
         self.level().names = both.clone();
         let typed =
             self.in_context(ExprContext::Clause("JOIN conditions"), |this| this.expr(on))?;
         let on = super::select::conjuncts(self.condition(typed, "JOIN/ON")?);
-        let inserts = clauses
-            .iter()
-            .any(|c| !matches!(c.clause_kind, ast::MergeClauseKind::Matched));
         let mut actions = Vec::with_capacity(clauses.len());
-        for clause in clauses {
-            let matched = match clause.clause_kind {
-                ast::MergeClauseKind::Matched => true,
-                ast::MergeClauseKind::NotMatched => false,
-                _ => return error("42601", "syntax error in MERGE", at),
-            };
-            let is_unconditional =
-                |when: &MergeWhen| when.matched == matched && when.condition.is_none();
+        for (clause, &kind) in clauses.iter().zip(&kinds) {
+            let is_unconditional = |when: &MergeWhen| when.kind == kind && when.condition.is_none();
             if actions.iter().any(is_unconditional) {
                 return error(
                     "42601",
@@ -72,11 +64,10 @@ impl Binder<'_> {
                     at,
                 );
             }
-            // A NOT MATCHED clause has no target row to reference.
-            self.level().names = if matched {
-                both.clone()
-            } else {
-                source_names.clone()
+            self.level().names = match kind {
+                MatchKind::Matched => both.clone(),
+                MatchKind::SourceOnly => source_names.clone(),
+                MatchKind::TargetOnly => target_names.clone(),
             };
             let condition = match &clause.predicate {
                 None => None,
@@ -88,22 +79,21 @@ impl Binder<'_> {
                     Some(self.condition(typed, "WHEN")?)
                 }
             };
-            let action = self.merge_action(&table, matched, &clause.action, at)?;
+            let has_target = kind != MatchKind::SourceOnly;
+            let action = self.merge_action(&table, has_target, &clause.action, at)?;
             actions.push(MergeWhen {
-                matched,
+                kind,
                 condition,
                 action,
             });
         }
-        self.level().names = both;
+        // `RETURNING *` lists the source's columns first.
+        self.level().names = source_names.join(target_names);
+        let returning = self.returning(items, true)?;
+        let columns = returning.columns.clone();
         let mut source = Source {
             range: std::mem::take(&mut self.level().range),
-            from: Some(From::Join {
-                kind: if inserts { Join::Left } else { Join::Inner },
-                left: Box::new(from),
-                right: Box::new(From::Entry(0)),
-                on,
-            }),
+            from: Some(merge_join(from, on, &kinds)?),
             filter: Vec::new(),
             access_paths: None,
             rescan: None,
@@ -114,21 +104,58 @@ impl Binder<'_> {
             table,
             source,
             actions,
+            returning,
         });
-        Ok((write, Vec::new(), "MERGE"))
+        Ok((write, columns, "MERGE"))
+    }
+
+    /// Returns the kind of each `WHEN` clause. `BY SOURCE` and `BY TARGET` require PostgreSQL 17.
+    fn match_kinds(&self, clauses: &[ast::MergeClause]) -> Result<Vec<MatchKind>, DbError> {
+        let kind = |clause: &ast::MergeClause| {
+            let kind = match clause.clause_kind {
+                ast::MergeClauseKind::Matched => return Ok(MatchKind::Matched),
+                ast::MergeClauseKind::NotMatched => return Ok(MatchKind::SourceOnly),
+                ast::MergeClauseKind::NotMatchedByTarget => MatchKind::SourceOnly,
+                ast::MergeClauseKind::NotMatchedBySource => MatchKind::TargetOnly,
+            };
+            let at = start_of(clause.when_token.0.span);
+            self.require_syntax(PostgresVersion::V17, "by", at)?;
+            Ok(kind)
+        };
+        clauses.iter().map(kind).collect()
+    }
+
+    /// Returns the `RETURNING` list, which requires PostgreSQL 17.
+    fn merge_returning_items<'o>(
+        &self,
+        output: Option<&'o ast::OutputClause>,
+        at: usize,
+    ) -> Result<Option<&'o Vec<ast::SelectItem>>, DbError> {
+        match output {
+            None => Ok(None),
+            Some(ast::OutputClause::Output { .. }) => unsupported("OUTPUT", at),
+            Some(ast::OutputClause::Returning {
+                returning_token,
+                select_items,
+            }) => {
+                let at = start_of(returning_token.0.span);
+                self.require_syntax(PostgresVersion::V17, "returning", at)?;
+                Ok(Some(select_items))
+            }
+        }
     }
 
     fn merge_action(
         &mut self,
         table: &std::sync::Arc<Table>,
-        matched: bool,
+        has_target: bool,
         action: &ast::MergeAction,
         at: usize,
     ) -> Result<MergeAction, DbError> {
         match action {
             ast::MergeAction::DoNothing { .. } => Ok(MergeAction::Nothing),
-            ast::MergeAction::Delete { .. } if matched => Ok(MergeAction::Delete),
-            ast::MergeAction::Update(update) if matched => {
+            ast::MergeAction::Delete { .. } if has_target => Ok(MergeAction::Delete),
+            ast::MergeAction::Update(update) if has_target => {
                 let ast::MergeUpdateKind::Set(assignments) = &update.kind else {
                     return unsupported("this UPDATE in MERGE", at);
                 };
@@ -139,7 +166,7 @@ impl Binder<'_> {
                 reject_if(!rows.is_empty(), "SET (..) = (SELECT ..) in MERGE", at)?;
                 Ok(MergeAction::Update { set })
             }
-            ast::MergeAction::Insert(insert) if !matched => {
+            ast::MergeAction::Insert(insert) if !has_target => {
                 reject_if(
                     insert.insert_predicate.is_some(),
                     "WHERE in a MERGE action",
@@ -189,4 +216,38 @@ impl Binder<'_> {
         }
         Ok(MergeAction::Insert { values: exprs })
     }
+}
+
+/// Joins the source with the target, keeping the unmatched rows that have an action.
+fn merge_join(source: From, on: Vec<Conjunct>, kinds: &[MatchKind]) -> Result<From, DbError> {
+    let (source, target) = (Box::new(source), Box::new(From::Entry(0)));
+    let keeps_source = kinds.contains(&MatchKind::SourceOnly);
+    let (kind, left, right) = match (keeps_source, kinds.contains(&MatchKind::TargetOnly)) {
+        (false, false) => (Join::Inner, source, target),
+        (true, false) => (Join::Left, source, target),
+        (false, true) => (Join::Left, target, source),
+        (true, true) => (Join::Full, target, source),
+    };
+    let is_hashable = |conjunct: &Conjunct| {
+        matches!(
+            conjunct.expr,
+            Expr::Compare {
+                op: Compare::Eq,
+                ..
+            }
+        ) && conjunct.uses & 1 != 0
+            && conjunct.uses != 1
+    };
+    if kind == Join::Full && on.iter().any(|c| c.uses != 0) && !on.iter().any(is_hashable) {
+        return Err(DbError::postgres(
+            "0A000",
+            "FULL JOIN is only supported with merge-joinable or hash-joinable join conditions",
+        ));
+    }
+    Ok(From::Join {
+        kind,
+        left,
+        right,
+        on,
+    })
 }

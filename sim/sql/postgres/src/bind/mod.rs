@@ -50,6 +50,7 @@ mod partition;
 mod predicate;
 mod pull_up;
 mod query;
+mod returning;
 mod retype;
 mod routine;
 mod row;
@@ -59,6 +60,7 @@ mod table;
 mod table_function;
 mod trigger;
 pub mod variables;
+mod version;
 mod view;
 mod write;
 

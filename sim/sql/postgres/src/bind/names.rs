@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast;
 
+use super::returning::ReturningEntries;
 use super::{Binder, Typed, error, ident, unsupported};
 use crate::parse::tokens::start_of;
 use crate::plan::expr::{Aggregate, Expr, SystemColumn, Window};
@@ -72,6 +73,8 @@ pub(super) struct Level {
     pub(super) inlined: Vec<usize>,
     /// The column references outside aggregates, as entry, column and byte offset.
     pub(super) column_refs: Vec<(u32, u32, usize)>,
+    /// The additional entries of the `RETURNING` list that is being bound.
+    pub(super) returning: Option<ReturningEntries>,
 }
 
 impl Level {
@@ -87,6 +90,7 @@ impl Level {
             target_srf: None,
             inlined: Vec::new(),
             column_refs: Vec::new(),
+            returning: None,
         }
     }
 
@@ -235,6 +239,11 @@ impl Binder<'_> {
             return Err(self.no_such_table(&table, at));
         };
         let level = &self.levels[index];
+        if level.returning.is_some_and(|extra| entry >= extra.first)
+            && self.qualified_variable(&table, &column, at)?.is_some()
+        {
+            return unsupported(format!("RETURNING {table}, which is also a variable"), at);
+        }
         let columns = &level.range[entry].columns;
         let dropped = |i: usize| match &level.range[entry].kind {
             RangeKind::Table(t) => t.columns[i].dropped,
@@ -329,7 +338,11 @@ impl Binder<'_> {
             .tables
             .iter()
             .copied()
-            .filter(|t| entry.is_none_or(|e| e == *t))
+            .filter(|t| match entry {
+                Some(entry) => entry == *t,
+                // The columns of `old` and `new` are visible only with a qualifier.
+                None => level.returning.is_none_or(|extra| *t < extra.first),
+            })
             .filter(|t| matches!(level.range[*t].kind, RangeKind::Table(_)))
             .collect();
         match stored.as_slice() {

@@ -147,11 +147,8 @@ impl<'c> Binder<'c> {
                 set_quantifier,
                 right,
             } => self.set_operation(left, *op, *set_quantifier, right, tail)?,
-            SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) => {
+            SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
                 return unsupported("a data-modifying statement in this context", self.begin);
-            }
-            SetExpr::Merge(_) => {
-                return error("0A000", "MERGE not supported in WITH query", self.begin);
             }
             SetExpr::Table(_) => return unsupported("TABLE inside a query", self.begin),
         };

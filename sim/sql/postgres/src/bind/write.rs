@@ -13,7 +13,7 @@ use crate::plan::catalog::{Column, Identity, Relation, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Body, OutputColumn, Query, Source, SubPlan, SubqueryKind};
 use crate::plan::types::DeclaredType;
-use crate::plan::write::{Assignment, Delete, Insert, Returning, Update, Write};
+use crate::plan::write::{Assignment, Delete, Insert, Update, Write};
 
 /// Returns whether an expression is the keyword `DEFAULT`.
 pub(super) fn is_default(tree: &ast::Expr) -> bool {
@@ -76,14 +76,6 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn returning(&mut self, items: Option<&Vec<ast::SelectItem>>) -> Result<Returning, DbError> {
-        let Some(items) = items else {
-            return Ok(Returning::default());
-        };
-        let (exprs, columns) = self.returning_list(items)?;
-        Ok(Returning { exprs, columns })
-    }
-
     fn insert(&mut self, insert: &ast::Insert, with: CteList) -> Result<BoundWrite, DbError> {
         let at = start_of(insert.insert_token.0.span);
         reject_unsupported_insert(insert, at)?;
@@ -112,7 +104,7 @@ impl Binder<'_> {
             }
             Some(_) => return error("42601", "syntax error at or near \"DUPLICATE\"", at),
         };
-        let returning = self.returning(insert.returning.as_ref())?;
+        let returning = self.returning(insert.returning.as_ref(), false)?;
         let result = returning.columns.clone();
         let write = Write::Insert(Insert {
             with,
@@ -420,7 +412,7 @@ impl Binder<'_> {
             this.assignments(&table, assignments)
         })?;
         let (set, rows) = source.1;
-        let returning = self.returning(returning.as_ref())?;
+        let returning = self.returning(returning.as_ref(), false)?;
         source.0.range = std::mem::take(&mut self.level().range);
         self.choose_access(&mut source.0, &[], true);
         let result = returning.columns.clone();
@@ -684,7 +676,7 @@ impl Binder<'_> {
         let table = self.target_table(target, at)?;
         let list = using.as_deref().unwrap_or_default();
         let (mut source, ()) = self.write_source(list, selection.as_ref(), |_| Ok(()))?;
-        let returning = self.returning(returning.as_ref())?;
+        let returning = self.returning(returning.as_ref(), false)?;
         source.range = std::mem::take(&mut self.level().range);
         self.choose_access(&mut source, &[], true);
         let result = returning.columns.clone();

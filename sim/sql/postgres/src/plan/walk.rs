@@ -260,6 +260,7 @@ pub fn write(w: &mut Write, depth: u32, visit: &mut Visit<'_>) {
         Write::Merge(merge) => {
             ctes(&mut merge.with, depth, visit);
             source(&mut merge.source, depth, visit);
+            returning(&mut merge.returning, depth, visit);
             for when in &mut merge.actions {
                 if let Some(condition) = &mut when.condition {
                     expr(condition, depth, visit);

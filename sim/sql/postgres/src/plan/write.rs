@@ -26,18 +26,31 @@ pub struct Merge {
     pub with: Vec<Cte>,
     /// The target, at index 0 of `source.range`.
     pub table: Arc<Table>,
-    /// The source, joined with the target: a left join if there is an action for rows that do not
+    /// The source, joined with the target: an outer join if there is an action for rows that do not
     /// match.
     pub source: Source,
     /// `WHEN`, in order.
     pub actions: Vec<MergeWhen>,
+    /// `RETURNING`.
+    pub returning: Returning,
+}
+
+/// The rows that a `WHEN` clause of `MERGE` applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MatchKind {
+    /// `MATCHED`: a target row with a source row.
+    Matched,
+    /// `NOT MATCHED [BY TARGET]`: a source row without a target row.
+    SourceOnly,
+    /// `NOT MATCHED BY SOURCE`: a target row without a source row.
+    TargetOnly,
 }
 
 /// `WHEN [NOT] MATCHED [AND ..] THEN ..`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergeWhen {
-    /// `MATCHED`.
-    pub matched: bool,
+    /// The rows that the clause applies to.
+    pub kind: MatchKind,
     /// `AND`.
     pub condition: Option<Expr>,
     /// The action.
@@ -71,6 +84,9 @@ pub struct Returning {
     pub exprs: Vec<Expr>,
     /// Their names and types; empty if there is no `RETURNING`.
     pub columns: Vec<OutputColumn>,
+    /// If the expressions can refer to the change itself, the index of the first of three further
+    /// entries: the old row, the new row, and a row that holds the result of `merge_action()`.
+    pub change_entry: Option<usize>,
 }
 
 /// `INSERT`. It has two range-table entries: 0 is the target row, and the meaning of 1 is

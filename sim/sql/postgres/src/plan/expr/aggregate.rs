@@ -40,7 +40,7 @@ impl Accumulator {
             F::SumNumeric | F::AvgNumeric => State::Decimal(None, 0),
             F::SumFloat | F::AvgFloat => State::Float(None, 0),
             F::SumInterval => State::Interval(None),
-            F::Min | F::Max => State::MinMax(None),
+            F::Min | F::Max | F::AnyValue => State::MinMax(None),
             F::BoolAnd | F::BoolOr => State::Bool(None),
             F::StringAgg => State::Text(None),
             F::ArrayAgg | F::JsonAgg { .. } | F::JsonObjectAgg { .. } => State::Items(None),
@@ -149,6 +149,9 @@ fn transition(state: &mut State, aggregate: &Aggregate, args: &[Value]) -> Resul
             };
             let (m, d, u) = sum.unwrap_or((0, 0, 0));
             *sum = Some((m + months, d + days, u + micros));
+        }
+        State::MinMax(best) if function == AggregateFunction::AnyValue => {
+            best.get_or_insert_with(|| first.clone());
         }
         State::MinMax(best) => {
             let better = best.as_ref().is_none_or(|b| {

@@ -299,6 +299,8 @@ pub enum AggregateFunction {
     Min,
     /// `max`.
     Max,
+    /// `any_value`, which returns the first value that is not null.
+    AnyValue,
     /// `bool_and`, `every`.
     BoolAnd,
     /// `bool_or`.
@@ -544,6 +546,8 @@ pub enum HostFunction {
     RelationName,
     /// `regclass::oid`.
     RelationOid,
+    /// `uuidv7()`.
+    TimeOrderedUuid,
 }
 
 /// The volatility category of a function.
