@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::preemption::PreemptionPoint;
 use crate::plan::PlanChoice;
+use crate::preemption::PreemptionPoint;
 use crate::{Outcome, Value};
 
 /// Identifies a process by its index in the exploration.

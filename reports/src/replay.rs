@@ -395,6 +395,7 @@ mod tests {
                 title: "t".into(),
                 variant: None,
                 database: Dialect::Postgres,
+                version: None,
                 isolation: Isolation::ReadCommitted,
                 seed: None,
             },

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use rowlock_model::preemption::PauseAt;
 use rowlock_model::plan::PlanChoice;
+use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult};

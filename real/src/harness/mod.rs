@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::select_all;
-use rowlock_model::preemption::{PauseAt, PreemptionPoint};
 use rowlock_model::plan::PlanChoice;
+use rowlock_model::preemption::{PauseAt, PreemptionPoint};
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value,
@@ -187,6 +187,11 @@ impl LiveHarness {
         match target {
             Target::Postgres => {
                 let server = PostgresServer::start().map_err(|e| harness_error(e.to_string()))?;
+                LiveHarness::on_server(Arc::new(server), timeouts)
+            }
+            Target::PostgresVersion(version) => {
+                let server = PostgresServer::start_version(version)
+                    .map_err(|e| harness_error(e.to_string()))?;
                 LiveHarness::on_server(Arc::new(server), timeouts)
             }
             Target::PostgresUrl(target) => {

@@ -387,7 +387,8 @@ impl Explorer {
         let limits = self.limits.clone();
         match self.start()? {
             Ok(mut run) => {
-                let mut found = run.in_passes(0, &mut |run| run.search(&limits, progress, detailed))?;
+                let mut found =
+                    run.in_passes(0, &mut |run| run.search(&limits, progress, detailed))?;
                 found.exploration = run.explore_plans(found.exploration, &limits, progress)?;
                 Ok(found)
             }
@@ -565,7 +566,10 @@ impl Explorer {
         Scope {
             server: self.db.dialect().name().to_owned(),
             processes: processes.map(|p| (p.name.clone(), p.count)).collect(),
-            bounds: Bounds { preemptions: if preempts { self.bounds.preemptions } else { 0 }, ..self.bounds },
+            bounds: Bounds {
+                preemptions: if preempts { self.bounds.preemptions } else { 0 },
+                ..self.bounds
+            },
             plans: None,
             pool_size: self.db.pool_size(),
             detects_crashes_immediately: self.detect_crashes_immediately,

@@ -26,8 +26,8 @@ use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{
-    BatchResult, Column, DbError, Dialect, Isolation, QueryResult, Row, Session, TransactionStatus,
-    Value,
+    BatchResult, Column, DbError, Dialect, Isolation, PostgresVersion, QueryResult, Row,
+    ServerVersion, Session, TransactionStatus, Value,
 };
 
 use crate::{Control, Worker};
@@ -358,6 +358,10 @@ fn mul_add(sum: u128, number: i64, factor: u128) -> u128 {
 impl Database for Toy {
     fn dialect(&self) -> Dialect {
         Dialect::Postgres
+    }
+
+    fn server_version(&self) -> ServerVersion {
+        ServerVersion::Postgres(PostgresVersion::default())
     }
 
     fn connect(&mut self, _: Option<Isolation>) -> SessionId {

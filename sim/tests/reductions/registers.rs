@@ -15,7 +15,10 @@ use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, Isolation, QueryResult, Row, Session as _, Value};
+use rowlock_model::{
+    DbError, Dialect, Isolation, PostgresVersion, QueryResult, Row, ServerVersion, Session as _,
+    Value,
+};
 
 /// The number of registers.
 const REGISTERS: usize = 3;
@@ -53,6 +56,10 @@ impl Registers {
 impl Database for Registers {
     fn dialect(&self) -> Dialect {
         Dialect::Postgres
+    }
+
+    fn server_version(&self) -> ServerVersion {
+        ServerVersion::Postgres(PostgresVersion::default())
     }
 
     fn connect(&mut self, _: Option<Isolation>) -> SessionId {

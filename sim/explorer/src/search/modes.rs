@@ -32,7 +32,11 @@ impl Explorer {
     ) -> Result<Exploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
-            Ok(mut run) => { let found = run.in_passes(0, &mut |run| run.delay_bounded_pass(&limits, progress))?; run.explore_plans(found, &limits, progress) }
+            Ok(mut run) => {
+                let found =
+                    run.in_passes(0, &mut |run| run.delay_bounded_pass(&limits, progress))?;
+                run.explore_plans(found, &limits, progress)
+            }
             Err(exploration) => Ok(exploration),
         }
     }
@@ -85,7 +89,10 @@ impl Explorer {
     pub fn run_dpor(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
-            Ok(mut run) => { let found = run.in_passes(0, &mut |run| run.dpor_pass(&limits, progress))?; run.explore_plans(found, &limits, progress) }
+            Ok(mut run) => {
+                let found = run.in_passes(0, &mut |run| run.dpor_pass(&limits, progress))?;
+                run.explore_plans(found, &limits, progress)
+            }
             Err(exploration) => Ok(exploration),
         }
     }

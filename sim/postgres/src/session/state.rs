@@ -13,6 +13,7 @@ use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus};
 use super::notify::NotifyState;
 use super::settings::{SettingStack, Settings};
 use crate::optimizer::statistics::RetainedStats;
+use crate::session::version::TransactionTimer;
 use crate::utility::cursor::Cursor;
 use crate::{Object, RelId, Snapshot, StatementJournal};
 
@@ -53,6 +54,8 @@ pub(crate) struct Transaction {
     pub(crate) snapshot: Option<Snapshot>,
     /// Whether a query has run, which fixes the isolation level.
     pub(crate) queried: bool,
+    /// The timer of `transaction_timeout`.
+    pub(crate) timer: TransactionTimer,
 }
 
 /// An open savepoint.
@@ -276,6 +279,10 @@ impl SessionState {
             transaction.modes.hash(digest);
             digest.timestamp(transaction.start_micros);
             transaction.queried.hash(digest);
+            if let Some(due_micros) = transaction.timer.due_micros {
+                digest.word(2);
+                digest.timestamp(due_micros);
+            }
             if let Some(snapshot) = &transaction.snapshot {
                 snapshot.digest(world, digest);
             }
