@@ -23,6 +23,34 @@ pub struct PlanChoice {
     pub forcing: Option<PlanForcing>,
 }
 
+impl PlanChoice {
+    /// Returns the alternative in which InnoDB does not purge delete-marked records during the run.
+    ///
+    /// Like a plan, the timing of the purge decides which records are locked and is explored in a
+    /// search of its own. It belongs to no statement. An open read view forces it on a real server.
+    pub fn delayed_purge() -> PlanChoice {
+        PlanChoice {
+            sql: "".into(),
+            name: DELAYED_PURGE.to_owned(),
+            forcing: Some(PlanForcing {
+                setup: vec![
+                    "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ".to_owned(),
+                    "START TRANSACTION WITH CONSISTENT SNAPSHOT".to_owned(),
+                ],
+                ..PlanForcing::default()
+            }),
+        }
+    }
+
+    /// Returns whether this is [`PlanChoice::delayed_purge`]. A purge can be late at any table
+    /// size, so a violation that needs it is never a mere warning.
+    pub fn is_delayed_purge(&self) -> bool {
+        self.sql.is_empty() && self.name == DELAYED_PURGE
+    }
+}
+
+const DELAYED_PURGE: &str = "delayed purge";
+
 /// The SQL that makes a real server use a plan. A replay sends it in the statement's session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]

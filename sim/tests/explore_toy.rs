@@ -593,3 +593,16 @@ fn a_step_function_keeps_its_local_state() {
     let found = found.expect("the exploration runs");
     assert_eq!(found.verdict, Verdict::Holds);
 }
+
+#[test]
+fn waiter_without_blocker_is_an_internal_error() {
+    for reductions in [Reductions::NONE, Reductions::ALL] {
+        let explorer = workers(Toy::new(2).with(Mutant::WaitsForNobody), 2, 0);
+        match explorer.reductions(reductions).run() {
+            Err(ExploreError::Internal(detail)) => {
+                assert!(detail.ends_with("but no session blocks it"), "{detail}");
+            }
+            other => panic!("expected an internal error, found {other:?}"),
+        }
+    }
+}

@@ -237,6 +237,11 @@ pub trait Database {
     /// Returns the blocked sessions and their blockers, in ascending order of session.
     fn waits(&self) -> Vec<Wait>;
 
+    /// Returns a session that waits for a lock although nothing blocks its request. Such a session
+    /// reveals a bug in the simulator. The explorer asks after every step that blocks, so this must
+    /// be cheap.
+    fn waiter_without_blocker(&self) -> Option<SessionId>;
+
     /// Returns the paused sessions, in ascending order of session.
     fn pauses(&self) -> Vec<Pause>;
 

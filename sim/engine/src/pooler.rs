@@ -472,6 +472,10 @@ impl<D: Poolable> Database for Pooler<D> {
         waits
     }
 
+    fn waiter_without_blocker(&self) -> Option<SessionId> {
+        self.client_session(self.db.waiter_without_blocker()?)
+    }
+
     fn pauses(&self) -> Vec<Pause> {
         let mut pauses: Vec<Pause> = self
             .db

@@ -63,6 +63,10 @@ pub enum ExploreError {
     /// There are too many processes or sessions.
     #[error("{0}")]
     TooMany(String),
+    /// The simulated server reached a state that a real server cannot be in. This is a bug in
+    /// Rowlock.
+    #[error("internal error in the simulated server: {0}; please report this as a bug in Rowlock")]
+    Internal(String),
 }
 
 impl ExploreError {

@@ -46,6 +46,8 @@ pub enum Mutant {
     /// Like [`DoneWithoutOwner`](Mutant::DoneWithoutOwner), and the footprint of ending a session
     /// omits its read of each row's owner.
     EndHidesOwners,
+    /// Like [`ClaimWaits`](Mutant::ClaimWaits), and the server cannot name the blocker of a waiter.
+    WaitsForNobody,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -225,7 +227,9 @@ impl Toy {
     fn claim(&mut self, me: u8) -> SubmitResult {
         let free = |job: &Job| job.state == JobState::Pending;
         let required = match self.mutant {
-            Mutant::ClaimIgnoresLocks | Mutant::ClaimWaits => self.jobs.iter().position(free),
+            Mutant::ClaimIgnoresLocks | Mutant::ClaimWaits | Mutant::WaitsForNobody => {
+                self.jobs.iter().position(free)
+            }
             _ => self.jobs.iter().position(|job| free(job) && job.lock == 0),
         };
         self.read |= (2 << required.unwrap_or(self.jobs.len() - 1)) - 1;
@@ -243,7 +247,7 @@ impl Toy {
     fn wait_or_lock(&mut self, at: usize, me: u8) -> Option<usize> {
         let job = self.jobs[at];
         let client = self.clients[usize::from(me) - 1];
-        if job.lock != 0 && self.mutant == Mutant::ClaimWaits {
+        if job.lock != 0 && matches!(self.mutant, Mutant::ClaimWaits | Mutant::WaitsForNobody) {
             let waits_for = at as u8 + 1;
             self.set_client(
                 usize::from(me) - 1,
@@ -492,6 +496,13 @@ impl Database for Toy {
                 }
             })
             .collect()
+    }
+
+    fn waiter_without_blocker(&self) -> Option<SessionId> {
+        // A waiter normally becomes ready as soon as its row is free.
+        let waiter = self.clients.iter().position(|c| c.waits_for > 0);
+        let waiter = waiter.filter(|_| self.mutant == Mutant::WaitsForNobody);
+        waiter.map(|at| SessionId(at as u8))
     }
 
     fn pauses(&self) -> Vec<Pause> {

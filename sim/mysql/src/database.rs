@@ -23,6 +23,7 @@ use crate::session::state::{Diagnostic, InfoMessage, PendingRequest, SessionStat
 use crate::session::statement::{Interrupt, ParsedStatement};
 use crate::storage::journal::StatementJournal;
 use crate::storage::object::name;
+use crate::txn::purge_timing::PurgeTiming;
 use crate::{Store, errors};
 
 /// A parsed SQL string: its statements up to the first syntax error, followed by that error.
@@ -148,7 +149,7 @@ impl MySql {
     /// Returns the sessions that block `session` according to the server's own lock wait view.
     /// MariaDB's view also includes later requests in the same queue.
     pub fn reported_blockers(&self, session: SessionId) -> Vec<SessionId> {
-        let rows = self.store.reported_blockers(session);
+        let rows = self.store.reported_blockers(session, false);
         if rows.is_empty() {
             self.store.mdl_blockers(session)
         } else {
@@ -272,6 +273,7 @@ impl MySql {
 
     /// Runs the work between steps: the server purges once no session is ready to resume.
     fn after_step(&mut self, session: SessionId) {
+        self.store.resolve_late_deadlocks();
         self.store.keep_view(session);
         self.store
             .purge(|store| store.sessions().any(|session| store.is_ready(session)));
@@ -653,7 +655,7 @@ impl Database for MySql {
                 continue;
             };
             let mut blockers = match &pending.waiting {
-                WaitReason::Row => self.store.row_blockers(session),
+                WaitReason::Row => self.store.reported_blockers(session, true),
                 WaitReason::Metadata | WaitReason::UserLock => self.store.mdl_blockers(session),
                 WaitReason::Flush => self.store.global_read_lock_blockers(session),
                 WaitReason::Pause(_) => continue,
@@ -668,6 +670,11 @@ impl Database for MySql {
             });
         }
         waits
+    }
+
+    fn waiter_without_blocker(&self) -> Option<SessionId> {
+        let mut sessions = self.store.sessions();
+        sessions.find(|session| self.store.waits_without_blocker(*session))
     }
 
     fn pauses(&self) -> Vec<Pause> {
@@ -760,10 +767,12 @@ impl Configure for MySql {
 
 impl Plans for MySql {
     fn alternative_plans(&self) -> Vec<PlanChoice> {
-        Vec::new()
+        self.store.purge_timing.alternative().into_iter().collect()
     }
 
-    fn use_plans(&mut self, _: &[PlanChoice]) {}
+    fn use_plans(&mut self, plans: &[PlanChoice]) {
+        self.store.purge_timing = PurgeTiming::from_plans(plans);
+    }
 }
 
 impl Audit for MySql {

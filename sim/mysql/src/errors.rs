@@ -54,6 +54,12 @@ pub fn deadlock() -> DbError {
     )
 }
 
+/// Error 1467: a deadlock or a timeout ended the wait for `AUTO_INCREMENT` values.
+pub fn auto_increment_failed() -> DbError {
+    let message = "Failed to read auto-increment value from storage engine";
+    mysql(1467, "HY000", message)
+}
+
 /// A deadlock on a user-level lock: error 3058, or 1213 on MariaDB.
 pub fn user_lock_deadlock(flavor: Flavor) -> DbError {
     if flavor.is_mariadb() {

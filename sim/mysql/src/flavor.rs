@@ -133,6 +133,35 @@ impl Flavor {
         }
     }
 
+    /// Returns whether a tie between deadlock victims goes against the transaction that started to
+    /// wait last, even if the cycle is detected later. Otherwise it goes against the transaction
+    /// from which the search starts.
+    pub fn prefers_latest_waiter_as_victim(self) -> bool {
+        !self.is_mariadb()
+    }
+
+    /// Returns whether a lock on a record that has waiters always gets a new lock structure.
+    pub fn waiters_force_new_lock_struct(self) -> bool {
+        self.is_mariadb()
+    }
+
+    /// Returns whether, at READ COMMITTED, the mode of a lock on a removed record decides if it
+    /// becomes a gap lock. Otherwise all locks do while their owner's statement checks duplicates.
+    pub fn inherits_locks_by_mode(self) -> bool {
+        self.is_mariadb()
+    }
+
+    /// Returns whether inserts with an unknown row count take the table's AUTO-INC lock
+    /// (`innodb_autoinc_lock_mode` is 1 on MariaDB and 2 on MySQL).
+    pub fn uses_auto_inc_lock(self) -> bool {
+        self.is_mariadb()
+    }
+
+    /// Returns whether a multi-table `UPDATE` can use semi-consistent reads.
+    pub fn joins_semi_consistently(self) -> bool {
+        !self.is_mariadb()
+    }
+
     /// Returns whether a lock holder may upgrade its lock ahead of the transactions that wait for
     /// it. MariaDB 10.11 queues the upgrade behind them, which deadlocks immediately.
     pub fn upgrade_passes_waiters(self) -> bool {

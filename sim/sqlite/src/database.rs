@@ -343,6 +343,11 @@ impl Database for Sqlite {
         self.sessions().filter_map(wait).collect()
     }
 
+    fn waiter_without_blocker(&self) -> Option<SessionId> {
+        // There is no wait queue: by definition, a connection without blockers is ready.
+        None
+    }
+
     fn pauses(&self) -> Vec<Pause> {
         Vec::new()
     }

@@ -108,6 +108,10 @@ impl Database for Registers {
         Vec::new()
     }
 
+    fn waiter_without_blocker(&self) -> Option<SessionId> {
+        None
+    }
+
     fn pauses(&self) -> Vec<Pause> {
         Vec::new()
     }

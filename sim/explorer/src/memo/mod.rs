@@ -132,6 +132,14 @@ impl Database for Memoized {
         self.0.borrow_mut().catch_up().waits()
     }
 
+    fn waiter_without_blocker(&self) -> Option<SessionId> {
+        let server = &mut *self.0.borrow_mut();
+        match server.is_memoizing() {
+            true => server.current_state().waiter_without_blocker,
+            false => server.db.waiter_without_blocker(),
+        }
+    }
+
     fn pauses(&self) -> Vec<Pause> {
         self.0.borrow_mut().catch_up().pauses()
     }

@@ -61,6 +61,7 @@ pub(super) struct ServerState {
     pub(super) sessions: Box<[[bool; 3]]>,
     pub(super) pending: Box<[ServerEvent]>,
     pub(super) deadlines: Option<Box<[i64]>>,
+    pub(super) waiter_without_blocker: Option<SessionId>,
 }
 
 /// Identifies a query on the committed state: the state, the statement, its arguments, and whether
@@ -259,6 +260,7 @@ impl LazyServer {
                     sessions: sessions.map(flags).collect(),
                     pending: pending.into(),
                     deadlines: None,
+                    waiter_without_blocker: self.db.waiter_without_blocker(),
                 });
                 *new.insert(number)
             }

@@ -7,6 +7,7 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::{Row, Value};
 
 use super::monitor::{PropertyKind, StateProperty};
+use crate::error::ExploreError;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::trie::Action;
 
@@ -80,6 +81,7 @@ impl PropertyChecker {
         &mut self,
         global: &mut GlobalState,
     ) -> Result<TerminalKind, PathAbort> {
+        global.check_blockers()?;
         let end = global.terminal_kind();
         match end {
             TerminalKind::Finished => {
@@ -155,6 +157,20 @@ fn describe_rows(rows: &[Row]) -> String {
 }
 
 impl GlobalState {
+    /// Checks that every waiting session has a blocker. Otherwise the simulator has missed a
+    /// wake-up or a deadlock, and the search would skip the executions that follow it.
+    pub(crate) fn check_blockers(&self) -> Result<(), PathAbort> {
+        let Some(session) = self.db.waiter_without_blocker() else {
+            return Ok(());
+        };
+        let name = self.session_name(self.connection_index(session));
+        let wait = self.db.waits().into_iter().find(|w| w.session == session);
+        let object = wait.map_or_else(|| "a lock".to_owned(), |wait| wait.object);
+        Err(PathAbort::Error(ExploreError::Internal(format!(
+            "{name} waits for {object}, but no session blocks it"
+        ))))
+    }
+
     /// Classifies a state in which no work is enabled.
     pub(crate) fn terminal_kind(&mut self) -> TerminalKind {
         let waits = |phase: Phase| phase == Phase::Running;

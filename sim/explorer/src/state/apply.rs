@@ -32,8 +32,12 @@ impl GlobalState {
             || self.is_tracing()
             || !self.monitors.is_empty();
         match is_tracked {
-            true => self.apply_tracked(choice),
-            false => self.dispatch(choice),
+            true => self.apply_tracked(choice)?,
+            false => self.dispatch(choice)?,
+        }
+        match self.effects.waits {
+            true => self.check_blockers(),
+            false => Ok(()),
         }
     }
 

@@ -19,6 +19,11 @@ pub struct AutoIncReservation {
 }
 
 impl AutoIncReservation {
+    /// Returns whether the statement's row count is unknown, as for `INSERT .. SELECT`.
+    pub(crate) fn is_bulk(&self) -> bool {
+        self.rows == 0
+    }
+
     /// Reclaims the value of the previous row if that row was not inserted.
     pub(crate) fn reclaim_unused(&mut self) {
         if let Some(last) = self.last.take()

@@ -239,6 +239,8 @@ impl Handler<'_> {
             filters,
             semi_consistent: scan.purpose == Purpose::Update
                 && position == 0
+                && !scan.feeds_sort
+                && (!scan.is_joined || self.store.flavor.joins_semi_consistently())
                 && self
                     .store
                     .session_flavor(self.session)
@@ -514,24 +516,25 @@ impl Storage for Handler<'_> {
             Some(entry) => entry,
             None => {
                 self.join();
-                let (row, number) = self.fill_generated_values(&layout, &row)?;
-                let entry = JournalEntry::Inserted(
-                    0,
-                    number.map_or(0, |n| n as u64),
-                    Some((Key([].into()), row)),
-                );
+                let entry = self.complete_row(&layout, &row, or)?;
                 self.journal.record(entry.clone());
                 entry
             }
         };
-        let JournalEntry::Inserted(_, number, Some((_, full))) = complete else {
-            panic!("expected a row with generated values in the journal, found {complete:?}")
+        let (number, full) = match complete {
+            JournalEntry::Inserted(_, number, Some((_, full))) => (number, full),
+            JournalEntry::Inserted(_, _, None) => return Ok(InsertOutcome::Skipped),
+            other => panic!("expected a row with generated values in the journal, found {other:?}"),
         };
         let fires = or == Some(ConflictAction::Replace) && self.has_delete_triggers(table);
         let entry = match fires {
-            true => self.replace_with_triggers(table, &layout, &full)?,
-            false => self.insert_journaled(&layout, &full, or, upserts)?,
+            true => self.replace_with_triggers(table, &layout, &full),
+            false => self.insert_journaled(&layout, &full, or, upserts),
         };
+        if number == 0 {
+            self.follow_explicit_value(&layout, &full, &entry)?;
+        }
+        let entry = entry?;
         let width = table.columns.len();
         let JournalEntry::Inserted(kind, count, row) = entry else {
             panic!("expected an inserted row in the journal, found {entry:?}")

@@ -16,11 +16,37 @@ use crate::lock::{LockError, LockKind, LockWaitPolicy, Mode};
 use crate::storage::journal::JournalEntry;
 use crate::storage::key::{Key, Pos};
 use crate::storage::layout::TableLayout;
+use crate::storage::records::Record;
 use crate::storage::write::{WriteError, WriteProgress};
 
 impl Handler<'_> {
+    /// Completes a new row with its generated values. Returns an entry with the code 2 (skipped) if
+    /// `IGNORE` drops the row first.
+    pub(crate) fn complete_row(
+        &mut self,
+        layout: &TableLayout,
+        row: &NewRow,
+        or: Option<ConflictAction>,
+    ) -> Result<JournalEntry, Stop> {
+        if layout.table.auto_increment().is_some() {
+            // Where the SQL layer checks foreign keys, a row that waits or fails draws no value.
+            let values: Row = row.values.as_slice().into();
+            let session = self.session;
+            if let Err(error) = self
+                .store
+                .check_parents_first(session, layout, None, &values)
+            {
+                return self.skip_or_fail(error, layout, &values, or);
+            }
+        }
+        let (row, number) = self.fill_generated_values(layout, row)?;
+        let number = number.map_or(0, |number| number as u64);
+        let row = Some((Key([].into()), row));
+        Ok(JournalEntry::Inserted(0, number, row))
+    }
+
     /// Adds the hidden columns to a new row and fills in its `AUTO_INCREMENT` value.
-    pub(crate) fn fill_generated_values(
+    fn fill_generated_values(
         &mut self,
         layout: &TableLayout,
         row: &NewRow,
@@ -38,21 +64,12 @@ impl Handler<'_> {
             match explicit_value {
                 None => {
                     if let Some(count) = auto_increment.count_to_reserve() {
-                        let first = self.store.next_auto_increment(layout.table.id);
-                        self.store
-                            .set_next_auto_increment(layout.table.id, first + count);
-                        auto_increment.reserve(first, count);
+                        auto_increment.reserve(self.reserve_values(layout, count)?, count);
                     }
                     number = Some(auto_increment.next_value());
                     values[column] = number.map_or(Value::Null, Value::Int);
                 }
-                Some(explicit_value) => {
-                    auto_increment.skip_past(explicit_value);
-                    if explicit_value >= self.store.next_auto_increment(layout.table.id) {
-                        self.store
-                            .set_next_auto_increment(layout.table.id, explicit_value + 1);
-                    }
-                }
+                Some(explicit_value) => auto_increment.skip_past(explicit_value),
             }
             self.journal.auto_increment = auto_increment;
         }
@@ -60,6 +77,66 @@ impl Handler<'_> {
             values.push(Value::Int(self.store.allocate_row_id(layout.table.id)));
         }
         Ok((values.into(), number))
+    }
+
+    /// Reserves `count` values from the table's `AUTO_INCREMENT` counter and returns the first.
+    fn reserve_values(&mut self, layout: &TableLayout, count: i64) -> Result<i64, Stop> {
+        let is_bulk = self.journal.auto_increment.is_bulk();
+        match self.store.lock_auto_inc(self.session, layout, is_bulk) {
+            Ok(()) => {}
+            Err(LockError::Deadlock) => {
+                // The error code does not say that the transaction has ended.
+                self.store.trx_mut(self.session).is_deadlock_victim = true;
+                return Err(errors::auto_increment_failed().into());
+            }
+            Err(lock_error) => {
+                self.journal.waits_to_reserve = true;
+                return Err(self.lock_error_to_stop(lock_error));
+            }
+        }
+        let first = self.store.next_auto_increment(layout.table.id);
+        self.store
+            .set_next_auto_increment(layout.table.id, first + count);
+        Ok(first)
+    }
+
+    /// Moves the `AUTO_INCREMENT` counter past a value that a row specified itself. The server does
+    /// so only after the insert, and after a duplicate key only for `INSERT .. SELECT`.
+    pub(crate) fn follow_explicit_value(
+        &mut self,
+        layout: &TableLayout,
+        row: &Row,
+        outcome: &Result<JournalEntry, Stop>,
+    ) -> Result<(), Stop> {
+        let Some(column) = layout.table.auto_increment() else {
+            return Ok(());
+        };
+        let is_bulk = self.journal.auto_increment.is_bulk();
+        match outcome {
+            Ok(JournalEntry::Inserted(kind, ..)) if *kind < 2 || is_bulk => {
+                if self.journal.replay().is_some() {
+                    return Ok(());
+                }
+                let locked = self.store.lock_auto_inc(self.session, layout, is_bulk);
+                locked.map_err(|lock_error| self.lock_error_to_stop(lock_error))?;
+                self.journal.record(JournalEntry::Flag(true));
+            }
+            Err(Stop::Error(error)) if is_bulk && &*error.code == "1062" => {}
+            _ => return Ok(()),
+        }
+        self.raise_counter(layout, &row[column]);
+        Ok(())
+    }
+
+    /// Makes the next `AUTO_INCREMENT` value of a table greater than `value`.
+    pub(crate) fn raise_counter(&mut self, layout: &TableLayout, value: &Value) {
+        let table = layout.table.id;
+        if let Value::Int(value) = *value
+            && value >= self.store.next_auto_increment(table)
+        {
+            self.store
+                .set_next_auto_increment(table, value.saturating_add(1));
+        }
     }
 
     /// Inserts a row, or returns the journaled outcome during a replay.
@@ -142,9 +219,9 @@ impl Handler<'_> {
         };
         loop {
             let mut progress = std::mem::take(&mut self.journal.progress);
-            // Deleting the conflicting row can block too.
-            let result = if let Some(at) = progress.replacing.take() {
-                Err(WriteError::Duplicate(at, Key([].into())))
+            // Locking or changing the conflicting row can block too.
+            let result = if let Some((at, key)) = progress.duplicate.take() {
+                Err(WriteError::Duplicate(at, key))
             } else {
                 let result = self
                     .store
@@ -167,13 +244,11 @@ impl Handler<'_> {
                         Some((key, row.clone())),
                     ));
                 }
-                Err(WriteError::Duplicate(at, _))
-                    if replaces && self.replaces_in_place(layout, at) =>
-                {
-                    return self.replace_in_place(layout, at, row, progress);
-                }
-                Err(WriteError::Duplicate(at, _)) if replaces => {
-                    self.delete_conflicting_row(layout, at, row, progress)?;
+                Err(WriteError::Duplicate(at, key)) if replaces => {
+                    if self.replaces_in_place(layout, at) {
+                        return self.replace_in_place(layout, (at, key), row, progress);
+                    }
+                    self.delete_conflicting_row(layout, (at, key), row, progress)?;
                     self.journal.replaced += 1;
                 }
                 Err(WriteError::Duplicate(at, key)) => {
@@ -191,15 +266,28 @@ impl Handler<'_> {
                     }
                     return Err(self.duplicate_error(layout, at, row).into());
                 }
-                Err(WriteError::ForeignKey(error)) if or == Some(ConflictAction::Ignore) => {
-                    let error = errors::foreign_key(error.is_child, &error.constraint);
-                    self.journal
-                        .warnings
-                        .push((1452, error.message.to_string()));
-                    return Ok(JournalEntry::Inserted(2, 0, None));
-                }
-                Err(other) => return Err(self.write_error_to_stop(other, layout, row)),
+                Err(other) => return self.skip_or_fail(other, layout, row, or),
             }
+        }
+    }
+
+    /// Skips a row without a parent under `IGNORE`. Stops the statement for any other error.
+    fn skip_or_fail(
+        &mut self,
+        error: WriteError,
+        layout: &TableLayout,
+        row: &Row,
+        or: Option<ConflictAction>,
+    ) -> Result<JournalEntry, Stop> {
+        match error {
+            WriteError::ForeignKey(error) if or == Some(ConflictAction::Ignore) => {
+                let error = errors::foreign_key(error.is_child, &error.constraint);
+                self.journal
+                    .warnings
+                    .push((1452, error.message.to_string()));
+                Ok(JournalEntry::Inserted(2, 0, None))
+            }
+            other => Err(self.write_error_to_stop(other, layout, row)),
         }
     }
 
@@ -220,35 +308,26 @@ impl Handler<'_> {
     fn replace_in_place(
         &mut self,
         layout: &Rc<TableLayout>,
-        at: usize,
+        (at, key): (usize, Key),
         row: &Row,
         mut progress: WriteProgress,
     ) -> Result<JournalEntry, Stop> {
-        let Some((key, found)) = self.find_conflicting_row(layout, at, row) else {
+        let Some(record) = self.lock_conflicting_row(layout, at, &key)? else {
             return Ok(JournalEntry::Inserted(2, 0, None));
         };
-        self.lock_conflicting_row(layout, at, &key)?;
-        let clustered = layout.clustered().id;
-        let old = match self.store.records(clustered).get(&key) {
-            Some(record) if progress.written => {
-                let before = record.older.first().unwrap_or(&record.newest);
-                before.row.clone()
-            }
-            _ => found,
-        };
-        let changes = old != *row;
+        // If the update was partly applied before a wait, the old row is the previous version.
+        let old = record.older.first().filter(|_| progress.written);
+        let old = &old.unwrap_or(&record.newest).row;
+        let changes = old != row;
         if changes {
             let result = self
                 .store
-                .update_row(self.session, layout, &old, row, &mut progress);
+                .update_row(self.session, layout, old, row, &mut progress);
             if matches!(result, Err(WriteError::Lock(LockError::Wait))) {
-                progress.replacing = Some(at);
+                progress.duplicate = Some((at, key));
                 self.journal.progress = progress;
-                return Err(self.lock_error_to_stop(LockError::Wait));
             }
-            if let Err(other) = result {
-                return Err(self.write_error_to_stop(other, layout, row));
-            }
+            result.map_err(|error| self.write_error_to_stop(error, layout, row))?;
         }
         let key = layout.key(layout.clustered(), row);
         let replaced = self.journal.replaced + u64::from(changes);
@@ -263,61 +342,33 @@ impl Handler<'_> {
     fn delete_conflicting_row(
         &mut self,
         layout: &Rc<TableLayout>,
-        at: usize,
+        (at, key): (usize, Key),
         row: &Row,
         mut progress: WriteProgress,
     ) -> Result<(), Stop> {
-        let Some((key, old)) = self.find_conflicting_row(layout, at, row) else {
+        let Some(record) = self.lock_conflicting_row(layout, at, &key)? else {
             return Ok(());
         };
-        self.lock_conflicting_row(layout, at, &key)?;
+        let old = &record.newest.row;
         let result = self
             .store
-            .delete_row(self.session, layout, &old, Some(row), &mut progress);
-        match result {
-            Ok(()) => Ok(()),
-            Err(WriteError::Lock(LockError::Wait)) => {
-                progress.replacing = Some(at);
-                self.journal.progress = progress;
-                Err(self.lock_error_to_stop(LockError::Wait))
-            }
-            Err(other) => Err(self.write_error_to_stop(other, layout, &old)),
+            .delete_row(self.session, layout, old, Some(row), &mut progress);
+        if matches!(result, Err(WriteError::Lock(LockError::Wait))) {
+            progress.duplicate = Some((at, key));
+            self.journal.progress = progress;
         }
+        result.map_err(|error| self.write_error_to_stop(error, layout, old))
     }
 
-    /// Returns the row that has the same declared key as `row` in index `at`.
-    fn find_conflicting_row(
-        &mut self,
-        layout: &TableLayout,
-        at: usize,
-        row: &Row,
-    ) -> Option<(Key, Row)> {
-        let index = &layout.indexes[at];
-        let search_key = layout.key(index, row);
-        let search_key = index.declared_fields(&search_key).to_vec();
-        let first = Key(search_key.clone().into());
-        let records = self.store.records(index.id);
-        let mut in_index = records.iter_from(&first);
-        // If a delete had to wait, the row is already delete-marked, but its record in this index
-        // may not be.
-        let found = in_index.find(|(key, record)| {
-            key.starts_with(&search_key) && (at == 0 || !record.newest.deleted)
-        });
-        let key = found.map(|(key, r)| r.row_key.clone().unwrap_or_else(|| key.clone()))?;
-        drop(in_index);
-        let record = self.store.record(layout.clustered().id, &key)?;
-        Some((key, record.newest.row.clone()))
-    }
-
-    /// Locks the conflicting row as `SELECT .. FOR UPDATE` on its unique key would.
+    /// Locks the row that conflicts in index `at` as `SELECT .. FOR UPDATE` on its unique key
+    /// would, and returns its record.
     fn lock_conflicting_row(
         &mut self,
         layout: &TableLayout,
         at: usize,
         key: &Key,
-    ) -> Result<(), Stop> {
+    ) -> Result<Option<Record>, Stop> {
         let clustered = layout.clustered();
-        let _ = at;
         let pos = Pos::Record(key.clone());
         let (mode, kind) = (Mode::X, LockKind::Record);
         let locked = self.store.lock_record(
@@ -330,17 +381,15 @@ impl Handler<'_> {
             LockWaitPolicy::Wait,
         );
         if let Err(lock_error) = locked {
+            self.journal.progress.duplicate = Some((at, key.clone()));
             return Err(self.lock_error_to_stop(lock_error));
         }
-        let changed = self
-            .store
-            .records(clustered.id)
-            .get(key)
-            .is_some_and(|r| self.store.is_changed_since_view(self.session, r));
-        if changed {
-            return Err(errors::record_changed(&layout.table.name).into());
+        match self.store.record(clustered.id, key).cloned() {
+            Some(record) if self.store.is_changed_since_view(self.session, &record) => {
+                Err(errors::record_changed(&layout.table.name).into())
+            }
+            record => Ok(record),
         }
-        Ok(())
     }
 
     fn upsert_conflict(

@@ -52,6 +52,10 @@ impl Handler<'_> {
             .update_row(self.session, layout, &old, &values, &mut progress);
         match result {
             Ok(()) => {
+                let column = layout.table.auto_increment();
+                if let Some(column) = column.filter(|column| old[*column] != values[*column]) {
+                    self.raise_counter(layout, &values[column]);
+                }
                 let key = layout.key(layout.clustered(), &values);
                 Ok(JournalEntry::Row(Some((key, values, false))))
             }

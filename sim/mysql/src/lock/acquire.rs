@@ -6,8 +6,9 @@ use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::{LockKind, Mode, RecordLock, RowWait, TableMode, must_wait};
+use crate::flavor::Flavor;
 use crate::storage::key::Pos;
-use crate::storage::layout::{IndexLayout, TableLayout};
+use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
 use crate::storage::object::name;
 use crate::storage::records::Record;
 use crate::storage::store::Store;
@@ -229,16 +230,15 @@ impl Store {
         mode: Mode,
         kind: LockKind,
     ) -> bool {
-        let passes = self.flavor.upgrade_passes_waiters();
-        let queue = self.locks(index.id, pos);
-        let supremum = pos.is_supremum();
-        let blocks = |other: &RecordLock| {
-            other.owner != session
-                && must_wait(mode, kind, supremum, other)
-                && !(passes
-                    && kind != LockKind::InsertIntention
-                    && waits_for(other, session, queue, supremum))
+        let request = RecordLock {
+            owner: session,
+            mode,
+            kind,
+            waiting: true,
         };
+        let flavor = self.flavor;
+        let queue = self.locks(index.id, pos);
+        let blocks = |other| is_blocked_by(flavor, &request, other, queue, pos.is_supremum());
         queue.iter().any(blocks)
     }
 
@@ -246,7 +246,7 @@ impl Store {
         clippy::too_many_arguments,
         reason = "a lock request needs all of these"
     )]
-    fn enqueue(
+    pub(super) fn enqueue(
         &mut self,
         session: SessionId,
         table: TableId,
@@ -270,8 +270,10 @@ impl Store {
             index: index.id,
             pos: pos.clone(),
             granted: false,
+            blocker: None,
+            cycle_rank: 0,
         });
-        Err(self.resolve_deadlocks(session))
+        Err(self.start_wait(session))
     }
 
     /// Appends a lock to the queue of a position.
@@ -291,31 +293,57 @@ impl Store {
             LockKind::Record | LockKind::Gap if pos.is_supremum() => LockKind::NextKey,
             kind => kind,
         };
-        self.queue_mut(index.id, pos).push(RecordLock {
+        let separates_waiters = self.flavor.waiters_force_new_lock_struct();
+        let queue = self.queue_mut(index.id, pos);
+        let is_separate = separates_waiters && queue.iter().any(|lock| lock.waiting);
+        queue.push(RecordLock {
             owner,
             mode,
             kind,
             waiting,
         });
         self.world.footprint.write(name::held_locks(owner));
+        let lock_struct = (index.id, mode, kind);
+        if !waiting && (is_separate || !self.trx(owner).lock_structs.contains(&lock_struct)) {
+            self.add_lock_struct(owner, lock_struct);
+        }
         let locked_position = (table, index.id, pos.clone());
         if !self.trx(owner).locks.contains(&locked_position) {
             self.trx_mut(owner).locks.push(locked_position);
         }
     }
+
+    /// Adds a lock structure to a transaction.
+    pub(super) fn add_lock_struct(&mut self, owner: SessionId, new: (IndexId, Mode, LockKind)) {
+        self.world.footprint.write(name::held_locks(owner));
+        let structs = &mut self.trx_mut(owner).lock_structs;
+        structs.insert(structs.partition_point(|old| *old < new), new);
+    }
 }
 
-/// Returns whether `waiting` is blocked by a lock that `session` holds in the same queue.
-pub(super) fn waits_for(
-    waiting: &RecordLock,
-    session: SessionId,
+/// Returns whether `request` must wait for `other`, a lock or an earlier request in `queue`.
+///
+/// Some servers let a request pass a waiter that its own transaction blocks. An insert never does:
+/// the waiter has already scanned up to the gap, and would miss the new record.
+pub(super) fn is_blocked_by(
+    flavor: Flavor,
+    request: &RecordLock,
+    other: &RecordLock,
     queue: &[RecordLock],
     supremum: bool,
 ) -> bool {
-    waiting.waiting
-        && queue.iter().any(|held| {
-            held.owner == session
-                && !held.waiting
-                && must_wait(waiting.mode, waiting.kind, supremum, held)
-        })
+    let blocks_other = |held: &RecordLock| {
+        held.owner == request.owner
+            && !held.waiting
+            && must_wait(other.mode, other.kind, supremum, held)
+    };
+    let passes = || {
+        other.waiting
+            && flavor.upgrade_passes_waiters()
+            && request.kind != LockKind::InsertIntention
+            && queue.iter().any(blocks_other)
+    };
+    other.owner != request.owner
+        && must_wait(request.mode, request.kind, supremum, other)
+        && !passes()
 }

@@ -1,75 +1,107 @@
 //! Deadlock detection for record locks: the wait-for graph, cycle search and victim selection.
+//!
+//! A request may have several blockers, but InnoDB tracks only one of them, and picks another when
+//! that one releases its lock. It detects only cycles of tracked blockers, so a deadlock can stay
+//! undetected for as long as a transaction outside the cycle also blocks one of its members.
 
 use std::collections::BTreeSet;
 
 use rowlock_model::schedule::SessionId;
 
-use super::acquire::waits_for;
-use super::{LockError, RecordLock, RowWait, must_wait};
+use super::acquire::is_blocked_by;
+use super::{LockError, LockKind, RecordLock, RowWait, must_wait};
 use crate::flavor::{GrantOrder, TieBreak};
 use crate::storage::object::name;
 use crate::storage::store::Store;
 
 impl Store {
-    /// Returns the transactions that block a waiting transaction, in queue order.
-    pub fn row_blockers(&self, session: SessionId) -> Vec<SessionId> {
-        let Some(wait) = self.trx(session).wait.as_ref().filter(|w| !w.granted) else {
-            return Vec::new();
-        };
-        let passes = self.flavor.upgrade_passes_waiters();
+    /// Returns the queue in which a transaction waits, the position of its request, and whether the
+    /// queue belongs to the supremum.
+    fn waiting_request(&self, session: SessionId) -> Option<(&[RecordLock], usize, bool)> {
+        let wait = self.trx(session).wait.as_ref().filter(|w| !w.granted)?;
         let queue = self.record_locks(wait.index).queue(&wait.pos);
-        let end = wait.pos.is_supremum();
-        let mine = |l: &RecordLock| l.owner == session && l.waiting;
-        let Some(at) = queue.iter().position(mine) else {
-            return Vec::new();
-        };
-        let mut blockers = Vec::new();
-        for (i, other) in queue.iter().enumerate() {
-            let blocks = other.owner != session
-                && (i < at || !other.waiting)
-                && must_wait(queue[at].mode, queue[at].kind, end, other)
-                && !(passes && waits_for(other, session, queue, end));
-            if blocks && !blockers.contains(&other.owner) {
-                blockers.push(other.owner);
-            }
-        }
-        blockers
+        let at = queue.iter().position(|l| l.owner == session && l.waiting)?;
+        Some((queue, at, wait.pos.is_supremum()))
     }
 
-    /// Returns the blockers as the server's lock wait view reports them. MariaDB also includes
-    /// later requests in the queue.
-    pub fn reported_blockers(&self, session: SessionId) -> Vec<SessionId> {
+    /// Returns the granted locks and earlier requests that block a transaction, in queue order.
+    fn blocking_locks(&self, session: SessionId) -> Vec<RecordLock> {
+        let Some((queue, at, supremum)) = self.waiting_request(session) else {
+            return Vec::new();
+        };
+        let blocking = queue.iter().enumerate().filter(|(i, other)| {
+            (*i < at || !other.waiting)
+                && is_blocked_by(self.flavor, &queue[at], other, queue, supremum)
+        });
+        blocking.map(|(_, lock)| *lock).collect()
+    }
+
+    /// Returns the transactions that block a waiting transaction, in ascending order.
+    pub fn row_blockers(&self, session: SessionId) -> Vec<SessionId> {
+        owners(self.blocking_locks(session).iter())
+    }
+
+    /// Returns the blockers as the server's lock wait view reports them. MariaDB lists every
+    /// conflicting request in the queue: those that the waiter may pass, and the later ones unless
+    /// `only_earlier` is set.
+    pub fn reported_blockers(&self, session: SessionId, only_earlier: bool) -> Vec<SessionId> {
         if self.flavor.grant_order() == GrantOrder::ContentionAware {
             return self.row_blockers(session);
         }
-        let Some(wait) = self.trx(session).wait.as_ref().filter(|w| !w.granted) else {
+        let Some((queue, at, supremum)) = self.waiting_request(session) else {
             return Vec::new();
         };
-        let queue = self.record_locks(wait.index).queue(&wait.pos);
-        let end = wait.pos.is_supremum();
-        let Some(mine) = queue.iter().find(|l| l.owner == session && l.waiting) else {
-            return Vec::new();
-        };
-        let blocks = |other: &&RecordLock| {
-            other.owner != session && must_wait(mine.mode, mine.kind, end, other)
-        };
-        let owners: BTreeSet<SessionId> = queue.iter().filter(blocks).map(|l| l.owner).collect();
-        owners.into_iter().collect()
+        let request = &queue[at];
+        let conflicting = queue.iter().enumerate().filter(|(i, other)| {
+            other.owner != session
+                && must_wait(request.mode, request.kind, supremum, other)
+                && !(only_earlier && *i > at && other.waiting)
+        });
+        owners(conflicting.map(|(_, lock)| lock))
     }
 
-    /// Returns the number of transactions that wait for this one, directly or transitively.
-    pub(crate) fn transitive_waiter_count(&self, session: SessionId) -> usize {
-        let mut seen = BTreeSet::from([session]);
-        let mut todo = vec![session];
-        while let Some(blocker) = todo.pop() {
-            for other in self.sessions() {
-                if !seen.contains(&other) && self.row_blockers(other).contains(&blocker) {
-                    seen.insert(other);
-                    todo.push(other);
-                }
-            }
+    /// Returns the blocker that InnoDB tracks for a waiting transaction.
+    pub(super) fn tracked_blocker(&self, session: SessionId) -> Option<SessionId> {
+        self.trx(session).wait.as_ref()?.blocker
+    }
+
+    pub(super) fn set_tracked_blocker(&mut self, session: SessionId, blocker: SessionId) {
+        self.world.footprint.write(name::row_wait(session));
+        if let Some(wait) = &mut self.trx_mut(session).wait {
+            wait.blocker = Some(blocker);
         }
-        seen.len() - 1
+    }
+
+    /// Returns the blocker that a new request finds first. MySQL searches the granted locks from
+    /// the newest, then the waiting requests. MariaDB searches a record's queue from the front, and
+    /// a table's from the back.
+    fn first_blocker(&self, session: SessionId) -> Option<SessionId> {
+        let locks = self.blocking_locks(session);
+        let first = match self.flavor.grant_order() {
+            GrantOrder::ContentionAware => locks.iter().rfind(|lock| !lock.waiting),
+            GrantOrder::Fifo => locks.last().filter(|lock| lock.kind == LockKind::AutoInc),
+        };
+        first.or(locks.first()).map(|lock| lock.owner)
+    }
+
+    /// Returns the number of transactions whose chain of tracked blockers leads to this one.
+    pub(crate) fn transitive_waiter_count(&self, session: SessionId) -> usize {
+        let others = self.sessions().filter(|other| *other != session);
+        others
+            .filter(|other| self.tracked_chain(*other).contains(&session))
+            .count()
+    }
+
+    /// Returns `session`, its tracked blocker, that transaction's tracked blocker and so on,
+    /// without repetition.
+    fn tracked_chain(&self, session: SessionId) -> Vec<SessionId> {
+        let mut chain = vec![session];
+        let mut last = session;
+        while let Some(next) = self.tracked_blocker(last).filter(|s| !chain.contains(s)) {
+            chain.push(next);
+            last = next;
+        }
+        chain
     }
 
     /// Records in the footprint that the step depends on the whole wait-for graph of record locks.
@@ -89,79 +121,56 @@ impl Store {
         }
     }
 
-    /// Records in the footprint that the step depends on the part of the wait-for graph that is
-    /// reachable from `session`.
-    fn record_reachable_waits_read(&mut self, session: SessionId) {
-        if !self.world.footprint.is_on() {
-            return;
-        }
-        let mut seen = vec![session];
-        let mut at = 0;
-        while let Some(next) = seen.get(at).copied() {
+    /// Returns the direct and indirect blockers of a transaction, tracked or not, and records in
+    /// the footprint that the step depends on their waits. The result includes `session` if it is
+    /// in a cycle.
+    fn reachable_blockers(&mut self, session: SessionId) -> BTreeSet<SessionId> {
+        let mut reached = BTreeSet::new();
+        let mut todo = vec![session];
+        while let Some(next) = todo.pop() {
             self.record_row_wait_read(next);
             let blockers = self.row_blockers(next).into_iter();
-            seen.extend(blockers.filter(|b| !seen.contains(b)).collect::<Vec<_>>());
-            at += 1;
+            todo.extend(blockers.filter(|blocker| reached.insert(*blocker)));
         }
+        reached
     }
 
     /// Returns the transaction weight used to pick a deadlock victim: modified rows plus lock
-    /// structures. There is one structure per table lock, and one per index and kind of record
-    /// lock.
+    /// structures.
     pub fn weight(&self, session: SessionId) -> usize {
         self.trx(session).rows_modified() + self.lock_struct_count(session)
     }
 
-    /// Returns the number of lock structures of a transaction.
+    /// Returns the number of lock structures of a transaction. There is one per table lock, one per
+    /// index and kind of record lock, and one per request that had to wait.
     pub fn lock_struct_count(&self, session: SessionId) -> usize {
         let trx = self.trx(session);
-        let mut kinds = BTreeSet::new();
-        for (_, index, pos) in &trx.locks {
-            for lock in self.record_locks(*index).queue(pos) {
-                if lock.owner == session {
-                    kinds.insert((*index, lock.mode, lock.kind, lock.waiting));
-                }
-            }
-        }
-        trx.tables.len() + kinds.len()
+        let waits = trx.wait.as_ref().is_some_and(|wait| !wait.granted);
+        trx.tables.len() + trx.lock_structs.len() + usize::from(waits)
     }
 
-    /// Returns a wait-for cycle that starts at `session`, in which each session waits for the next.
+    fn cycle_rank(&self, session: SessionId) -> u8 {
+        let wait = self.trx(session).wait.as_ref();
+        wait.map_or(0, |wait| wait.cycle_rank)
+    }
+
+    /// Returns the cycle of tracked blockers through `session`, in which each transaction waits for
+    /// the next. It starts with the transaction that is the victim in a tie: the latest waiter on
+    /// MySQL, and `session` on MariaDB.
     fn find_row_wait_cycle(&self, session: SessionId) -> Option<Vec<SessionId>> {
-        let mut path = vec![session];
-        let mut exhausted = BTreeSet::new();
-        self.search_row_waits(session, &mut path, &mut exhausted)
-            .then_some(path)
-    }
-
-    fn search_row_waits(
-        &self,
-        goal: SessionId,
-        path: &mut Vec<SessionId>,
-        exhausted: &mut BTreeSet<SessionId>,
-    ) -> bool {
-        let Some(last) = path.last() else {
-            return false;
-        };
-        for next in self.row_blockers(*last) {
-            if next == goal {
-                return true;
-            }
-            if path.contains(&next) || exhausted.contains(&next) {
-                continue;
-            }
-            path.push(next);
-            if self.search_row_waits(goal, path, exhausted) {
-                return true;
-            }
-            path.pop();
-            exhausted.insert(next);
+        let mut cycle = self.tracked_chain(session);
+        if self.tracked_blocker(*cycle.last()?) != Some(session) {
+            return None;
         }
-        false
+        if self.flavor.prefers_latest_waiter_as_victim() {
+            let latest = (0..cycle.len()).max_by_key(|at| self.cycle_rank(cycle[*at]))?;
+            cycle.rotate_left(latest);
+        }
+        Some(cycle)
     }
 
-    /// Picks the lightest transaction in the cycle. On a tie, prefers the one that closed the
-    /// cycle, and otherwise the first or last in the chain.
+    /// Picks the lightest transaction in the cycle. On a tie, prefers the start of the cycle, and
+    /// otherwise the first or last in the chain.
     fn choose_victim(&self, cycle: &[SessionId]) -> SessionId {
         let weights: Vec<usize> = cycle.iter().map(|s| self.weight(*s)).collect();
         let least = weights.iter().min().copied().unwrap_or(0);
@@ -176,20 +185,42 @@ impl Store {
         cycle[at.unwrap_or(0)]
     }
 
-    /// Called when a transaction starts to wait. Rolls back victims until the wait closes no cycle.
-    /// A surviving requester always goes through the resume path, even if only the victim's locks
+    /// Rolls back and returns the victim of the cycle through `session`, if there is one.
+    fn break_cycle(&mut self, session: SessionId) -> Option<SessionId> {
+        if !self.globals().detects_deadlocks {
+            return None;
+        }
+        for member in self.tracked_chain(session) {
+            self.record_row_wait_read(member);
+        }
+        let cycle = self.find_row_wait_cycle(session)?;
+        for member in &cycle {
+            self.world.footprint.read(name::held_locks(*member));
+        }
+        let victim = self.choose_victim(&cycle);
+        self.record_wakeup(victim);
+        self.withdraw_wait(victim);
+        self.rollback(victim);
+        Some(victim)
+    }
+
+    /// Called when a request has been queued. Rolls back victims until the wait closes no cycle. A
+    /// surviving requester always goes through the resume path, even if only the victim's locks
     /// blocked it.
-    pub(super) fn resolve_deadlocks(&mut self, session: SessionId) -> LockError {
-        self.record_reachable_waits_read(session);
-        while self.globals().detects_deadlocks
-            && let Some(cycle) = self.find_row_wait_cycle(session)
-        {
-            for member in &cycle {
-                self.world.footprint.read(name::held_locks(*member));
+    pub(super) fn start_wait(&mut self, session: SessionId) -> LockError {
+        if let Some(blocker) = self.first_blocker(session) {
+            self.set_tracked_blocker(session, blocker);
+        }
+        if self.flavor.prefers_latest_waiter_as_victim() {
+            let reached = self.reachable_blockers(session);
+            let highest = reached.iter().map(|other| self.cycle_rank(*other)).max();
+            if let Some(highest) = highest.filter(|_| reached.contains(&session))
+                && let Some(wait) = &mut self.trx_mut(session).wait
+            {
+                wait.cycle_rank = highest.saturating_add(1);
             }
-            let victim = self.choose_victim(&cycle);
-            self.record_wakeup(victim);
-            self.rollback(victim);
+        }
+        while let Some(victim) = self.break_cycle(session) {
             if victim == session {
                 return LockError::Deadlock;
             }
@@ -197,4 +228,22 @@ impl Store {
         }
         LockError::Wait
     }
+
+    /// Breaks the cycles that the step closed by giving waiters a new tracked blocker.
+    pub(crate) fn resolve_late_deadlocks(&mut self) {
+        while !self.new_blockers.is_empty() {
+            let blocker = self.new_blockers.remove(0);
+            if let Some(victim) = self.break_cycle(blocker) {
+                self.trx_mut(victim).is_deadlock_victim = true;
+            }
+        }
+    }
+}
+
+/// Returns the distinct owners of some locks, in ascending order.
+fn owners<'l>(locks: impl Iterator<Item = &'l RecordLock>) -> Vec<SessionId> {
+    let mut owners: Vec<SessionId> = locks.map(|lock| lock.owner).collect();
+    owners.sort_unstable();
+    owners.dedup();
+    owners
 }

@@ -5,6 +5,7 @@
 //! other transactions. The supremum pseudo-record has only a gap.
 
 mod acquire;
+mod auto_inc;
 mod deadlock;
 pub(crate) mod global_read;
 pub(crate) mod mdl;
@@ -48,6 +49,8 @@ pub enum LockKind {
     /// An insert intention lock on the gap before the record. It waits for gap locks and blocks
     /// nothing.
     InsertIntention,
+    /// The AUTO-INC lock of a table. It has a queue of its own in the clustered index.
+    AutoInc,
 }
 
 /// A granted or waiting lock on a record.
@@ -129,8 +132,6 @@ pub enum TableMode {
     IntentionShared,
     /// Intention exclusive (`IX`): the transaction takes exclusive row locks.
     IntentionExclusive,
-    /// Held while generating `AUTO_INCREMENT` values for a statement with an unknown row count.
-    AutoInc,
     /// `LOCK TABLES .. READ`.
     Shared,
     /// `LOCK TABLES .. WRITE`.
@@ -157,7 +158,6 @@ impl TableMode {
         match self {
             TableMode::IntentionShared => "IS",
             TableMode::IntentionExclusive => "IX",
-            TableMode::AutoInc => "AUTO_INC",
             TableMode::Shared => "S",
             TableMode::Exclusive => "X",
         }
@@ -175,6 +175,11 @@ pub struct RowWait {
     pub pos: Pos,
     /// Whether the wait is over.
     pub granted: bool,
+    /// The one blocker that InnoDB tracks for deadlock detection. `None` once the wait is over.
+    pub blocker: Option<SessionId>,
+    /// Orders the waits that complete a cycle of blockers, tracked or not: a later one has a higher
+    /// rank than the other waits of its cycle. It is 0 for all other waits.
+    pub cycle_rank: u8,
 }
 
 #[cfg(test)]

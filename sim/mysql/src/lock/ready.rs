@@ -30,6 +30,22 @@ impl Store {
         }
     }
 
+    /// Returns whether a session waits for a lock although no other session blocks its request,
+    /// which is a simulator bug.
+    pub(crate) fn waits_without_blocker(&self, session: SessionId) -> bool {
+        let pending = self.session(session).pending.as_ref();
+        match pending.map(|pending| &pending.waiting) {
+            Some(WaitReason::Row) if !self.is_ready(session) => self
+                .tracked_blocker(session)
+                .is_none_or(|blocker| !self.row_blockers(session).contains(&blocker)),
+            Some(WaitReason::Metadata) if !self.is_ready(session) => {
+                self.mdl_blockers(session).is_empty()
+            }
+            // The other waits end as soon as they have no blocker, or never had one.
+            _ => false,
+        }
+    }
+
     /// Returns whether the deadline of a session's wait has passed.
     pub(crate) fn is_deadline_passed(&self, session: SessionId) -> bool {
         let now = self.now_unrecorded();

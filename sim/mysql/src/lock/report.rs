@@ -57,6 +57,7 @@ pub fn mode_name(lock: &RecordLock, is_supremum: bool) -> String {
         Mode::X => "X",
     };
     let span = match lock.kind {
+        LockKind::AutoInc => return "AUTO_INC".to_owned(),
         LockKind::NextKey => "",
         LockKind::Record => ",REC_NOT_GAP",
         LockKind::Gap => ",GAP",
@@ -93,12 +94,13 @@ impl Store {
             let (data, deleted) = self.lock_data(&layout, index, pos);
             for lock in self.record_locks(index.id).queue(pos) {
                 if lock.owner == session {
+                    let is_on_record = lock.kind != LockKind::AutoInc;
                     list.push(ListedLock {
                         owner: session,
                         table: layout.table.name.to_string(),
-                        index: Some(index.name.to_string()),
+                        index: is_on_record.then(|| index.name.to_string()),
                         mode: mode_name(lock, pos.is_supremum()),
-                        data: Some(data.clone()),
+                        data: is_on_record.then(|| data.clone()),
                         waiting: lock.waiting,
                         deleted,
                     });

@@ -368,12 +368,19 @@ impl MySql {
             // The statement that waited belongs to the running program.
             return None;
         }
-        if self.store.trx(session).is_deadlock_victim {
-            return Some(errors::deadlock());
-        }
-        let timed_out = journal.timed_out && journal.waits_for_lock;
-        journal.timed_out &= !timed_out;
-        timed_out.then(errors::lock_wait_timeout)
+        let reserves = std::mem::take(&mut journal.waits_to_reserve);
+        let error = if self.store.trx(session).is_deadlock_victim {
+            errors::deadlock()
+        } else if journal.timed_out && journal.waits_for_lock {
+            journal.timed_out = false;
+            errors::lock_wait_timeout()
+        } else {
+            return None;
+        };
+        Some(match reserves {
+            true => errors::auto_increment_failed(),
+            false => error,
+        })
     }
 
     /// Opens a transaction if none is open.
@@ -565,7 +572,7 @@ impl MySql {
             }
             self.store.release_metadata(session, false);
         } else {
-            self.store.trx_mut(session).handles_duplicates = false;
+            self.store.end_statement_locking(session);
             if level <= Isolation::ReadCommitted {
                 self.store.close_view(session);
             }

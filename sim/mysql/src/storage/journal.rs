@@ -121,6 +121,8 @@ pub struct StatementJournal {
     pub waits_for_lock: bool,
     /// Whether the last wait was for a row lock.
     pub waits_for_row: bool,
+    /// Whether the statement waits for the AUTO-INC lock in order to reserve values.
+    pub waits_to_reserve: bool,
     /// Whether the statement uses tables, and so clears the warnings of the previous statement.
     pub uses_tables: bool,
     /// The SQL text.
@@ -204,6 +206,7 @@ impl StatementJournal {
             granted: false,
             waits_for_lock: false,
             waits_for_row: false,
+            waits_to_reserve: false,
             uses_tables: false,
             text: empty_text(),
             user_deadlock: false,

@@ -19,6 +19,7 @@ use crate::lock::mdl::MdlTable;
 use crate::lock::user_lock::UserLocks;
 use crate::lock::{RecordLock, RecordLocks};
 use crate::session::state::{SessionState, Settings};
+use crate::txn::purge_timing::PurgeTiming;
 use crate::txn::trx::Trx;
 
 /// All state of one server. Every read and write goes through the store, so that undo, footprints
@@ -39,6 +40,10 @@ pub struct Store {
     /// Whether the current step ended a reason to keep garbage from an earlier purge. Not part of
     /// the state.
     pub(crate) frees_garbage: bool,
+    pub(crate) purge_timing: PurgeTiming,
+    /// The transactions that became the tracked blocker of an existing wait in the current step,
+    /// which may have closed a cycle. Not part of the state.
+    pub(crate) new_blockers: Vec<SessionId>,
     /// Whether any program may read the system views, in which case every step counts as writing
     /// them.
     pub(crate) views_observed: bool,
@@ -79,6 +84,8 @@ impl Store {
             user_locks,
             pauses: false,
             frees_garbage: false,
+            purge_timing: PurgeTiming::default(),
+            new_blockers: Vec::new(),
             views_observed: false,
             draws: RandomUsage::default(),
         }

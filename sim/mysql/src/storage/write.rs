@@ -61,8 +61,9 @@ pub struct WriteProgress {
     pub child: Option<Box<CascadedWrite>>,
     /// Whether this write cascades from a parent, in which case the parent check is skipped.
     pub cascaded: bool,
-    /// The index in which `REPLACE` found the conflicting row that it is deleting.
-    pub replacing: Option<usize>,
+    /// The duplicate that `REPLACE` or `ON DUPLICATE KEY UPDATE` is handling: the position of the
+    /// index in the layout and the key of the conflicting row.
+    pub duplicate: Option<(usize, Key)>,
 }
 
 /// A write to a child row, cascaded from its parent.
@@ -178,6 +179,7 @@ impl Store {
         };
         self.record_newest_read(index.id, &record_pos);
         if self.record(index.id, &key).is_some() {
+            self.begin_duplicate_check(session);
             self.lock_record(
                 session,
                 layout,
@@ -342,6 +344,7 @@ impl Store {
         if !equal(&pos) {
             return Ok(());
         }
+        self.begin_duplicate_check(session);
         loop {
             // On the record after the equal ones, a plain INSERT on MySQL locks only the gap.
             let kind = if !equal(&pos)

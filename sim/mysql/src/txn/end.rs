@@ -118,6 +118,7 @@ impl Store {
         let trx = self.trx_mut(session);
         trx.joined = false;
         trx.handles_duplicates = false;
+        trx.has_checked_duplicate = false;
     }
 
     /// Undoes all but the first `keep` changes of the transaction. Locks are retained.
@@ -193,33 +194,21 @@ impl Store {
         if partial && self.flavor.partial_rollback_leaves_gaps(level) {
             self.hold_explicitly(session, table, index, &Pos::Record(key.clone()));
         }
-        let keeps = partial
-            && self
-                .flavor
-                .partial_rollback_leaves_gaps(Isolation::RepeatableRead);
-        self.remove_from_index(&layout, index, key, keeps.then_some(session));
+        self.remove_from_index(&layout, index, key);
     }
 
     /// Removes a record from its index, turning the locks on it into gap locks on its successor.
-    /// `undone` is the transaction that is rolling back the insert and keeps its lock at every
-    /// isolation level.
-    fn remove_from_index(
-        &mut self,
-        layout: &TableLayout,
-        index: &IndexLayout,
-        key: &Key,
-        undone: Option<SessionId>,
-    ) {
+    fn remove_from_index(&mut self, layout: &TableLayout, index: &IndexLayout, key: &Key) {
         let successor = self.records(index.id).successor(key);
         let pos = Pos::Record(key.clone());
-        self.merge_gap(layout.table.id, index, &pos, &successor, undone);
+        self.merge_gap(layout.table.id, index, &pos, &successor);
         self.remove_record(index.id, key);
     }
 
-    /// Removes delete-marked records that no transaction can see or waits for, and versions that no
-    /// transaction can see. A real server purges in the background, usually within milliseconds.
-    /// The simulator purges between steps, once no session is about to resume (`busy`) and might
-    /// reach such a record.
+    /// Removes the delete-marked records and versions that no transaction can see, and wakes the
+    /// transactions that wait for those records. A real server purges in the background. The
+    /// simulator purges between steps, once no session is about to resume (`busy`) and might reach
+    /// such a record. See also [`super::purge_timing`].
     ///
     /// Records that must be kept are revisited when a reason to keep them ends. A step that does so
     /// is dependent on the steps that leave garbage, and vice versa.
@@ -279,20 +268,6 @@ impl Store {
         }
     }
 
-    /// Returns whether no transaction is waiting for a lock on the record.
-    fn has_no_waiters(&mut self, index: IndexId, key: &Key) -> bool {
-        let locks = self.locks(index, &Pos::Record(key.clone()));
-        if locks.iter().any(|l| l.waiting) {
-            return false;
-        }
-        let pos = Pos::Record(key.clone());
-        // A transaction that was just granted the lock has not resumed yet.
-        !self.sessions().any(|s| {
-            let wait = self.trx(s).wait.as_ref();
-            wait.is_some_and(|w| w.index == index && w.pos == pos)
-        })
-    }
-
     fn purge_row(
         &mut self,
         layout: &TableLayout,
@@ -323,11 +298,10 @@ impl Store {
                 .older
                 .truncate(position);
         }
-        if is_purgeable && self.has_no_waiters(index.id, key) {
-            self.remove_from_index(layout, index, key, None);
-            return true;
+        if is_purgeable && self.purge_timing.removes_record() {
+            self.remove_from_index(layout, index, key);
         }
-        clean || (current && !is_purgeable)
+        is_purgeable || clean || current
     }
 
     fn purge_entry(&mut self, layout: &TableLayout, index: &IndexLayout, key: &Key) -> bool {
@@ -346,10 +320,9 @@ impl Store {
             let mut versions = row.versions().filter(|v| !v.deleted);
             versions.any(|v| layout.key(index, &v.row) == *key)
         });
-        if needed || !self.has_no_waiters(index.id, key) {
-            return false;
+        if !needed && self.purge_timing.removes_record() {
+            self.remove_from_index(layout, index, key);
         }
-        self.remove_from_index(layout, index, key, None);
-        true
+        !needed
     }
 }

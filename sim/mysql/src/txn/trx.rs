@@ -7,7 +7,7 @@ use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
-use crate::lock::{RowWait, TableMode};
+use crate::lock::{LockKind, Mode, RowWait, TableMode};
 use crate::storage::key::{Key, Pos};
 use crate::storage::layout::IndexId;
 use crate::storage::records::Record;
@@ -67,6 +67,9 @@ pub struct Trx {
     pub undo: Vec<Undo>,
     /// The positions with record locks, in the order in which they were first locked.
     pub locks: Vec<(TableId, IndexId, Pos)>,
+    /// The structures that hold the granted record locks, sorted. They count toward the weight
+    /// until the transaction ends, even after their locks are released.
+    pub lock_structs: Vec<(IndexId, Mode, LockKind)>,
     /// The table locks, in acquisition order.
     pub tables: Vec<(TableId, TableMode)>,
     /// The record lock that the transaction is waiting for.
@@ -74,6 +77,10 @@ pub struct Trx {
     /// Whether the running statement replaces or updates duplicates (`REPLACE`,
     /// `ON DUPLICATE KEY UPDATE`).
     pub handles_duplicates: bool,
+    /// Whether the running statement has locked a record to check for a duplicate key. Set only
+    /// where [`Flavor::inherits_locks_by_mode`](crate::flavor::Flavor::inherits_locks_by_mode) is
+    /// false, and only at READ COMMITTED and below.
+    pub has_checked_duplicate: bool,
     /// Whether the transaction was chosen as a deadlock victim while waiting, and has already been
     /// rolled back.
     pub is_deadlock_victim: bool,
@@ -90,9 +97,11 @@ impl Trx {
             keeps_view: false,
             undo: Vec::new(),
             locks: Vec::new(),
+            lock_structs: Vec::new(),
             tables: Vec::new(),
             wait: None,
             handles_duplicates: false,
+            has_checked_duplicate: false,
             is_deadlock_victim: false,
         }
     }
@@ -123,9 +132,11 @@ impl Trx {
         // The locked positions follow from the lock queues, but their order determines which waiter
         // is granted first.
         self.locks.hash(digest);
+        self.lock_structs.hash(digest);
         self.tables.hash(digest);
         self.wait.hash(digest);
         self.handles_duplicates.hash(digest);
+        self.has_checked_duplicate.hash(digest);
         self.is_deadlock_victim.hash(digest);
     }
 }

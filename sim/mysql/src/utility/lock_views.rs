@@ -368,7 +368,7 @@ fn lock_waits(store: &Store, mysql: bool) -> Vec<Vec<Value>> {
     let mut rows = Vec::new();
     let id = |session: SessionId| text(format!("{}:wait", session.0 as u32 + 1_000));
     for waiter in store.sessions() {
-        for blocker in store.reported_blockers(waiter) {
+        for blocker in store.reported_blockers(waiter, false) {
             rows.push(if mysql {
                 let number = Value::Int(0);
                 vec![
@@ -529,7 +529,7 @@ fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
         let Some(index) = layout.indexes.iter().find(|i| i.id == wait.index) else {
             continue;
         };
-        let blockers = store.reported_blockers(waiter);
+        let blockers = store.reported_blockers(waiter, false);
         for lock in store.record_locks(wait.index).queue(&wait.pos) {
             let RecordLock { owner, .. } = *lock;
             let concerned = owner == waiter || blockers.contains(&owner);

@@ -511,6 +511,12 @@ impl Database for Postgres {
         waits
     }
 
+    fn waiter_without_blocker(&self) -> Option<SessionId> {
+        let store = &self.store;
+        let mut sessions = store.sessions();
+        sessions.find(|session| store.is_waiting(*session) && store.blockers(*session).is_empty())
+    }
+
     fn pauses(&self) -> Vec<Pause> {
         let pause = |session: SessionId| {
             let pending = self.store.session(session).pending.as_ref()?;

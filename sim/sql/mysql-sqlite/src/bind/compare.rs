@@ -218,6 +218,7 @@ impl Binder<'_> {
             )
             .at(query.at));
         }
+        self.hoist_const_table(&bound, kind);
         let once = !walk::is_correlated_or_volatile(&bound);
         Ok(SubPlan {
             id,

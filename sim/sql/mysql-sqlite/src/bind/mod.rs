@@ -7,6 +7,7 @@ mod cast;
 mod compare;
 mod conditions;
 mod const_conditions;
+mod const_tables;
 mod ddl;
 mod eliminate;
 mod expr;

@@ -233,6 +233,10 @@ impl<'e, S: Storage> Executor<'e, S> {
                 .copied()
                 .unwrap_or(Purpose::Read),
             lock: entry.lock,
+            feeds_sort: !context.request.order.is_empty()
+                && (!context.choice.sorted
+                    || (context.request.limit.is_none() && access.conditions.is_empty())),
+            is_joined: context.request.source.range.len() > 1,
             read_context: self.read_context,
         })?;
         let scanning = (at, number, conditions);

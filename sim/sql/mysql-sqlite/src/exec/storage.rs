@@ -192,6 +192,11 @@ pub struct Scan<'p> {
     pub purpose: Purpose,
     /// The locking clause that covers it.
     pub lock: Option<LockClause>,
+    /// For an `UPDATE` or `DELETE`, whether the rows are read in order to be sorted. Without a
+    /// `LIMIT` or a range, such a statement sorts even if an index has the order.
+    pub feeds_sort: bool,
+    /// Whether the source has other entries.
+    pub is_joined: bool,
     /// The read context.
     pub read_context: ReadContext,
 }

@@ -24,8 +24,8 @@ pub struct Plan {
     pub warnings: Vec<(u16, String)>,
     /// The stored functions that it calls.
     pub functions: Vec<Arc<Program>>,
-    /// Constant predicates that are evaluated in this order before any row is read (MySQL's
-    /// user-lock functions in `WHERE`).
+    /// Subqueries that are evaluated in this order before any other row is read: MySQL's user-lock
+    /// functions in `WHERE`, and the lookups of `const` tables.
     pub const_subqueries: Vec<SubPlan>,
     /// The operation.
     pub kind: PlanKind,
