@@ -116,6 +116,10 @@ impl Database for Registers {
         Vec::new()
     }
 
+    fn waiter_without_blocker(&self) -> Option<SessionId> {
+        None
+    }
+
     fn pauses(&self) -> Vec<Pause> {
         Vec::new()
     }
