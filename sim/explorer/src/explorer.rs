@@ -564,7 +564,7 @@ impl Explorer {
         let processes = self.specs.iter();
         let preempts = self.granularity == Granularity::Row && self.db.is_preemptible();
         Scope {
-            server: self.db.dialect().name().to_owned(),
+            server: self.db.server_version().to_string(),
             processes: processes.map(|p| (p.name.clone(), p.count)).collect(),
             bounds: Bounds {
                 preemptions: if preempts { self.bounds.preemptions } else { 0 },
