@@ -210,6 +210,10 @@ impl MySql {
     }
 
     fn run_request(&mut self, session: SessionId, mut active: ActiveRequest) -> Progress {
+        self.store.plans.begin_request(match &active.request {
+            Request::Exec(id, _) => &self.texts[id.0 as usize],
+            Request::Batch(text) => text,
+        });
         let result = loop {
             let result = match active.request.clone() {
                 Request::Exec(id, args) => self.run_exec(session, id, &args, &mut active),
@@ -760,10 +764,12 @@ impl Configure for MySql {
 
 impl Plans for MySql {
     fn alternative_plans(&self) -> Vec<PlanChoice> {
-        Vec::new()
+        self.store.plans.alternatives()
     }
 
-    fn use_plans(&mut self, _: &[PlanChoice]) {}
+    fn use_plans(&mut self, plans: &[PlanChoice]) {
+        self.store.plans.reset(plans);
+    }
 }
 
 impl Audit for MySql {
@@ -794,7 +800,10 @@ impl Audit for MySql {
     }
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        query_committed(self, query, args)
+        let plans = std::mem::take(&mut self.store.plans);
+        let rows = query_committed(self, query, args);
+        self.store.plans = plans;
+        rows
     }
 
     fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {

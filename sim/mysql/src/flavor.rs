@@ -211,12 +211,6 @@ impl Flavor {
         self.is_mariadb()
     }
 
-    /// Returns whether a full scan of a small table uses an index that provides the order for any
-    /// `LIMIT`. Otherwise it does so only for `LIMIT 1` and sorts for larger limits.
-    pub fn sorts_by_index_for_any_limit(self) -> bool {
-        self.server == Server::MariaDb118
-    }
-
     /// Returns how `ORDER BY .. LIMIT` orders rows with equal keys. MySQL keeps a few rows in scan
     /// order; it also uses a priority queue when it expects many rows.
     pub fn tie_order(self) -> TieOrder {

@@ -408,6 +408,9 @@ impl Configure for Sqlite {
     }
 }
 
+/// SQLite has no alternative plans. Its planner ignores the size of a table until `ANALYZE` has run
+/// ("The SQLite Query Optimizer Overview", "Choosing Between Multiple Indexes"), and the simulator
+/// reports `ANALYZE` as unsupported.
 impl Plans for Sqlite {
     fn alternative_plans(&self) -> Vec<PlanChoice> {
         Vec::new()

@@ -10,7 +10,7 @@ use rowlock_model::DbError;
 use rowlock_sql_mysql_sqlite::bind::{nullable_entries, rebase_to_entry};
 use rowlock_sql_mysql_sqlite::catalog::{Index, KeyPart, Table};
 use rowlock_sql_mysql_sqlite::errors;
-use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, AccessPlan, SourcePlan};
+use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, AccessPlan, JoinMethod, SourcePlan};
 use rowlock_sql_mysql_sqlite::plan::expr::{Compare, Expr};
 use rowlock_sql_mysql_sqlite::plan::query::{
     From, HintKind, Join, KeyCondition, KeyOp, RangeEntry, RangeKind, SortBy, SortKey, Source,
@@ -54,6 +54,7 @@ pub(super) fn choose_plan(plan: &SourcePlan<'_>) -> Result<AccessPlan, DbError> 
         access,
         sorted,
         impossible: false,
+        method: JoinMethod::NestedLoop,
     })
 }
 

@@ -10,7 +10,7 @@ use rowlock_model::{DbError, Isolation, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table, VirtualTable};
 use rowlock_sql_mysql_sqlite::exec::storage::{
     AccessPath, AccessPlan, Candidate, InsertOutcome, NewRow, Purpose, Scan, SourcePlan, Stop,
-    Storage, StoredRow, TieOrder,
+    Storage, StoredRow, TieOrder, TieOverride,
 };
 use rowlock_sql_mysql_sqlite::plan::Upsert;
 use rowlock_sql_mysql_sqlite::plan::program::TriggerTiming;
@@ -20,7 +20,7 @@ use super::program::Invocation;
 use super::row_ref;
 use crate::errors;
 use crate::lock::{LockError, LockWaitPolicy, Mode, TableMode};
-use crate::optimizer::access_path;
+use crate::optimizer::alternatives::{self, Execution};
 use crate::optimizer::range::{self, ColumnPredicate, KeyRange};
 use crate::session::state::WaitReason;
 use crate::storage::journal::{JournalEntry, ScanState, StatementJournal};
@@ -186,6 +186,26 @@ impl Handler<'_> {
             None => own_entry,
         };
         shared.then_some(Mode::S)
+    }
+
+    /// Returns the circumstances in which a source is read.
+    fn execution(&self, plan: &SourcePlan<'_>) -> Execution {
+        let level = self.store.session(self.session).level;
+        let in_change = plan.read_context.in_write || self.info.writes;
+        let journal = &*self.journal;
+        Execution {
+            locks: plan
+                .purposes
+                .iter()
+                .any(|purpose| *purpose != Purpose::Read)
+                || plan.source.range.iter().any(|entry| entry.lock.is_some())
+                || self
+                    .info
+                    .takes_shared_locks(level, in_change, plan.read_context.in_set),
+            is_indirect: journal.locals.is_some()
+                || journal.caller_context.is_some()
+                || journal.dynamic.is_some(),
+        }
     }
 
     /// Builds the plan for scanning one index.
@@ -419,9 +439,10 @@ impl Storage for Handler<'_> {
 
     fn choose(&mut self, plan: &SourcePlan<'_>) -> Result<AccessPlan, Stop> {
         let store = &*self.store;
+        let execution = self.execution(plan);
         let mut counted = Vec::new();
         let choice = self.journal.replay_or_record(|_| {
-            let (choice, tables) = access_path::choose(store, plan);
+            let (choice, tables) = alternatives::choose(store, plan, execution);
             counted = tables;
             Ok(JournalEntry::Choice(choice))
         })?;
@@ -684,6 +705,14 @@ impl Storage for Handler<'_> {
 
     fn tie_order(&self) -> TieOrder {
         self.store.flavor.tie_order()
+    }
+
+    fn tie_override(&self) -> Option<TieOverride> {
+        alternatives::tie_override(&self.store.plans)
+    }
+
+    fn note_tie_dependence(&mut self, ties: TieOverride) {
+        self.store.plans.record(alternatives::tie_name(ties), None);
     }
 
     fn breaks_write_ties_by_position(&self) -> bool {

@@ -9,20 +9,20 @@
 //! 3. for a query, the shortest covering secondary index, else
 //! 4. a full scan of the clustered index.
 //!
-//! Index hints restrict the candidates. With `ORDER BY`, the scan direction follows the requested
-//! order if the index provides it, and a full scan uses the index that provides it.
+//! Index hints restrict the candidates. The module `ordering` then considers the indexes that
+//! provide the order of `ORDER BY`, and `join_order` compares the two orders of a simple join.
 
-use std::convert::Infallible;
-use std::hash::Hash;
-
-use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
-use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, AccessPlan, Purpose, SourcePlan};
+use rowlock_sql_mysql_sqlite::exec::storage::{
+    AccessPath, AccessPlan, JoinMethod, Purpose, SourcePlan,
+};
 use rowlock_sql_mysql_sqlite::plan::expr::Expr;
 use rowlock_sql_mysql_sqlite::plan::query::{
     From, HintKind, Join, KeyOp, RangeEntry, RangeKind, SortBy, SortKey,
 };
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
+use super::join_order::{self, Semijoin};
 use super::range::{ColumnPredicate, KeyRange, like_prefix, ranges};
 use super::sargable::sargable_predicates;
 use super::{cost, impossible_where, index_merge};
@@ -35,17 +35,29 @@ use crate::storage::store::Store;
 pub(crate) struct Candidate {
     /// The position of the index in the table layout.
     pub(crate) index: usize,
-    conditions: Vec<usize>,
+    /// The conditions that bound the scan.
+    pub(super) conditions: Vec<usize>,
     /// The number of leading index columns with an equality predicate.
-    equalities: usize,
+    pub(super) equalities: usize,
     /// Whether the path returns at most one row.
-    unique: bool,
+    pub(super) unique: bool,
     /// Whether the path uses only equalities (`ref` access).
-    by_equality: bool,
+    pub(super) by_equality: bool,
     /// The number of index records in the scanned ranges.
     pub(crate) rows: usize,
-    /// The estimated cost, if all key values are known at planning time.
+    /// The properties that determine the cost, if all key values are known at planning time.
+    pub(super) estimate: Option<cost::IndexPath>,
+    /// The cost that follows from `estimate`.
     cost: Option<u64>,
+}
+
+/// Decisions that are imposed on the optimizer, in addition to index hints.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Constraints {
+    /// The entry to read first in a join of two tables.
+    pub(super) first: Option<usize>,
+    /// Whether a subquery that could be a semijoin runs for each row instead.
+    pub(super) subquery_per_row: bool,
 }
 
 /// The access type of a table, which determines the join order.
@@ -59,47 +71,25 @@ enum AccessType {
     Scan,
 }
 
-/// Chooses the join order and access paths for a source. Also returns the tables whose row counts
-/// influenced the choice.
-pub fn choose(store: &Store, plan: &SourcePlan<'_>) -> (AccessPlan, Vec<TableId>) {
-    let contents = planner_input_digest(store, plan);
-    let Ok(chosen) = plan.source.path_cache.get_or_choose(plan, contents, || {
-        let mut counted = Vec::new();
-        let choice = choose_uncached(store, plan, &mut counted);
-        Ok::<_, Infallible>((choice, counted))
-    });
-    chosen
-}
-
-/// Hashes all database state that planning depends on: the schema, and the index keys of the
-/// source's tables with their delete marks. Updating other columns does not change the hash.
-fn planner_input_digest(store: &Store, plan: &SourcePlan<'_>) -> u128 {
-    let mut digest = Digest::new(0x6368_6f73);
-    digest.word(store.schema().stamp);
-    for entry in &plan.source.range {
-        let RangeKind::Table(table) = &entry.kind else {
-            continue;
-        };
-        let layout = store.schema().layout(table.id);
-        for index in layout.iter().flat_map(|layout| &layout.indexes) {
-            for (key, record) in store.records(index.id).iter() {
-                digest.word(u64::from(record.newest.deleted));
-                key.hash(&mut digest);
-            }
-            // Terminator: no record's encoding starts with this word.
-            digest.word(2);
-        }
-    }
-    digest.finish128()
-}
-
-fn choose_uncached(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<TableId>) -> AccessPlan {
+/// Chooses the join order and access paths for a source. Adds the tables whose row counts
+/// influenced the choice to `counted`.
+pub(super) fn choose(
+    store: &Store,
+    plan: &SourcePlan<'_>,
+    constraints: Constraints,
+    counted: &mut Vec<TableId>,
+) -> AccessPlan {
     let range = &plan.source.range;
     let mut access: Vec<AccessPath> = range.iter().map(|_| AccessPath::full_scan()).collect();
     let (after, outer_joins) = prerequisites(plan);
     let mut order: Vec<usize> = Vec::new();
     let mut bound = 0u64;
     let mut sorted = plan.order.is_empty();
+    let pair = join_order::choose_pair(store, plan, constraints.first, counted);
+    let semijoin = join_order::choose_semijoin(store, plan, constraints.subquery_per_row, counted);
+    let scans_inner = pair.is_some_and(|pair| pair.scans_inner);
+    // Only queries use a join buffer.
+    let buffers = scans_inner && plan.purposes.iter().all(|p| *p == Purpose::Read);
     while order.len() < range.len() {
         let ready = (0..range.len()).filter(|i| !order.contains(i) && after[*i] & !bound == 0);
         // The tables of an outer join are contiguous in the join order, so finish a started join
@@ -107,6 +97,7 @@ fn choose_uncached(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<Table
         let is_begun = |join: &&u64| **join & bound != 0 && **join & !bound != 0;
         let begun = outer_joins.iter().find(is_begun);
         let ready = ready.filter(|i| begun.is_none_or(|join| join & (1 << i) != 0));
+        let ready = ready.filter(|i| bound != 0 || pair.is_none_or(|pair| pair.first == *i));
         let options = ready.map(|i| (access_type(store, plan, i, bound), i));
         let Some((_, next)) = options.min() else {
             // Unreachable: the left side of a join never depends on its right side.
@@ -122,8 +113,11 @@ fn choose_uncached(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<Table
             // A nested loop join preserves the order of its outermost table, ignoring single-row
             // tables.
             let constant = is_constant(store, plan, next);
-            let wants_order = first && !sorted && !constant;
-            let (path, in_order) = table_access(store, plan, next, bound, wants_order, counted);
+            let wants_order = first && !sorted && !constant && !buffers;
+            let usable = if scans_inner { 0 } else { bound };
+            let bounds = sargable_predicates(store, plan, next, usable);
+            let (path, in_order) =
+                table_access(store, plan, next, bounds, semijoin, wants_order, counted);
             access[next] = path;
             sorted |= in_order && wants_order;
         }
@@ -136,6 +130,11 @@ fn choose_uncached(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<Table
         access,
         sorted,
         impossible: impossible_where::is_impossible(store, plan),
+        method: match semijoin {
+            Some(Semijoin::PerRow(_)) => JoinMethod::SubqueryPerRow,
+            _ if buffers => JoinMethod::Buffered,
+            _ => JoinMethod::NestedLoop,
+        },
     }
 }
 
@@ -145,7 +144,7 @@ fn is_constant(store: &Store, plan: &SourcePlan<'_>, entry: usize) -> bool {
 
 /// Returns the bit set of entries that must be joined before each entry, and the bit set of entries
 /// in each outer join, innermost first.
-fn prerequisites(plan: &SourcePlan<'_>) -> (Vec<u64>, Vec<u64>) {
+pub(super) fn prerequisites(plan: &SourcePlan<'_>) -> (Vec<u64>, Vec<u64>) {
     let mut after: Vec<u64> = plan
         .source
         .range
@@ -223,7 +222,7 @@ fn access_type(store: &Store, plan: &SourcePlan<'_>, entry: usize, bound: u64) -
 
 /// Returns the layout positions of the indexes that the hints allow, and whether `FORCE INDEX` is
 /// present.
-fn allowed_indexes(layout: &TableLayout, entry: &RangeEntry) -> (Vec<usize>, bool) {
+pub(super) fn allowed_indexes(layout: &TableLayout, entry: &RangeEntry) -> (Vec<usize>, bool) {
     let position = |declared: &usize| {
         let of = |i: &IndexLayout| i.declared == Some(*declared);
         layout.indexes.iter().position(of)
@@ -236,7 +235,7 @@ fn allowed_indexes(layout: &TableLayout, entry: &RangeEntry) -> (Vec<usize>, boo
         forced |= hint.kind == HintKind::Force;
         only.extend(hint.indexes.iter().filter_map(position));
     }
-    if !only.is_empty() {
+    if entry.hints.iter().any(|h| h.kind != HintKind::Ignore) {
         left.retain(|i| only.contains(i));
     }
     for hint in hints_of(HintKind::Ignore) {
@@ -308,20 +307,21 @@ pub(crate) fn candidates(
             1
         } else if all_known {
             estimate_rows(store, layout, of, &chosen).0
+        } else if equalities == conditions.len() {
+            rows_per_key(store, of, equalities).round() as usize
         } else {
             1 + live_record_count(store, of.id) / 4
         };
-        let cost = all_known.then(|| {
+        let estimate = all_known.then(|| {
             let (rows, ranges) = estimate_rows(store, layout, of, &chosen);
-            let path = cost::IndexPath {
+            cost::IndexPath {
                 clustered: index == 0,
                 points: unique,
                 covering: reads && is_covered(layout, of, entry),
                 by_equality,
                 rows: rows as u64,
                 ranges: ranges as u64,
-            };
-            cost::index_path_cost(store.flavor.server, path)
+            }
         });
         found.push(Candidate {
             index,
@@ -330,7 +330,8 @@ pub(crate) fn candidates(
             unique,
             by_equality,
             rows,
-            cost,
+            estimate,
+            cost: estimate.map(|path| cost::index_path_cost(store.flavor.server, path)),
         });
     }
     found
@@ -366,7 +367,7 @@ fn estimate_rows(
 }
 
 /// Returns the number of index records that are not delete-marked.
-fn live_record_count(store: &Store, index: IndexId) -> usize {
+pub(super) fn live_record_count(store: &Store, index: IndexId) -> usize {
     let records = store.records(index).iter();
     records.filter(|(_, record)| !record.newest.deleted).count()
 }
@@ -389,97 +390,170 @@ fn table_access(
     store: &Store,
     plan: &SourcePlan<'_>,
     entry: usize,
-    bound: u64,
+    mut bounds: Vec<ColumnPredicate>,
+    semijoin: Option<Semijoin>,
     wants_order: bool,
     counted: &mut Vec<TableId>,
 ) -> (AccessPath, bool) {
-    let range = &plan.source.range[entry];
-    let RangeKind::Table(table) = &range.kind else {
-        return (AccessPath::full_scan(), false);
-    };
-    let Some(layout) = store.schema().layout(table.id) else {
-        return (AccessPath::full_scan(), false);
-    };
-    let bounds = sargable_predicates(store, plan, entry, bound);
-    let reads = plan.purposes[entry] == Purpose::Read;
-    let paths = candidates(store, layout, range, &bounds, reads);
-    let merges = range.conditions.iter().any(|c| c.op == KeyOp::Union);
-    if merges || !is_independent_of_row_counts(&paths, reads) {
-        counted.push(table.id);
+    if let Some(Semijoin::PerRow(at) | Semijoin::ScanAfterSubquery(at)) = semijoin {
+        bounds.retain(|b| b.condition != at);
     }
-    let (allowed, forced) = allowed_indexes(layout, range);
-    let chooser = PathChooser {
-        store,
-        plan,
-        entry,
-        range,
-        layout,
-        bounds: &bounds,
-        allowed: &allowed,
-        forced,
-        reads,
-        wants_order,
-        row_count: live_record_count(store, layout.clustered().id),
-        server: store.flavor.server,
+    let Some(mut chooser) = PathChooser::new(store, plan, entry, bounds) else {
+        return (AccessPath::full_scan(), false);
     };
-    let best = chooser.cheapest(&paths);
-    if best.is_none()
-        && !forced
-        && !wants_order
-        && let Some(access) =
-            index_merge::index_merge_access(store, plan, entry, layout, chooser.row_count)
+    chooser.wants_order = wants_order;
+    let paths = chooser.candidates();
+    let merges = chooser
+        .range
+        .conditions
+        .iter()
+        .any(|c| c.op == KeyOp::Union);
+    if merges
+        || !is_independent_of_row_counts(&paths, chooser.reads)
+        || (paths.is_empty() && chooser.ordering_depends_on_row_counts())
     {
-        return (access, false);
+        counted.push(chooser.layout.table.id);
     }
-    if let Some(path) = best.filter(|path| !chooser.prefers_ordered_scan(path)) {
-        return chooser.index_access(path);
+    let (mut access, sorted) = chooser.access(&paths);
+    if let Some(Semijoin::ScanAfterSubquery(at)) = semijoin {
+        // The executor evaluates the operands of a path's conditions before it opens the scan. A
+        // condition on a column outside the index has no other effect.
+        let columns = &chooser.layout.index_for(access.index).columns;
+        let column = chooser.range.conditions[at].column;
+        if access.merge_indexes.is_empty() && column.is_some_and(|c| !columns.contains(&c)) {
+            access.conditions.push(at);
+        }
     }
-    if wants_order && let Some(access) = chooser.ordered_scan(best) {
-        return (access, true);
-    }
-    (chooser.unordered_scan(), false)
+    (access, sorted)
 }
 
 /// The inputs to the choice of one table's access path.
-struct PathChooser<'a> {
-    store: &'a Store,
-    plan: &'a SourcePlan<'a>,
+pub(super) struct PathChooser<'a> {
+    pub(super) store: &'a Store,
+    pub(super) plan: &'a SourcePlan<'a>,
     /// The position of `range` in the plan's range table.
-    entry: usize,
-    range: &'a RangeEntry,
-    layout: &'a TableLayout,
+    pub(super) entry: usize,
+    pub(super) range: &'a RangeEntry,
+    pub(super) layout: &'a TableLayout,
     /// The predicates that an index can evaluate.
-    bounds: &'a [ColumnPredicate],
+    pub(super) bounds: Vec<ColumnPredicate>,
     /// The indexes that the index hints allow.
-    allowed: &'a [usize],
+    pub(super) allowed: Vec<usize>,
     /// Whether the table has a `FORCE INDEX` hint.
-    forced: bool,
+    pub(super) forced: bool,
     /// Whether the statement only reads the table.
-    reads: bool,
+    pub(super) reads: bool,
     /// Whether the rows should be returned in the plan's order.
-    wants_order: bool,
+    pub(super) wants_order: bool,
     /// The number of records in the table that are not delete-marked.
-    row_count: usize,
-    server: Server,
+    pub(super) row_count: usize,
+    pub(super) server: Server,
 }
 
-impl PathChooser<'_> {
-    /// Returns the best of the candidates that are preferable to a full scan.
-    fn cheapest<'c>(&self, paths: &'c [Candidate]) -> Option<&'c Candidate> {
-        let whole = cost::table_scan_cost(self.server, self.row_count as u64, self.plan.limit);
-        let is_worthwhile = |c: &&Candidate| {
-            self.forced || (self.reads && c.unique) || c.cost.is_none_or(|c| c < whole)
+impl<'a> PathChooser<'a> {
+    /// Returns `None` if the entry is not a stored table.
+    pub(super) fn new(
+        store: &'a Store,
+        plan: &'a SourcePlan<'a>,
+        entry: usize,
+        bounds: Vec<ColumnPredicate>,
+    ) -> Option<PathChooser<'a>> {
+        let range = &plan.source.range[entry];
+        let RangeKind::Table(table) = &range.kind else {
+            return None;
         };
+        let layout = store.schema().layout(table.id)?;
+        let (allowed, forced) = allowed_indexes(layout, range);
+        Some(PathChooser {
+            store,
+            plan,
+            entry,
+            range,
+            layout,
+            bounds,
+            allowed,
+            forced,
+            reads: plan.purposes[entry] == Purpose::Read,
+            wants_order: !plan.order.is_empty(),
+            row_count: live_record_count(store, layout.clustered().id),
+            server: store.flavor.server,
+        })
+    }
+
+    /// Returns a candidate for each allowed index that the predicates restrict.
+    pub(super) fn candidates(&self) -> Vec<Candidate> {
+        candidates(
+            self.store,
+            self.layout,
+            self.range,
+            &self.bounds,
+            self.reads,
+        )
+    }
+
+    /// Returns the best access path, and whether it yields rows in the requested order.
+    fn access(&self, paths: &[Candidate]) -> (AccessPath, bool) {
+        let best = self.cheapest(paths);
+        let merge = match best {
+            None if !self.forced => index_merge::index_merge_access(
+                self.store,
+                self.plan,
+                self.entry,
+                self.layout,
+                self.row_count,
+            ),
+            _ => None,
+        };
+        // Only MariaDB 11.8 gives up an index merge to avoid a sort.
+        let keeps_merge = merge.is_some() && (self.server != Server::MariaDb118 || !self.reads);
+        if !keeps_merge && let Some(access) = self.ordered_access(best, paths) {
+            return access;
+        }
+        match best {
+            Some(path) => self.index_access(path),
+            None => (merge.unwrap_or_else(|| self.unordered_scan()), false),
+        }
+    }
+
+    /// Returns whether a candidate is preferable to a full scan that stops after `limit` rows.
+    pub(super) fn beats_scan(&self, path: &Candidate, limit: Option<u64>) -> bool {
+        let all = self.row_count as u64;
+        let Some((estimate, cost)) = path.estimate.zip(path.cost) else {
+            return true;
+        };
+        self.forced
+            || (self.reads && path.unique)
+            || cost::beats_table_scan(self.server, estimate, cost, all, limit)
+    }
+
+    /// Returns whether a correlated subquery scans its table instead of looking up the value from
+    /// the outer query.
+    fn rescans(&self, path: &Candidate, paths: &[Candidate]) -> bool {
+        path.by_equality
+            && !(self.forced || path.unique || path.index == 0 || self.covers(path.index))
+            && self.plan.source.range.len() == 1
+            && self.plan.read_context.depth > 0
+            && paths.iter().all(|path| path.estimate.is_none())
+            && cost::prefers_rescan(self.server, path.rows as u64, self.row_count as u64)
+    }
+
+    /// Returns the best of the candidates that are preferable to a full scan.
+    pub(super) fn cheapest<'c>(&self, paths: &'c [Candidate]) -> Option<&'c Candidate> {
+        let is_worthwhile =
+            |c: &&Candidate| self.beats_scan(c, self.plan.limit) && !self.rescans(c, paths);
         // Among indexes that match equally many rows, the shorter one is cheaper on servers that
         // take index width into account.
         let width = |c: &Candidate| {
-            let index = &self.layout.indexes[c.index];
             let counts = match self.server {
                 Server::MariaDb1011 => true,
-                Server::MySql97 => self.reads && is_covered(self.layout, index, self.range),
-                _ => false,
+                Server::MySql97 => self.reads && self.covers(c.index),
+                Server::MariaDb118 => false,
             };
-            if counts { index.columns.len() } else { 0 }
+            if counts {
+                key_bytes(self.layout, c.index)
+            } else {
+                0
+            }
         };
         paths.iter().filter(is_worthwhile).min_by_key(|c| {
             let tie_breaker = (width(c), c.index);
@@ -493,90 +567,49 @@ impl PathChooser<'_> {
     }
 
     /// Returns whether an index contains all columns that the statement uses.
-    fn covers(&self, index: usize) -> bool {
+    pub(super) fn covers(&self, index: usize) -> bool {
         is_covered(self.layout, &self.layout.indexes[index], self.range)
     }
 
     /// Returns whether an index must be scanned in reverse to provide the requested order, or
     /// `None` if it cannot provide that order.
-    fn in_order(&self, index: usize, equalities: usize) -> Option<bool> {
-        let fixed = |column: usize| {
-            self.bounds.iter().any(|b| {
-                b.column == column && matches!(b.op, KeyOp::Eq | KeyOp::Is | KeyOp::IsNull)
-            })
-        };
+    pub(super) fn in_order(&self, index: usize, equalities: usize) -> Option<bool> {
         scan_direction(
             self.entry,
             &self.layout.indexes[index],
             equalities,
-            fixed,
+            |column| self.is_fixed(column),
             self.plan.order,
         )
     }
 
-    /// Returns whether MySQL scans an index in order until it has found enough rows, instead of
-    /// reading through `path` and sorting.
-    fn mysql_reads_in_order(&self, index: usize, path: Option<&Candidate>) -> bool {
-        let of = &self.layout.indexes[index];
-        let repeated = 1_000 * self.row_count / distinct_key_count(self.store, of).max(1);
-        let (read, matching) = match path {
-            None if index == 0 || self.covers(index) => return true,
-            None => (250, self.row_count),
-            // Slightly more than the cost of one page.
-            Some(path) if path.by_equality && self.covers(path.index) => (251, path.rows),
-            Some(path) if path.by_equality => (250 * path.rows as u64, path.rows),
-            Some(path) => (path.cost.unwrap_or(u64::MAX), path.rows),
-        };
-        self.plan.limit.is_some_and(|limit| {
-            let (matching, total) = (matching as u64, self.row_count as u64);
-            cost::mysql_reads_in_order(read, limit, matching, total, repeated.max(1_000) as u64)
-        })
+    /// Returns whether a predicate allows only one value in a column.
+    pub(super) fn is_fixed(&self, column: usize) -> bool {
+        let mut of_column = self.bounds.iter().filter(|b| b.column == column);
+        of_column.any(|b| matches!(b.op, KeyOp::Eq | KeyOp::Is | KeyOp::IsNull))
     }
 
-    /// Returns whether a `LIMIT` makes scanning an index in order preferable to reading through
-    /// `path` and sorting.
-    fn prefers_ordered_scan(&self, path: &Candidate) -> bool {
-        let provides_order =
-            |index: &&usize| self.wants_order && self.in_order(**index, 0).is_some();
-        let fixed_columns = if path.by_equality { path.equalities } else { 0 };
-        if !self.wants_order
-            || self.forced
-            || path.unique
-            || (path.equalities > 0 && !path.by_equality)
-            || self.in_order(path.index, fixed_columns).is_some()
-        {
-            return false;
-        }
-        let Some(limit) = self.plan.limit else {
-            return false;
-        };
-        if self.server == Server::MySql97 {
-            let mut ordered = self.allowed.iter().filter(provides_order);
-            return self.reads && ordered.any(|i| self.mysql_reads_in_order(*i, Some(path)));
-        }
-        if self.server == Server::MariaDb1011 && path.by_equality && self.covers(path.index) {
-            return false;
-        }
-        let ordered =
-            cost::ordered_scan_cost(self.server, limit, path.rows as u64, self.row_count as u64);
-        path.cost.is_none_or(|cost| ordered < cost)
-            && self.allowed.iter().any(|i| provides_order(&i))
+    /// Returns whether a candidate yields rows in the requested order.
+    pub(super) fn provides_order(&self, path: &Candidate) -> bool {
+        path.unique
+            || (self.in_order(path.index, path.equalities).is_some()
+                && is_single_range(self.layout, path, &self.bounds))
     }
 
     /// Builds the access path for the chosen candidate, and returns whether it yields rows in the
     /// requested order.
-    fn index_access(&self, path: &Candidate) -> (AccessPath, bool) {
+    pub(super) fn index_access(&self, path: &Candidate) -> (AccessPath, bool) {
         let order = self
             .wants_order
             .then(|| self.in_order(path.index, path.equalities))
             .flatten();
-        let single = is_single_range(self.layout, path, self.bounds);
+        let single = is_single_range(self.layout, path, &self.bounds);
         let order = order.filter(|_| single || path.unique);
         let pushed = self.bounds.iter().filter(|b| {
             self.layout.indexes[path.index].columns.contains(&b.column) && b.values.is_some()
         });
         // Consider a full scan of a covering index instead.
-        if let Some(index) = shortest_covering(self.layout, self.range, self.allowed)
+        if let Some(index) = shortest_covering(self.layout, self.range, &self.allowed)
             && self.reads
             && !path.unique
         {
@@ -585,7 +618,7 @@ impl PathChooser<'_> {
             // With `FORCE INDEX`, MySQL does not count the rows in a range other than an equality.
             let guesses =
                 self.forced && self.server == Server::MySql97 && self.plan.order.is_empty();
-            let cost = match guesses && is_range(self.bounds, &path.conditions) {
+            let cost = match guesses && is_range(&self.bounds, &path.conditions) {
                 true => path.cost.map(|cost| cost.min(360)),
                 false => path.cost,
             };
@@ -619,39 +652,11 @@ impl PathChooser<'_> {
         (access, order.is_some() || path.unique)
     }
 
-    /// Returns a full scan of an index that provides the requested order, if one is worthwhile.
-    /// That is typically the case if few rows are requested or the index is clustered or covering.
-    fn ordered_scan(&self, best: Option<&Candidate>) -> Option<AccessPath> {
-        for index in self.allowed {
-            let order = self.in_order(*index, 0);
-            let few = self.plan.limit.is_some_and(|limit| limit <= 1)
-                || (self.plan.limit.is_some() && self.store.flavor.sorts_by_index_for_any_limit());
-            let is_worthwhile = match self.server {
-                // `UPDATE` and `DELETE` use an index for ordering only if they have a `LIMIT`.
-                _ if self.forced => self.reads || self.plan.limit.is_some(),
-                Server::MySql97 => self.mysql_reads_in_order(*index, best),
-                _ => *index == 0 || self.covers(*index) || few,
-            };
-            if let Some(reverse) = order.filter(|_| is_worthwhile) {
-                let access = AccessPath {
-                    index: self.layout.indexes[*index].declared,
-                    conditions: Vec::new(),
-                    reverse,
-                    lookup: *index == 0 || !self.covers(*index),
-                    uses_index_extension: false,
-                    merge_indexes: Vec::new(),
-                };
-                return Some(access);
-            }
-        }
-        None
-    }
-
     /// Returns a full scan of a covering index, or else of the clustered index.
     fn unordered_scan(&self) -> AccessPath {
         // MariaDB reads from the table itself when it will sort the rows.
         let sorts = self.wants_order && self.store.flavor.is_mariadb();
-        let covering = shortest_covering(self.layout, self.range, self.allowed);
+        let covering = shortest_covering(self.layout, self.range, &self.allowed);
         let index = covering.filter(|_| self.reads && !sorts).unwrap_or(0);
         AccessPath {
             index: self.layout.indexes[index].declared,
@@ -674,22 +679,49 @@ fn sorts_by_clustered_key(index: &IndexLayout, order: &[SortKey]) -> bool {
     })
 }
 
-/// Returns the number of distinct keys in an index, counting only its declared columns.
-fn distinct_key_count(store: &Store, index: &IndexLayout) -> usize {
+/// Returns the average number of rows that share the first `columns` fields of an index key. This
+/// is the statistic that `ANALYZE TABLE` collects and that InnoDB keeps current in the background
+/// (MySQL manual, "Configuring Persistent Optimizer Statistics Parameters").
+pub(super) fn rows_per_key(store: &Store, index: &IndexLayout, columns: usize) -> f64 {
     let records = store.records(index.id).iter();
     let mut keys: Vec<_> = records
         .filter(|(_, record)| !record.newest.deleted)
-        .map(|(key, _)| &key.0[..index.declared_columns.min(key.0.len())])
+        .map(|(key, _)| &key.0[..columns.min(key.0.len())])
         .collect();
+    let rows = keys.len().max(1);
     keys.dedup();
-    keys.len()
+    let average = rows as f64 / keys.len().max(1) as f64;
+    match store.flavor.server {
+        // This version halves the statistic in order to favor indexes over table scans.
+        Server::MariaDb1011 => (average / 2.0).floor().max(1.0),
+        Server::MySql97 => average,
+        Server::MariaDb118 => average.floor(),
+    }
+}
+
+/// Returns the approximate length in bytes of the declared columns of an index.
+fn key_bytes(layout: &TableLayout, index: usize) -> u32 {
+    let index = &layout.indexes[index];
+    let bytes = |at: usize| {
+        let column = layout.table.columns.get(index.columns[at])?;
+        let length = match (&column.ty, index.prefixes[at]) {
+            (_, Some(length)) => 4 * length + 2,
+            (DeclaredType::Char(length) | DeclaredType::Varchar(length), _) => 4 * length + 2,
+            (DeclaredType::Binary(length) | DeclaredType::Varbinary(length), _) => *length,
+            (DeclaredType::Int { bytes, .. }, _) => u32::from(*bytes),
+            (DeclaredType::Enum(_) | DeclaredType::Year | DeclaredType::Bit(_), _) => 1,
+            _ => 5,
+        };
+        Some(length + u32::from(column.not_null.is_none()))
+    };
+    (0..index.declared_columns).filter_map(bytes).sum()
 }
 
 /// Returns the covering index to use for a full scan, preferring a secondary index.
 fn shortest_covering(layout: &TableLayout, entry: &RangeEntry, allowed: &[usize]) -> Option<usize> {
     let covers = |i: &usize| is_covered(layout, &layout.indexes[*i], entry);
     let covering = allowed.iter().copied().filter(covers);
-    covering.min_by_key(|i| (*i == 0, layout.indexes[*i].columns.len(), *i))
+    covering.min_by_key(|i| (*i == 0, key_bytes(layout, *i), *i))
 }
 
 /// Returns whether all of the given conditions are inequalities (`<`, `<=`, `>`, `>=`).

@@ -64,11 +64,36 @@ pub(crate) fn index_path_cost(server: Server, path: IndexPath) -> u64 {
     }
 }
 
-/// Returns the cost of a full table scan. With a `LIMIT`, MariaDB 10.11 inflates it to favor an
-/// index.
-pub(crate) fn table_scan_cost(server: Server, rows: u64, limit: Option<u64>) -> u64 {
+/// Returns whether a path of the given cost is preferred to a full scan of `all` rows.
+pub(crate) fn beats_table_scan(
+    server: Server,
+    path: IndexPath,
+    cost: u64,
+    all: u64,
+    limit: Option<u64>,
+) -> bool {
+    let scan = table_scan_cost(server, all, limit);
+    let as_range = IndexPath {
+        by_equality: false,
+        ..path
+    };
     match server {
-        Server::MariaDb1011 if limit.is_some_and(|limit| limit < rows) => 2_000 + 1_000 * rows,
+        // MySQL caps the pages that `ref` access reads, so it wins unless nearly all rows match.
+        Server::MySql97 if path.by_equality => {
+            index_path_cost(server, as_range) < scan
+                || read_cost(server, path, all) + 100 * path.rows <= 250 + 100 * all
+        }
+        Server::MariaDb1011 => index_path_cost(server, as_range) < scan,
+        Server::MySql97 | Server::MariaDb118 => cost < scan,
+    }
+}
+
+/// Returns the cost of a full table scan. With a `LIMIT`, MySQL and MariaDB 10.11 inflate it to
+/// favor an index.
+fn table_scan_cost(server: Server, rows: u64, limit: Option<u64>) -> u64 {
+    match server {
+        Server::MariaDb1011 if limit.is_some_and(|limit| limit < rows) => 2_900 + 1_200 * rows,
+        Server::MySql97 if limit.is_some_and(|limit| limit < rows) => 2_000 + 350 * rows,
         Server::MySql97 => 2_350 + 100 * rows,
         Server::MariaDb1011 => 3_900 + 200 * rows,
         Server::MariaDb118 => 5_000 + 50 * rows,
@@ -83,16 +108,6 @@ pub(crate) fn covering_scan_cost(server: Server, clustered: bool, rows: u64) -> 
         Server::MariaDb1011 => 1_100 + 200 * rows,
         Server::MariaDb118 => u64::MAX,
     }
-}
-
-/// Returns the cost of scanning an index in order until `limit` rows are found, if `matching` out
-/// of `all` rows match.
-pub(crate) fn ordered_scan_cost(server: Server, limit: u64, matching: u64, all: u64) -> u64 {
-    let page = match server {
-        Server::MySql97 | Server::MariaDb118 => 250,
-        Server::MariaDb1011 => 1_000,
-    };
-    page * limit * all.max(1) / matching.max(1)
 }
 
 /// Returns the cost of an index merge union, including fetching the rows, in a separate unit. For
@@ -133,21 +148,119 @@ pub(crate) fn prefers_index_merge(
     parts.iter().map(|(_, rows)| rows).sum::<u64>() < all && index_merge_cost(server, parts) < whole
 }
 
-/// Returns whether MySQL scans an index in order to satisfy a `LIMIT` instead of sorting. `read` is
-/// the cost of reading the rows to sort, which are `matching` out of `all`. `repeated` is the
-/// number of rows per key, in thousandths.
-pub(crate) fn mysql_reads_in_order(
-    read: u64,
-    limit: u64,
-    matching: u64,
-    all: u64,
-    repeated: u64,
-) -> bool {
-    let entries = if limit > matching {
-        all
-    } else {
-        limit * all / matching.max(1)
+// The remaining costs are those that the servers' optimizer traces show for `best_access_path`. For
+// MariaDB 11.8 they are in nanoseconds. They cannot be compared with the costs above.
+
+/// Returns the cost of reading the rows of a path from a table with `all` rows.
+pub(crate) fn read_cost(server: Server, path: IndexPath, all: u64) -> u64 {
+    let IndexPath { rows, ranges, .. } = path;
+    match (server, path.by_equality, path.clustered, path.covering) {
+        (Server::MySql97, true, true, _) => {
+            if rows == 2 {
+                500
+            } else {
+                250
+            }
+        }
+        (Server::MySql97, true, _, true) => 250 + u64::from(rows > 1),
+        (Server::MySql97, true, ..) => (250 * rows).min((25 * all).clamp(500, 750)),
+        (Server::MySql97, false, ..) => index_path_cost(server, path),
+        (Server::MariaDb1011, by_equality, clustered, covering) => {
+            let pages = match (clustered, covering) {
+                (true, _) => 1,
+                (_, true) => 0,
+                _ => rows,
+            };
+            1_000 * pages + 125 * ranges + if by_equality { 0 } else { 20 + 200 * rows }
+        }
+        (Server::MariaDb118, by_equality, clustered, covering) => {
+            let setup = if by_equality { 0 } else { 791 * ranges };
+            setup
+                + match (clustered, covering) {
+                    (true, _) => 1_646 + 192 * rows,
+                    (_, true) => 1_646 + 147 * rows,
+                    _ => 2_465 + 993 * rows,
+                }
+        }
+    }
+}
+
+/// Returns the cost of a full scan of `all` rows, of which `passing` satisfy the predicates.
+pub(crate) fn scan_read_cost(server: Server, all: u64, passing: f64) -> f64 {
+    let rejected = (all as f64 - passing).max(0.0);
+    match server {
+        Server::MySql97 => 250.0 + row_cost(server) * rejected,
+        Server::MariaDb1011 => 1_001.0 + row_cost(server) * rejected,
+        Server::MariaDb118 => 10_855.0 + 163.0 * all as f64,
+    }
+}
+
+/// Returns the cost of evaluating the predicates on a row, unless the read costs include it.
+pub(crate) fn row_cost(server: Server) -> f64 {
+    match server {
+        Server::MySql97 => 100.0,
+        Server::MariaDb1011 => 200.0,
+        Server::MariaDb118 => 0.0,
+    }
+}
+
+/// Returns the cost of sorting one row of a join.
+pub(crate) fn sort_cost(server: Server) -> f64 {
+    match server {
+        Server::MySql97 | Server::MariaDb1011 => 1_000.0,
+        Server::MariaDb118 => 632.0,
+    }
+}
+
+/// The properties of an index that determine the cost of a lookup or an ordered scan.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IndexShape {
+    /// Whether it is the clustered index.
+    pub(crate) clustered: bool,
+    /// Whether it is covering.
+    pub(crate) covering: bool,
+    /// Whether a key identifies at most one row.
+    pub(crate) unique: bool,
+    /// The average number of rows per key.
+    pub(crate) rows_per_key: f64,
+}
+
+/// Returns the cost of reading the first `rows` records of an index, net of the sort that it saves.
+pub(crate) fn ordered_scan_cost(server: Server, index: IndexShape, rows: u64, sorted: u64) -> f64 {
+    let (rows, sorted) = (rows as f64, sorted as f64);
+    match server {
+        // A run of equal keys touches no more pages than the table has.
+        Server::MySql97 => 250.0 * rows / index.rows_per_key,
+        Server::MariaDb1011 => 1_000.0 * rows / index.rows_per_key,
+        Server::MariaDb118 if index.clustered => 1_621.0 + 163.0 * rows - 28.0 * sorted,
+        Server::MariaDb118 if index.covering => 1_646.0 + 147.0 * rows - 28.0 * sorted,
+        Server::MariaDb118 => 2_465.0 + 993.0 * rows - 28.0 * sorted,
+    }
+}
+
+/// Returns the cost of looking up `count` keys in an index, including the evaluation of the rows.
+pub(crate) fn lookup_cost(server: Server, index: IndexShape, count: f64) -> f64 {
+    let rows = index.rows_per_key;
+    let direct = index.clustered || index.covering;
+    let read = match server {
+        Server::MySql97 if direct => 250.0 * count,
+        Server::MySql97 => (250.0 * rows).min(500.0) * count,
+        Server::MariaDb1011 if direct || index.unique => 1_000.0 * count,
+        Server::MariaDb1011 => 1_000.0 * (rows + 1.0) * count,
+        Server::MariaDb118 if direct => 819.0 + (747.0 + 147.0 * rows) * count,
+        Server::MariaDb118 => 1_638.0 + (827.0 + 993.0 * rows) * count,
     };
-    // A run of equal keys touches no more pages than the table has.
-    250 * 1_000 * entries < read.saturating_mul(repeated)
+    read + row_cost(server) * rows * count
+}
+
+/// Returns whether scanning a table of `all` rows is cheaper than fetching the `rows` rows of one
+/// key through a secondary index.
+pub(crate) fn prefers_rescan(server: Server, rows: u64, all: u64) -> bool {
+    let index = IndexShape {
+        clustered: false,
+        covering: false,
+        unique: false,
+        rows_per_key: rows as f64,
+    };
+    scan_read_cost(server, all.max(1), 0.0) < lookup_cost(server, index, 1.0)
 }

@@ -1,9 +1,13 @@
 //! Chooses the access path for each table. In InnoDB the access path determines which records and
 //! gaps a statement locks.
 
-pub mod access_path;
+mod access_path;
+pub(crate) mod alternatives;
 pub(crate) mod cost;
 pub(crate) mod impossible_where;
 pub mod index_merge;
+mod join_order;
+mod ordering;
 pub mod range;
+pub(crate) mod registry;
 pub(crate) mod sargable;

@@ -40,7 +40,7 @@ pub(crate) fn sargable_predicates(
             && known
             && !is_unselective(store, condition.op, column, table)
             && !(late && is_row_comparison(plan, condition))
-            && !(plan.purposes[entry] != Purpose::Read && is_exists(plan, condition))
+            && !(late && is_exists(plan, condition))
             && !(late && condition.operands.iter().any(reads_derived))
             && is_index_compatible(
                 condition.op,
@@ -85,9 +85,9 @@ fn is_row_comparison(plan: &SourcePlan<'_>, condition: &KeyCondition) -> bool {
     conjunct.is_some_and(|conjunct| matches!(conjunct.expr, Expr::CompareRows { .. }))
 }
 
-/// Returns whether a predicate comes from an `EXISTS`, which `UPDATE` and `DELETE` evaluate per
-/// row.
-fn is_exists(plan: &SourcePlan<'_>, condition: &KeyCondition) -> bool {
+/// Returns whether a predicate comes from an `EXISTS`, which MariaDB's `UPDATE` and `DELETE`
+/// evaluate per row.
+pub(super) fn is_exists(plan: &SourcePlan<'_>, condition: &KeyCondition) -> bool {
     let conjunct = condition.conjunct.and_then(|at| plan.source.filter.get(at));
     conjunct.is_some_and(|conjunct| matches!(conjunct.expr, Expr::Exists(_)))
 }

@@ -312,6 +312,7 @@ impl StatementJournal {
                     choice.order.hash(digest);
                     choice.sorted.hash(digest);
                     choice.impossible.hash(digest);
+                    choice.method.hash(digest);
                     for access in &choice.access {
                         access.index.hash(digest);
                         access.conditions.hash(digest);

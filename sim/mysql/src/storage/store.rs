@@ -18,6 +18,7 @@ use crate::flavor::Flavor;
 use crate::lock::mdl::MdlTable;
 use crate::lock::user_lock::UserLocks;
 use crate::lock::{RecordLock, RecordLocks};
+use crate::optimizer::registry::PlanRegistry;
 use crate::session::state::{SessionState, Settings};
 use crate::txn::trx::Trx;
 
@@ -43,6 +44,8 @@ pub struct Store {
     /// them.
     pub(crate) views_observed: bool,
     pub(crate) draws: RandomUsage,
+    /// The plans in use and the alternatives found so far. Not part of the state.
+    pub(crate) plans: PlanRegistry,
 }
 
 /// Panics because a slot holds an object of a different kind than its key implies, which is a
@@ -81,6 +84,7 @@ impl Store {
             frees_garbage: false,
             views_observed: false,
             draws: RandomUsage::default(),
+            plans: PlanRegistry::default(),
         }
     }
 

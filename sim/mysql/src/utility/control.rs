@@ -245,7 +245,8 @@ impl MySql {
         }
     }
 
-    /// Returns the server's result set for `ANALYZE TABLE`. The simulator keeps no statistics.
+    /// Returns the server's result set for `ANALYZE TABLE`. There is nothing to update: the
+    /// optimizer always derives its statistics from the current rows.
     fn analyze(&self, names: &[ast::TableName]) -> QueryResult {
         let mut rows = Vec::new();
         for name in names {

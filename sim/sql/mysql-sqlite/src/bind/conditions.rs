@@ -198,6 +198,7 @@ impl ConditionBuilder<'_> {
             op,
             operands,
             subquery: None,
+            probe: None,
             by,
             uses,
             constant,
@@ -276,6 +277,7 @@ fn collect_from_conjunct(
                 if condition.uses & (1 << number) == 0 {
                     condition.constant = false;
                     condition.subquery = Some(plan.clone());
+                    condition.probe = in_to_exists(expr, *by, plan).map(Box::new);
                     out.push(condition);
                 }
             }
@@ -395,6 +397,53 @@ fn exists_to_in(plan: &SubPlan, number: usize) -> Option<(Expr, Comparison, SubP
     Some((outer, by, plan))
 }
 
+/// Rewrites `b IN (SELECT a FROM t WHERE ..)` as `EXISTS (SELECT .. FROM t WHERE b = a AND ..)`.
+/// The two agree only as conjuncts, where NULL and false have the same effect.
+fn in_to_exists(left: &Expr, by: Comparison, plan: &SubPlan) -> Option<Expr> {
+    let (
+        Expr::Column {
+            level: 0,
+            entry,
+            column,
+        },
+        Body::Select(select),
+    ) = (left, &plan.query.body)
+    else {
+        return None;
+    };
+    let plain = plan.uncorrelated
+        && select.grouping.is_none()
+        && select.windows.is_empty()
+        && plan.query.limit.is_none()
+        && plan.query.with.is_empty()
+        && select.source.range.len() == 1;
+    let inner = select.targets.first().filter(|_| plain)?;
+    if !matches!(inner, Expr::Column { level: 0, .. }) {
+        return None;
+    }
+    let outer = Expr::Column {
+        level: 1,
+        entry: *entry,
+        column: *column,
+    };
+    let mut select = (**select).clone();
+    select
+        .source
+        .filter
+        .push(super::from::conjunct(Expr::Compare {
+            op: Compare::Eq,
+            by,
+            sides: Box::new((outer, inner.clone())),
+        }));
+    extract_key_conditions(&mut select.source);
+    select.distinct = None;
+    let mut plan = plan.clone();
+    plan.query.body = Body::Select(Box::new(select));
+    plan.query.sort.clear();
+    (plan.uncorrelated, plan.kind) = (false, SubqueryKind::Exists);
+    Some(Expr::Exists(Box::new(plan)))
+}
+
 /// Converts `a = 1 OR a = 2` to `a IN (1, 2)`.
 fn or_to_in_list(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCondition> {
     let mut first: Option<(&Expr, Comparison)> = None;
@@ -510,6 +559,7 @@ fn or_to_index_union(
         op: KeyOp::Union,
         operands,
         subquery: None,
+        probe: None,
         by: Comparison::Exact,
         uses: 0,
         constant: true,

@@ -40,8 +40,14 @@ impl Binder<'_> {
 
     fn table_ref(&mut self, item: &TableRef) -> Result<From, DbError> {
         match item {
-            TableRef::Table { name, alias, hints } => {
-                let entry = self.named_relation(name, alias.as_ref(), hints)?;
+            TableRef::Table {
+                name,
+                alias,
+                hints,
+                hint_at,
+            } => {
+                let mut entry = self.named_relation(name, alias.as_ref(), hints)?;
+                entry.hint_position = hint_at.filter(|_| !self.in_view);
                 self.add_entry(entry).map(From::Entry)
             }
             TableRef::Derived {
@@ -418,7 +424,9 @@ impl Binder<'_> {
         self.levels.push(Level::default());
         // Unnamed columns are named after their source text.
         let text = std::mem::replace(&mut self.text, Arc::clone(&parsed.text));
+        let in_view = std::mem::replace(&mut self.in_view, true);
         let bound = self.query(tree);
+        self.in_view = in_view;
         self.text = text;
         self.levels = hidden;
         self.ctes = ctes;
@@ -523,6 +531,7 @@ fn entry(
         columns,
         lock: None,
         hints: Vec::new(),
+        hint_position: None,
         conditions: Vec::new(),
         used_columns: 0,
         position,

@@ -180,6 +180,8 @@ struct Binder<'c> {
     in_write: bool,
     /// Whether the binder is inside `EXISTS`, where the columns of `*` are unused.
     in_exists: bool,
+    /// Whether the definition of a view is being bound, so that positions refer to its text.
+    in_view: bool,
     /// See [`Plan::views`].
     views: Vec<(Arc<str>, usize)>,
     /// See [`Plan::warnings`].
@@ -215,6 +217,7 @@ impl<'c> Binder<'c> {
             field_list_name: "SELECT",
             in_write: false,
             in_exists: false,
+            in_view: false,
             views: Vec::new(),
             warnings: Vec::new(),
             scope: parsed.scope.clone(),

@@ -7,6 +7,58 @@
 
 use std::cmp::Ordering;
 
+use super::Executor;
+use super::storage::{Storage, TieOverride};
+
+impl<S: Storage> Executor<'_, S> {
+    /// Returns the order of `count` sorted rows, as their positions in the scan. That is `usual`
+    /// unless the engine overrides the order of ties. Tells the engine which other orders of ties
+    /// would change the `effect` of the sort.
+    pub(super) fn vary_ties<T: PartialEq>(
+        &mut self,
+        usual: Vec<usize>,
+        count: usize,
+        compare: impl Fn(&usize, &usize) -> Ordering,
+        effect: impl Fn(&[usize]) -> T,
+    ) -> Vec<usize> {
+        let is_tie = |pair: &[usize]| compare(&pair[0], &pair[1]).is_eq();
+        if !usual.windows(2).any(is_tie) {
+            return usual;
+        }
+        let sorted = |ties: TieOverride| {
+            let mut order: Vec<usize> = (0..count).collect();
+            if ties == TieOverride::Reversed {
+                order.reverse();
+            }
+            order.sort_by(&compare);
+            order
+        };
+        if let Some(ties) = self.storage.tie_override() {
+            return sorted(ties);
+        }
+        let usual_effect = effect(&usual);
+        for ties in [TieOverride::ScanOrder, TieOverride::Reversed] {
+            if effect(&sorted(ties)) != usual_effect {
+                self.storage.note_tie_dependence(ties);
+            }
+        }
+        usual
+    }
+}
+
+/// Returns the number of rows that a limit keeps.
+pub(super) fn kept(limit: Option<u64>) -> usize {
+    limit.map_or(usize::MAX, |limit| {
+        usize::try_from(limit).unwrap_or(usize::MAX)
+    })
+}
+
+/// Returns the rows at the given positions, which must be distinct.
+pub(super) fn permute<T>(rows: Vec<T>, order: &[usize]) -> Vec<T> {
+    let mut rows: Vec<Option<T>> = rows.into_iter().map(Some).collect();
+    order.iter().filter_map(|at| rows[*at].take()).collect()
+}
+
 /// Returns the first `limit` rows plus the one extra row that the queue holds, unsorted, in slot
 /// order.
 pub(super) fn top_n<T>(rows: Vec<T>, limit: u64, compare: impl Fn(&T, &T) -> Ordering) -> Vec<T> {

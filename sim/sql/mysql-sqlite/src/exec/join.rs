@@ -7,7 +7,9 @@ use rowlock_model::{Row, Value};
 
 use super::Executor;
 use crate::exec::eval::{Frame, Tuple, eval, eval_predicate};
-use crate::exec::storage::{AccessPlan, Purpose, Scan, SourcePlan, Stop, Storage, StoredRow};
+use crate::exec::storage::{
+    AccessPlan, JoinMethod, Purpose, Scan, SourcePlan, Stop, Storage, StoredRow,
+};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Cte, From, Join, RangeKind, SortKey, Source, SubqueryKind};
 
@@ -30,6 +32,8 @@ pub(super) struct ReadRequest<'p> {
     pub(super) order: &'p [SortKey],
     pub(super) limit: Option<u64>,
     pub(super) with: &'p [Cte],
+    /// See [`SourcePlan::exposes_row_order`].
+    pub(super) exposes_row_order: bool,
 }
 
 /// One step of the nested loops.
@@ -75,6 +79,8 @@ impl<'e, S: Storage> Executor<'e, S> {
             constants: &constants,
             order: request.order,
             limit: request.limit,
+            with: request.with,
+            exposes_row_order: request.exposes_row_order,
             read_context: self.read_context,
         })
     }
@@ -104,8 +110,17 @@ impl<'e, S: Storage> Executor<'e, S> {
                 attach(&mut steps, 0, expr, uses);
             }
         }
-        for conjunct in &request.source.filter {
-            attach(&mut steps, 0, &conjunct.expr, conjunct.uses);
+        for (at, conjunct) in request.source.filter.iter().enumerate() {
+            let probe = match choice.method {
+                JoinMethod::SubqueryPerRow => probe_for(request.source, at),
+                JoinMethod::NestedLoop | JoinMethod::Buffered => None,
+            };
+            attach(
+                &mut steps,
+                0,
+                probe.unwrap_or(&conjunct.expr),
+                conjunct.uses,
+            );
         }
         let mut current = CurrentRows {
             tuples: vec![None; count],
@@ -271,6 +286,9 @@ impl<'e, S: Storage> Executor<'e, S> {
         mut read: Option<&mut Vec<StoredRow<S::RowId>>>,
         sink: &mut Sink<'_, 'e, S>,
     ) -> Result<bool, Stop> {
+        let buffers = context.choice.method == JoinMethod::Buffered
+            && context.choice.order.first() == Some(&number);
+        let mut buffer = Vec::new();
         while let Some(candidate) = self.storage.next(cursor)? {
             set_current_row(current, number, candidate.row);
             if !self.passes_all(conditions, context, current)? {
@@ -290,6 +308,14 @@ impl<'e, S: Storage> Executor<'e, S> {
             if let Some(read) = &mut read {
                 read.extend(current.stored[number].clone());
             }
+            if buffers {
+                buffer.extend(current.stored[number].take());
+            } else if !self.step(context, at + 1, current, sink)? {
+                return Ok(false);
+            }
+        }
+        for row in buffer {
+            set_current_row(current, number, row);
             if !self.step(context, at + 1, current, sink)? {
                 return Ok(false);
             }
@@ -348,6 +374,13 @@ impl<'p> JoinContext<'p> {
             ..Frame::from_rows(&current.tuples, self.outer)
         }
     }
+}
+
+/// Returns the correlated form of the conjunct at position `at`, if it is an `IN` subquery.
+fn probe_for(source: &Source, at: usize) -> Option<&Expr> {
+    let conditions = source.range.iter().flat_map(|entry| &entry.conditions);
+    let mut of_conjunct = conditions.filter(|condition| condition.conjunct == Some(at));
+    of_conjunct.find_map(|condition| condition.probe.as_deref())
 }
 
 /// Converts a stored row to a tuple.

@@ -8,7 +8,7 @@ use rowlock_model::{DbError, Dialect, Row, Value};
 use super::join::ReadRequest;
 use super::{Executor, filesort, semijoin};
 use crate::exec::eval::{Frame, eval, eval_predicate};
-use crate::exec::storage::{AccessPlan, Purpose, Stop, Storage, TieOrder};
+use crate::exec::storage::{AccessPlan, JoinMethod, Purpose, Stop, Storage, TieOrder};
 use crate::plan::expr::{AggregateKind, Comparison, Expr};
 use crate::plan::query::{Body, KeyOp, Query, RangeKind, Select, SetOp, SortBy, SortKey};
 use crate::value::{as_int_rounded, compare};
@@ -127,6 +127,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             order: &[],
             limit: None,
             with: &query.with,
+            exposes_row_order: true,
         };
         let choice = self.choose(&request, outer)?;
         let width = query.columns.len();
@@ -207,6 +208,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 .collect(),
             false => Vec::new(),
         };
+        let exposes_order = self.read_context.depth == 0 || query.limit.is_some();
         // The minimum or maximum of an indexed column is read from one end of the index.
         let min_max_key = self.min_max_sort_key(select);
         let order = min_max_key.clone().map_or(order, |key| vec![key]);
@@ -220,6 +222,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 None => row_limit.filter(|_| streams),
             },
             with: &query.with,
+            exposes_row_order: select.grouping.is_none() && exposes_order,
         };
         let choice = match select.source.from {
             Some(_) => self.choose(&request, outer)?,
@@ -228,6 +231,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 access: Vec::new(),
                 sorted: true,
                 impossible: false,
+                method: JoinMethod::NestedLoop,
             },
         };
         let sorted = query.sort.is_empty() || (streams && choice.sorted);
@@ -263,25 +267,32 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
             Ok(stop_at.is_none_or(|stop| (rows.len() as u64) < stop))
         })?;
-        if let Some((ties, _, limit)) = queue
-            && positions.len() == rows.len()
-        {
-            let rows: Vec<(Targets, Vec<u8>)> = rows.into_iter().zip(positions).collect();
-            let by_key = |a: &(Targets, Vec<u8>), b: &(Targets, Vec<u8>)| {
-                compare_targets(&query.sort, &a.0, &b.0)
-            };
-            let mut rows = filesort::top_n(rows, limit, by_key);
-            rows.sort_by(|a, b| match ties {
-                TieOrder::QueueByPosition => by_key(a, b).then_with(|| a.1.cmp(&b.1)),
-                _ => by_key(a, b),
-            });
-            return Ok(rows.into_iter().map(|(row, _)| row).collect());
-        }
         let rows = self.distinct(rows, select);
-        Ok(match sorted {
-            true => rows,
-            false => self.sort_rows(rows, &query.sort),
-        })
+        if sorted {
+            return Ok(rows);
+        }
+        let by_key = |a: &usize, b: &usize| compare_targets(&query.sort, &rows[*a], &rows[*b]);
+        let mut order: Vec<usize> = (0..rows.len()).collect();
+        match queue.filter(|_| positions.len() == rows.len()) {
+            Some((ties, _, limit)) => {
+                order = filesort::top_n(order, limit, by_key);
+                order.sort_by(|a, b| match ties {
+                    TieOrder::QueueByPosition => {
+                        by_key(a, b).then_with(|| positions[*a].cmp(&positions[*b]))
+                    }
+                    _ => by_key(a, b),
+                });
+            }
+            None => order.sort_by(by_key),
+        }
+        if exposes_order {
+            let visible = |order: &[usize]| -> Vec<&[Value]> {
+                let first = order.iter().take(filesort::kept(row_limit));
+                first.map(|at| &rows[*at][..query.columns.len()]).collect()
+            };
+            order = self.vary_ties(order, rows.len(), by_key, visible);
+        }
+        Ok(filesort::permute(rows, &order))
     }
 
     /// Evaluates grouping and window functions over the joined rows.

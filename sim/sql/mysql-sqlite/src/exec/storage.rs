@@ -44,7 +44,7 @@ use crate::catalog::{ConflictAction, Table, VirtualTable};
 use crate::functions::table_function::TableFunction;
 use crate::plan::expr::HostFunction;
 use crate::plan::program::TriggerTiming;
-use crate::plan::query::{LockClause, RangeEntry, SortKey, Source};
+use crate::plan::query::{Cte, LockClause, RangeEntry, SortKey, Source};
 use crate::plan::{Upsert, UpsertTarget};
 
 /// The reason that a statement stopped before completing.
@@ -106,7 +106,7 @@ pub struct ReadContext {
 }
 
 /// The input to access path selection for a source.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct SourcePlan<'p> {
     /// The source.
     pub source: &'p Source,
@@ -120,6 +120,10 @@ pub struct SourcePlan<'p> {
     pub order: &'p [SortKey],
     /// `LIMIT` plus `OFFSET`, if later rows are not needed and nothing but sorting intervenes.
     pub limit: Option<u64>,
+    /// The common table expressions and derived tables that the source's query defines.
+    pub with: &'p [Cte],
+    /// Whether the order in which rows arrive can affect the result.
+    pub exposes_row_order: bool,
     /// The read context.
     pub read_context: ReadContext,
 }
@@ -138,6 +142,22 @@ pub struct AccessPlan {
     pub sorted: bool,
     /// Whether the predicates are contradictory ("Impossible WHERE"), so that no table is read.
     pub impossible: bool,
+    /// How the entries and their subqueries are combined.
+    pub method: JoinMethod,
+}
+
+/// The algorithm that combines the rows of a source's entries and `IN` subqueries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum JoinMethod {
+    /// Nested loops. An uncorrelated subquery runs once, when it is first needed.
+    #[default]
+    NestedLoop,
+    /// All rows of the first entry are read before the next entry is, as in a hash join or a block
+    /// nested-loop join.
+    Buffered,
+    /// Nested loops in which an `IN` subquery runs for each row, as its
+    /// [`probe`](crate::plan::query::KeyCondition::probe).
+    SubqueryPerRow,
 }
 
 /// The access path for a stored table.
@@ -382,6 +402,14 @@ pub trait Storage: Host {
         TieOrder::ScanOrder
     }
 
+    /// Returns the order of ties that replaces the server's usual one in the running statement.
+    fn tie_override(&self) -> Option<TieOverride> {
+        None
+    }
+
+    /// Reports that a sort of the running statement would have had a different result with `ties`.
+    fn note_tie_dependence(&mut self, _ties: TieOverride) {}
+
     /// Returns whether an update or delete with `ORDER BY .. LIMIT` breaks ties by
     /// [`Storage::position`].
     fn breaks_write_ties_by_position(&self) -> bool {
@@ -404,6 +432,15 @@ pub enum TieOrder {
     Queue,
     /// The rows that the priority queue keeps, ordered by [`Storage::position`] (MariaDB 11.8).
     QueueByPosition,
+}
+
+/// An order of rows with equal sort keys that SQL permits, whatever the server usually does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TieOverride {
+    /// The order in which the scan found them.
+    ScanOrder,
+    /// The opposite order.
+    Reversed,
 }
 
 /// The session and server state that expressions can access.

@@ -1,6 +1,7 @@
 //! Executes `UPDATE` and `DELETE` row by row, and the constraint checks that they share with
 //! `INSERT` and `REPLACE`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, Value};
@@ -8,7 +9,7 @@ use rowlock_model::{DbError, Dialect, Value};
 use super::insert::implicit_default;
 use super::join::{CurrentRows, ReadRequest, set_current_row, to_tuple};
 use super::select::compare_key;
-use super::{Executor, Outcome};
+use super::{Executor, Outcome, filesort};
 use crate::catalog::{ConflictAction, Table};
 use crate::errors;
 use crate::exec::assign::coerce_for_storage;
@@ -318,6 +319,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             order: &update.sort,
             limit,
             with: &update.with,
+            exposes_row_order: limit.is_some(),
         };
         self.read_context.in_write = true;
         let choice = self.choose(&request, None)?;
@@ -434,6 +436,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             order: &delete.sort,
             limit,
             with: &delete.with,
+            exposes_row_order: limit.is_some(),
         };
         self.read_context.in_write = true;
         let choice = self.choose(&request, None)?;
@@ -561,12 +564,19 @@ impl<'e, S: Storage> Executor<'e, S> {
             Ok(stop_at.is_none_or(|stop| (rows.len() as u64) < stop))
         })?;
         if !sort.is_empty() {
-            rows.sort_by(|a, b| {
-                let keys = sort.iter().zip(a.keys.iter().zip(&b.keys));
+            let by_key = |a: &usize, b: &usize| {
+                let keys = sort.iter().zip(rows[*a].keys.iter().zip(&rows[*b].keys));
                 keys.map(|(key, (a, b))| compare_key(key, a, b))
                     .find(|ordering| ordering.is_ne())
-                    .unwrap_or_else(|| a.position.cmp(&b.position))
-            });
+                    .unwrap_or_else(|| rows[*a].position.cmp(&rows[*b].position))
+            };
+            let mut order: Vec<usize> = (0..rows.len()).collect();
+            order.sort_by(by_key);
+            let modified = |order: &[usize]| -> BTreeSet<usize> {
+                order.iter().copied().take(filesort::kept(limit)).collect()
+            };
+            let order = self.vary_ties(order, rows.len(), by_key, modified);
+            rows = filesort::permute(rows, &order);
         }
         if let Some(limit) = limit {
             rows.truncate(usize::try_from(limit).unwrap_or(usize::MAX));

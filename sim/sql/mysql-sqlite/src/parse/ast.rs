@@ -272,6 +272,8 @@ pub enum TableRef {
         name: TableName,
         alias: Option<Ident>,
         hints: Vec<Hint>,
+        /// The byte offset at which an index hint could be added.
+        hint_at: Option<usize>,
     },
     Derived {
         query: Box<Query>,

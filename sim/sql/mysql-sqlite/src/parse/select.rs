@@ -234,6 +234,7 @@ impl Parser<'_> {
                     name,
                     alias: None,
                     hints: Vec::new(),
+                    hint_at: None,
                 }],
                 at,
                 ..Select::default()
@@ -507,7 +508,12 @@ impl Parser<'_> {
         }
         let alias = self.alias()?;
         let hints = self.hints()?;
-        Ok(TableRef::Table { name, alias, hints })
+        Ok(TableRef::Table {
+            name,
+            alias,
+            hints,
+            hint_at: Some(self.last_end()),
+        })
     }
 
     /// Returns whether the parenthesis `open` tokens ahead encloses a query, rather than a join

@@ -244,6 +244,8 @@ pub struct RangeEntry {
     pub lock: Option<LockClause>,
     /// `FORCE INDEX`, `USE INDEX`, `IGNORE INDEX`, `INDEXED BY`, in the order written.
     pub hints: Vec<IndexHint>,
+    /// The byte offset in the statement's text at which an index hint could be added, if any.
+    pub hint_position: Option<usize>,
     /// The predicates that can bound an index scan: conjuncts of `WHERE`, of inner joins' `ON`, and
     /// of the `ON` of an outer join that has this entry on its inner side.
     pub conditions: Vec<KeyCondition>,
@@ -350,6 +352,9 @@ pub struct KeyCondition {
     pub operands: Vec<Expr>,
     /// For `In` with a subquery: the subquery, which replaces the operands.
     pub subquery: Option<Box<SubPlan>>,
+    /// For `IN` with a simple subquery: the equivalent correlated `EXISTS`, which looks up the
+    /// value of each row instead of reading all rows of the subquery.
+    pub probe: Option<Box<Expr>>,
     /// The comparison rule. An index is usable only if it has the same ordering.
     pub by: Comparison,
     /// The entries of this level that the operands read, as a bit set.
