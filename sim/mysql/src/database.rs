@@ -214,6 +214,10 @@ impl MySql {
     }
 
     fn run_request(&mut self, session: SessionId, mut active: ActiveRequest) -> Progress {
+        self.store.plans.begin_request(match &active.request {
+            Request::Exec(id, _) => &self.texts[id.0 as usize],
+            Request::Batch(text) => text,
+        });
         let result = loop {
             let result = match active.request.clone() {
                 Request::Exec(id, args) => self.run_exec(session, id, &args, &mut active),
@@ -789,10 +793,13 @@ impl Configure for MySql {
 
 impl Plans for MySql {
     fn alternative_plans(&self) -> Vec<PlanChoice> {
-        self.store.purge_timing.alternative().into_iter().collect()
+        let mut plans = self.store.plans.alternatives();
+        plans.extend(self.store.purge_timing.alternative());
+        plans
     }
 
     fn use_plans(&mut self, plans: &[PlanChoice]) {
+        self.store.plans.reset(plans);
         self.store.purge_timing = PurgeTiming::from_plans(plans);
     }
 }
@@ -825,7 +832,10 @@ impl Audit for MySql {
     }
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        query_committed(self, query, args)
+        let plans = std::mem::take(&mut self.store.plans);
+        let rows = query_committed(self, query, args);
+        self.store.plans = plans;
+        rows
     }
 
     fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {

@@ -416,6 +416,9 @@ impl Configure for Sqlite {
     fn set_pause(&mut self, _: Option<PauseAt>) {}
 }
 
+/// SQLite has no alternative plans. Its planner ignores the size of a table until `ANALYZE` has run
+/// ("The SQLite Query Optimizer Overview", "Choosing Between Multiple Indexes"), and the simulator
+/// reports `ANALYZE` as unsupported.
 impl Plans for Sqlite {
     fn alternative_plans(&self) -> Vec<PlanChoice> {
         Vec::new()

@@ -19,6 +19,7 @@ use crate::flavor::Flavor;
 use crate::lock::mdl::MdlTable;
 use crate::lock::user_lock::UserLocks;
 use crate::lock::{RecordLock, RecordLocks};
+use crate::optimizer::registry::PlanRegistry;
 use crate::session::state::{SessionState, Settings};
 use crate::txn::purge_timing::PurgeTiming;
 use crate::txn::trx::Trx;
@@ -49,6 +50,8 @@ pub struct Store {
     /// them.
     pub(crate) views_observed: bool,
     pub(crate) draws: RandomUsage,
+    /// The plans in use and the alternatives found so far. Not part of the state.
+    pub(crate) plans: PlanRegistry,
 }
 
 /// Panics because a slot holds an object of a different kind than its key implies, which is a
@@ -89,6 +92,7 @@ impl Store {
             new_blockers: Vec::new(),
             views_observed: false,
             draws: RandomUsage::default(),
+            plans: PlanRegistry::default(),
         }
     }
 
