@@ -510,7 +510,8 @@ impl Clone for BoxedEngine {
 /// Implements [`Audit::query`] by running the query in a temporary session and undoing its effects.
 ///
 /// # Errors
-/// The query's own error, or `unsupported` if it waits for a lock and reads uncommitted state.
+/// The query's own error, or `unsupported` if it is not a read-only query, or if it waits for a
+/// lock and reads uncommitted state.
 pub fn query_committed<D: Database + Backtrack>(
     db: &mut D,
     query: StatementId,
@@ -524,6 +525,12 @@ pub fn query_committed<D: Database + Backtrack>(
         let session = db.connect(None);
         let request = Request::Exec(query, args.into());
         let (progress, saw_uncommitted) = uncommitted::track(|| db.submit(session, &request));
+        if let Progress::Done(Response::Exec(Ok(result))) = &progress
+            && !is_query_result(result)
+        {
+            let error = DbError::unsupported("a property that changes data", None);
+            break Progress::Done(Response::Exec(Err(error)));
+        }
         if saw_uncommitted && !terminated.is_empty() {
             break Progress::Blocked;
         }
@@ -553,4 +560,11 @@ pub fn query_committed<D: Database + Backtrack>(
             None,
         )),
     }
+}
+
+/// Returns whether a result comes from a query, as opposed to a command or a write with `RETURNING`.
+fn is_query_result(result: &QueryResult) -> bool {
+    const WRITES: [&str; 5] = ["INSERT", "REPLACE", "UPDATE", "DELETE", "MERGE"];
+    result.tag.starts_with("SELECT")
+        || (!result.columns.is_empty() && !WRITES.iter().any(|tag| result.tag.starts_with(tag)))
 }

@@ -7,6 +7,7 @@
 //! * [`uncommitted`] tracks whether a statement observes uncommitted state.
 //! * [`trace`] records the rows that statements read and write.
 //! * [`server_ids`] defines the ranges of server-assigned identifiers and random values.
+//! * [`setting`] classifies the settings that a server accepts.
 //! * [`hash`] implements the SQL hash functions whose exact values programs rely on.
 //! * [`json`], [`like`] and [`calendar`] hold the parts of SQL functions that all dialects share.
 //! * [`splitmix`] generates reproducible pseudorandom values.
@@ -21,6 +22,7 @@ pub mod json;
 pub mod like;
 pub mod pooler;
 pub mod server_ids;
+pub mod setting;
 pub mod splitmix;
 pub mod stamp;
 pub mod trace;

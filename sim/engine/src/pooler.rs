@@ -289,7 +289,13 @@ impl<D: Poolable> Database for Pooler<D> {
         SessionId((self.pool.clients.len() - 1) as u8)
     }
 
-    fn set_client_name(&mut self, _session: SessionId, _name: &str) {}
+    fn set_client_name(&mut self, session: SessionId, name: &str) {
+        match *self.client(session) {
+            Client::Direct(inner) => self.db.set_client_name(inner, name),
+            // The name is passed on whenever the client is assigned to a backend.
+            Client::Pooled(_) => self.change_client(session, |pooled| pooled.name = name.into()),
+        }
+    }
 
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
         if self.size == 0 {
@@ -494,8 +500,8 @@ impl<D: Poolable> Database for Pooler<D> {
         pauses
     }
 
-    fn info(&self, _session: SessionId) -> Option<String> {
-        None
+    fn info(&self, session: SessionId) -> Option<String> {
+        self.db.info(self.server_session(session)?)
     }
 
     fn now_micros(&self) -> i64 {

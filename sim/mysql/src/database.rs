@@ -21,6 +21,7 @@ use crate::flavor::Flavor;
 use crate::lock::ListedLock;
 use crate::session::state::{Diagnostic, InfoMessage, PendingRequest, SessionState, WaitReason};
 use crate::session::statement::{Interrupt, ParsedStatement};
+use crate::session::timeouts::TimeLimit;
 use crate::storage::journal::StatementJournal;
 use crate::storage::object::name;
 use crate::{Store, errors};
@@ -240,17 +241,8 @@ impl MySql {
     }
 
     fn suspend(&mut self, session: SessionId, mut active: ActiveRequest, waiting: WaitReason) {
-        let now = self.store.now_unrecorded();
-        let settings = &self.store.session(session).settings;
-        let until = |seconds: i64| Some(now.saturating_add(seconds.saturating_mul(1_000_000)));
-        let default_deadline = match &waiting {
-            WaitReason::Row => until(settings.row_timeout_s),
-            WaitReason::Metadata | WaitReason::Flush => until(settings.metadata_timeout_s),
-            WaitReason::UserLock
-            | WaitReason::Sleep
-            | WaitReason::Pause(_)
-            | WaitReason::Aborted(_) => None,
-        };
+        let default_deadline = self.lock_wait_deadline(session, &waiting);
+        let time_limit = active.journal.time_limit;
         let journal = active.journal.innermost();
         let previous_deadline = journal.deadline_micros.take();
         journal.waits_for_lock = matches!(
@@ -266,12 +258,13 @@ impl MySql {
             journal: active.journal,
             text,
             waiting,
-            deadline_micros: previous_deadline.or(default_deadline),
+            deadline_micros: TimeLimit::cap(time_limit, previous_deadline.or(default_deadline)),
         }));
     }
 
     /// Runs the work between steps: the server purges once no session is ready to resume.
     fn after_step(&mut self, session: SessionId) {
+        self.restart_idle_timer(session);
         self.store.keep_view(session);
         self.store
             .purge(|store| store.sessions().any(|session| store.is_ready(session)));
@@ -397,7 +390,7 @@ impl MySql {
         Ok(self.batch_response(session, results, None))
     }
 
-    fn batch_response(
+    pub(super) fn batch_response(
         &self,
         session: SessionId,
         results: Vec<QueryResult>,
@@ -415,7 +408,10 @@ impl MySql {
         let Some(pending) = self.store.session_mut(session).pending.take() else {
             panic!("session {} has nothing to resume", session.0)
         };
-        let pending = Rc::unwrap_or_clone(pending);
+        let mut pending = Rc::unwrap_or_clone(pending);
+        if timed_out || pending.waiting == WaitReason::Sleep {
+            self.enforce_time_limit(session, &mut pending);
+        }
         if let WaitReason::Aborted(response) = pending.waiting {
             self.after_step(session);
             return Progress::Done(*response);
@@ -486,6 +482,7 @@ impl MySql {
         state.in_transaction = false;
         state.savepoints.clear();
         state.locked_tables.clear();
+        state.idle_deadline_micros = None;
         state.closed_error = Some(Box::new(errors::server_gone()));
         if let Some(pending) = state.pending.take() {
             let mut pending = Rc::unwrap_or_clone(pending);
@@ -540,10 +537,12 @@ impl Database for MySql {
         settings.isolation = isolation.unwrap_or(settings.isolation);
         let schema = Arc::clone(&self.store.database);
         let state = SessionState::new(settings, schema);
-        self.store.open_session(SessionState {
+        let session = self.store.open_session(SessionState {
             reports_found_rows: self.reports_found_rows,
             ..state
-        })
+        });
+        self.restart_idle_timer(session);
+        session
     }
 
     fn set_client_name(&mut self, _: SessionId, _: &str) {
@@ -602,6 +601,9 @@ impl Database for MySql {
             ServerEvent::Resume(session) | ServerEvent::Continue(session) => {
                 self.resume(session, false)
             }
+            ServerEvent::Expire(session) if !self.is_busy(session) => {
+                self.close_idle_session(session)
+            }
             ServerEvent::Expire(session) => self.resume(session, true),
             ServerEvent::Route(session, _) => {
                 panic!("session {} is not connected through a pooler", session.0)
@@ -622,7 +624,7 @@ impl Database for MySql {
                 out.push(ServerEvent::Continue(session));
             } else if self.store.is_ready(session) {
                 out.push(ServerEvent::Resume(session));
-            } else if self.store.is_deadline_passed(session) {
+            } else if self.store.is_deadline_passed(session) || self.is_idle_too_long(session) {
                 expired.push(ServerEvent::Expire(session));
             }
         }
@@ -692,11 +694,20 @@ impl Database for MySql {
 
     fn deadlines(&self, out: &mut Vec<i64>) {
         let now = self.store.now_unrecorded();
+        // A `DATETIME` value is reached at a different time in each time zone that is in use.
+        let mut offsets = vec![0];
         for session in self.store.sessions() {
-            let pending = self.store.session(session).pending.as_ref();
-            let until = pending.and_then(|pending| pending.deadline_micros);
+            let state = self.store.session(session);
+            let until = state
+                .pending
+                .as_ref()
+                .and_then(|pending| pending.deadline_micros);
+            let until = until.or(state.idle_deadline_micros);
             out.extend(until.filter(|at| *at > now && *at < i64::MAX));
+            offsets.push(state.settings.utc_offset_micros());
         }
+        offsets.sort_unstable();
+        offsets.dedup();
         for layout in self.store.schema().layouts() {
             let timed = |ty: &DeclaredType| {
                 matches!(ty, DeclaredType::DateTime(_) | DeclaredType::Timestamp(_))
@@ -711,19 +722,17 @@ impl Database for MySql {
             }
             for (_, record) in self.store.records(layout.clustered().id).iter() {
                 for column in &columns {
-                    if let Value::Timestamp(at) = &record.newest.row[*column]
-                        && *at > now
-                    {
-                        out.push(*at);
+                    if let Value::Timestamp(at) = &record.newest.row[*column] {
+                        out.extend(offsets.iter().map(|by| at - by).filter(|at| *at > now));
                     }
                 }
             }
         }
     }
 
-    fn has_timeouts(&self, _: SessionId) -> bool {
-        // Timeouts only end waits. They never terminate an idle session.
-        false
+    fn has_timeouts(&self, session: SessionId) -> bool {
+        // The other timeouts only end waits.
+        self.store.session(session).settings.idle.may_expire()
     }
 }
 

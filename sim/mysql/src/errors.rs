@@ -139,6 +139,16 @@ pub fn interrupted() -> DbError {
     mysql(1317, "70100", "Query execution was interrupted")
 }
 
+/// Error 3024 (MySQL) or 1969 (MariaDB): the statement exceeded its time limit.
+pub fn statement_timeout(flavor: Flavor) -> DbError {
+    if flavor.is_mariadb() {
+        let message = "Query execution was interrupted (max_statement_time exceeded)";
+        return mysql(1969, "70100", message);
+    }
+    let message = "Query execution was interrupted, maximum statement execution time exceeded";
+    mysql(3024, "HY000", message)
+}
+
 /// Error 2006: the session is already closed.
 pub fn server_gone() -> DbError {
     mysql(2006, "HY000", "MySQL server has gone away")

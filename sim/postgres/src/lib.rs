@@ -35,6 +35,7 @@ pub use self::lock::{
     Tag, WaitPolicy, WaitRecord, Waiter, conflicts, mode_name,
 };
 pub use self::session::notify::Message;
+pub use self::session::parameters::parameter_class;
 pub use self::session::state::SessionState;
 pub use self::storage::catalog::Catalog;
 pub use self::storage::heap::{Heap, Items};

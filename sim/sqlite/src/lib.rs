@@ -45,6 +45,7 @@ use rustc_hash::FxHashMap;
 use self::database::{Script, StatementIds};
 use self::image::Schema;
 pub use self::object::{Counters, Key, Object};
+pub use self::pragma::pragma_class;
 use rowlock_engine::world::{Slot, World};
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::plan::Plan;

@@ -1,9 +1,12 @@
 //! Implements the `PRAGMA` statements that are relevant to concurrency.
 
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
+use rowlock_engine::setting::SettingClass;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Row, Value};
+use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::parse::ast::{Control, Ident};
@@ -13,37 +16,94 @@ use crate::session::{INERT_COUNT, Lock, LockRequest, Synchronous};
 use crate::statement::Interrupt;
 use crate::wal::CheckpointMode;
 
-/// A numeric per-connection setting that has no effect visible to other connections.
+/// A numeric per-connection setting that is only stored.
 struct InertPragma {
     name: &'static str,
     default: i64,
     /// Whether setting it returns the new value.
     returns_value: bool,
+    /// The values that would matter, and are therefore unsupported.
+    unsupported: RangeInclusive<i64>,
+    /// Why the other values are harmless, or `None` if only the default is accepted.
+    reason: Option<&'static str>,
 }
 
-const fn inert(name: &'static str, default: i64, returns_value: bool) -> InertPragma {
+const fn inert(
+    name: &'static str,
+    default: i64,
+    returns_value: bool,
+    reason: &'static str,
+) -> InertPragma {
     InertPragma {
         name,
         default,
         returns_value,
+        unsupported: RangeInclusive::new(1, 0),
+        reason: Some(reason),
     }
 }
 
-/// The inert settings, in the order of [`Settings::quiet`](crate::session::Settings).
+/// A Boolean setting whose other value is not modeled.
+const fn default_only(name: &'static str, default: i64) -> InertPragma {
+    InertPragma {
+        name,
+        default,
+        returns_value: false,
+        unsupported: 1 - default..=1 - default,
+        reason: None,
+    }
+}
+
+const DURABILITY: &str = "the machine never loses power";
+const SPEED: &str = "it affects only speed";
+
+/// The inert settings, in the order of [`Settings::inert`](crate::session::Settings).
+#[rustfmt::skip]
 const INERT_PRAGMAS: [InertPragma; INERT_COUNT] = [
-    inert("cache_size", -2_000, false),
-    inert("mmap_size", 0, true),
-    inert("journal_size_limit", -1, true),
-    inert("wal_autocheckpoint", 1_000, true),
-    inert("temp_store", 0, false),
-    inert("automatic_index", 1, false),
-    inert("threads", 0, true),
-    inert("trusted_schema", 1, false),
-    inert("analysis_limit", 0, true),
-    inert("fullfsync", 0, false),
-    inert("checkpoint_fullfsync", 0, false),
-    inert("cell_size_check", 0, false),
+    InertPragma {
+        // Negative sizes are in KiB. A spill would take the exclusive lock early.
+        unsupported: -399..=99,
+        ..inert("cache_size", -2_000, false, "transactions are too small to spill 100 pages")
+    },
+    inert("mmap_size", 0, true, SPEED),
+    inert("journal_size_limit", -1, true, "it affects only the size of an unused journal"),
+    InertPragma {
+        unsupported: 1..=99,
+        ..inert("wal_autocheckpoint", 1_000, true, "the log is assumed to stay below 100 pages")
+    },
+    inert("temp_store", 0, false, "it cannot be changed once temporary tables exist"),
+    inert("threads", 0, true, SPEED),
+    inert("trusted_schema", 1, false, "all supported functions are innocuous"),
+    inert("analysis_limit", 0, true, "ANALYZE is unsupported"),
+    inert("fullfsync", 0, false, DURABILITY),
+    inert("checkpoint_fullfsync", 0, false, DURABILITY),
+    inert("cell_size_check", 0, false, "the file is never corrupt"),
+    default_only("automatic_index", 1),
+    default_only("ignore_check_constraints", 0),
+    default_only("legacy_alter_table", 0),
+    default_only("recursive_triggers", 0),
+    default_only("reverse_unordered_selects", 0),
 ];
+
+/// Returns why the simulator accepts values other than the default for the pragma `name`, or `None`
+/// if it does not. The name must be in lowercase.
+pub fn pragma_class(name: &str) -> Option<SettingClass> {
+    let reason = match name {
+        "application_id" | "busy_timeout" | "defer_foreign_keys" | "foreign_keys"
+        | "journal_mode" | "locking_mode" | "query_only" | "user_version" => {
+            return Some(SettingClass::Modeled);
+        }
+        "read_uncommitted" => "it applies only in shared-cache mode, which is unsupported",
+        "synchronous" => DURABILITY,
+        _ => {
+            INERT_PRAGMAS
+                .iter()
+                .find(|pragma| pragma.name == name)?
+                .reason?
+        }
+    };
+    Some(SettingClass::Harmless(reason))
+}
 
 /// Builds a result with one value, or with no rows.
 fn pragma_result(name: &str, value: Option<Value>) -> QueryResult {
@@ -138,6 +198,10 @@ impl Sqlite {
                 "synchronous",
                 int(i64::from(settings.synchronous.0)),
             )),
+            ("synchronous", Some(_)) if self.session(session).in_transaction => {
+                let message = "Safety level may not be changed inside a transaction";
+                Err(Interrupt::error(errors::sqlite(1, message)))
+            }
             ("synchronous", Some(level)) => {
                 let level = match level.to_ascii_lowercase().as_str() {
                     "off" | "0" => 0,
@@ -258,9 +322,19 @@ impl Sqlite {
         };
         let setting = &INERT_PRAGMAS[index];
         let set = value.map(|value| match value.parse() {
-            Ok(number) => number,
-            Err(_) => i64::from(parse_boolean(value)),
+            Ok(number) if setting.reason.is_some() => number,
+            _ => i64::from(parse_boolean(value)),
         });
+        if let Some(number) = set.filter(|number| setting.unsupported.contains(number)) {
+            return Err(unsupported(format!("PRAGMA {word} = {number}"), name));
+        }
+        // SQLite would drop the temporary tables.
+        if word == "temp_store" && set.is_some() && !self.session(session).temporary.is_empty() {
+            return Err(unsupported(
+                "changing temp_store with temporary tables".to_owned(),
+                name,
+            ));
+        }
         if set.is_some() {
             self.session_mut(session).settings.inert[index] = set;
             if !setting.returns_value {

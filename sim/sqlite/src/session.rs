@@ -59,7 +59,7 @@ pub(super) struct Settings {
 }
 
 /// The number of inert settings.
-pub(super) const INERT_COUNT: usize = 12;
+pub(super) const INERT_COUNT: usize = 16;
 
 /// The value of `PRAGMA synchronous`, which determines how much a power loss may destroy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

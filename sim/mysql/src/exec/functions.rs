@@ -5,13 +5,14 @@ use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::{server_ids, uncommitted};
 use rowlock_model::Value;
 use rowlock_sql_mysql_sqlite::errors::illegal_type;
-use rowlock_sql_mysql_sqlite::exec::storage::{Host, Stop};
+use rowlock_sql_mysql_sqlite::exec::storage::{EvalSettings, Host, Stop};
 use rowlock_sql_mysql_sqlite::functions::temporal::truncate;
 use rowlock_sql_mysql_sqlite::plan::expr::HostFunction;
 
 use super::handler::Handler;
 use crate::errors;
 use crate::lock::user_lock::UserLockError;
+use crate::session::sql_mode::SqlMode;
 use crate::session::state::WaitReason;
 use crate::storage::journal::JournalEntry;
 
@@ -21,6 +22,14 @@ pub(crate) fn connection_id(session: rowlock_model::schedule::SessionId) -> i64 
 }
 
 impl Handler<'_> {
+    /// Returns the offset of the session's time zone from UTC, in microseconds.
+    pub(crate) fn utc_offset_micros(&self) -> i64 {
+        self.store
+            .session(self.session)
+            .settings
+            .utc_offset_micros()
+    }
+
     fn journaled_value(
         &mut self,
         live: impl FnOnce(&mut Self) -> Result<Value, Stop>,
@@ -171,7 +180,8 @@ impl Handler<'_> {
         };
         if seconds <= 0.0 || std::mem::take(&mut self.journal.granted) {
             self.journal.timed_out = false;
-            return Ok(Value::Int(0));
+            let interrupted = std::mem::take(&mut self.journal.interrupted);
+            return Ok(Value::Int(interrupted.into()));
         }
         let now = self.store.now_micros();
         self.journal.deadline_micros = Some(now + (seconds * 1e6) as i64);
@@ -196,8 +206,14 @@ impl Handler<'_> {
         let session = self.session;
         let fsp = args.first().and_then(Value::as_int).unwrap_or(0);
         let fsp = u8::try_from(fsp.clamp(0, 6)).unwrap_or(0);
+        let offset = self.utc_offset_micros();
+        let local_micros = self.journal.start_micros + offset;
         Ok(match function {
-            F::Now | F::UtcTimestamp => {
+            F::Now => {
+                self.store.now_micros();
+                Value::Timestamp(truncate(local_micros, fsp))
+            }
+            F::UtcTimestamp => {
                 self.store.now_micros();
                 Value::Timestamp(truncate(self.journal.start_micros, fsp))
             }
@@ -205,16 +221,16 @@ impl Handler<'_> {
                 // On a real server time passes after the statement starts, but the simulated clock
                 // does not advance.
                 let now = self.store.now_micros().max(self.journal.start_micros + 1);
-                Value::Timestamp(truncate(now, fsp))
+                Value::Timestamp(truncate(now + offset, fsp))
             }
             F::CurrentDate => {
                 self.store.now_micros();
-                let days = self.journal.start_micros.div_euclid(86_400_000_000);
+                let days = local_micros.div_euclid(86_400_000_000);
                 Value::Date(i32::try_from(days).unwrap_or(i32::MAX))
             }
             F::CurrentTime => {
                 self.store.now_micros();
-                let time = self.journal.start_micros.rem_euclid(86_400_000_000);
+                let time = local_micros.rem_euclid(86_400_000_000);
                 Value::Time(truncate(time, fsp))
             }
             F::UnixTimestamp => {
@@ -344,6 +360,27 @@ impl Host for Handler<'_> {
     }
 
     fn is_strict(&self) -> bool {
-        !self.info.ignore && self.store.session(self.session).settings.strict
+        !self.info.ignore
+            && self
+                .store
+                .session(self.session)
+                .settings
+                .sql_mode
+                .is_strict()
+    }
+
+    fn eval_settings(&self) -> EvalSettings {
+        let settings = &self.store.session(self.session).settings;
+        // MariaDB's strict mode does not cover `DELETE`.
+        let is_checked =
+            self.info.writes && !(self.info.is_delete && self.store.flavor.is_mariadb());
+        EvalSettings {
+            utc_offset_micros: settings.utc_offset_micros(),
+            group_concat_limit: usize::try_from(settings.group_concat_limit).ok(),
+            rejects_division_by_zero: is_checked
+                && self.is_strict()
+                && settings.sql_mode.contains(SqlMode::DIVISION_ERROR),
+            rejects_zero_dates: settings.sql_mode.contains(SqlMode::NO_ZERO_DATES),
+        }
     }
 }

@@ -12,6 +12,7 @@ use rowlock_sql_mysql_sqlite::exec::storage::{
     AccessPath, AccessPlan, Candidate, InsertOutcome, NewRow, Purpose, Scan, SourcePlan, Stop,
     Storage, StoredRow, TieOrder,
 };
+use rowlock_sql_mysql_sqlite::exec::time_zone::shift_row;
 use rowlock_sql_mysql_sqlite::plan::Upsert;
 use rowlock_sql_mysql_sqlite::plan::program::TriggerTiming;
 use rowlock_sql_mysql_sqlite::plan::query::{self, KeyOp, LockStrength};
@@ -42,6 +43,8 @@ pub struct StatementInfo {
     pub reads_target_table: bool,
     /// Whether the statement modifies data.
     pub writes: bool,
+    /// Whether the statement is a `DELETE`.
+    pub is_delete: bool,
     /// Whether the statement is a query.
     pub is_query: bool,
     /// Whether the statement replaces or updates rows with duplicate keys.
@@ -335,13 +338,18 @@ impl Handler<'_> {
         }
     }
 
-    /// Builds a stored row without the hidden columns.
-    pub(crate) fn stored_row(&self, width: usize, key: Key, row: &Row) -> StoredRow<Key> {
-        let values = if row.len() > width {
+    /// Builds a stored row without the hidden columns, in the session's time zone.
+    pub(crate) fn stored_row(&self, table: &Table, key: Key, row: &Row) -> StoredRow<Key> {
+        let width = table.columns.len();
+        let mut values = if row.len() > width {
             row[..width].into()
         } else {
             Arc::clone(row)
         };
+        let offset = self.utc_offset_micros();
+        if offset != 0 {
+            shift_row(table, Arc::make_mut(&mut values), offset);
+        }
         StoredRow {
             id: key,
             values,
@@ -458,10 +466,10 @@ impl Storage for Handler<'_> {
                 entry
             }
         };
-        let width = self.journal.scans[*cursor].plan.layout.table.columns.len();
+        let table = &self.journal.scans[*cursor].plan.layout.table;
         match entry {
             JournalEntry::Row(row) => Ok(row.map(|(key, row, tentative)| Candidate {
-                row: self.stored_row(width, key, &row),
+                row: self.stored_row(table, key, &row),
                 tentative,
             })),
             other => panic!("expected a scanned row in the journal, found {other:?}"),
@@ -488,10 +496,10 @@ impl Storage for Handler<'_> {
                 entry
             }
         };
-        let width = self.journal.scans[*cursor].plan.layout.table.columns.len();
+        let table = &self.journal.scans[*cursor].plan.layout.table;
         match entry {
             JournalEntry::Row(row) => {
-                Ok(row.map(|(key, row, _)| self.stored_row(width, key, &row)))
+                Ok(row.map(|(key, row, _)| self.stored_row(table, key, &row)))
             }
             other => panic!("expected a confirmed row in the journal, found {other:?}"),
         }
@@ -532,7 +540,6 @@ impl Storage for Handler<'_> {
             true => self.replace_with_triggers(table, &layout, &full)?,
             false => self.insert_journaled(&layout, &full, or, upserts)?,
         };
-        let width = table.columns.len();
         let JournalEntry::Inserted(kind, count, row) = entry else {
             panic!("expected an inserted row in the journal, found {entry:?}")
         };
@@ -544,9 +551,9 @@ impl Storage for Handler<'_> {
             self.record_auto_increment(table, row.as_ref().map(|(_, row)| row));
         }
         Ok(match (kind, row) {
-            (0, Some((key, row))) => InsertOutcome::Done(self.stored_row(width, key, &row)),
+            (0, Some((key, row))) => InsertOutcome::Done(self.stored_row(table, key, &row)),
             (1, Some((key, row))) => {
-                InsertOutcome::Replaced(self.stored_row(width, key, &row), count)
+                InsertOutcome::Replaced(self.stored_row(table, key, &row), count)
             }
             (3, Some((key, row))) => {
                 let read = TraceEvent::Read {
@@ -554,7 +561,7 @@ impl Storage for Handler<'_> {
                     row: Row::clone(&row),
                 };
                 self.store.world.trace.push(self.session, read);
-                InsertOutcome::Conflict(count as usize, self.stored_row(width, key, &row))
+                InsertOutcome::Conflict(count as usize, self.stored_row(table, key, &row))
             }
             _ => InsertOutcome::Skipped,
         })
@@ -578,13 +585,12 @@ impl Storage for Handler<'_> {
                 entry
             }
         };
-        let width = table.columns.len();
         match entry {
             JournalEntry::Row(row) => {
                 if self.info.handles_duplicates {
                     self.record_auto_increment(table, row.as_ref().map(|(_, row, _)| row));
                 }
-                Ok(row.map(|(key, row, _)| self.stored_row(width, key, &row)))
+                Ok(row.map(|(key, row, _)| self.stored_row(table, key, &row)))
             }
             other => panic!("expected an updated row in the journal, found {other:?}"),
         }
@@ -622,9 +628,8 @@ impl Storage for Handler<'_> {
                 entry
             }
         };
-        let width = table.columns.len();
         match entry {
-            JournalEntry::Row(row) => row.map(|(key, row, _)| self.stored_row(width, key, &row)),
+            JournalEntry::Row(row) => row.map(|(key, row, _)| self.stored_row(table, key, &row)),
             other => panic!("expected a reread row in the journal, found {other:?}"),
         }
     }

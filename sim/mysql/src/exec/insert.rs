@@ -7,12 +7,14 @@ use std::sync::Arc;
 use rowlock_model::{Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop};
+use rowlock_sql_mysql_sqlite::exec::time_zone::shift_row;
 use rowlock_sql_mysql_sqlite::plan::program::{Event, TriggerTiming};
 use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
 
 use super::handler::Handler;
 use crate::errors;
 use crate::lock::{LockError, LockKind, LockWaitPolicy, Mode};
+use crate::session::sql_mode::SqlMode;
 use crate::storage::journal::JournalEntry;
 use crate::storage::key::{Key, Pos};
 use crate::storage::layout::TableLayout;
@@ -26,10 +28,13 @@ impl Handler<'_> {
         row: &NewRow,
     ) -> Result<(Row, Option<i64>), Stop> {
         let mut values = row.values.clone();
+        shift_row(&layout.table, &mut values, -self.utc_offset_micros());
+        let sql_mode = self.store.session(self.session).settings.sql_mode;
         let mut number = None;
         if let Some(column) = layout.table.auto_increment() {
             let explicit_value = match &values[column] {
-                Value::Null | Value::Int(0) => None,
+                Value::Null => None,
+                Value::Int(0) if !sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO) => None,
                 Value::Int(i) => Some(*i),
                 _ => Some(0),
             };
@@ -102,7 +107,7 @@ impl Handler<'_> {
                 }
                 other => return Ok(other),
             };
-            let old = self.stored_row(table.columns.len(), key, &old);
+            let old = self.stored_row(table, key, &old);
             let firing = |before| TriggerTiming {
                 before,
                 event: Event::Delete,

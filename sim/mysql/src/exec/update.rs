@@ -5,6 +5,7 @@ use std::rc::Rc;
 use rowlock_model::Row;
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, StoredRow};
+use rowlock_sql_mysql_sqlite::exec::time_zone::shift_row;
 
 use super::handler::Handler;
 use crate::errors;
@@ -45,6 +46,7 @@ impl Handler<'_> {
             return Ok(JournalEntry::Row(None));
         };
         let mut values = new.values.clone();
+        shift_row(&layout.table, &mut values, -self.utc_offset_micros());
         values.extend(old[values.len()..].iter().cloned());
         let values: Row = values.into();
         let result = self

@@ -260,7 +260,8 @@ impl Store {
             self.add_lock(session, table, index, pos, mode, kind, false);
             return Ok(LockGrant::New);
         }
-        if wait_policy != LockWaitPolicy::Wait {
+        if wait_policy != LockWaitPolicy::Wait || self.session(session).settings.row_timeout_s == 0
+        {
             return Err(LockError::Busy);
         }
         self.add_lock(session, table, index, pos, mode, kind, true);

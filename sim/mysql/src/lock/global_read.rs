@@ -38,6 +38,19 @@ impl Store {
         self.sessions().filter(runs).collect()
     }
 
+    /// Returns whether a session other than `session` is in a statement that uses tables, or holds
+    /// `LOCK TABLES`. `FLUSH TABLES` would wait for it.
+    pub(crate) fn has_open_tables(&mut self, session: SessionId) -> bool {
+        self.world.footprint.read(name::WAITS);
+        self.sessions()
+            .filter(|other| *other != session)
+            .any(|other| {
+                let state = self.session(other);
+                let pending = state.pending.as_ref();
+                !state.locked_tables.is_empty() || pending.is_some_and(|p| p.journal.has_tables)
+            })
+    }
+
     /// Returns a session that is waiting to flush tables that are in use.
     fn flush_waiter(&self) -> Option<SessionId> {
         self.sessions().find(|session| {

@@ -233,7 +233,7 @@ impl Store {
             }
             return Ok(());
         }
-        if !waits {
+        if !waits || self.session(session).settings.metadata_timeout_s == 0 {
             self.withdraw_metadata(session);
             return Err(MdlError::Busy);
         }

@@ -2,6 +2,10 @@
 
 pub(crate) mod fk_prelocking;
 pub(crate) mod open_tables;
+mod restrictions;
+pub mod sql_mode;
 pub mod state;
 pub(crate) mod statement;
-pub(crate) mod variables;
+mod statement_settings;
+pub mod timeouts;
+pub mod variables;

@@ -8,7 +8,10 @@ use std::sync::Arc;
 use rowlock_engine::database::{Request, Response};
 use rowlock_engine::world::Digest;
 use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus, Value};
+use rowlock_sql_mysql_sqlite::types::Collation;
 
+use super::sql_mode::SqlMode;
+use super::timeouts::IdleTimeouts;
 use crate::flavor::Flavor;
 use crate::storage::journal::StatementJournal;
 
@@ -51,13 +54,29 @@ pub struct Settings {
     pub row_timeout_s: i64,
     /// `lock_wait_timeout`, in seconds.
     pub metadata_timeout_s: i64,
-    /// `max_execution_time` (MySQL) or `max_statement_time` (MariaDB), in milliseconds. 0 means no
+    /// `max_execution_time` (MySQL) or `max_statement_time` (MariaDB), in microseconds. 0 means no
     /// limit.
-    pub statement_timeout_ms: i64,
+    pub statement_timeout_micros: i64,
     /// `innodb_snapshot_isolation` (MariaDB).
     pub snapshot_isolation: bool,
-    /// Whether `sql_mode` is strict.
-    pub strict: bool,
+    /// `sql_mode`.
+    pub sql_mode: SqlMode,
+    /// `wait_timeout` and its MariaDB relatives.
+    pub idle: IdleTimeouts,
+    /// The offset of `time_zone` from UTC, in minutes. Positive east of Greenwich.
+    pub utc_offset_minutes: i16,
+    /// `collation_connection`.
+    pub collation: Collation,
+    /// The highest character that all of the connection's character sets encode as UTF-8 does.
+    pub max_char: char,
+    /// Whether notes are recorded (`sql_notes`, and `note_verbosity` on MariaDB).
+    pub records_notes: bool,
+    /// `group_concat_max_len`, in bytes.
+    pub group_concat_limit: i64,
+    /// `unique_checks`.
+    pub unique_checks: bool,
+    /// `low_priority_updates`.
+    pub low_priority_updates: bool,
     /// `completion_type`.
     pub completion: Completion,
     /// `foreign_key_checks`.
@@ -83,9 +102,17 @@ impl Settings {
             read_only: false,
             row_timeout_s: 50,
             metadata_timeout_s: flavor.metadata_timeout_s(),
-            statement_timeout_ms: 0,
+            statement_timeout_micros: 0,
             snapshot_isolation: flavor.snapshot_isolation,
-            strict: true,
+            sql_mode: SqlMode::default_for(flavor),
+            idle: IdleTimeouts::DEFAULT,
+            utc_offset_minutes: 0,
+            collation: flavor.collation(),
+            max_char: char::MAX,
+            records_notes: true,
+            group_concat_limit: if flavor.is_mariadb() { 1 << 20 } else { 1_024 },
+            unique_checks: true,
+            low_priority_updates: false,
             completion: Completion::NoChain,
             foreign_key_checks: true,
             table_locks: true,
@@ -95,6 +122,31 @@ impl Settings {
             others: BTreeMap::new(),
         }
     }
+
+    /// Returns the offset of `time_zone` from UTC, in microseconds.
+    pub fn utc_offset_micros(&self) -> i64 {
+        i64::from(self.utc_offset_minutes) * 60_000_000
+    }
+
+    /// Returns the settings that plans depend on.
+    pub(crate) fn for_binding(&self) -> BindSettings {
+        BindSettings {
+            division_digits: self.division_digits,
+            collation: self.collation,
+            only_full_group_by: self.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY),
+        }
+    }
+}
+
+/// The settings that affect how a statement is bound. A plan is valid only while they are unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BindSettings {
+    /// `div_precision_increment`.
+    pub division_digits: u8,
+    /// `collation_connection`.
+    pub collation: Collation,
+    /// Whether `sql_mode` includes `ONLY_FULL_GROUP_BY`.
+    pub only_full_group_by: bool,
 }
 
 /// Characteristics that apply to the next transaction only (`SET TRANSACTION`).
@@ -237,6 +289,8 @@ pub struct SessionState {
     pub prepared: Rc<BTreeMap<Arc<str>, Arc<str>>>,
     /// The pending request.
     pub pending: Option<Rc<PendingRequest>>,
+    /// The time at which the session's idle timeout expires, in microseconds since the Unix epoch.
+    pub idle_deadline_micros: Option<i64>,
     /// If the session has been terminated, the error that further requests get.
     pub closed_error: Option<Box<DbError>>,
 }
@@ -263,6 +317,7 @@ impl SessionState {
             uuid_count: 0,
             prepared: Rc::default(),
             pending: None,
+            idle_deadline_micros: None,
             closed_error: None,
             settings,
         }
@@ -286,6 +341,7 @@ impl SessionState {
             error.code.hash(digest);
         }
         self.settings.hash(digest);
+        self.idle_deadline_micros.hash(digest);
         self.next.hash(digest);
         self.in_transaction.hash(digest);
         self.level.hash(digest);

@@ -20,7 +20,7 @@ use rowlock_sql_mysql_sqlite::plan::query::{
 use rowlock_sql_mysql_sqlite::plan::{Ddl, InsertSource, Plan, PlanKind};
 
 use super::open_tables::table_lock_requests;
-use super::state::{InfoMessage, WaitReason};
+use super::state::{BindSettings, InfoMessage, WaitReason};
 use crate::database::MySql;
 use crate::errors;
 use crate::exec::execute::UsedTables;
@@ -36,6 +36,8 @@ pub(crate) struct ParsedStatement {
     pub(crate) tree: Parsed,
     /// The SQL text of this statement alone.
     pub(crate) text: Arc<str>,
+    /// Whether the text mentions the `LOW_PRIORITY` modifier.
+    pub(crate) has_low_priority: bool,
     plan: RefCell<Option<CachedPlan>>,
 }
 
@@ -46,8 +48,8 @@ struct CachedPlan {
     /// The session that the plan belongs to, if it has temporary tables.
     owner: Option<SessionId>,
     kinds: Vec<std::mem::Discriminant<Value>>,
-    /// The `div_precision_increment` that the plan was built with.
-    division_digits: u8,
+    /// The settings that the plan was built with.
+    settings: BindSettings,
     planned: Result<Rc<PlannedStatement>, DbError>,
 }
 
@@ -89,6 +91,10 @@ impl ParsedStatement {
     pub(crate) fn new(tree: Parsed) -> ParsedStatement {
         ParsedStatement {
             text: tree.statement_text().into(),
+            has_low_priority: tree
+                .statement_text()
+                .to_ascii_uppercase()
+                .contains("LOW_PRIORITY"),
             tree,
             plan: RefCell::new(None),
         }
@@ -195,6 +201,7 @@ impl PlannedStatement {
                 });
             }
             PlanKind::Delete(_) => {
+                info.is_delete = true;
                 info.writes = true;
                 info.locks_read_tables = true;
             }
@@ -249,7 +256,7 @@ impl MySql {
             database: &self.store.session(session).schema,
             session,
             locals: None,
-            division_digits: self.store.session(session).settings.division_digits,
+            settings: self.store.session(session).settings.for_binding(),
         }
     }
 
@@ -273,14 +280,14 @@ impl MySql {
         // Program variables have declared types, whatever their values.
         let typed_args = if locals.is_some() { &[] } else { args };
         let kinds: Vec<_> = typed_args.iter().map(std::mem::discriminant).collect();
-        let division_digits = self.store.session(session).settings.division_digits;
+        let settings = self.store.session(session).settings.for_binding();
         let mut cache = parsed.plan.borrow_mut();
         if let Some(cached) = &*cache
             && cached.stamp == stamp
             && cached.schema == *schema
             && cached.owner == owner
             && cached.kinds == kinds
-            && cached.division_digits == division_digits
+            && cached.settings == settings
         {
             return cached.planned.clone();
         }
@@ -303,14 +310,14 @@ impl MySql {
             schema: Arc::clone(schema),
             owner,
             kinds,
-            division_digits,
+            settings,
             planned: planned.clone(),
         });
         planned
     }
 
-    /// Starts or resumes a statement.
-    pub(crate) fn run_statement(
+    /// Starts or resumes a statement once its settings are in effect.
+    pub(super) fn execute_statement(
         &mut self,
         session: SessionId,
         parsed: &ParsedStatement,
@@ -340,6 +347,9 @@ impl MySql {
                 return self.finish_statement(session, journal, opened.and(Err(error.into())));
             }
         };
+        if !journal.resumed {
+            self.check_plan(session, parsed, &planned.plan.kind)?;
+        }
         journal.uses_tables = planned.uses_tables;
         if !journal.resumed && !planned.plan.warnings.is_empty() {
             journal
@@ -574,7 +584,7 @@ impl MySql {
     }
 
     /// Cancels any lock wait of the session.
-    fn cancel_waits(&mut self, session: SessionId) {
+    pub(super) fn cancel_waits(&mut self, session: SessionId) {
         self.store.withdraw_wait(session);
         self.store.withdraw_metadata(session);
         self.store.cancel_user_wait(session);

@@ -1,12 +1,16 @@
 //! System variables: assignment with `SET`, and reading with `@@name` and `SHOW VARIABLES`.
+//!
+//! One table states the effect of every variable that the simulator knows. Any other variable of
+//! the real server is `unsupported`.
 
-use std::sync::Arc;
-
+use rowlock_engine::setting::SettingClass;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Value};
 use rowlock_sql_mysql_sqlite::parse::ast::Scope;
 use rowlock_sql_mysql_sqlite::plan::query;
+use rowlock_sql_mysql_sqlite::types::Collation;
 
+use super::sql_mode::SqlMode;
 use super::state::{Completion, Settings};
 use crate::errors;
 use crate::flavor::{Flavor, Server};
@@ -37,10 +41,14 @@ enum VariableScope {
 /// The effect of setting a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
-    /// The variable affects modeled behavior and is a field of [`Settings`].
+    /// The variable takes effect through a field of [`Settings`].
     Field,
-    /// The value is stored but has no effect on modeled behavior.
-    Stored,
+    /// The variable is an input to the choice of query plans.
+    Planner,
+    /// The value is only stored. It cannot affect results, locks or timing, for the given reason.
+    Harmless(&'static str),
+    /// A resource limit that no simulated program reaches. It can be raised, but not lowered.
+    Limit,
     /// Only the default is supported: another value would matter but is not modeled.
     DefaultOnly,
     /// The server does not allow setting it.
@@ -54,6 +62,7 @@ struct VariableDef {
     scope: VariableScope,
     effect: Effect,
     /// The default value on MySQL and on MariaDB, or `None` where the variable does not exist.
+    /// It is empty if [`Settings::new`] computes it.
     usual: [Option<&'static str>; 2],
 }
 
@@ -77,97 +86,113 @@ const fn same(value: &'static str) -> [Option<&'static str>; 2] {
     [Some(value), Some(value)]
 }
 
-const SQL_MODE_MYSQL: &str = "ONLY_FULL_GROUP_BY,STRICT_TRANS_TABLES,NO_ZERO_IN_DATE,NO_ZERO_DATE,\
-                              ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION";
-const SQL_MODE_MARIADB: &str = "STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,\
-                                NO_AUTO_CREATE_USER,NO_ENGINE_SUBSTITUTION";
+// The reasons why variables are harmless.
+const BINLOG: &str = "the binary log is disabled";
+const BUFFER: &str = "a buffer size affects at most the order of unordered results";
+const DURABILITY: &str = "the server never crashes";
+const EVENTS: &str = "events are unsupported";
+const INTERACTIVE: &str = "no client connects as an interactive client";
+const JOIN_SIZE: &str = "it applies only if max_join_size, which is unsupported, is lowered";
+const LIMIT: &str = "the limit can only be raised, and the default is never reached";
+const LOG: &str = "it affects only the server's log and monitor output";
+const NETWORK: &str = "a client never stalls in the middle of a packet";
+const STATISTICS: &str = "it affects only optimizer statistics, and plans are explored for all";
+const TABLE_STATUS: &str = "the cached columns of information_schema are unsupported";
 
 /// The modeled system variables.
 #[rustfmt::skip]
 const VARIABLES: &[VariableDef] = {
-    use Effect::{Field, DefaultOnly, Stored, ReadOnly};
+    use Effect::{DefaultOnly, Field, Harmless, Limit, Planner, ReadOnly};
     use VariableScope::{Both, Global, Session};
     use Kind::{Bool, Number, Text};
     &[
         define("auto_increment_increment", Number, Both, DefaultOnly, same("1")),
         define("auto_increment_offset", Number, Both, DefaultOnly, same("1")),
         define("autocommit", Bool, Both, Field, same("ON")),
-        define("binlog_format", Text, Both, Stored, [Some("ROW"), Some("MIXED")]),
-        define("binlog_row_image", Text, Both, Stored, same("FULL")),
-        define("character_set_client", Text, Both, Stored, same("utf8mb4")),
-        define("character_set_connection", Text, Both, Stored, same("utf8mb4")),
-        define("character_set_results", Text, Both, Stored, same("utf8mb4")),
-        define("collation_connection", Text, Both, Stored, same("utf8mb4_general_ci")),
+        define("binlog_format", Text, Both, Harmless(BINLOG), [Some("ROW"), Some("MIXED")]),
+        define("binlog_row_image", Text, Both, Harmless(BINLOG), same("FULL")),
+        define("character_set_client", Text, Both, Field, same("utf8mb4")),
+        define("character_set_connection", Text, Both, Field, same("utf8mb4")),
+        define("character_set_results", Text, Both, Field, same("utf8mb4")),
+        define("collation_connection", Text, Both, Field, same("")),
         define("completion_type", Text, Both, Field, same("NO_CHAIN")),
         define("cte_max_recursion_depth", Number, Both, DefaultOnly, [Some("1000"), None]),
         define("datadir", Text, Global, ReadOnly, same("/var/lib/mysql/")),
         define("default_storage_engine", Text, Both, DefaultOnly, same("InnoDB")),
         define("div_precision_increment", Number, Both, Field, same("4")),
         define("error_count", Number, Session, ReadOnly, same("0")),
-        define("event_scheduler", Text, Global, Stored, [Some("ON"), Some("OFF")]),
+        define("event_scheduler", Text, Global, Harmless(EVENTS), [Some("ON"), Some("OFF")]),
         define("foreign_key_checks", Bool, Both, Field, same("ON")),
-        define("group_concat_max_len", Number, Both, Stored, [Some("1024"), Some("1048576")]),
+        define("group_concat_max_len", Number, Both, Field, same("")),
         define("gtid_mode", Text, Global, ReadOnly, [Some("OFF"), None]),
         define("have_profiling", Text, Global, ReadOnly, same("YES")),
         define("identity", Number, Session, ReadOnly, same("0")),
+        define("idle_readonly_transaction_timeout", Number, Both, Field, [None, Some("0")]),
+        define("idle_transaction_timeout", Number, Both, Field, [None, Some("0")]),
+        define("idle_write_transaction_timeout", Number, Both, Field, [None, Some("0")]),
         define("in_transaction", Bool, Session, ReadOnly, [None, Some("OFF")]),
-        define("information_schema_stats_expiry", Number, Both, Stored, [Some("86400"), None]),
+        define("information_schema_stats_expiry", Number, Both, Harmless(TABLE_STATUS),
+            [Some("86400"), None]),
         define("init_connect", Text, Global, DefaultOnly, same("")),
         define("innodb_autoinc_lock_mode", Number, Global, ReadOnly, [Some("2"), Some("1")]),
         define("innodb_deadlock_detect", Bool, Global, Field, same("ON")),
-        define("innodb_flush_log_at_trx_commit", Number, Global, Stored, same("0")),
+        define("innodb_flush_log_at_trx_commit", Number, Global, Harmless(DURABILITY), same("0")),
         define("innodb_lock_wait_timeout", Number, Both, Field, same("50")),
-        define("innodb_print_all_deadlocks", Bool, Global, Stored, same("OFF")),
+        define("innodb_print_all_deadlocks", Bool, Global, Harmless(LOG), same("OFF")),
         define("innodb_rollback_on_timeout", Bool, Global, ReadOnly, same("OFF")),
         define("innodb_snapshot_isolation", Bool, Both, Field, [None, Some("OFF")]),
-        define("innodb_stats_auto_recalc", Bool, Global, Stored, same("ON")),
-        define("innodb_stats_persistent", Bool, Global, Stored, same("ON")),
-        define("innodb_status_output", Bool, Global, Stored, same("OFF")),
-        define("innodb_status_output_locks", Bool, Global, Stored, same("OFF")),
-        define("innodb_strict_mode", Bool, Both, Stored, same("ON")),
+        define("innodb_stats_auto_recalc", Bool, Global, Harmless(STATISTICS), same("ON")),
+        define("innodb_stats_persistent", Bool, Global, Harmless(STATISTICS), same("ON")),
+        define("innodb_status_output", Bool, Global, Harmless(LOG), same("OFF")),
+        define("innodb_status_output_locks", Bool, Global, Harmless(LOG), same("OFF")),
+        define("innodb_strict_mode", Bool, Both, DefaultOnly, same("ON")),
         define("innodb_table_locks", Bool, Both, Field, same("ON")),
-        define("interactive_timeout", Number, Both, Stored, same("28800")),
-        define("join_buffer_size", Number, Both, Stored, same("262144")),
+        define("interactive_timeout", Number, Both, Harmless(INTERACTIVE), same("28800")),
+        define("join_buffer_size", Number, Both, Harmless(BUFFER), same("262144")),
         define("last_insert_id", Number, Session, ReadOnly, same("0")),
         define("license", Text, Global, ReadOnly, same("GPL")),
         define("lock_wait_timeout", Number, Both, Field, [Some("31536000"), Some("86400")]),
         define("log_bin", Bool, Global, ReadOnly, same("OFF")),
-        define("long_query_time", Text, Both, Stored, same("10.000000")),
-        define("low_priority_updates", Bool, Both, Stored, same("OFF")),
+        define("long_query_time", Text, Both, Harmless(LOG), same("10.000000")),
+        define("low_priority_updates", Bool, Both, Field, same("OFF")),
         define("lower_case_table_names", Number, Global, ReadOnly, same("0")),
-        define("max_allowed_packet", Number, Global, Stored, [Some("67108864"), Some("16777216")]),
-        define("max_connections", Number, Global, Stored, same("151")),
+        define("max_allowed_packet", Number, Global, Limit, [Some("67108864"), Some("16777216")]),
+        define("max_connections", Number, Global, Limit, same("151")),
         define("max_execution_time", Number, Both, Field, [Some("0"), None]),
         define("max_recursive_iterations", Number, Both, DefaultOnly, [None, Some("1000")]),
         define("max_sp_recursion_depth", Number, Both, DefaultOnly, same("0")),
         define("max_statement_time", Text, Both, Field, [None, Some("0.000000")]),
-        define("net_read_timeout", Number, Both, Stored, same("30")),
-        define("net_write_timeout", Number, Both, Stored, same("60")),
-        define("optimizer_switch", Text, Both, Stored, same("")),
-        define("optimizer_use_condition_selectivity", Number, Both, Stored, [None, Some("4")]),
+        define("net_read_timeout", Number, Both, Harmless(NETWORK), same("30")),
+        define("net_write_timeout", Number, Both, Harmless(NETWORK), same("60")),
+        define("note_verbosity", Text, Both, Field, [None, Some("basic,explain")]),
+        define("optimizer_switch", Text, Both, Planner, same("")),
+        define("optimizer_use_condition_selectivity", Number, Both, Harmless(STATISTICS),
+            [None, Some("4")]),
         define("performance_schema", Bool, Global, ReadOnly, same("ON")),
         define("pseudo_thread_id", Number, Session, ReadOnly, same("0")),
-        define("read_buffer_size", Number, Both, Stored, same("131072")),
+        define("read_buffer_size", Number, Both, Harmless(BUFFER), same("131072")),
         define("read_only", Bool, Global, DefaultOnly, same("OFF")),
-        define("sort_buffer_size", Number, Both, Stored, [Some("262144"), Some("2097152")]),
+        define("sort_buffer_size", Number, Both, Harmless(BUFFER),
+            [Some("262144"), Some("2097152")]),
         define("sql_auto_is_null", Bool, Both, DefaultOnly, same("OFF")),
-        define("sql_big_selects", Bool, Both, Stored, same("ON")),
-        define("sql_log_bin", Bool, Session, Stored, same("ON")),
-        define("sql_mode", Text, Both, Field, [Some(SQL_MODE_MYSQL), Some(SQL_MODE_MARIADB)]),
-        define("sql_notes", Bool, Both, DefaultOnly, same("ON")),
+        define("sql_big_selects", Bool, Both, Harmless(JOIN_SIZE), same("ON")),
+        define("sql_log_bin", Bool, Session, Harmless(BINLOG), same("ON")),
+        define("sql_mode", Text, Both, Field, same("")),
+        define("sql_notes", Bool, Both, Field, same("ON")),
         define("sql_safe_updates", Bool, Both, DefaultOnly, same("OFF")),
         define("sql_select_limit", Text, Both, DefaultOnly, same("18446744073709551615")),
         define("super_read_only", Bool, Global, DefaultOnly, [Some("OFF"), None]),
         define("system_time_zone", Text, Global, ReadOnly, same("UTC")),
-        define("time_zone", Text, Both, Stored, same("+00:00")),
+        define("time_zone", Text, Both, Field, same("+00:00")),
         define("transaction_isolation", Text, Both, Field, same("REPEATABLE-READ")),
         define("transaction_read_only", Bool, Both, Field, same("OFF")),
         define("tx_isolation", Text, Both, Field, [None, Some("REPEATABLE-READ")]),
         define("tx_read_only", Bool, Both, Field, [None, Some("OFF")]),
-        define("unique_checks", Bool, Both, Stored, same("ON")),
-        define("use_stat_tables", Text, Both, Stored, [None, Some("PREFERABLY_FOR_QUERIES")]),
+        define("unique_checks", Bool, Both, Field, same("ON")),
+        define("use_stat_tables", Text, Both, Harmless(STATISTICS),
+            [None, Some("PREFERABLY_FOR_QUERIES")]),
         define("version", Text, Global, ReadOnly, same("")),
-        define("wait_timeout", Number, Both, Stored, same("28800")),
+        define("wait_timeout", Number, Both, Field, same("28800")),
         define("warning_count", Number, Session, ReadOnly, same("0")),
     ]
 };
@@ -197,6 +222,18 @@ fn find(flavor: Flavor, name: &str) -> Option<&'static VariableDef> {
     let variable = VARIABLES.iter().find(|variable| variable.name == name)?;
     let exists = variable.usual(flavor).is_some() && flavor.has_variable(name);
     exists.then_some(variable)
+}
+
+/// Returns why the simulator accepts values other than the default for the variable `name`, or
+/// `None` if it does not.
+pub fn class(flavor: Flavor, name: &str) -> Option<SettingClass> {
+    match find(flavor, name)?.effect {
+        Effect::Field => Some(SettingClass::Modeled),
+        Effect::Planner => Some(SettingClass::Planner),
+        Effect::Harmless(reason) => Some(SettingClass::Harmless(reason)),
+        Effect::Limit => Some(SettingClass::Harmless(LIMIT)),
+        Effect::DefaultOnly | Effect::ReadOnly => None,
+    }
 }
 
 impl VariableDef {
@@ -298,12 +335,22 @@ fn value_from_settings(settings: &Settings, variable: &VariableDef, flavor: Flav
         "innodb_table_locks" => bool(settings.table_locks),
         "innodb_lock_wait_timeout" => Value::Int(settings.row_timeout_s),
         "lock_wait_timeout" => Value::Int(settings.metadata_timeout_s),
-        "max_execution_time" => Value::Int(settings.statement_timeout_ms),
+        "max_execution_time" => Value::Int(settings.statement_timeout_micros / 1_000),
         "max_statement_time" => {
-            let seconds = settings.statement_timeout_ms as f64 / 1_000.0;
+            let seconds = settings.statement_timeout_micros as f64 / 1e6;
             Value::text(format!("{seconds:.6}"))
         }
         "innodb_snapshot_isolation" => bool(settings.snapshot_isolation),
+        "sql_mode" => Value::text(settings.sql_mode.to_string()),
+        "wait_timeout" => Value::Int(settings.idle.session_s),
+        "idle_transaction_timeout" => Value::Int(settings.idle.transaction_s),
+        "idle_readonly_transaction_timeout" => Value::Int(settings.idle.read_only_s),
+        "idle_write_transaction_timeout" => Value::Int(settings.idle.write_s),
+        "character_set_connection" => Value::text(settings.collation.charset()),
+        "collation_connection" => Value::text(settings.collation.name()),
+        "group_concat_max_len" => Value::Int(settings.group_concat_limit),
+        "unique_checks" => bool(settings.unique_checks),
+        "low_priority_updates" => bool(settings.low_priority_updates),
         name => match settings.others.get(name) {
             Some(value) => value.clone(),
             None => variable.value(variable.usual(flavor).unwrap_or_default()),
@@ -433,6 +480,16 @@ pub(crate) fn set(
     Ok(warnings)
 }
 
+/// Restores the session value of a variable that [`set`] has changed since `before`.
+pub(crate) fn restore(store: &mut Store, session: SessionId, name: &str, before: &Settings) {
+    let flavor = store.flavor;
+    let variable = find(flavor, name).expect("the variable was set");
+    let value = value_from_settings(before, variable, flavor);
+    let settings = &mut store.session_mut(session).settings;
+    let restored = apply_setting(settings, flavor, variable, &value, &mut Vec::new());
+    debug_assert!(restored.is_ok(), "{name} rejects its own value");
+}
+
 /// Applies a server startup option such as `--innodb_lock_wait_timeout=2`.
 ///
 /// # Errors
@@ -500,23 +557,49 @@ fn apply_setting(
             let (min, max) = flavor.metadata_timeout_range_s();
             settings.metadata_timeout_s = clamp_with_warning(name, value, min, max, warnings)?;
         }
-        "max_execution_time" => settings.statement_timeout_ms = number(name, value)?,
+        "max_execution_time" => {
+            let ms = clamp_with_warning(name, value, 0, u32::MAX.into(), warnings)?;
+            settings.statement_timeout_micros = ms * 1_000;
+        }
         "max_statement_time" => {
-            let seconds: f64 = errors::display_value(value).parse().unwrap_or(0.0);
-            settings.statement_timeout_ms = (seconds * 1_000.0) as i64;
-        }
-        "sql_mode" => {
-            let text = value.as_str().unwrap_or_default().to_ascii_uppercase();
-            // SQL is parsed independently of the session, so modes that change the syntax are
-            // unsupported.
-            for mode in ["ANSI", "PIPES_AS_CONCAT", "NO_BACKSLASH_ESCAPES"] {
-                if text.split(',').any(|word| word.trim().starts_with(mode)) {
-                    return Err(DbError::unsupported(format!("the SQL mode {mode}"), None));
-                }
+            let text = errors::display_value(value);
+            let seconds: f64 = text.parse().map_err(|_| wrong_type(name))?;
+            let clamped = seconds.clamp(0.0, YEAR_S as f64);
+            if clamped != seconds {
+                warnings.push((1292, format!("Truncated incorrect {name} value: '{text}'")));
             }
-            settings.strict = text.contains("STRICT") || text.contains("TRADITIONAL");
-            settings.others.insert(name.into(), value.clone());
+            settings.statement_timeout_micros = (clamped * 1e6).round() as i64;
         }
+        "wait_timeout" => {
+            settings.idle.session_s = clamp_with_warning(name, value, 1, YEAR_S, warnings)?
+        }
+        "idle_transaction_timeout" => {
+            settings.idle.transaction_s = clamp_with_warning(name, value, 0, YEAR_S, warnings)?
+        }
+        "idle_readonly_transaction_timeout" => {
+            settings.idle.read_only_s = clamp_with_warning(name, value, 0, YEAR_S, warnings)?
+        }
+        "idle_write_transaction_timeout" => {
+            settings.idle.write_s = clamp_with_warning(name, value, 0, YEAR_S, warnings)?
+        }
+        "sql_mode" => settings.sql_mode = parse_sql_mode(flavor, value, warnings)?,
+        "time_zone" => {
+            let (minutes, shown) = parse_time_zone(flavor, value)?;
+            settings.utc_offset_minutes = minutes;
+            store_value(settings, flavor, variable, Value::text(shown));
+        }
+        "character_set_client"
+        | "character_set_connection"
+        | "character_set_results"
+        | "collation_connection" => {
+            set_encoding(settings, flavor, variable, value)?;
+        }
+        "sql_notes" | "note_verbosity" => set_notes(settings, flavor, variable, value)?,
+        "group_concat_max_len" => {
+            settings.group_concat_limit = clamp_with_warning(name, value, 4, i64::MAX, warnings)?
+        }
+        "unique_checks" => settings.unique_checks = parse_bool(name, value)?,
+        "low_priority_updates" => settings.low_priority_updates = parse_bool(name, value)?,
         "innodb_snapshot_isolation" => settings.snapshot_isolation = parse_bool(name, value)?,
         _ => {
             let value = match variable.kind {
@@ -524,10 +607,140 @@ fn apply_setting(
                 Kind::Number => Value::Int(number(name, value)?),
                 Kind::Text => Value::text(errors::display_value(value)),
             };
-            let name: Arc<str> = name.into();
-            settings.others.insert(name, value);
+            let default = variable.value(variable.usual(flavor).unwrap_or_default());
+            if variable.effect == Effect::Limit && value.as_int() < default.as_int() {
+                return Err(DbError::unsupported(format!("lowering {name}"), None));
+            }
+            store_value(settings, flavor, variable, value);
         }
     }
+    Ok(())
+}
+
+/// The maximum of most timeouts, in seconds.
+const YEAR_S: i64 = 31_536_000;
+
+/// Stores the value of a variable that has no field of its own. The default is not stored, so that
+/// equal settings have equal fingerprints.
+fn store_value(settings: &mut Settings, flavor: Flavor, variable: &VariableDef, value: Value) {
+    match value == variable.value(variable.usual(flavor).unwrap_or_default()) {
+        true => settings.others.remove(variable.name),
+        false => settings.others.insert(variable.name.into(), value),
+    };
+}
+
+fn parse_sql_mode(
+    flavor: Flavor,
+    value: &Value,
+    warnings: &mut Vec<(u16, String)>,
+) -> Result<SqlMode, DbError> {
+    let mode = match value {
+        Value::Text(text) => SqlMode::parse(flavor, text)?,
+        Value::Int(0) => SqlMode::default(),
+        Value::Null => return Err(errors::wrong_value("sql_mode", "NULL")),
+        _ => return Err(DbError::unsupported("sql_mode as a number", None)),
+    };
+    if mode.is_partly_strict() && !flavor.is_mariadb() {
+        let message = "'NO_ZERO_DATE', 'NO_ZERO_IN_DATE' and 'ERROR_FOR_DIVISION_BY_ZERO' sql modes \
+                       should be used with strict mode. They will be merged with strict mode in a \
+                       future release.";
+        warnings.push((3135, message.to_owned()));
+    }
+    Ok(mode)
+}
+
+/// Parses a time zone. Returns its offset from UTC in minutes, and its name as the server shows it.
+fn parse_time_zone(flavor: Flavor, value: &Value) -> Result<(i16, String), DbError> {
+    let text = value.as_str().ok_or_else(|| wrong_type("time_zone"))?;
+    // The system time zone is UTC, and the time zone tables are assumed to be loaded.
+    let mut utc = ["SYSTEM", "UTC", "Etc/UTC", "GMT"].into_iter();
+    if let Some(name) = utc.find(|name| name.eq_ignore_ascii_case(text)) {
+        return Ok((0, name.to_owned()));
+    }
+    if text.starts_with(|c: char| c.is_ascii_alphabetic()) {
+        return Err(DbError::unsupported(
+            format!("the named time zone {text}"),
+            None,
+        ));
+    }
+    let range = match flavor.is_mariadb() {
+        true => -(12 * 60 + 59)..=13 * 60,
+        false => -(13 * 60 + 59)..=14 * 60,
+    };
+    let Some(minutes) = parse_offset(text).filter(|minutes| range.contains(minutes)) else {
+        let message = format!("Unknown or incorrect time zone: '{text}'");
+        return Err(errors::mysql(1298, "HY000", message));
+    };
+    let (sign, size) = (if minutes < 0 { '-' } else { '+' }, minutes.abs());
+    Ok((minutes, format!("{sign}{:02}:{:02}", size / 60, size % 60)))
+}
+
+/// Parses `+HH:MM` or `-HH:MM` as minutes.
+fn parse_offset(text: &str) -> Option<i16> {
+    let (hours, minutes) = text.strip_prefix(['+', '-'])?.split_once(':')?;
+    let (hours, minutes): (u8, u8) = (hours.parse().ok()?, minutes.parse().ok()?);
+    let size = i16::from(hours) * 60 + i16::from(minutes);
+    (minutes < 60).then_some(if text.starts_with('-') { -size } else { size })
+}
+
+/// Sets a character set or the collation of the connection. Text is never converted, so characters
+/// that would need it are unsupported.
+fn set_encoding(
+    settings: &mut Settings,
+    flavor: Flavor,
+    variable: &VariableDef,
+    value: &Value,
+) -> Result<(), DbError> {
+    let (name, dialect) = (variable.name, flavor.dialect());
+    let (collation, feature) = match (name, value.as_str()) {
+        ("collation_connection", text) => (
+            text.and_then(|text| Collation::from_name(text, dialect)),
+            "this collation",
+        ),
+        (_, text) => (
+            text.and_then(|text| Collation::default_for_charset(text, dialect)),
+            "this character set",
+        ),
+    };
+    match collation.filter(|collation| *collation != Collation::Binary) {
+        Some(collation) if name.ends_with("_connection") => settings.collation = collation,
+        Some(collation) => {
+            store_value(settings, flavor, variable, Value::text(collation.charset()))
+        }
+        // Results are then sent in the character sets of their columns.
+        None if name == "character_set_results" && value.is_null() => {
+            store_value(settings, flavor, variable, Value::Null)
+        }
+        None => return Err(DbError::unsupported(feature, None)),
+    }
+    let others = ["character_set_client", "character_set_results"].into_iter();
+    let charsets = others.filter_map(|name| settings.others.get(name)?.as_str());
+    let max_char = |charset| match charset {
+        "utf8mb4" => char::MAX,
+        "utf8mb3" => '\u{ffff}',
+        _ => '\x7f',
+    };
+    let connection = max_char(settings.collation.charset());
+    settings.max_char = charsets.map(max_char).fold(connection, char::min);
+    Ok(())
+}
+
+/// Sets `sql_notes` or `note_verbosity`. Either can turn notes off.
+fn set_notes(
+    settings: &mut Settings,
+    flavor: Flavor,
+    variable: &VariableDef,
+    value: &Value,
+) -> Result<(), DbError> {
+    let value = match (variable.kind, &*errors::display_value(value)) {
+        (Kind::Bool, _) => Value::Int(parse_bool(variable.name, value)?.into()),
+        (_, "" | "0") => Value::text(""),
+        (_, "basic,explain") => value.clone(),
+        _ => return Err(DbError::unsupported("this note_verbosity", None)),
+    };
+    store_value(settings, flavor, variable, value);
+    let is_off = |name: &str| settings.others.contains_key(name);
+    settings.records_notes = !is_off("sql_notes") && !is_off("note_verbosity");
     Ok(())
 }
 

@@ -10,10 +10,12 @@ use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, TableId, View};
 use rowlock_sql_mysql_sqlite::plan::program::{Locals, Program, ProgramKind, TriggerTiming};
 use rowlock_sql_mysql_sqlite::plan::query::Kind;
+use rowlock_sql_mysql_sqlite::types::Collation;
 
 use super::layout::TableLayout;
 use crate::exec::program::StoredProgram;
 use crate::flavor::Flavor;
+use crate::session::state::BindSettings;
 use crate::utility::lock_views;
 
 /// The schema of the server's only user database.
@@ -184,7 +186,7 @@ impl Schema {
             if stored.program.table.as_deref() == Some(from) {
                 let mut program = Program::clone(&stored.program);
                 program.table = Some(Arc::clone(to));
-                *stored = Rc::new(StoredProgram::new(Arc::new(program)));
+                *stored = Rc::new(StoredProgram::new(Arc::new(program), stored.sql_mode));
             }
         }
     }
@@ -233,7 +235,7 @@ impl Schema {
         for stored in &self.programs {
             let program = &stored.program;
             (program.kind(), &program.name, &program.table).hash(digest);
-            program.code.body.hash(digest);
+            (&program.code.body, stored.sql_mode).hash(digest);
         }
     }
 }
@@ -253,8 +255,8 @@ pub struct NameResolver<'s> {
     pub session: SessionId,
     /// The local names of the running stored program, if any.
     pub locals: Option<&'s Locals>,
-    /// See [`Catalog::div_precision_increment`].
-    pub division_digits: u8,
+    /// The session's settings.
+    pub settings: BindSettings,
 }
 
 impl Catalog for NameResolver<'_> {
@@ -292,7 +294,15 @@ impl Catalog for NameResolver<'_> {
     }
 
     fn div_precision_increment(&self) -> u8 {
-        self.division_digits
+        self.settings.division_digits
+    }
+
+    fn connection_collation(&self) -> Option<Collation> {
+        Some(self.settings.collation)
+    }
+
+    fn only_full_group_by(&self) -> bool {
+        self.settings.only_full_group_by
     }
 
     fn now_is_timestamp(&self) -> bool {

@@ -20,6 +20,7 @@ use super::scan::{Cursor, ScanPlan, ScannedRow};
 use super::write::WriteProgress;
 use crate::exec::auto_increment::AutoIncReservation;
 use crate::exec::program::{Activation, CallerContext};
+use crate::session::timeouts::TimeLimit;
 
 /// The recorded result of one storage call.
 #[derive(Clone, Debug, PartialEq)]
@@ -125,7 +126,9 @@ pub struct StatementJournal {
     pub uses_tables: bool,
     /// The SQL text.
     pub text: Arc<str>,
-    /// Whether `KILL QUERY` interrupted a wait for a user lock (MariaDB).
+    /// The time limit of the statement, if it is a waiting top-level statement.
+    pub time_limit: Option<TimeLimit>,
+    /// Whether `KILL QUERY` or the time limit interrupted `GET_LOCK` or `SLEEP`.
     pub interrupted: bool,
     /// Whether the statement failed with a user lock deadlock, which rolls back nothing.
     pub user_deadlock: bool,
@@ -209,6 +212,7 @@ impl StatementJournal {
             user_deadlock: false,
             insert_pause_taken: false,
             replaced: 0,
+            time_limit: None,
             interrupted: false,
             deadline_micros: None,
             has_committed_implicitly: false,
@@ -336,6 +340,7 @@ impl StatementJournal {
         self.insert_pause_taken.hash(digest);
         self.replaced.hash(digest);
         self.start_micros.hash(digest);
+        (self.time_limit, self.interrupted).hash(digest);
         self.undo_start.hash(digest);
         self.has_tables.hash(digest);
         (self.insert_id, self.has_generated_id).hash(digest);

@@ -158,6 +158,10 @@ impl MySql {
             ["TABLES" | "TABLE", "WITH", "READ", "LOCK"] => {
                 self.acquire_global_read_lock(session, journal)
             }
+            ["TABLES" | "TABLE"] if self.store.has_open_tables(session) => {
+                let feature = "FLUSH TABLES while another session has tables open";
+                Err(DbError::unsupported(feature, Some(parsed.tree.offset)).into())
+            }
             ["TABLES" | "TABLE" | "STATUS" | "LOGS" | "PRIVILEGES"] => {
                 self.commit_before_statement(session)?;
                 Ok(QueryResult::tag("FLUSH"))
@@ -398,6 +402,15 @@ impl MySql {
         value: Option<&Value>,
         journal: &mut StatementJournal,
     ) -> Result<(), DbError> {
+        // A running program restores its SQL mode, and a replay relies on an unchanged time zone.
+        if (name == "sql_mode" && !journal.callers.is_empty())
+            || (name == "time_zone" && journal.caller_context.is_some())
+        {
+            return Err(DbError::unsupported(
+                format!("setting {name} in a stored program"),
+                None,
+            ));
+        }
         // Without a scope, `@@transaction_isolation = ..` applies only to the next transaction.
         let for_next_transaction = scope == Scope::Next;
         let characteristic = match name {
@@ -447,6 +460,39 @@ impl MySql {
             _ => self
                 .eval_scalar(session, node, parsed, args, journal)
                 .map(Some),
+        }
+    }
+
+    /// Evaluates a value in `SET STATEMENT`, which can neither use tables nor wait.
+    pub(crate) fn eval_statement_setting(
+        &mut self,
+        session: SessionId,
+        node: &Node,
+        parsed: &ParsedStatement,
+        args: &[Value],
+        journal: &StatementJournal,
+    ) -> Result<Option<Value>, Interrupt> {
+        let is_constant = match &node.kind {
+            NodeKind::Default(None) | NodeKind::Name(_) => true,
+            _ => {
+                let bound = bind_scalar(node, &parsed.tree, &self.name_resolver(session), args)?;
+                bound.tables.is_empty() && bound.functions.is_empty()
+            }
+        };
+        if !is_constant {
+            let message = "SET STATEMENT does not support subqueries or stored functions";
+            return Err(errors::mysql(1970, "42000", message).into());
+        }
+        // The expression must not disturb the state of a statement that is resuming.
+        let handles_duplicates = self.store.trx(session).handles_duplicates;
+        let mut own_journal = StatementJournal::new(journal.start_micros);
+        let value = self.eval_setting(session, node, parsed, args, &mut own_journal);
+        self.store.trx_mut(session).handles_duplicates = handles_duplicates;
+        match value {
+            Err(Interrupt::Wait(_)) => {
+                Err(DbError::unsupported("a setting that blocks", Some(node.at)).into())
+            }
+            value => value,
         }
     }
 

@@ -491,7 +491,7 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
             number(trx.rows_modified()),
             Value::Int(0),
             text(level_text(trx.level)),
-            Value::Int(i64::from(unique_checks(settings))),
+            Value::Int(i64::from(settings.unique_checks)),
             Value::Int(i64::from(settings.foreign_key_checks)),
             Value::Null,
         ]);
@@ -511,10 +511,6 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
         }
     }
     rows
-}
-
-fn unique_checks(settings: &crate::session::state::Settings) -> bool {
-    settings.others.get("unique_checks") != Some(&Value::Int(0))
 }
 
 /// Returns the rows of MariaDB's `innodb_locks`: waiting requests and the locks that block them.

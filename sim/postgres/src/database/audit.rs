@@ -37,7 +37,10 @@ impl Audit for Postgres {
     }
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        query_committed(self, query, args)
+        self.runs_property = true;
+        let rows = query_committed(self, query, args);
+        self.runs_property = false;
+        rows
     }
 
     fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {

@@ -51,6 +51,8 @@ pub struct Postgres {
     exposes_session_ids: bool,
     /// Whether the caller only checks if the statement returns a row.
     pub(crate) existence_only: bool,
+    /// Whether the running statement is the query of a property.
+    pub(crate) runs_property: bool,
     result_interner: ResultInterner,
     /// The `Attempt` of the previous request, kept to reuse its allocations.
     spare_attempt: Option<Box<Attempt>>,
@@ -98,6 +100,7 @@ impl Postgres {
             keeps_notices: false,
             exposes_session_ids: false,
             existence_only: false,
+            runs_property: false,
             result_interner: ResultInterner::default(),
             spare_attempt: None,
         }

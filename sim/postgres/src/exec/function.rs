@@ -390,7 +390,7 @@ impl Exec<'_> {
         }
         match self.store.session(self.session).settings.get().show(name) {
             Ok(value) => Ok(Value::Text(value)),
-            Err(_) if missing_ok => Ok(Value::Null),
+            Err(error) if missing_ok && &*error.code == "42704" => Ok(Value::Null),
             Err(error) => Err(error.into()),
         }
     }

@@ -1,76 +1,145 @@
-//! Lists the server configuration parameters that have no effect in the simulator or are not
-//! modeled.
+//! Classifies the server's configuration parameters (PostgreSQL manual, "Server Configuration").
+//!
+//! A parameter either takes effect, or is accepted only with values that cannot affect results,
+//! locks or timing, or is `unsupported`.
 
-/// The parameters that can be set and shown but do not affect the simulation, with their defaults.
-const WITHOUT_EFFECT: &[(&str, &str)] = &[
-    ("check_function_bodies", "on"),
-    ("client_connection_check_interval", "0"),
-    ("commit_delay", "0"),
-    ("commit_siblings", "5"),
-    ("compute_query_id", "auto"),
-    ("default_statistics_target", "100"),
-    ("default_table_access_method", "heap"),
-    ("default_tablespace", ""),
-    ("default_text_search_config", "pg_catalog.english"),
-    ("default_toast_compression", "pglz"),
-    ("effective_cache_size", "4GB"),
-    ("effective_io_concurrency", "1"),
-    ("escape_string_warning", "on"),
-    ("gin_pending_list_limit", "4MB"),
-    ("hash_mem_multiplier", "2"),
-    ("jit", "on"),
-    ("jit_above_cost", "100000"),
-    ("jit_inline_above_cost", "500000"),
-    ("jit_optimize_above_cost", "500000"),
-    ("lc_messages", "C"),
-    ("lc_monetary", "C"),
-    ("lc_numeric", "C"),
-    ("lc_time", "C"),
-    ("log_duration", "off"),
-    ("log_error_verbosity", "default"),
-    ("log_executor_stats", "off"),
-    ("log_lock_waits", "off"),
-    ("log_min_duration_sample", "-1"),
-    ("log_min_duration_statement", "-1"),
-    ("log_min_error_statement", "error"),
-    ("log_min_messages", "warning"),
-    ("log_parser_stats", "off"),
-    ("log_planner_stats", "off"),
-    ("log_statement", "none"),
-    ("log_statement_stats", "off"),
-    ("log_temp_files", "-1"),
-    ("logical_decoding_work_mem", "64MB"),
-    ("maintenance_io_concurrency", "10"),
-    ("maintenance_work_mem", "64MB"),
-    ("max_parallel_maintenance_workers", "2"),
-    ("max_parallel_workers", "8"),
-    ("max_stack_depth", "2MB"),
-    ("parallel_leader_participation", "on"),
-    ("password_encryption", "scram-sha-256"),
-    ("plan_cache_mode", "auto"),
-    ("quote_all_identifiers", "off"),
-    ("row_security", "on"),
-    ("stats_fetch_consistency", "cache"),
-    ("tcp_keepalives_count", "0"),
-    ("tcp_keepalives_idle", "0"),
-    ("tcp_keepalives_interval", "0"),
-    ("tcp_user_timeout", "0"),
-    ("temp_buffers", "8MB"),
-    ("temp_file_limit", "-1"),
-    ("temp_tablespaces", ""),
-    ("track_activities", "on"),
-    ("track_counts", "on"),
-    ("track_functions", "none"),
-    ("track_io_timing", "off"),
-    ("track_wal_io_timing", "off"),
-    ("update_process_title", "on"),
-    ("vacuum_cost_delay", "0"),
-    ("vacuum_cost_limit", "200"),
-    ("wal_compression", "off"),
-    ("work_mem", "4MB"),
-    ("xmlbinary", "base64"),
-    ("xmloption", "content"),
+use rowlock_engine::setting::SettingClass;
+use rowlock_model::DbError;
+
+/// The values that the simulator accepts for a parameter that it only stores.
+#[derive(Clone, Copy, Debug)]
+enum Accepts {
+    /// Any value, which is harmless for the given reason.
+    Harmless(&'static str),
+    /// The default and these other values, which are equivalent to it for the given reason.
+    Equivalent(&'static str, &'static [&'static str]),
+    /// Only the default. Another value would matter, but is not modeled.
+    DefaultOnly,
+}
+
+// The reasons why parameters are harmless.
+const BODIES: &str = "it only decides whether an invalid function fails at creation or when called";
+const DURABILITY: &str = "the server never crashes and has no standby";
+const ESCAPES: &str =
+    "the warning requires standard_conforming_strings = off, which is unsupported";
+const FLOATS: &str = "every positive value selects the shortest exact format";
+const KEEPALIVE: &str = "the explorer lets the server detect a lost connection at any time";
+const LOCALE: &str = "these locales are the C locale";
+const LOG: &str = "it affects only the server's log and process title";
+const MONITORING: &str = "the cumulative statistics views are unsupported";
+const PASSWORDS: &str = "passwords are unsupported";
+const PLAN: &str = "it only shifts the choice among plans that the explorer considers anyway";
+const POLICIES: &str = "row-level security is unsupported";
+const SPEED: &str = "it affects only speed, and a statement may take any time";
+const SPELLING: &str = "the value is another name for the default";
+const TEXT_SEARCH: &str = "text search is unsupported";
+const XML: &str = "the xml type is unsupported";
+
+const C_LOCALES: &[&str] = &["POSIX", "C.UTF-8", "C.utf8"];
+
+/// The parameters that take effect, other than those of the planner. The module `settings` parses
+/// and stores them.
+const MODELED: &[&str] = &[
+    "application_name",
+    "client_min_messages",
+    "deadlock_timeout",
+    "default_transaction_deferrable",
+    "default_transaction_isolation",
+    "default_transaction_read_only",
+    "force_parallel_mode",
+    "idle_in_transaction_session_timeout",
+    "idle_session_timeout",
+    "lock_timeout",
+    "role",
+    "search_path",
+    "statement_timeout",
+    "transaction_deferrable",
+    "transaction_isolation",
+    "transaction_read_only",
+    "transaction_timeout",
 ];
+
+/// The parameters that are only stored and shown, with their defaults.
+#[rustfmt::skip]
+const STORED: &[(&str, &str, Accepts)] = {
+    use Accepts::{DefaultOnly, Equivalent, Harmless};
+    &[
+        ("array_nulls", "on", DefaultOnly),
+        ("check_function_bodies", "on", Harmless(BODIES)),
+        ("client_connection_check_interval", "0", DefaultOnly),
+        ("commit_delay", "0", Harmless(SPEED)),
+        ("commit_siblings", "5", Harmless(SPEED)),
+        ("compute_query_id", "auto", Harmless(MONITORING)),
+        ("default_statistics_target", "100", Harmless(PLAN)),
+        ("default_table_access_method", "heap", DefaultOnly),
+        ("default_tablespace", "", Equivalent(SPELLING, &["pg_default"])),
+        ("default_text_search_config", "pg_catalog.english", Harmless(TEXT_SEARCH)),
+        ("default_toast_compression", "pglz", Harmless(SPEED)),
+        ("default_with_oids", "off", DefaultOnly),
+        ("effective_cache_size", "4GB", Harmless(PLAN)),
+        ("effective_io_concurrency", "1", Harmless(SPEED)),
+        ("escape_string_warning", "on", Harmless(ESCAPES)),
+        ("exit_on_error", "off", DefaultOnly),
+        ("extra_float_digits", "1", Equivalent(FLOATS, &["1", "2", "3"])),
+        ("gin_pending_list_limit", "4MB", Harmless(SPEED)),
+        ("hash_mem_multiplier", "2", Harmless(PLAN)),
+        ("jit", "on", Harmless(SPEED)),
+        ("jit_above_cost", "100000", Harmless(SPEED)),
+        ("jit_inline_above_cost", "500000", Harmless(SPEED)),
+        ("jit_optimize_above_cost", "500000", Harmless(SPEED)),
+        ("lc_messages", "C", Equivalent(LOCALE, C_LOCALES)),
+        ("lc_monetary", "C", Equivalent(LOCALE, C_LOCALES)),
+        ("lc_numeric", "C", Equivalent(LOCALE, C_LOCALES)),
+        ("lc_time", "C", Equivalent(LOCALE, C_LOCALES)),
+        ("log_duration", "off", Harmless(LOG)),
+        ("log_error_verbosity", "default", Harmless(LOG)),
+        ("log_executor_stats", "off", Harmless(LOG)),
+        ("log_lock_waits", "off", Harmless(LOG)),
+        ("log_min_duration_sample", "-1", Harmless(LOG)),
+        ("log_min_duration_statement", "-1", Harmless(LOG)),
+        ("log_min_error_statement", "error", Harmless(LOG)),
+        ("log_min_messages", "warning", Harmless(LOG)),
+        ("log_parser_stats", "off", Harmless(LOG)),
+        ("log_planner_stats", "off", Harmless(LOG)),
+        ("log_statement", "none", Harmless(LOG)),
+        ("log_statement_stats", "off", Harmless(LOG)),
+        ("log_temp_files", "-1", Harmless(LOG)),
+        ("logical_decoding_work_mem", "64MB", Harmless(SPEED)),
+        ("maintenance_io_concurrency", "10", Harmless(SPEED)),
+        ("maintenance_work_mem", "64MB", Harmless(SPEED)),
+        ("max_parallel_maintenance_workers", "2", Harmless(SPEED)),
+        ("max_parallel_workers", "8", Harmless(PLAN)),
+        ("max_stack_depth", "2MB", DefaultOnly),
+        ("parallel_leader_participation", "on", Harmless(PLAN)),
+        ("password_encryption", "scram-sha-256", Harmless(PASSWORDS)),
+        ("plan_cache_mode", "auto", Harmless(PLAN)),
+        ("quote_all_identifiers", "off", DefaultOnly),
+        ("row_security", "on", Harmless(POLICIES)),
+        ("session_replication_role", "origin", DefaultOnly),
+        ("stats_fetch_consistency", "cache", Harmless(MONITORING)),
+        ("synchronous_commit", "on", Harmless(DURABILITY)),
+        ("tcp_keepalives_count", "0", Harmless(KEEPALIVE)),
+        ("tcp_keepalives_idle", "0", Harmless(KEEPALIVE)),
+        ("tcp_keepalives_interval", "0", Harmless(KEEPALIVE)),
+        ("tcp_user_timeout", "0", Harmless(KEEPALIVE)),
+        ("temp_buffers", "8MB", Harmless(SPEED)),
+        ("temp_file_limit", "-1", DefaultOnly),
+        ("temp_tablespaces", "", DefaultOnly),
+        ("track_activities", "on", DefaultOnly),
+        ("track_counts", "on", Harmless(MONITORING)),
+        ("track_functions", "none", Harmless(MONITORING)),
+        ("track_io_timing", "off", Harmless(MONITORING)),
+        ("track_wal_io_timing", "off", Harmless(MONITORING)),
+        ("transform_null_equals", "off", DefaultOnly),
+        ("update_process_title", "on", Harmless(LOG)),
+        ("vacuum_cost_delay", "0", Harmless(SPEED)),
+        ("vacuum_cost_limit", "200", Harmless(SPEED)),
+        ("wal_compression", "off", Harmless(SPEED)),
+        ("work_mem", "4MB", Harmless(PLAN)),
+        ("xmlbinary", "base64", Harmless(XML)),
+        ("xmloption", "content", Harmless(XML)),
+    ]
+};
 
 /// The remaining server parameters, which are not modeled.
 const NOT_MODELED: &[&str] = &[
@@ -81,7 +150,6 @@ const NOT_MODELED: &[&str] = &[
     "archive_library",
     "archive_mode",
     "archive_timeout",
-    "array_nulls",
     "authentication_timeout",
     "autovacuum",
     "autovacuum_analyze_scale_factor",
@@ -133,7 +201,6 @@ const NOT_MODELED: &[&str] = &[
     "enable_partitionwise_join",
     "enable_tidscan",
     "event_source",
-    "exit_on_error",
     "extension_destdir",
     "external_pid_file",
     "from_collapse_limit",
@@ -244,7 +311,6 @@ const NOT_MODELED: &[&str] = &[
     "server_version",
     "server_version_num",
     "session_preload_libraries",
-    "session_replication_role",
     "shared_buffers",
     "shared_memory_size",
     "shared_memory_size_in_huge_pages",
@@ -278,7 +344,6 @@ const NOT_MODELED: &[&str] = &[
     "trace_sort",
     "track_activity_query_size",
     "track_commit_timestamp",
-    "transform_null_equals",
     "unix_socket_directories",
     "unix_socket_group",
     "unix_socket_permissions",
@@ -314,12 +379,63 @@ const NOT_MODELED: &[&str] = &[
     "zero_damaged_pages",
 ];
 
-/// Returns the default of a parameter that has no effect in the simulator.
+fn stored(name: &str) -> Option<(&'static str, Accepts)> {
+    let (_, default, accepts) = STORED.iter().find(|(stored, ..)| *stored == name)?;
+    Some((default, *accepts))
+}
+
+/// Returns why the simulator accepts values other than the default for the configuration parameter
+/// `name`, or `None` if it does not. The name must be in lowercase.
+pub fn parameter_class(name: &str) -> Option<SettingClass> {
+    match stored(name) {
+        _ if super::settings::is_planner_setting(name) => Some(SettingClass::Planner),
+        Some((_, Accepts::Harmless(reason) | Accepts::Equivalent(reason, _))) => {
+            Some(SettingClass::Harmless(reason))
+        }
+        Some((_, Accepts::DefaultOnly)) => None,
+        None => MODELED.contains(&name).then_some(SettingClass::Modeled),
+    }
+}
+
+/// Returns the default of a parameter that is only stored.
 pub(crate) fn default_of(name: &str) -> Option<&'static str> {
-    let mut ignored = WITHOUT_EFFECT.iter();
-    ignored
-        .find(|(ignored, _)| *ignored == name)
-        .map(|(_, value)| *value)
+    stored(name).map(|(default, _)| default)
+}
+
+/// Checks the value of a parameter that is only stored, and returns it as `SHOW` prints it.
+///
+/// # Errors
+/// Returns 22023 for a value of the wrong type, and `unsupported` for a value that would matter.
+pub(crate) fn check_stored<'v>(name: &str, value: &'v str) -> Result<&'v str, DbError> {
+    let unsupported = || DbError::unsupported(format!("setting {name} to {value}"), None);
+    let Some((default, accepts)) = stored(name) else {
+        // A custom parameter means nothing to the server, unless a loaded module defines it.
+        return match name.starts_with("plpgsql.") {
+            true => Err(unsupported()),
+            false => Ok(value),
+        };
+    };
+    let is_numeric = |text: &str| {
+        text.trim()
+            .starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
+    };
+    // These two also accept words other than the Boolean ones.
+    let is_enum = matches!(name, "synchronous_commit" | "wal_compression");
+    let value = match (default, super::settings::parse_bool(name, value)) {
+        ("on" | "off", Ok(true)) => "on",
+        ("on" | "off", Ok(false)) => "off",
+        ("on" | "off", Err(error)) if !is_enum => return Err(error),
+        _ if is_numeric(default) && !is_numeric(value) => {
+            return Err(crate::errors::invalid_setting(name, value));
+        }
+        _ => value,
+    };
+    match accepts {
+        _ if value.eq_ignore_ascii_case(default) => Ok(default),
+        Accepts::Harmless(_) => Ok(value),
+        Accepts::Equivalent(_, values) if values.contains(&value) => Ok(value),
+        Accepts::Equivalent(..) | Accepts::DefaultOnly => Err(unsupported()),
+    }
 }
 
 /// Returns whether `name` is a real server parameter that is not modeled.

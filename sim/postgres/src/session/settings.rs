@@ -83,18 +83,17 @@ const PLANNER_SWITCHES: [&str; 16] = [
 
 /// Settings that can only be set to their current value. Each entry has the name, the value as
 /// `SHOW` prints it, and the accepted spellings.
-const FIXED: [(&str, &str, &[&str]); 11] = [
-    ("timezone", "UTC", &["utc", "etc/utc", "gmt"]),
+const FIXED: [(&str, &str, &[&str]); 10] = [
+    (
+        "timezone",
+        "UTC",
+        &["utc", "etc/utc", "gmt", "0", "+00:00", "-00:00"],
+    ),
     ("datestyle", "ISO, MDY", &["iso", "iso, mdy", "iso,mdy"]),
     ("intervalstyle", "postgres", &["postgres"]),
     ("bytea_output", "hex", &["hex"]),
     ("client_encoding", "UTF8", &["utf8", "utf-8", "unicode"]),
     ("standard_conforming_strings", "on", &["on", "true", "1"]),
-    (
-        "synchronous_commit",
-        "on",
-        &["on", "off", "local", "true", "false"],
-    ),
     // Must match `MAX_PREPARED_TRANSACTIONS`.
     ("max_prepared_transactions", "10", &[]),
     ("server_version", "15.18", &[]),
@@ -102,10 +101,9 @@ const FIXED: [(&str, &str, &[&str]); 11] = [
     ("server_encoding", "UTF8", &[]),
 ];
 
-/// Free-text settings that do not affect the model, with their defaults.
-const STORED: [(&str, &str); 5] = [
+/// The settings that take effect but have no field of their own, with their defaults.
+const STORED: [(&str, &str); 4] = [
     ("application_name", ""),
-    ("extra_float_digits", "1"),
     ("force_parallel_mode", "off"),
     ("role", "none"),
     ("search_path", "\"$user\", public"),
@@ -132,6 +130,11 @@ fn planner_number(name: &str) -> Option<&'static str> {
 
 fn planner_switch(name: &str) -> bool {
     PLANNER_SWITCHES.contains(&name)
+}
+
+/// Returns whether a setting is an input to the planner.
+pub(super) fn is_planner_setting(name: &str) -> bool {
+    planner_switch(name) || planner_number(name).is_some()
 }
 
 fn fixed(name: &str) -> Option<(&'static str, &'static [&'static str])> {
@@ -231,7 +234,7 @@ impl Settings {
             };
         }
         if stored(&name).is_some() || name.contains('.') {
-            self.store(&name, value);
+            self.store(&name, super::parameters::check_stored(&name, value)?);
             return Ok(());
         }
         Err(errors::unknown_setting(&name))
@@ -357,7 +360,7 @@ fn message_level(name: &str) -> Option<usize> {
 
 /// Parses a Boolean setting: an unambiguous prefix of `true`, `false`, `yes`, `no`, `on` or `off`,
 /// or `1` or `0`.
-fn parse_bool(name: &str, value: &str) -> Result<bool, DbError> {
+pub(super) fn parse_bool(name: &str, value: &str) -> Result<bool, DbError> {
     let v = value.to_ascii_lowercase();
     let begins = |word: &str, least: usize| v.len() >= least && word.starts_with(&v);
     if begins("true", 1) || begins("yes", 1) || v == "on" || v == "1" {
@@ -589,13 +592,16 @@ impl SettingStack {
         Ok(())
     }
 
-    /// Executes `RESET ALL`.
+    /// Executes `RESET ALL`, which leaves the role unchanged.
     pub(crate) fn reset_all(&mut self) {
         for values in [&mut self.current, &mut self.after_commit] {
             let mut fresh = self.reset_values.values.clone();
             // Once set, a custom setting stays defined, with an empty value.
             for name in values.values.other.keys().filter(|name| name.contains('.')) {
                 fresh.other.entry(Arc::clone(name)).or_insert("".into());
+            }
+            if let Some(role) = values.values.role() {
+                fresh.store("role", &role);
             }
             *values = Rc::new(CachedSettings::new(fresh));
         }

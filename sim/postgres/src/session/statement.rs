@@ -446,6 +446,9 @@ impl Postgres {
         if begins && !self.store.session(session).settings.is_plain() {
             self.check_privileges(session, &planned)?;
         }
+        if self.runs_property && planned.info.writes {
+            return Err(DbError::unsupported("a property that changes data", None).into());
+        }
         if attempt.fresh && planned.info.writes && planned.info.reads_clock {
             self.ensure_distinct_start_time(session, attempt);
         }

@@ -263,7 +263,7 @@ impl Version {
         }
         if let Some(deletion) = self.deletion {
             digest_commit(world, deletion.csn, digest);
-            (deletion.strength, deletion.updated).hash(digest);
+            (deletion.strength, deletion.updated, deletion.moved).hash(digest);
         }
         if let Some(next) = self.next {
             digest.word(Store::rank(world, next));

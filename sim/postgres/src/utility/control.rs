@@ -159,9 +159,13 @@ impl Postgres {
             } => self.set_constraints(session, constraints, *deferred, attempt),
             Control::LockTable {
                 tables,
+                only,
                 mode,
                 nowait,
-            } => self.lock_table(session, tables, *mode, *nowait, attempt),
+            } => {
+                self.reject_only_with_children(session, only)?;
+                self.lock_table(session, tables, *mode, *nowait, attempt)
+            }
             Control::Discard(target) => self.discard(session, target),
             Control::Declare {
                 name,
@@ -771,6 +775,25 @@ impl Postgres {
         Ok(())
     }
 
+    /// Rejects `ONLY` on a table that has partitions or child tables.
+    fn reject_only_with_children(
+        &mut self,
+        session: SessionId,
+        tables: &[RelationName],
+    ) -> Result<(), DbError> {
+        let schema = self.schema(session);
+        for name in tables {
+            if let Some(Relation::Table(table)) =
+                schema.relation(name.schema.as_deref(), &name.name)
+                && descendants(&*schema, &table).len() > 1
+            {
+                let feature = "LOCK TABLE ONLY on a table with partitions or child tables";
+                return Err(DbError::unsupported(feature, Some(name.position)));
+            }
+        }
+        Ok(())
+    }
+
     fn lock_table(
         &mut self,
         session: SessionId,
@@ -849,6 +872,7 @@ impl Postgres {
         }
         let state = self.store.session_mut(session);
         if target == "ALL" {
+            state.settings.reset("role", false)?;
             state.settings.reset_all();
             state.retain_cursors(|_| false);
             state.prepared = Rc::default();

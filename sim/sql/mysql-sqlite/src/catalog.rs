@@ -295,6 +295,17 @@ pub trait Catalog: fmt::Debug {
         4
     }
 
+    /// Returns the collation of string literals and parameters (MySQL's `collation_connection`), or
+    /// `None` for the dialect's default.
+    fn connection_collation(&self) -> Option<Collation> {
+        None
+    }
+
+    /// Returns whether the SQL mode includes `ONLY_FULL_GROUP_BY` (MySQL).
+    fn only_full_group_by(&self) -> bool {
+        false
+    }
+
     /// Returns whether `NOW()` has the type `TIMESTAMP` (MariaDB 11.7 and later).
     fn now_is_timestamp(&self) -> bool {
         false

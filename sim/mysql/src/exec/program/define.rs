@@ -108,7 +108,8 @@ impl MySql {
             }
         };
         let stamp = stamp::fresh();
-        let stored = Rc::new(StoredProgram::new(Arc::clone(program)));
+        let sql_mode = self.store.session(session).settings.sql_mode;
+        let stored = Rc::new(StoredProgram::new(Arc::clone(program), sql_mode));
         self.store.schema_mut().put_program(stored, position, stamp);
         Ok(())
     }

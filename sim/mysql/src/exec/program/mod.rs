@@ -28,6 +28,7 @@ use rowlock_engine::world::Digest;
 use rowlock_model::{DbError, QueryResult, Row, Value};
 use rowlock_sql_mysql_sqlite::plan::program::{Instruction, Locals, Program, ProgramKind};
 
+use crate::session::sql_mode::SqlMode;
 use crate::session::statement::ParsedStatement;
 use crate::storage::journal::StatementJournal;
 
@@ -36,13 +37,15 @@ use crate::storage::journal::StatementJournal;
 pub struct StoredProgram {
     /// The program definition.
     pub program: Arc<Program>,
+    /// The SQL mode in which it was created, and in which it always runs.
+    pub sql_mode: SqlMode,
     /// The statement or expression of each instruction that has one.
     statements: Vec<Option<Rc<ParsedStatement>>>,
 }
 
 impl StoredProgram {
     /// Wraps a program whose statements have not been planned yet.
-    pub fn new(program: Arc<Program>) -> StoredProgram {
+    pub fn new(program: Arc<Program>, sql_mode: SqlMode) -> StoredProgram {
         let prepare_statement = |instruction: &Instruction| {
             let parsed = match instruction {
                 Instruction::Statement(parsed)
@@ -69,6 +72,7 @@ impl StoredProgram {
             .collect();
         StoredProgram {
             program,
+            sql_mode,
             statements,
         }
     }
@@ -140,6 +144,15 @@ pub struct Activation {
 impl Activation {
     fn kind(&self) -> ProgramKind {
         self.stored.program.kind()
+    }
+
+    /// Returns whether this or a procedure that it is calling has a condition handler. Triggers and
+    /// functions cannot catch a statement timeout.
+    pub(crate) fn may_catch_timeout(&self) -> bool {
+        let callee = self.journal.program.as_ref();
+        self.kind() == ProgramKind::Procedure
+            && (!self.stored.program.code.handlers.is_empty()
+                || callee.is_some_and(|callee| callee.may_catch_timeout()))
     }
 
     /// Returns the stack trace notes that MariaDB adds for each program that an error passes

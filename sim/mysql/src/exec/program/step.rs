@@ -22,8 +22,23 @@ use crate::storage::journal::StatementJournal;
 const STEPS_MAX: u32 = 1_000_000;
 
 impl MySql {
-    /// Runs a program until it completes or waits.
+    /// Runs a program until it completes or waits, in the SQL mode in which it was created.
     pub(super) fn run_program(
+        &mut self,
+        session: SessionId,
+        program: &mut Activation,
+    ) -> Result<(), Interrupt> {
+        let session_mode = self.store.session(session).settings.sql_mode;
+        if session_mode == program.stored.sql_mode {
+            return self.run_instructions(session, program);
+        }
+        self.store.session_mut(session).settings.sql_mode = program.stored.sql_mode;
+        let result = self.run_instructions(session, program);
+        self.store.session_mut(session).settings.sql_mode = session_mode;
+        result
+    }
+
+    fn run_instructions(
         &mut self,
         session: SessionId,
         program: &mut Activation,
@@ -243,7 +258,7 @@ impl MySql {
         column: &Column,
         value: Value,
     ) -> Result<Value, DbError> {
-        let strict = self.store.session(session).settings.strict;
+        let strict = self.store.session(session).settings.sql_mode.is_strict();
         let dialect = self.store.flavor.dialect();
         coerce_for_storage(column, value, strict, 1, dialect)
             .map_err(|error| with_full_name(error, dialect, ("", "", &column.name)))

@@ -28,10 +28,10 @@ impl Binder<'_> {
             NodeKind::Integer(text) => self.integer(text, at),
             NodeKind::Decimal(text) => self.decimal(text, at),
             NodeKind::Float(text) => self.float(text, at),
-            NodeKind::Text(text) => Ok(self.text_literal(text, at)),
+            NodeKind::Text(text) => Ok(self.sent_by_client(self.text_literal(text, at))),
             NodeKind::Blob(bytes) => Ok(self.blob_literal(bytes, at)),
             NodeKind::Temporal(word, text) => self.temporal(word, text, at),
-            NodeKind::Param(i) => Ok(self.parameter(*i, at)),
+            NodeKind::Param(i) => Ok(self.sent_by_client(self.parameter(*i, at))),
             NodeKind::Name(parts) => self.column_ref(parts, at),
             NodeKind::UserVariable(name) => Ok(self.user_variable(name, None, at)),
             NodeKind::Assign(name, value) => {

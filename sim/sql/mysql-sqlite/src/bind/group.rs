@@ -83,7 +83,10 @@ impl Binder<'_> {
                 _ => true,
             }
         });
-        if self.dialect == Dialect::MySql {
+        if self.catalog.only_full_group_by() {
+            if self.dialect == Dialect::MariaDb && !bare.is_empty() {
+                return errors::unsupported("a nonaggregated column with ONLY_FULL_GROUP_BY", at);
+            }
             for column in &bare {
                 self.check_functional_dependency(column, regroup, item_number, at)?;
             }

@@ -89,7 +89,19 @@ impl Binder<'_> {
             name: name.into(),
             assign: assign.map(|value| Box::new(value.expr)),
         };
-        self.typed(expr, ty, at)
+        self.sent_by_client(self.typed(expr, ty, at))
+    }
+
+    /// Gives a string that the client supplied the collation of the connection.
+    pub(super) fn sent_by_client(&self, mut value: TypedExpr) -> TypedExpr {
+        // Lower coercibilities belong to values that already have a column's or explicit collation.
+        if let Some(collation) = self.catalog.connection_collation()
+            && matches!(value.ty.kind, Kind::Text | Kind::Any)
+            && value.ty.coercibility > 2
+        {
+            value.ty.collation = collation;
+        }
+        value
     }
 
     /// Binds `VALUES(c)` in `ON DUPLICATE KEY UPDATE` to the column of entry 1.

@@ -6,8 +6,12 @@ use std::rc::Rc;
 use rowlock_model::{DbError, Dialect, Row, Value};
 
 use super::storage::{Host, Stop};
+use super::time_zone::convert_unix_time;
+use crate::functions::Function;
 use crate::functions::arithmetic::{binary, cast, date_add, unary};
-use crate::plan::expr::{Arithmetic, Compare, Comparison, Expr, IntervalUnit, Match, Unary};
+use crate::plan::expr::{
+    Arithmetic, Binary, Compare, Comparison, Expr, IntervalUnit, Match, Unary,
+};
 use crate::plan::query::{Cte, SubPlan};
 use crate::types::{Affinity, Collation};
 use crate::value::{apply_affinity, compare, mysql_text, sqlite_text, truth};
@@ -197,12 +201,7 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
             if left.is_null() || right.is_null() {
                 return Ok(Value::Null);
             }
-            let value = binary(*op, *numbers, &left, &right)?;
-            Ok(match value {
-                // MariaDB has no negative zero.
-                Value::Float(0.0) if env.dialect() == Dialect::MariaDb => Value::Float(0.0),
-                value => value,
-            })
+            eval_binary(*op, *numbers, &left, &right, env)
         }
         Expr::DateAdd {
             sides,
@@ -215,7 +214,12 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
         }
         Expr::Call { function, args } => {
             let values = eval_args(args, frame, env)?;
-            functions::call(*function, &values, env.dialect())
+            match function {
+                Function::UnixTimestamp | Function::FromUnixtime => {
+                    convert_unix_time(*function, values, env)
+                }
+                _ => functions::call(*function, &values, env.dialect()),
+            }
         }
         Expr::Host { function, args } => {
             let values = eval_args(args, frame, env)?;
@@ -238,6 +242,28 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
         Expr::Subquery(plan) => eval_scalar_subquery(plan, frame, env),
         Expr::Default => Err(DbError::unsupported("DEFAULT in an expression", None).into()),
     }
+}
+
+/// Evaluates a binary operator on operands that are not NULL.
+fn eval_binary<E: Env>(
+    op: Binary,
+    numbers: Arithmetic,
+    left: &Value,
+    right: &Value,
+    env: &E,
+) -> Result<Value, Stop> {
+    let value = binary(op, numbers, left, right)?;
+    Ok(match value {
+        Value::Null
+            if matches!(op, Binary::Divide | Binary::IntDivide | Binary::Modulo)
+                && env.eval_settings().rejects_division_by_zero =>
+        {
+            return Err(errors::mysql(1365, "22012", "Division by 0").into());
+        }
+        // MariaDB has no negative zero.
+        Value::Float(0.0) if env.dialect() == Dialect::MariaDb => Value::Float(0.0),
+        value => value,
+    })
 }
 
 /// Evaluates the less common predicates, which are kept out of [`eval`] so that it stays small.

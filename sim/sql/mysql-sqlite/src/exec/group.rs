@@ -290,6 +290,10 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
             out.push_str(&text(&sample.args[0]));
         }
+        let limit = self.storage.eval_settings().group_concat_limit;
+        while limit.is_some_and(|limit| out.len() > limit) {
+            out.pop();
+        }
         match inputs.is_empty() {
             true => Value::Null,
             false => Value::text(out),

@@ -133,7 +133,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             if !insert.columns.contains(&c)
                 && let Some(default) = &column.default
             {
-                let value = eval(default, &Frame::empty(None), self)?;
+                let value = self.default_value(column, default, &Frame::empty(None))?;
                 values[c] = self.coerce_to_column(table, c, value, strict, number)?;
             }
         }
@@ -154,7 +154,9 @@ impl<'e, S: Storage> Executor<'e, S> {
                 return Err(errors::generated_column_value(self.dialect, &table.name, name).into());
             }
             let value = match (expr, &table.columns[c].default) {
-                (Expr::Default, Some(default)) => eval(default, &Frame::empty(None), self)?,
+                (Expr::Default, Some(default)) => {
+                    self.default_value(&table.columns[c], default, &Frame::empty(None))?
+                }
                 (Expr::Default, None) => Value::Null,
                 (expr, _) => {
                     assigned[c] = true;

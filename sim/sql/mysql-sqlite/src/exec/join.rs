@@ -63,7 +63,10 @@ impl<'e, S: Storage> Executor<'e, S> {
             let mut values = Vec::new();
             for condition in &entry.conditions {
                 values.push(match condition.constant {
-                    true => Some(self.values(&condition.operands, &frame)?),
+                    true => {
+                        let operands = self.values(&condition.operands, &frame)?;
+                        Some(self.stored_bounds(entry, condition, operands))
+                    }
                     false => None,
                 });
             }
@@ -211,14 +214,15 @@ impl<'e, S: Storage> Executor<'e, S> {
         for condition in &access.conditions {
             let condition = &entry.conditions[*condition];
             let frame = context.frame(current);
-            bounds.push(match &condition.subquery {
+            let operands = match &condition.subquery {
                 Some(plan) => {
                     debug_assert_eq!(plan.kind, SubqueryKind::Rows);
                     let rows = crate::exec::eval::Env::subquery(self, plan, &frame)?;
                     rows.iter().map(|row| row[0].clone()).collect()
                 }
                 None => self.values(&condition.operands, &frame)?,
-            });
+            };
+            bounds.push(self.stored_bounds(entry, condition, operands));
         }
         let mut cursor = self.storage.open(&Scan {
             entry,

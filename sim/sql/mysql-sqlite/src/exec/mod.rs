@@ -13,6 +13,7 @@ mod scan_predicate;
 mod select;
 mod semijoin;
 pub mod storage;
+pub mod time_zone;
 mod window;
 mod write;
 
@@ -25,7 +26,7 @@ use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::query::{Cte, CteBody, CteId, Query, SubPlan, SubPlanId, SubqueryKind};
 use crate::plan::{Plan, PlanKind};
 use eval::{Env, Frame, eval};
-use storage::{Host, ReadContext, Stop, Storage};
+use storage::{EvalSettings, Host, ReadContext, Stop, Storage};
 
 /// The result of a statement, before it is converted for the client.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -250,6 +251,10 @@ impl<S: Storage> Host for Executor<'_, S> {
 
     fn is_strict(&self) -> bool {
         self.storage.is_strict()
+    }
+
+    fn eval_settings(&self) -> EvalSettings {
+        self.storage.eval_settings()
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::cmp::Ordering;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rowlock_engine::trace::{PredicateResult, ScanPredicate};
 use rowlock_model::{DbError, Dialect, Row, Value};
@@ -11,9 +12,10 @@ use rustc_hash::FxHashMap;
 use super::Executor;
 use super::join::ReadRequest;
 use super::select::compare_key;
+use super::time_zone::is_timestamp;
 use crate::catalog::Table;
 use crate::exec::eval::{Env, Frame, Tuple, eval, eval_predicate};
-use crate::exec::storage::{Host, Stop, Storage, StoredRow};
+use crate::exec::storage::{EvalSettings, Host, Stop, Storage, StoredRow};
 use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::query::{SortBy, SortKey, SubPlan, SubPlanId};
 use crate::plan::walk;
@@ -34,6 +36,8 @@ pub(super) struct CapturedPredicate {
     dialect: Dialect,
     entry: usize,
     rowid_alias: Option<usize>,
+    /// The session's offset from UTC, and the columns that it applies to.
+    time_zone: (i64, Vec<usize>),
     predicates: Vec<RowExpr>,
     /// The row limit, if the table is not joined with others. The next field is the sort order.
     limit: Option<u64>,
@@ -56,6 +60,9 @@ impl<S: Storage> Executor<'_, S> {
     ) -> CapturedPredicate {
         let dialect = self.dialect;
         let limit = request.limit.filter(|_| request.source.range.len() == 1);
+        let offset = self.storage.eval_settings().utc_offset_micros;
+        let converted = |at: &usize| offset != 0 && is_timestamp(&table.columns[*at]);
+        let time_zone = (offset, (0..table.columns.len()).filter(converted).collect());
         let mut part = |expr: &Expr| self.capture_expr(expr, entry, table, frame);
         let tests = tests.iter().map(|test| part(test)).collect();
         let keys = request.order.iter().filter(|_| limit.is_some());
@@ -67,6 +74,7 @@ impl<S: Storage> Executor<'_, S> {
             dialect,
             entry,
             rowid_alias: table.rowid_alias,
+            time_zone,
             predicates: tests,
             limit,
             order: order.collect(),
@@ -155,7 +163,21 @@ impl CapturedPredicate {
             self.compare_to_last(&row.values)
                 .is_none_or(Ordering::is_le)
         });
-        ScanPredicate::new(&format!("{self:?}"), move |row| self.observe_row(row))
+        ScanPredicate::new(&format!("{self:?}"), move |row| {
+            self.observe_row(&self.in_time_zone(row))
+        })
+    }
+
+    /// Converts a stored row to the session's time zone.
+    fn in_time_zone(&self, row: &Row) -> Row {
+        let (offset, columns) = &self.time_zone;
+        let mut row = Row::clone(row);
+        for at in columns {
+            if let Value::Timestamp(micros) = &mut Arc::make_mut(&mut row)[*at] {
+                *micros += offset;
+            }
+        }
+        row
     }
 
     fn last_keys_within_limit<R>(&self, read: &[StoredRow<R>]) -> Option<Vec<Value>> {
@@ -248,6 +270,13 @@ impl Host for &CapturedPredicate {
 
     fn is_strict(&self) -> bool {
         false
+    }
+
+    fn eval_settings(&self) -> EvalSettings {
+        EvalSettings {
+            utc_offset_micros: self.time_zone.0,
+            ..EvalSettings::default()
+        }
     }
 }
 

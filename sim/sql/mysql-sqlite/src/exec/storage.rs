@@ -456,6 +456,24 @@ pub trait Host {
     /// Returns whether storing an invalid value is an error (MySQL's strict mode, without
     /// `IGNORE`).
     fn is_strict(&self) -> bool;
+
+    /// Returns the session settings that affect the values of expressions.
+    fn eval_settings(&self) -> EvalSettings {
+        EvalSettings::default()
+    }
+}
+
+/// The MySQL session settings that affect the values of expressions. SQLite uses the defaults.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EvalSettings {
+    /// The offset of `time_zone` from UTC, in microseconds. Positive east of Greenwich.
+    pub utc_offset_micros: i64,
+    /// `group_concat_max_len`, in bytes.
+    pub group_concat_limit: Option<usize>,
+    /// Whether a division by zero fails the statement (`ERROR_FOR_DIVISION_BY_ZERO`).
+    pub rejects_division_by_zero: bool,
+    /// Whether the SQL mode includes both `NO_ZERO_DATE` and `NO_ZERO_IN_DATE`.
+    pub rejects_zero_dates: bool,
 }
 
 impl UpsertTarget {

@@ -31,8 +31,16 @@ impl<'e, S: Storage> Executor<'e, S> {
         row: usize,
     ) -> Result<Value, Stop> {
         let definition = &table.columns[column];
+        let has_zero_part = |text: &str| text.starts_with("0000-") || text.contains("-00");
+        let may_be_zero_date = value.as_str().is_some_and(has_zero_part);
         let stored = coerce_for_storage(definition, value, strict, row, self.dialect);
         Ok(stored.map_err(|error| {
+            if may_be_zero_date
+                && &*error.code == "1292"
+                && !self.storage.eval_settings().rejects_zero_dates
+            {
+                return DbError::unsupported("storing a zero date in strict mode", None);
+            }
             let names = (
                 self.storage.database_name(),
                 &*table.name,
@@ -229,9 +237,12 @@ impl<'e, S: Storage> Executor<'e, S> {
                 };
                 let default = assignment
                     .column
-                    .and_then(|column| table.columns[column].default.as_ref());
+                    .map(|column| &table.columns[column])
+                    .and_then(|column| Some((column, column.default.as_ref()?)));
                 match (&assignment.value, default) {
-                    (Expr::Default, Some(default)) => eval(default, &frame, self)?,
+                    (Expr::Default, Some((column, default))) => {
+                        self.default_value(column, default, &frame)?
+                    }
                     (Expr::Default, None) => Value::Null,
                     (expr, _) => {
                         self.read_context.in_write = true;

@@ -48,6 +48,7 @@ pub(crate) fn eval_numeric(
             Function::Floor => Value::Float(x.floor()),
             Function::Ceil => Value::Float(x.ceil()),
             Function::Sign => Value::Int(i64::from(*x > 0.0) - i64::from(*x < 0.0)),
+            Function::Truncate => Value::Float((x * scale).trunc() / scale),
             _ => Value::Float((x * scale).round_ties_even() / scale),
         });
     }
@@ -61,6 +62,10 @@ pub(crate) fn eval_numeric(
     let exact = as_decimal(value);
     let is_int = matches!(value, Value::Int(_));
     let whole = |d: Decimal| d.to_i64().map_or(Value::Decimal(d), Value::Int);
+    let round = |d: Decimal, scale: u8| match function {
+        Function::Truncate => round_decimal(d.trunc_with_scale(scale.into()), scale),
+        _ => round_decimal(d, scale),
+    };
     Ok(match function {
         Function::Abs if is_int => whole(exact.abs()),
         Function::Abs => Value::Decimal(exact.abs()),
@@ -73,12 +78,12 @@ pub(crate) fn eval_numeric(
         }),
         _ if digits < 0 => {
             let unit = Decimal::from(10_i64.pow(u32::try_from(-digits).unwrap_or(18).min(18)));
-            whole(round_decimal(exact / unit, 0) * unit)
+            whole(round(exact / unit, 0) * unit)
         }
         _ if is_int => value.clone(),
         _ => {
             let scale = u8::try_from(digits).unwrap_or(28).min(exact.scale() as u8);
-            Value::Decimal(round_decimal(exact, scale))
+            Value::Decimal(round(exact, scale))
         }
     })
 }

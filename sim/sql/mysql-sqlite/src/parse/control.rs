@@ -3,7 +3,9 @@
 use rowlock_model::{DbError, Dialect, Isolation};
 
 use super::Parser;
-use crate::parse::ast::{BeginKind, Control, Node, Scope, SetItem, Show, TableLock};
+use crate::parse::ast::{
+    BeginKind, Control, Ident, Node, NodeKind, Scope, SetItem, Show, TableLock,
+};
 use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
@@ -343,41 +345,91 @@ impl Parser<'_> {
         if self.eat_word("TRANSACTION") {
             return self.set_transaction(scope);
         }
-        if self.are_words(&["CHARACTER", "SET"]) || self.is_word("CHARSET") {
-            self.eat_word("CHARACTER");
-            self.advance();
-            let charset = self.word_or_text()?;
-            return match charset.name.eq_ignore_ascii_case("utf8mb4") {
-                true => Ok(Control::Set(Vec::new())),
-                false => crate::errors::unsupported("this character set", charset.at),
-            };
+        if self.is_word("PASSWORD") || self.is_word("ROLE") {
+            return self.unsupported("this form of SET");
         }
-        if self.is_word("NAMES") || self.is_word("PASSWORD") || self.is_word("ROLE") {
-            if !self.eat_word("NAMES") || self.is_word("DEFAULT") {
-                return self.unsupported("this form of SET");
-            }
-            let charset = self.word_or_text()?;
-            if !charset.name.eq_ignore_ascii_case("utf8mb4") {
-                return crate::errors::unsupported("this character set", charset.at);
-            }
-            // This only sets the collation of literals; a column's collation takes precedence.
-            if self.eat_word("COLLATE") && !self.word_or_text()?.name.ends_with("_ci") {
-                return self.unsupported("this collation");
-            }
-            return Ok(Control::Set(Vec::new()));
-        }
-        if self.dialect == Dialect::MariaDb
-            && self.is_word("STATEMENT")
-            && self.word_ahead(1).is_some()
-        {
-            return self.unsupported("SET STATEMENT");
+        if self.is_set_statement(0) {
+            return self.unsupported("SET STATEMENT in a stored program");
         }
         let mut scope = Scope::Session;
-        let items = self.list(|parser| parser.set_item(&mut scope))?;
-        Ok(Control::Set(items))
+        let items = self.list(|parser| match parser.set_names()? {
+            Some(items) => Ok(items),
+            None => Ok(vec![parser.set_item(&mut scope)?]),
+        })?;
+        Ok(Control::Set(items.concat()))
     }
 
-    pub(super) fn set_item(&mut self, scope: &mut Scope) -> Result<SetItem, DbError> {
+    /// Returns whether the token `ahead` is the `STATEMENT` of MariaDB's `SET STATEMENT`.
+    pub(super) fn is_set_statement(&self, ahead: usize) -> bool {
+        self.dialect == Dialect::MariaDb
+            && self.is_word_ahead(ahead, "STATEMENT")
+            && self.word_ahead(ahead + 1).is_some()
+    }
+
+    /// Parses the prefix `SET STATEMENT a = 1, b = 2 FOR`, if present. Of several prefixes, the
+    /// server applies only the last.
+    pub(super) fn statement_settings(&mut self) -> Result<Vec<(Ident, Node)>, DbError> {
+        let mut settings = Vec::new();
+        while self.is_word("SET") && self.is_set_statement(1) {
+            self.eat_words(&["SET", "STATEMENT"]);
+            settings = self.list(|parser| {
+                let error = parser.error();
+                let mut scope = Scope::Session;
+                match parser.set_item(&mut scope)? {
+                    SetItem::System {
+                        scope: Scope::Session,
+                        name,
+                        value,
+                    } => Ok((name, value)),
+                    _ => Err(error),
+                }
+            })?;
+            self.expect_word("FOR")?;
+        }
+        Ok(settings)
+    }
+
+    /// Parses `NAMES charset [COLLATE collation]` or `CHARACTER SET charset` as the equivalent
+    /// assignments (MySQL manual, "Connection Character Sets and Collations").
+    fn set_names(&mut self) -> Result<Option<Vec<SetItem>>, DbError> {
+        let is_names = self.eat_word("NAMES");
+        if !is_names && !self.eat_words(&["CHARACTER", "SET"]) && !self.eat_word("CHARSET") {
+            return Ok(None);
+        }
+        let database_charset = Ident {
+            name: "utf8mb4".into(),
+            at: self.at(),
+            double_quoted: false,
+        };
+        let charset = match self.eat_word("DEFAULT") {
+            true => database_charset.clone(),
+            false => self.word_or_text()?,
+        };
+        let connection = match is_names {
+            true if self.eat_word("COLLATE") => ("collation_connection", self.word_or_text()?),
+            true => ("character_set_connection", charset.clone()),
+            false => ("character_set_connection", database_charset),
+        };
+        let assign = |(variable, value): (&str, Ident)| SetItem::System {
+            scope: Scope::Session,
+            value: Node {
+                kind: NodeKind::Text(value.name.to_string()),
+                at: value.at,
+                end: self.last_end(),
+            },
+            name: Ident {
+                name: variable.into(),
+                ..value
+            },
+        };
+        let client = ("character_set_client", charset.clone());
+        let results = ("character_set_results", charset);
+        Ok(Some([client, results, connection].map(assign).into()))
+    }
+
+    /// Parses one assignment of `SET`. `inherited` is the scope of the last `GLOBAL` or `SESSION`
+    /// keyword, which also applies to later assignments that specify none.
+    pub(super) fn set_item(&mut self, inherited: &mut Scope) -> Result<SetItem, DbError> {
         if let TokenKind::UserVariable(name) = self.token().kind.clone() {
             self.advance();
             if !self.eat(":=") {
@@ -389,26 +441,27 @@ impl Parser<'_> {
             });
         }
         let at = self.at();
+        let scope;
         let name = if let TokenKind::SystemVariable(name) = self.token().kind.clone() {
             self.advance();
             let bare = match name.split_once('.') {
                 Some(("global", rest)) => {
-                    *scope = Scope::Global;
+                    scope = Scope::Global;
                     rest
                 }
                 Some(("session" | "local", rest)) => {
-                    *scope = Scope::Session;
+                    scope = Scope::Session;
                     rest
                 }
                 Some(_) => return crate::errors::unsupported("this variable", at),
                 // An unqualified `@@name` applies to the next transaction, if the variable has that
                 // scope.
                 None => {
-                    *scope = Scope::Next;
+                    scope = Scope::Next;
                     &name
                 }
             };
-            crate::parse::ast::Ident {
+            Ident {
                 name: bare.into(),
                 at,
                 double_quoted: false,
@@ -418,10 +471,11 @@ impl Parser<'_> {
                 return self.unsupported("SET PERSIST");
             }
             if self.eat_word("GLOBAL") {
-                *scope = Scope::Global;
-            } else if self.eat_word("SESSION") || self.eat_word("LOCAL") || *scope == Scope::Next {
-                *scope = Scope::Session;
+                *inherited = Scope::Global;
+            } else if self.eat_word("SESSION") || self.eat_word("LOCAL") {
+                *inherited = Scope::Session;
             }
+            scope = *inherited;
             let mut ident = self.any_word()?;
             ident.name = ident.name.to_ascii_lowercase().into();
             ident
@@ -433,16 +487,12 @@ impl Parser<'_> {
         let at = self.at();
         if self.is_word("DEFAULT") {
             self.advance();
-            let value = crate::parse::ast::Node {
-                kind: crate::parse::ast::NodeKind::Default(None),
+            let value = Node {
+                kind: NodeKind::Default(None),
                 at,
                 end: self.last_end(),
             };
-            return Ok(SetItem::System {
-                scope: *scope,
-                name,
-                value,
-            });
+            return Ok(SetItem::System { scope, name, value });
         }
         let word = ["ON", "OFF", "BINARY", "ALL"]
             .iter()
@@ -450,19 +500,15 @@ impl Parser<'_> {
         let value = match word {
             Some(word) => {
                 self.advance();
-                crate::parse::ast::Node {
-                    kind: crate::parse::ast::NodeKind::Text((*word).to_owned()),
+                Node {
+                    kind: NodeKind::Text((*word).to_owned()),
                     at,
                     end: self.last_end(),
                 }
             }
             None => self.expr()?,
         };
-        Ok(SetItem::System {
-            scope: *scope,
-            name,
-            value,
-        })
+        Ok(SetItem::System { scope, name, value })
     }
 
     fn set_transaction(&mut self, scope: Scope) -> Result<Control, DbError> {

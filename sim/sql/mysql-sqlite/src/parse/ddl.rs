@@ -452,7 +452,11 @@ impl Parser<'_> {
                 self.advance();
                 self.eat("=");
                 let begin = self.at();
-                self.advance();
+                if name != "ENGINE" {
+                    self.advance();
+                } else if !self.word_or_text()?.name.eq_ignore_ascii_case("innodb") {
+                    return crate::errors::unsupported("this storage engine", begin);
+                }
                 let value = self.text[begin..self.last_end()].to_owned();
                 Ok(AlterAction::Option(name, value))
             }

@@ -55,11 +55,21 @@ const SYMBOLS: [&str; 32] = [
 /// # Errors
 /// For an invalid or unterminated token, returns a syntax error along with the preceding tokens.
 pub(crate) fn tokenize(text: &str, dialect: Dialect) -> (Vec<Token>, Option<DbError>) {
+    tokenize_in(text, dialect, false)
+}
+
+/// Like [`tokenize`], for the body of an optimizer hint comment.
+pub(crate) fn tokenize_hints(text: &str) -> (Vec<Token>, Option<DbError>) {
+    tokenize_in(text, Dialect::MySql, true)
+}
+
+fn tokenize_in(text: &str, dialect: Dialect, in_hint: bool) -> (Vec<Token>, Option<DbError>) {
     let mut lexer = Lexer {
         text,
         dialect,
         at: 0,
         in_executable_comment: false,
+        in_hint,
     };
     let mut tokens = Vec::new();
     loop {
@@ -82,6 +92,8 @@ struct Lexer<'t> {
     at: usize,
     /// Whether the lexer is inside an executable comment.
     in_executable_comment: bool,
+    /// Whether the text is an optimizer hint, where a number may have a suffix, as in `16M`.
+    in_hint: bool,
 }
 
 impl Lexer<'_> {
@@ -124,7 +136,7 @@ impl Lexer<'_> {
             if line_comment {
                 self.at += rest.find('\n').unwrap_or(rest.len());
             } else if rest.starts_with("/*") {
-                if let Some(text) = self.executable_comment_start(rest) {
+                if let Some(text) = self.executable_comment_start(rest)? {
                     self.at += text;
                     self.in_executable_comment = true;
                     continue;
@@ -145,24 +157,34 @@ impl Lexer<'_> {
 
     /// Returns the offset of the body of an executable comment (`/*!40101 SET ..*/`), if this
     /// server version runs it.
-    fn executable_comment_start(&self, rest: &str) -> Option<usize> {
+    fn executable_comment_start(&self, rest: &str) -> Result<Option<usize>, DbError> {
+        const OLDEST_MARIADB: u32 = 101_118;
+        const NEWEST_MARIADB: u32 = 110_809;
         let is_mariadb_comment = self.dialect == Dialect::MariaDb && rest.starts_with("/*M!");
         if self.is_sqlite() || !(is_mariadb_comment || rest.starts_with("/*!")) {
-            return None;
+            return Ok(None);
         }
         let begin = 3 + usize::from(is_mariadb_comment);
         let text = &rest[begin..];
         let digits = text.bytes().take(6).take_while(u8::is_ascii_digit).count();
         if digits < 5 {
-            return Some(begin);
+            return Ok(Some(begin));
         }
-        let version: u32 = text[..digits].parse().ok()?;
+        let version: u32 = text[..digits].parse().unwrap_or(u32::MAX);
         let runs = match self.dialect {
             // MariaDB skips comments that target MySQL 5.7 or later.
-            Dialect::MariaDb => is_mariadb_comment && version <= 101_100 || version < 50_700,
+            Dialect::MariaDb if !is_mariadb_comment && (50_700..100_000).contains(&version) => {
+                false
+            }
+            Dialect::MariaDb if version <= OLDEST_MARIADB => true,
+            Dialect::MariaDb if version <= NEWEST_MARIADB => {
+                let feature = "an executable comment that only some versions of MariaDB run";
+                return errors::unsupported(feature, self.at);
+            }
+            Dialect::MariaDb => false,
             _ => version <= 90_704,
         };
-        runs.then_some(begin + digits)
+        Ok(runs.then_some(begin + digits))
     }
 
     fn next(&mut self) -> Result<Token, DbError> {
@@ -373,6 +395,10 @@ impl Lexer<'_> {
             // `1abc` is an identifier on MySQL and an invalid token on SQLite.
             return match self.is_sqlite() {
                 true => Err(self.error(start)),
+                false if self.in_hint => {
+                    self.word();
+                    Ok(TokenKind::Number(self.text[start..self.at].to_owned()))
+                }
                 false => errors::unsupported("an identifier that starts with a digit", start),
             };
         }

@@ -56,6 +56,8 @@ pub struct Parsed {
     pub scope: Option<Arc<Scope>>,
     /// The optimizer hints of all query blocks, in source order (MySQL).
     pub hints: Vec<OptimizerHint>,
+    /// The assignments of a `SET STATEMENT .. FOR` prefix (MariaDB).
+    pub settings: Vec<(Ident, ast::Node)>,
 }
 
 impl Parsed {
@@ -103,8 +105,15 @@ pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
         }
         parser.params = 0;
         let offset = parser.at();
-        parser.statement_start = parser.pos;
         parser.draft = None;
+        let settings = match parser.statement_settings() {
+            Ok(settings) => settings,
+            Err(error) => {
+                statements.push(Err(error));
+                return statements;
+            }
+        };
+        parser.statement_start = parser.pos;
         let tree = parser.top_level_statement().and_then(|tree| {
             if parser.is_symbol(";") || (parser.is_end() && parser.lexer_error.is_none()) {
                 let mut hints = parser.optimizer_hints(offset)?;
@@ -125,6 +134,7 @@ pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
             tree,
             scope: None,
             hints,
+            settings,
         }));
         if failed {
             return statements;

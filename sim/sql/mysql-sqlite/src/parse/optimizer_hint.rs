@@ -7,7 +7,7 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::Parser;
-use super::lex::{Token, TokenKind, tokenize};
+use super::lex::{Token, TokenKind, tokenize_hints};
 use crate::errors;
 
 /// One optimizer hint, such as `INDEX(job by_state, by_age)`.
@@ -47,7 +47,8 @@ impl Parser<'_> {
         let tokens = &self.tokens[..self.pos.min(self.tokens.len())];
         for index in tokens.partition_point(|token| token.at < start)..tokens.len() {
             let keyword = &tokens[index];
-            let continues_clause = index > 0 && is_one_of(&tokens[index - 1], &["FOR", "KEY", "ON"]);
+            let continues_clause =
+                index > 0 && is_one_of(&tokens[index - 1], &["FOR", "KEY", "ON"]);
             let starts_block = is_one_of(keyword, &["SELECT"])
                 || (is_one_of(keyword, &["INSERT", "REPLACE", "UPDATE", "DELETE"])
                     && !continues_clause);
@@ -68,7 +69,7 @@ impl Parser<'_> {
 
 /// Parses the body of a hint comment that starts at `offset`. Returns `None` if it is malformed.
 fn parse_comment(body: &str, offset: usize, block_at: usize) -> Option<Vec<OptimizerHint>> {
-    let (tokens, None) = tokenize(body, Dialect::MySql) else {
+    let (tokens, None) = tokenize_hints(body) else {
         return None;
     };
     let mut tokens = tokens.into_iter();

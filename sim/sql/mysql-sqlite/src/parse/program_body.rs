@@ -60,6 +60,7 @@ impl Parser<'_> {
             scope: scope.map(Arc::new),
             // A malformed hint fails the statement that creates the program.
             hints: self.optimizer_hints(offset).unwrap_or_default(),
+            settings: Vec::new(),
         })
     }
 
@@ -392,6 +393,7 @@ impl Parser<'_> {
         if ["TRANSACTION", "NAMES", "PASSWORD", "ROLE"]
             .iter()
             .any(|word| self.is_word_ahead(1, word) || self.is_word_ahead(2, word))
+            || self.is_set_statement(1)
         {
             return self.sql_statement();
         }

@@ -119,6 +119,7 @@ impl Parser<'_> {
                 self.eat("=");
                 self.advance();
             } else if self.eat_word("ROW_FORMAT") {
+                // The row format and the statistics options affect neither visibility nor locks.
                 self.eat("=");
                 self.any_word()?;
             } else if self.is_word("STATS_PERSISTENT") || self.is_word("STATS_AUTO_RECALC") {

@@ -82,6 +82,7 @@ impl Parser<'_> {
             tree,
             scope: None,
             hints: Vec::new(),
+            settings: Vec::new(),
         })
     }
 

@@ -196,6 +196,8 @@ pub enum Control {
     LockTable {
         /// The tables.
         tables: Vec<RelationName>,
+        /// Those of the tables that are marked `ONLY`.
+        only: Vec<RelationName>,
         /// The mode (`ACCESS EXCLUSIVE` if none is written).
         mode: TableLockMode,
         /// `NOWAIT`.

@@ -272,10 +272,18 @@ fn set(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
         _ => {}
     }
     if tokens.eat_words(&["TIME", "ZONE"]) {
+        let is_interval = tokens.eat_word("INTERVAL");
+        let value = match tokens.eat_word("LOCAL") {
+            true => Setting::Default,
+            false => values(tokens)?,
+        };
+        if is_interval && tokens.eat_word("HOUR") {
+            tokens.eat_words(&["TO", "MINUTE"]);
+        }
         return Ok(Control::Set {
             local,
             name: "timezone".into(),
-            value: values(tokens)?,
+            value,
         });
     }
     let name = dotted_name(tokens)?;
@@ -366,9 +374,12 @@ fn lock_table(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     tokens.advance();
     tokens.eat_word("TABLE");
     let mut tables = Vec::new();
+    let mut only = Vec::new();
     loop {
-        tokens.eat_word("ONLY");
-        tables.push(relation(tokens)?);
+        let is_only = tokens.eat_word("ONLY");
+        let table = relation(tokens)?;
+        only.extend(is_only.then(|| table.clone()));
+        tables.push(table);
         tokens.eat(&Token::Mul);
         if !tokens.eat(&Token::Comma) {
             break;
@@ -382,6 +393,7 @@ fn lock_table(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     let nowait = tokens.eat_word("NOWAIT");
     Ok(Control::LockTable {
         tables,
+        only,
         mode,
         nowait,
     })
@@ -487,7 +499,13 @@ fn maintain(tokens: &mut Tokens<'_>, begin: usize) -> Result<Control, DbError> {
     let mut full = false;
     if tokens.eat(&Token::LParen) {
         while !tokens.eat(&Token::RParen) {
-            full |= tokens.peek_word().as_deref() == Some("FULL");
+            let option = tokens.peek_word().unwrap_or_default();
+            let is_off = matches!(tokens.word_at(1).as_deref(), Some("FALSE" | "OFF"));
+            // The options that are skipped affect only what is reclaimed or reported.
+            if option == "SKIP_LOCKED" && !is_off {
+                return Err(DbError::unsupported("SKIP_LOCKED", Some(tokens.position())));
+            }
+            full |= option == "FULL" && !is_off;
             if tokens.is_end() {
                 return Err(tokens.syntax_error());
             }
