@@ -16,6 +16,7 @@ mod modes;
 mod reductions;
 mod scenario_postgres;
 mod scenario_toy;
+mod settings;
 mod shuttle_tasks;
 mod specs;
 

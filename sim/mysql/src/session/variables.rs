@@ -97,6 +97,7 @@ const LIMIT: &str = "the limit can only be raised, and the default is never reac
 const LOG: &str = "it affects only the server's log and monitor output";
 const NETWORK: &str = "a client never stalls in the middle of a packet";
 const STATISTICS: &str = "it affects only optimizer statistics, and plans are explored for all";
+const UNIQUE: &str = "MySQL skips a check only with change buffering, which is disabled";
 const TABLE_STATUS: &str = "the cached columns of information_schema are unsupported";
 
 /// The modeled system variables.
@@ -228,6 +229,9 @@ fn find(flavor: Flavor, name: &str) -> Option<&'static VariableDef> {
 /// `None` if it does not.
 pub fn class(flavor: Flavor, name: &str) -> Option<SettingClass> {
     match find(flavor, name)?.effect {
+        _ if name == "unique_checks" && !flavor.is_mariadb() => {
+            Some(SettingClass::Harmless(UNIQUE))
+        }
         Effect::Field => Some(SettingClass::Modeled),
         Effect::Planner => Some(SettingClass::Planner),
         Effect::Harmless(reason) => Some(SettingClass::Harmless(reason)),
