@@ -562,7 +562,7 @@ pub fn query_committed<D: Database + Backtrack>(
     }
 }
 
-/// Returns whether a result comes from a query, as opposed to a command or a write with `RETURNING`.
+/// Returns whether a result comes from a query, and not from a command or a write.
 fn is_query_result(result: &QueryResult) -> bool {
     const WRITES: [&str; 5] = ["INSERT", "REPLACE", "UPDATE", "DELETE", "MERGE"];
     result.tag.starts_with("SELECT")

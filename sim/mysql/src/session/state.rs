@@ -138,7 +138,7 @@ impl Settings {
     }
 }
 
-/// The settings that affect how a statement is bound. A plan is valid only while they are unchanged.
+/// The settings that affect binding. A plan is valid only while they are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BindSettings {
     /// `div_precision_increment`.

@@ -159,8 +159,8 @@ impl MySql {
                     if is_top_level && matches!(parsed.tree, Statement::Query(_)) {
                         time_limit = Some(ms);
                     } else {
-                        let message = "MAX_EXECUTION_TIME hint is supported by top-level standalone \
-                                       SELECT statements only";
+                        let message = "MAX_EXECUTION_TIME hint is supported by top-level \
+                                       standalone SELECT statements only";
                         overrides.warnings.push((3125, message.to_owned()));
                     }
                 }

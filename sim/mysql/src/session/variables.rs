@@ -645,9 +645,9 @@ fn parse_sql_mode(
         _ => return Err(DbError::unsupported("sql_mode as a number", None)),
     };
     if mode.is_partly_strict() && !flavor.is_mariadb() {
-        let message = "'NO_ZERO_DATE', 'NO_ZERO_IN_DATE' and 'ERROR_FOR_DIVISION_BY_ZERO' sql modes \
-                       should be used with strict mode. They will be merged with strict mode in a \
-                       future release.";
+        let message = "'NO_ZERO_DATE', 'NO_ZERO_IN_DATE' and 'ERROR_FOR_DIVISION_BY_ZERO' sql \
+                       modes should be used with strict mode. They will be merged with strict mode \
+                       in a future release.";
         warnings.push((3135, message.to_owned()));
     }
     Ok(mode)

@@ -110,6 +110,8 @@ pub(super) struct Exec<'e> {
     pub(super) schema: Rc<Schema>,
     /// The search path of the running function, if it has one of its own.
     search_path: Option<Arc<str>>,
+    /// Whether a `SECURITY DEFINER` function is running.
+    runs_as_owner: bool,
     /// The properties of the statement that were computed at plan time.
     pub(super) info: Rc<PlanInfo>,
     ctes: Vec<CteState>,
@@ -175,6 +177,7 @@ impl<'e> Exec<'e> {
             context,
             schema,
             search_path: None,
+            runs_as_owner: false,
             init_plan_results: Vec::new(),
             info,
             ctes: Vec::new(),

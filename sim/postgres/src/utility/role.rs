@@ -42,6 +42,43 @@ impl Schema {
     }
 }
 
+impl crate::Store {
+    /// Rejects a statement of a function as unsupported if the session's role may lack a privilege
+    /// for it. Such checks are modeled only for top-level statements.
+    pub(crate) fn check_function_privileges(
+        &self,
+        session: SessionId,
+        planned: &Planned,
+    ) -> Result<(), DbError> {
+        let Some(role) = self.session(session).settings.get().role() else {
+            return Ok(());
+        };
+        let (schema, _) = self.catalog_unrecorded().view(Some(session));
+        let needed: &[Privilege] = match planned.info.writes || planned.info.locks_rows.is_some() {
+            true => &[
+                Privilege::Select,
+                Privilege::Insert,
+                Privilege::Update,
+                Privilege::Delete,
+            ],
+            false => &[Privilege::Select],
+        };
+        let is_granted = |lock: &TableLock| {
+            needed
+                .iter()
+                .all(|p| schema.has_privilege(&role, lock.table.id, *p))
+        };
+        let is_ddl = matches!(planned.plan.kind, PlanKind::Ddl(_));
+        if schema.is_superuser(&role) || (!is_ddl && planned.plan.locks.iter().all(is_granted)) {
+            return Ok(());
+        }
+        Err(DbError::unsupported(
+            "a function statement for which the role may lack privileges",
+            None,
+        ))
+    }
+}
+
 impl Postgres {
     /// Returns the session's current role, or `None` if it is a superuser.
     fn restricted_role(&self, session: SessionId) -> Option<Arc<str>> {

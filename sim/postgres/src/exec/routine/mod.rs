@@ -256,20 +256,25 @@ impl Exec<'_> {
         self.call_routine(routine, &[], &[]).map(|_| ())
     }
 
-    /// Runs a function body under the search path that the function sets.
+    /// Runs a function body with the search path and the privileges that the function sets.
     fn with_search_path<T>(
         &mut self,
         routine: &Routine,
         body: impl FnOnce(&mut Self) -> Result<T, Stop>,
     ) -> Result<T, Stop> {
-        if routine.search_path.is_none() {
-            return self.with_call_depth(body);
-        }
-        let outer = std::mem::replace(&mut self.search_path, routine.search_path.clone());
-        self.reload_schema();
-        let result = self.with_call_depth(body);
-        self.search_path = outer;
-        self.reload_schema();
+        let ran_as_owner = self.runs_as_owner;
+        self.runs_as_owner |= routine.security_definer;
+        let result = if routine.search_path.is_none() {
+            self.with_call_depth(body)
+        } else {
+            let outer = std::mem::replace(&mut self.search_path, routine.search_path.clone());
+            self.reload_schema();
+            let result = self.with_call_depth(body);
+            self.search_path = outer;
+            self.reload_schema();
+            result
+        };
+        self.runs_as_owner = ran_as_owner;
         result
     }
 
@@ -499,6 +504,10 @@ impl Exec<'_> {
         }
         if self.context.modes.read_only {
             reject_writes(planned)?;
+        }
+        if !self.runs_as_owner {
+            self.store
+                .check_function_privileges(self.session, planned)?;
         }
         if let PlanKind::Ddl(ddl) = &plan.kind {
             return self.nested_ddl(planned, ddl);

@@ -57,6 +57,7 @@ impl Binder<'_> {
                 )
             ),
             search_path: function_search_path(create, at)?,
+            security_definer: create.security == Some(ast::FunctionSecurity::Definer),
             source: "".into(),
             body: Body::Sql(Arc::default()),
         };
@@ -599,6 +600,7 @@ impl Binder<'_> {
             volatility: Volatility::Volatile,
             strict: false,
             search_path: None,
+            security_definer: false,
             source: Arc::clone(&block.source),
             body: Body::Plpgsql(Arc::clone(&block.body)),
         };

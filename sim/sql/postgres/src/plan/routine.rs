@@ -91,6 +91,8 @@ pub struct Routine {
     pub strict: bool,
     /// `SET search_path`: the search path for the function's statements.
     pub search_path: Option<Arc<str>>,
+    /// `SECURITY DEFINER`: the function runs with the privileges of its owner, a superuser.
+    pub security_definer: bool,
     /// The body as text.
     pub source: Arc<str>,
     /// The body.
@@ -203,6 +205,7 @@ impl fmt::Debug for Routine {
             .field("volatility", &self.volatility)
             .field("strict", &self.strict)
             .field("search_path", &self.search_path)
+            .field("security_definer", &self.security_definer)
             .field("body", &self.body)
             .field("source", &self.source)
             .finish()
