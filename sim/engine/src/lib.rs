@@ -8,6 +8,7 @@
 //! * [`preemption`] decides where a statement pauses.
 //! * [`trace`] records the rows that statements read and write.
 //! * [`server_ids`] defines the ranges of server-assigned identifiers and random values.
+//! * [`setting`] classifies the settings that a server accepts.
 //! * [`hash`] implements the SQL hash functions whose exact values programs rely on.
 //! * [`json`], [`like`] and [`calendar`] hold the parts of SQL functions that all dialects share.
 //! * [`splitmix`] generates reproducible pseudorandom values.
@@ -23,6 +24,7 @@ pub mod like;
 pub mod pooler;
 pub mod preemption;
 pub mod server_ids;
+pub mod setting;
 pub mod splitmix;
 pub mod stamp;
 pub mod trace;

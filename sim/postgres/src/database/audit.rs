@@ -38,7 +38,9 @@ impl Audit for Postgres {
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         let is_enabled = std::mem::take(&mut self.store.plans.is_enabled);
+        self.runs_property = true;
         let rows = query_committed(self, query, args);
+        self.runs_property = false;
         self.store.plans.is_enabled = is_enabled;
         rows
     }

@@ -81,6 +81,8 @@ impl Parser<'_> {
             params: 0,
             tree,
             scope: None,
+            hints: Vec::new(),
+            settings: Vec::new(),
         })
     }
 

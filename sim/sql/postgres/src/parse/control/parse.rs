@@ -272,10 +272,18 @@ fn set(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
         _ => {}
     }
     if tokens.eat_words(&["TIME", "ZONE"]) {
+        let is_interval = tokens.eat_word("INTERVAL");
+        let value = match tokens.eat_word("LOCAL") {
+            true => Setting::Default,
+            false => values(tokens)?,
+        };
+        if is_interval && tokens.eat_word("HOUR") {
+            tokens.eat_words(&["TO", "MINUTE"]);
+        }
         return Ok(Control::Set {
             local,
             name: "timezone".into(),
-            value: values(tokens)?,
+            value,
         });
     }
     let name = dotted_name(tokens)?;
@@ -366,9 +374,12 @@ fn lock_table(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     tokens.advance();
     tokens.eat_word("TABLE");
     let mut tables = Vec::new();
+    let mut only = Vec::new();
     loop {
-        tokens.eat_word("ONLY");
-        tables.push(relation(tokens)?);
+        let is_only = tokens.eat_word("ONLY");
+        let table = relation(tokens)?;
+        only.extend(is_only.then(|| table.clone()));
+        tables.push(table);
         tokens.eat(&Token::Mul);
         if !tokens.eat(&Token::Comma) {
             break;
@@ -382,6 +393,7 @@ fn lock_table(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     let nowait = tokens.eat_word("NOWAIT");
     Ok(Control::LockTable {
         tables,
+        only,
         mode,
         nowait,
     })
@@ -491,12 +503,16 @@ fn maintain(tokens: &mut Tokens<'_>, begin: usize) -> Result<Control, DbError> {
             if tokens.is_end() {
                 return Err(tokens.syntax_error());
             }
-            let option = tokens.peek_word();
+            let (option, at) = (tokens.peek_word(), tokens.position());
             tokens.advance();
             let is_on = !matches!(tokens.peek_word().as_deref(), Some("FALSE" | "OFF"));
             match option.as_deref() {
                 Some("FULL") => full = is_on,
                 Some("ANALYZE" | "ANALYSE") => analyze = is_on,
+                Some("SKIP_LOCKED") if is_on => {
+                    return Err(DbError::unsupported("SKIP_LOCKED", Some(at)));
+                }
+                // The other options affect only what is reclaimed or reported.
                 _ => {}
             }
         }
