@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value};
 use rowlock_scenarios::harness::{Blocked, HarnessError};
 
