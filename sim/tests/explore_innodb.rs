@@ -66,7 +66,7 @@ at_most = 0
 #[test]
 fn updates_in_opposite_order_deadlock_at_row_granularity() {
     for flavor in [Flavor::MYSQL, Flavor::MARIADB_10_11, Flavor::MARIADB_11_8] {
-        let found = explore(flavor, &format!("granularity = 'row'\n{TWO_UPDATES}"));
+        let found = explore(flavor, TWO_UPDATES);
         let found = violation(found);
         let pauses = steps(&found);
         assert!(
@@ -74,7 +74,7 @@ fn updates_in_opposite_order_deadlock_at_row_granularity() {
             "{pauses:#?}"
         );
         // At statement granularity the updates cannot interleave, so there is no deadlock.
-        let found = explore(flavor, TWO_UPDATES);
+        let found = explore(flavor, &format!("granularity = 'statement'\n{TWO_UPDATES}"));
         assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
     }
 }
@@ -117,21 +117,18 @@ sql = \"SELECT 1 WHERE IS_FREE_LOCK('held') = 0\"
 #[test]
 fn two_count_guard_passes_if_a_row_is_inserted_between_the_counts() {
     for flavor in [Flavor::MYSQL, Flavor::MARIADB_10_11] {
-        let found = explore(flavor, &format!("granularity = 'row'\n{TWO_COUNTS}"));
+        let found = explore(flavor, TWO_COUNTS);
         let found = violation(found);
         let steps = steps(&found);
         let add = steps.iter().rposition(|step| step == "producer 1 affected");
         let check = steps.iter().rposition(|step| step == "guard 1 row (1)");
         assert!(add.is_some() && add < check, "{steps:#?}");
-        let found = explore(flavor, TWO_COUNTS);
+        let found = explore(flavor, &format!("granularity = 'statement'\n{TWO_COUNTS}"));
         assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
     }
     // On MariaDB 11.8 the statement fails, because the row is newer than the snapshot of the first
     // count.
-    let found = explore(
-        Flavor::MARIADB_11_8,
-        &format!("granularity = 'row'\n{TWO_COUNTS}"),
-    );
+    let found = explore(Flavor::MARIADB_11_8, TWO_COUNTS);
     assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
 }
 

@@ -657,8 +657,6 @@ impl ActiveExploration {
     ) -> Result<DetailedExploration, ExploreError> {
         let reducer = self.reducer(self.reductions, self.injected_bug);
         let reduced = reducer.is_some();
-        self.global.rules.prunes_preemptions =
-            reducer.as_ref().is_some_and(|r| r.enabled.sleep_sets);
         // Skip the state graph, which is needed only for detailed statistics and counterexamples.
         let quick = reduced || !detailed;
         let until = match quick {
@@ -722,6 +720,7 @@ impl ActiveExploration {
             reductions.sleep_sets = false;
             reductions.invisible_steps = false;
         }
+        self.global.rules.prunes_preemptions = reductions.sleep_sets;
         let symmetry = match reductions.symmetry {
             true => Symmetry::detect(&self.global),
             false => None,

@@ -131,7 +131,7 @@ impl Server {
 
     fn handle_progress(&mut self, session: SessionId, progress: Progress) -> Outcome {
         match progress {
-            Progress::Paused => unreachable!("these tests do not use row granularity"),
+            Progress::Paused => unreachable!("these tests do not preempt statements"),
             Progress::Blocked => {
                 if !self.waiting.contains(&session) {
                     self.waiting.push(session);

@@ -95,6 +95,9 @@ trait Subject: std::fmt::Debug {
     /// Whether a search with sleep sets must visit exactly the same states as one without.
     const COUNTS_STATES: bool;
 
+    /// Whether independent steps must lead to the same fingerprint in either order.
+    const IS_EXACTLY_INDEPENDENT: bool = Self::COUNTS_STATES;
+
     /// The step limit of an enumeration. Most small programs stay below it.
     const ENUMERATION_MAX: u64 = 20_000;
 

@@ -1,4 +1,4 @@
-//! Runs the random programs in other configurations: at row granularity, with faults other than
+//! Runs the random programs in other configurations: with preemption, with faults other than
 //! crashes, and through a pooler. Each adds state that other processes can change.
 
 use proptest::prelude::*;
@@ -15,10 +15,12 @@ use super::{
 };
 
 #[derive(Debug)]
-struct ByRow<S>(S);
+struct Preempted<S>(S);
 
-impl<S: Subject> Subject for ByRow<S> {
-    const COUNTS_STATES: bool = S::COUNTS_STATES;
+impl<S: Subject> Subject for Preempted<S> {
+    /// Sleep sets also prune preemptions.
+    const COUNTS_STATES: bool = false;
+    const IS_EXACTLY_INDEPENDENT: bool = S::COUNTS_STATES;
     const ENUMERATION_MAX: u64 = S::ENUMERATION_MAX;
 
     fn explorer(&self) -> Explorer {
@@ -69,7 +71,7 @@ fn faulty_programs() -> impl Strategy<Value = FaultyProgram> {
 
 fn check_all<S: Subject>(cases: u32, rng: TestRng, programs: &impl Strategy<Value = S>) {
     check(cases, rng, programs, |program| {
-        if S::COUNTS_STATES {
+        if S::IS_EXACTLY_INDEPENDENT {
             independence::check_independence(program)?;
         }
         fingerprint::check_no_false_merge(program)?;
@@ -82,7 +84,7 @@ fn random_sql_programs_that_pause_keep_all_outcomes() {
     check_all(
         quick(100),
         rng(),
-        &programs::sql_with_scans().prop_map(ByRow),
+        &programs::sql_with_scans().prop_map(Preempted),
     );
 }
 
@@ -92,7 +94,7 @@ fn many_random_sql_programs_that_pause_keep_all_outcomes() {
     check_all(
         2_000,
         long_test_rng(),
-        &programs::sql_with_scans().prop_map(ByRow),
+        &programs::sql_with_scans().prop_map(Preempted),
     );
 }
 
@@ -101,7 +103,7 @@ fn random_innodb_programs_that_pause_keep_all_outcomes() {
     check_all(
         quick(100),
         rng(),
-        &programs::innodb::programs().prop_map(ByRow),
+        &programs::innodb::programs().prop_map(Preempted),
     );
 }
 
@@ -111,7 +113,7 @@ fn many_random_innodb_programs_that_pause_keep_all_outcomes() {
     check_all(
         2_000,
         long_test_rng(),
-        &programs::innodb::programs().prop_map(ByRow),
+        &programs::innodb::programs().prop_map(Preempted),
     );
 }
 

@@ -33,7 +33,8 @@ use crate::state::trie::{Action, NodeId};
 /// The state-space reductions that the exhaustive search uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reductions {
-    /// Explore only one order of independent steps.
+    /// Explore only one order of independent steps, and preempt a statement only where it conflicts
+    /// with another step.
     pub sleep_sets: bool,
     /// Take a step immediately if no other process or property can observe it.
     pub invisible_steps: bool,

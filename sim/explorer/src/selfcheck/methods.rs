@@ -57,10 +57,12 @@ impl Explorer {
     /// Like [`start`](Self::start), for callers that cannot return a verdict. An early verdict
     /// becomes an error, so that exploring nothing cannot be mistaken for finding nothing.
     fn start_without_verdict(self) -> Result<ActiveExploration, ExploreError> {
-        self.start()?.map_err(|over| match over.verdict {
+        let mut run = self.start()?.map_err(|over| match over.verdict {
             Verdict::Unsupported(unsupported) => ExploreError::Unsupported(*unsupported),
             other => ExploreError::Start(other.to_string()),
-        })
+        })?;
+        run.global.set_preemptions(run.bounds.preemptions);
+        Ok(run)
     }
 
     fn collect_outcomes(self) -> Result<OutcomeSet, ExploreError> {

@@ -158,6 +158,8 @@ pub(crate) fn explorer<D: Engine + Clone>(database: D, bounds: Bounds) -> Explor
             ..Limits::default()
         })
         .bounds(bounds)
+        // `varied.rs` turns preemption on.
+        .granularity(rowlock_model::schedule::Granularity::Statement)
 }
 
 /// Adds clients. Adjacent identical clients become instances of one process.
