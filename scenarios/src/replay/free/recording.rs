@@ -22,8 +22,6 @@ const STUCK: &str = "stuck";
 pub(super) struct Recording {
     pub(super) clients: Vec<Client>,
     pub(super) cues: Vec<Cue>,
-    /// Whether the schedule preempts a statement.
-    pub(super) preempts: bool,
     /// The index of the request in flight, by process and session.
     in_flight: BTreeMap<(usize, usize), usize>,
     /// The processes with a lost connection that the server has not detected yet, once for each
@@ -229,7 +227,35 @@ impl Recording {
         if completed_at.is_some() {
             self.in_flight.remove(&(process, session));
         }
-        self.preempts |= patience == Patience::Preemption;
         self.cues.push(Cue::Await(process, patience));
     }
+}
+
+/// Returns `cues` with each statement that blocks moved to the point where it resumes, overlapping
+/// the statement before that point. A late start often has the same effect as a late wake-up, and
+/// it is under the client's control.
+pub(super) fn postpone_waiters(cues: &[Cue]) -> Vec<Cue> {
+    let mut result = Vec::new();
+    let mut postponed = Vec::new();
+    for (at, &cue) in cues.iter().enumerate() {
+        if let Cue::Await(process, patience) = cue {
+            let awaits = |cue: &Cue| matches!(cue, Cue::Await(other, _) if *other == process);
+            let resumes = cues[at + 1..].iter().any(awaits);
+            if patience == Patience::Block && resumes && result.last() == Some(&Cue::Turn(process))
+            {
+                result.pop();
+                postponed.push(process);
+                continue;
+            }
+            if let Some(index) = postponed.iter().position(|other| *other == process) {
+                postponed.remove(index);
+                if let Some(Cue::Await(_, previous)) = result.last_mut() {
+                    *previous = Patience::Preemption;
+                }
+                result.push(Cue::Turn(process));
+            }
+        }
+        result.push(cue);
+    }
+    result
 }

@@ -8,7 +8,7 @@ use rowlock_model::schedule::Choice;
 
 use super::FreeHarness;
 use super::program::Client;
-use super::recording::Recording;
+use super::recording::{Recording, postpone_waiters};
 use super::round::{Cue, Round, RoundEnd, Timing};
 use crate::monitor::{EventMonitor, MonitorResult};
 use crate::replay::{ReplayError, ReplaySource};
@@ -22,7 +22,7 @@ const ENOUGH: u32 = 5;
 const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 /// The maximum delays that successive rounds use, in microseconds. The width of a race is unknown.
-const MAX_DELAYS_MICROS: [u64; 5] = [1_000, 300, 3_000, 100, 8_000];
+const MAX_DELAYS_MICROS: [u64; 5] = [1_000, 500, 2_000, 200, 5_000];
 
 /// What counts as a reproduction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,9 +90,10 @@ pub fn reproduce(
         (ReplaySource::File(file), Some(case)) => scripted(file, case),
         _ => None,
     };
-    let may_delay_writes = recording.preempts && !changes_schema(script, case);
+    let may_delay_writes = !changes_schema(script, case);
     let only_orders = |cue: &Cue| matches!(cue, Cue::Turn(_) | Cue::Await(..));
     let needs_cues = !recording.cues.iter().all(only_orders);
+    let postponed = postpone_waiters(&recording.cues);
     let (clients, goal) = scripted.unwrap_or((recording.clients, Goal::Outcomes));
     let mut result = Reproduction {
         reproduced: 0,
@@ -105,11 +106,15 @@ pub fn reproduce(
     let start = Instant::now();
     while result.rounds < max_rounds && result.reproduced < ENOUGH && start.elapsed() < TIME_LIMIT {
         let number = result.rounds as usize;
-        harness.reset_free(&setup, may_delay_writes && number % 3 != 2)?;
+        harness.reset_free(&setup, may_delay_writes && number % 7 != 6)?;
         harness.count_found_rows(found_rows);
-        // Some rounds ignore the schedule's order, because another order may be easier to hit.
-        let is_guided = needs_cues || number % 4 != 3;
-        let cues = if is_guided { &recording.cues[..] } else { &[] };
+        // Some rounds vary or ignore the schedule's order, because another order that leads to the
+        // same result may be easier to hit.
+        let cues: &[Cue] = match number % 4 {
+            1 | 2 => &postponed,
+            3 if !needs_cues => &[],
+            _ => &recording.cues,
+        };
         let timing = Timing {
             seed: number as u64,
             max_delay: Duration::from_micros(MAX_DELAYS_MICROS[number % MAX_DELAYS_MICROS.len()]),
