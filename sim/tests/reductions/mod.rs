@@ -22,7 +22,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, Test
 use rowlock_explorer::toy::{self, Toy};
 use rowlock_explorer::{ExploreError, Explorer, InjectedBug, OutcomeSet, Reductions, Worker};
 use rowlock_model::Session as _;
-use rowlock_model::verdict::Bounds;
+use rowlock_model::verdict::{Bounds, Limits};
 use rowlock_mysql::MySql;
 use rowlock_postgres::Postgres;
 use rowlock_sqlite::Sqlite;
@@ -257,7 +257,7 @@ fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
 
 /// Like [`check_reductions`], but only for relative times. Other programs cover the other
 /// reductions.
-fn check_relative_times(program: &LeaseProgram) -> Result<(), String> {
+fn check_relative_times(program: &impl Subject) -> Result<(), String> {
     let all = program.outcomes(Reductions::NONE, InjectedBug::Nothing)?;
     let times = program.outcomes(RELATIVE_TIMES, InjectedBug::Nothing)?;
     compare_exactly(&all, &times, "relative times")?;
@@ -348,9 +348,25 @@ fn random_programs_with_leases_keep_all_outcomes() {
     );
 }
 
+/// A program that sleeps. Its searches have low limits, because clock advances commute with nothing.
+#[derive(Debug)]
+struct Sleeping<'a>(&'a LeaseProgram);
+
+impl Subject for Sleeping<'_> {
+    const COUNTS_STATES: bool = true;
+    const ENUMERATION_MAX: u64 = 1_000;
+
+    fn explorer(&self) -> Explorer {
+        self.0.explorer().limits(Limits {
+            states: 400,
+            ..Limits::default()
+        })
+    }
+}
+
 fn check_sleeps(program: &LeaseProgram) -> Result<(), String> {
-    check_reductions(program)?;
-    check_relative_times(program)
+    check_reductions(&Sleeping(program))?;
+    check_relative_times(&Sleeping(program))
 }
 
 #[test]

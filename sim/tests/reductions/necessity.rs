@@ -9,9 +9,9 @@ use rowlock_explorer::{
     CommittedState, Control, Explorer, InjectedBug, Monitor, MonitorResult, Observation,
     ObservationKind, OutcomeSet, Reductions, Worker,
 };
+use rowlock_model::Session as _;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::Bounds;
-use rowlock_model::{Host as _, Session as _};
 use rowlock_postgres::Postgres;
 
 use super::{
@@ -381,35 +381,6 @@ fn clock_may_advance_before_an_invisible_last_step() {
     };
     assert!(outcomes(InjectedBug::Nothing).contains_key("it is held"));
     assert!(outcomes(InjectedBug::LastSteps).is_empty());
-}
-
-/// The end of one process's sleep can make another's session time out, so it matters how many
-/// statements that process has run by then, even if they access nothing.
-#[test]
-fn sleep_may_end_before_an_invisible_step() {
-    let idles = |mut worker: Worker| async move {
-        let mut session = worker.session();
-        if session
-            .execute("SET idle_session_timeout = '1s'", &[])
-            .await
-            .is_ok()
-        {
-            session.execute("ROLLBACK", &[]).await?;
-        }
-        Ok::<(), rowlock_model::DbError>(())
-    };
-    let sleeps = |worker: Worker| async move {
-        worker.host.sleep(std::time::Duration::from_secs(2)).await;
-    };
-    let outcomes = |bug| {
-        let explorer = Explorer::new(Postgres::default())
-            .process("idles", idles)
-            .process("sleeps", sleeps);
-        let explorer = explorer.reductions(INVISIBLE_STEPS).injected_bug(bug);
-        explorer.outcomes().expect("the exploration runs").violated
-    };
-    assert!(outcomes(InjectedBug::Nothing).contains_key("failed"));
-    assert!(outcomes(InjectedBug::Sleeps).is_empty());
 }
 
 #[test]

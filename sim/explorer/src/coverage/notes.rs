@@ -162,7 +162,12 @@ impl Coverage<'_> {
     /// condition share a note.
     fn skipped_step_notes(&self) -> Vec<String> {
         let mut skipped: Vec<(Option<&str>, Vec<String>)> = Vec::new();
+        // The steps after one that no process gets past need no note of their own.
+        let mut dead_ends = Vec::new();
         for step in self.spec.steps.iter().filter(|step| !step.closes_session) {
+            if dead_ends.contains(&None) || dead_ends.contains(&step.condition) {
+                continue;
+            }
             let statement = self.index.get(&step.name).map(|at| &self.statements[*at]);
             let is_step = |entry: &&SleepCoverage| entry.label.as_ref() == Some(&step.name);
             let is_dead_end = match (statement, self.sleeps.iter().find(is_step)) {
@@ -179,9 +184,8 @@ impl Coverage<'_> {
                     false
                 }
             };
-            // The steps after one that no process gets past need no note of their own.
-            if is_dead_end && step.condition.is_none() {
-                break;
+            if is_dead_end {
+                dead_ends.push(step.condition.clone());
             }
         }
         let note = |(condition, names): (Option<&str>, Vec<String>)| {

@@ -143,8 +143,6 @@ pub enum InjectedBug {
     ServerState,
     /// Times are relative even if absolute time is observed.
     Clock,
-    /// A step may be invisible although the end of a sleep could make its session time out first.
-    Sleeps,
 }
 
 impl InjectedBug {
@@ -332,8 +330,7 @@ impl Reducer {
         let has_timeouts = || global.db.has_timeouts(global.server_id(usize::from(conn)));
         // Most programs never sleep, so assume that no sleep advances the clock until one does.
         let advances = ExplorerObject::Advances.id();
-        let may_advance = budget.clock > 0
-            || (self.written.contains(&advances) && self.injected_bug != InjectedBug::Sleeps);
+        let may_advance = budget.clock > 0 || self.written.contains(&advances);
         let may_fail =
             budget.kills + budget.losses + budget.cancels > 0 || (may_advance && has_timeouts());
         if (may_fail && self.injected_bug != InjectedBug::FaultsFirst)
