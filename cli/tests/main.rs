@@ -2,3 +2,4 @@
 
 mod cmd;
 mod search_modes;
+mod versions;

@@ -7,8 +7,8 @@ use std::process::{Command, Output};
 use std::sync::{Arc, OnceLock};
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::Dialect;
 use rowlock::internals::real::server::{Installed, PostgresServer};
+use rowlock::{DatabaseName, Dialect, MariaDbVersion, PostgresVersion, ServerVersion};
 use tempfile::TempDir;
 
 type TestResult = Result<(), Failed>;
@@ -33,6 +33,12 @@ const DATABASES: [(Dialect, &str); 4] = [
     (Dialect::Sqlite, "sqlite"),
 ];
 
+/// The default versions. All other tests use PostgreSQL 15 and MariaDB 10.11.
+const NEWEST: [ServerVersion; 2] = [
+    ServerVersion::Postgres(PostgresVersion::V18),
+    ServerVersion::MariaDb(MariaDbVersion::V11_8),
+];
+
 /// Returns all tests of the command.
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let is_ignored = |dialect| {
@@ -55,6 +61,17 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     for (name, test) in TESTS {
         let trial = Trial::test(format!("commands::postgres::{name}"), test);
         trials.push(trial.with_ignored_flag(is_ignored(Dialect::Postgres)));
+    }
+    for version in NEWEST {
+        let name = DatabaseName::Version(version).to_string();
+        let is_installed = installed
+            .iter()
+            .any(|server| server.server_version() == Some(version));
+        let trial = Trial::test(
+            format!("commands::{name}::confirms_version_differences"),
+            move || confirms_version_differences(version),
+        );
+        trials.push(trial.with_ignored_flag(!is_installed && !crate::is_live_required()));
     }
     trials
 }
@@ -114,6 +131,9 @@ fn replay_confirms_violations(database: &str, schedules: &Path) -> TestResult {
         let file = path.rsplit('/').next().unwrap_or(&path);
         // Only PostgreSQL can be paused between two row locks.
         let stops = std::fs::read_to_string(&path)?.contains("\ngranularity: row\n");
+        if names_newest_version(&path)? {
+            continue;
+        }
         if file.contains(&suffix) && (!stops || database == "postgres") {
             replay.push(path);
         }
@@ -133,7 +153,44 @@ fn write_schedules() -> TempDir {
     directory
 }
 
+fn names_newest_version(schedule: &str) -> std::io::Result<bool> {
+    let text = std::fs::read_to_string(schedule)?;
+    let header = |version| format!("\ndatabase: {}\n", DatabaseName::Version(version));
+    Ok(NEWEST
+        .iter()
+        .any(|version| text.contains(&header(*version))))
+}
+
+/// The server has the pinned outcomes of its version, and is chosen for the schedules that record
+/// that version.
+fn confirms_version_differences(version: ServerVersion) -> TestResult {
+    let files = "scenarios/regressions/versions";
+    let name = DatabaseName::Version(version).to_string();
+    expect_exit(&rowlock(&["replay", files, "--on", &name]), 0)?;
+    let directory = TempDir::new()?;
+    let schedules = directory.path().display().to_string();
+    let simulator = format!("sim:{name}");
+    let check = [
+        "check",
+        files,
+        "--on",
+        &simulator,
+        "--write-schedules",
+        &schedules,
+    ];
+    expect_exit(&rowlock(&check), 0)?;
+    expect_exit(
+        &rowlock(&["replay", &schedules, "--on", version.dialect().name()]),
+        0,
+    )
+}
+
 fn mirror_agrees(database: &str) -> TestResult {
+    let database = match database {
+        "postgres" => "postgres:15",
+        "mariadb" => "mariadb:10.11",
+        other => other,
+    };
     expect_exit(&rowlock(&["mirror", "scenarios", "--on", database]), 0)
 }
 

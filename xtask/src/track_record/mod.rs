@@ -91,6 +91,9 @@ fn run_json(program: &Path, root: &Path, args: &[String]) -> Result<Vec<Value>, 
     let output = Command::new(program)
         .args(args)
         .args(["--format", "json", "--quiet"])
+        // The record was made on these versions.
+        .env("ROWLOCK_POSTGRES_VERSION", "15")
+        .env("ROWLOCK_MARIADB_VERSION", "10.11")
         .current_dir(root)
         .output()?;
     let text = String::from_utf8(output.stdout)?;

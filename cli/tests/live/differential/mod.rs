@@ -86,7 +86,7 @@ impl Server {
         }
     }
 
-    /// Returns whether the tests for this server are ignored. MariaDB 11.8 is never required.
+    /// Returns whether the tests for this server are ignored.
     fn is_ignored(self, installed: &[Installed]) -> bool {
         let is_installed = installed.iter().any(|server| {
             server.dialect == self.dialect()
@@ -94,7 +94,7 @@ impl Server {
                     .version()
                     .is_none_or(|v| server.version.contains(&format!(" {v}.")))
         });
-        !is_installed && (!crate::is_live_required() || self == Server::MariaDb11)
+        !is_installed && !crate::is_live_required()
     }
 
     /// Starts the real database.

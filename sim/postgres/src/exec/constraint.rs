@@ -1,8 +1,8 @@
 //! Checks the constraints that a new row must satisfy, and inserts its index entries.
 
 use rowlock_engine::clock;
-use rowlock_model::{Row, Value};
-use rowlock_sql_postgres::plan::catalog::{Exclusion, Index, Table};
+use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::catalog::{Column, Exclusion, Index, Table};
 use rowlock_sql_postgres::plan::expr;
 use rowlock_sql_postgres::plan::types::Type;
 
@@ -40,16 +40,34 @@ impl Exec<'_> {
         let old: Row = row.to_vec().into();
         for (i, column) in table.columns.iter().enumerate() {
             if let Some(generated) = &column.generated {
-                row[i] = self.eval_on_row(generated, &old, outer)?;
+                row[i] = self.generated_value(column, generated, &old, outer)?;
             }
         }
         Ok(())
     }
 
+    /// Computes one generated column. The server computes a virtual one only when it is read, so an
+    /// error would be raised by a different statement.
+    pub(super) fn generated_value(
+        &mut self,
+        column: &Column,
+        generated: &expr::Expr,
+        row: &Row,
+        outer: OuterScope<'_>,
+    ) -> Result<Value, Stop> {
+        let value = self.eval_on_row(generated, row, outer);
+        if column.is_virtual && value.is_err() {
+            let feature = "a virtual generated column that cannot be computed";
+            return Err(DbError::unsupported(feature, None).into());
+        }
+        value
+    }
+
     /// Checks `NOT NULL` constraints in column order, then `CHECK` constraints in name order.
     fn check_row(&mut self, table: &Table, row: &Row, outer: OuterScope<'_>) -> Result<(), Stop> {
-        for (column, value) in table.columns.iter().zip(row.iter()) {
-            if column.not_null && value.is_null() && !column.dropped {
+        for (i, (column, value)) in table.columns.iter().zip(row.iter()).enumerate() {
+            let has_constraint = || table.checks.iter().any(|c| c.not_null_column() == Some(i));
+            if value.is_null() && !column.dropped && (column.not_null || has_constraint()) {
                 let row_text = failing_row(table, row);
                 return Err(errors::not_null(&table.name, &column.name, &row_text).into());
             }
@@ -210,6 +228,7 @@ pub(super) fn failing_row(table: &Table, row: &[Value]) -> String {
             continue;
         }
         let mut text = match value {
+            _ if column.is_virtual => "virtual".to_owned(),
             Value::Null => "null".to_owned(),
             other => output_text(other, column.declared.ty),
         };

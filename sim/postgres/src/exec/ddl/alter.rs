@@ -26,7 +26,7 @@ pub(super) fn requires_rewrite(action: &AlterTable) -> bool {
 
 /// Returns whether a new column's value must be computed separately for each row.
 fn has_per_row_value(column: &Column) -> bool {
-    column.generated.is_some()
+    (column.generated.is_some() && !column.is_virtual)
         || column
             .default
             .as_ref()
@@ -126,6 +126,9 @@ impl Exec<'_> {
                     self.set_not_null(&mut table, *column)?;
                 } else {
                     table.columns[*column].not_null = false;
+                    table
+                        .checks
+                        .retain(|check| check.not_null_column() != Some(*column));
                 }
             }
             AlterTable::SetType {
@@ -206,7 +209,9 @@ impl Exec<'_> {
                 _ if has_per_row_value(column) && !self.store.live(Some(self.session), version) => {
                     Value::Null
                 }
-                (Some(generated), _) => self.eval_on_row(generated, &row, EMPTY_SCOPE)?,
+                (Some(generated), _) => {
+                    self.generated_value(column, generated, &row, EMPTY_SCOPE)?
+                }
                 (None, Some(default)) => self.evaluate(default, &[], EMPTY_SCOPE)?,
                 (None, None) => Value::Null,
             };
@@ -305,6 +310,9 @@ impl Exec<'_> {
 
     /// Checks that every existing row satisfies a check constraint.
     fn validate_check(&mut self, table: &Table, check: &Check) -> Result<(), Stop> {
+        if let Some(column) = check.not_null_column() {
+            return self.set_not_null(&mut table.clone(), column);
+        }
         for (_, row) in self.live_rows(table.id) {
             let bound = [BoundRow::computed(row)];
             let holds =
@@ -379,7 +387,10 @@ impl Exec<'_> {
         cascade: bool,
     ) -> Result<(), Stop> {
         if let Some(at) = table.checks.iter().position(|c| c.name == *name) {
-            table.checks.remove(at);
+            if let Some(column) = table.checks.remove(at).not_null_column() {
+                // `SET NOT NULL` only validates a constraint that the column already has.
+                table.columns[column].not_null = false;
+            }
         } else if let Some(at) = table.exclusions.iter().position(|e| e.name == *name) {
             table.exclusions.remove(at);
         } else if let Some(at) = table.foreign_keys.iter().position(|k| k.name == *name) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_postgres::plan::catalog::Timing;
+use rowlock_sql_postgres::plan::catalog::{Table, Timing};
 use rowlock_sql_postgres::plan::types::Type;
 
 use super::frame::{Datum, Frame, Record, Slot, SlotType, row_type_columns};
@@ -113,6 +113,23 @@ impl Exec<'_> {
     }
 }
 
+/// Replaces the values of virtual generated columns, which triggers do not see, by nulls.
+fn without_virtual(table: &Table, row: Row) -> Row {
+    if !table.columns.iter().any(|column| column.is_virtual) {
+        return row;
+    }
+    let values = row.iter().zip(&table.columns);
+    values
+        .map(|(value, column)| {
+            if column.is_virtual {
+                Value::Null
+            } else {
+                value.clone()
+            }
+        })
+        .collect()
+}
+
 /// Builds the trigger variables `NEW`, `OLD` and `TG_*`.
 fn trigger_variables(firing: TriggerContext<'_>) -> Vec<Slot> {
     let trigger = firing.trigger;
@@ -121,7 +138,8 @@ fn trigger_variables(firing: TriggerContext<'_>) -> Vec<Slot> {
         shape: SlotType::Row(Arc::clone(&columns)),
         value: Datum::Record(Some(Record {
             columns: Arc::clone(&columns),
-            row: row.map(|row| Exec::live_values(firing.table, &row)),
+            row: row
+                .map(|row| Exec::live_values(firing.table, &without_virtual(firing.table, row))),
         })),
         ..Slot::value(name, Type::Record, Value::Null)
     };

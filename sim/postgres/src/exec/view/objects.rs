@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Value};
+use rowlock_model::{DbError, PostgresVersion, Value};
 use rowlock_sql_postgres::plan::catalog::{Table, VirtualTable};
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
 use rowlock_sql_postgres::plan::types::Type;
@@ -130,16 +130,32 @@ pub(super) fn catalog(name: &str) -> Option<VirtualTable> {
 
 /// Returns the constraints of a table as tuples of name, `contype` letter and `constraint_type`
 /// text.
-fn constraints(table: &Table) -> Vec<(&Arc<str>, &'static str, &'static str)> {
+fn constraints(
+    table: &Table,
+    version: PostgresVersion,
+) -> Vec<(Arc<str>, &'static str, &'static str)> {
     let keys = table.indexes.iter().filter(|index| index.constraint);
     let keys = keys.map(|index| match index.primary {
         true => (&index.name, "p", "PRIMARY KEY"),
         false => (&index.name, "u", "UNIQUE"),
     });
-    let checks = table.checks.iter().map(|c| (&c.name, "c", "CHECK"));
+    let letter = |is_not_null| if is_not_null { "n" } else { "c" };
+    let checks = table
+        .checks
+        .iter()
+        .map(|c| (&c.name, letter(c.is_not_null), "CHECK"));
     let foreign = table.foreign_keys.iter();
     let foreign = foreign.map(|key| (&key.name, "f", "FOREIGN KEY"));
-    keys.chain(checks).chain(foreign).collect()
+    let named = keys.chain(checks).chain(foreign);
+    let named = named.map(|(name, letter, kind)| (Arc::clone(name), letter, kind));
+    // Since PostgreSQL 18, `NOT NULL` on a column is a constraint with a generated name.
+    let columns = table.columns.iter().enumerate().filter(|(i, column)| {
+        let is_named = table.checks.iter().any(|c| c.not_null_column() == Some(*i));
+        version >= PostgresVersion::V18 && column.not_null && !is_named
+    });
+    let name = |column: &str| format!("{}_{column}_not_null", table.name).into();
+    let not_null = columns.map(|(_, column)| (name(&column.name), "n", "CHECK"));
+    not_null.chain(named).collect()
 }
 
 /// Returns the `pg_class.relkind` letter of a table.
@@ -237,15 +253,23 @@ fn rows(schema: &Schema, name: &str) -> Vec<Value> {
             .map(|(t, trigger)| row([id(t.id.0), text(&trigger.name)]))
             .collect(),
         "pg_constraint" => stored()
-            .flat_map(|t| constraints(t).into_iter().map(move |c| (t, c)))
-            .map(|(t, (name, kind, _))| row([text(name), id(t.id.0), Value::text(kind)]))
+            .flat_map(|t| {
+                constraints(t, schema.server_version)
+                    .into_iter()
+                    .map(move |c| (t, c))
+            })
+            .map(|(t, (name, kind, _))| row([text(&name), id(t.id.0), Value::text(kind)]))
             .collect(),
         "information_schema.table_constraints" => stored()
-            .flat_map(|t| constraints(t).into_iter().map(move |c| (t, c)))
+            .flat_map(|t| {
+                constraints(t, schema.server_version)
+                    .into_iter()
+                    .map(move |c| (t, c))
+            })
             .map(|(t, (name, _, kind))| {
                 let home = text(&t.schema);
                 let kind = Value::text(kind);
-                row([home.clone(), text(name), home, text(&t.name), kind])
+                row([home.clone(), text(&name), home, text(&t.name), kind])
             })
             .collect(),
         "pg_extension" => {
@@ -280,7 +304,15 @@ fn rows(schema: &Schema, name: &str) -> Vec<Value> {
                     text(&t.name),
                     text(&column.name),
                     Value::Int(i as i64 + 1),
-                    Value::text(if column.not_null { "NO" } else { "YES" }),
+                    Value::text(
+                        if column.not_null
+                            || t.checks.iter().any(|c| c.not_null_column() == Some(i))
+                        {
+                            "NO"
+                        } else {
+                            "YES"
+                        },
+                    ),
                 ])
             })
             .collect(),

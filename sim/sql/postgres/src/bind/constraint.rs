@@ -6,8 +6,10 @@ use sqlparser::ast::{self, TableConstraint};
 use super::ddl::plain_column;
 use super::from::name_offset;
 use super::table::{NewTable, deferral};
+use super::version::reject_virtual_columns;
 use super::{Binder, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::control::TableLockMode;
+use crate::parse::newer::{NOT_NULL_MARKER, marked};
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::{
     Check, Index, IndexKey, IndexMethod, ReferentialAction, RelationId, Table,
@@ -64,6 +66,12 @@ impl Binder<'_> {
         let mut keys = Vec::with_capacity(spec.columns.len());
         for column in &spec.columns {
             let index = self.key_column(new, column)?;
+            let kind = if spec.primary {
+                "primary keys"
+            } else {
+                "unique constraints"
+            };
+            reject_virtual_columns(&new.table, [index], kind)?;
             if spec.primary {
                 new.table.columns[index].not_null = true;
             }
@@ -136,6 +144,10 @@ impl Binder<'_> {
             enforced,
         } = check;
         reject_if(enforced.is_some(), "ENFORCED", self.begin)?;
+        if let Some((column, at)) = marked(expr, NOT_NULL_MARKER) {
+            let name = name.or(own_name.as_ref().map(ident));
+            return self.not_null_constraint(new, name, column, at);
+        }
         let typed = self.row_expr(&new.table, "check constraints", expr)?;
         let condition = self.condition(typed, "CHECK")?;
         let mut columns: Vec<u32> = Vec::new();
@@ -162,6 +174,7 @@ impl Binder<'_> {
             name: name.into(),
             expr: condition,
             validated: true,
+            is_not_null: false,
         });
         // The server evaluates check constraints in name order.
         new.table.checks.sort_by(|a, b| a.name.cmp(&b.name));
@@ -213,6 +226,8 @@ impl Binder<'_> {
                 }
             }
         }
+        let own_columns = own_constraints.iter().copied();
+        reject_virtual_columns(&new.table, own_columns, "foreign key constraints")?;
         let (schema, parent_name) = self.split_name(foreign_table, at)?;
         let is_self_reference = *parent_name == *new.table.name
             && schema.is_none_or(|schema| *schema == *new.table.schema);

@@ -4,7 +4,6 @@
 use rowlock_model::{DbError, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
-use super::literal::number;
 use super::{Binder, Typed, constant, end_offset, error, reject_if, start_offset, unsupported};
 use crate::plan::expr::function::Side;
 use crate::plan::expr::{Expr, Function};
@@ -335,7 +334,7 @@ impl Binder<'_> {
                 if let ast::Expr::Value(value) = inner
                     && let ast::Value::Number(text, false) = &value.value
                 {
-                    return number(&format!("-{text}"), at);
+                    return self.number(&format!("-{text}"), at);
                 }
                 let typed = self.expr(inner)?;
                 self.negate(typed, at)

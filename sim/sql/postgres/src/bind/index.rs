@@ -8,6 +8,7 @@ use sqlparser::ast;
 use super::ddl::bound_ddl;
 use super::from::name_offset;
 use super::table::{NewTable, last_ident};
+use super::version::{columns_read, reject_virtual_columns};
 use super::{Binder, BoundStatement, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::plan::catalog::{Index, IndexKey, IndexMethod, RelationId, Table};
@@ -98,6 +99,12 @@ impl Binder<'_> {
             }
             None => None,
         };
+        let read = keys
+            .iter()
+            .map(|key| &key.expr)
+            .chain(&filter)
+            .flat_map(columns_read);
+        reject_virtual_columns(&table, read.chain(included.iter().copied()), "indexes")?;
         let name = match name {
             Some(name) => self.split_name(name, at)?.1,
             None => {

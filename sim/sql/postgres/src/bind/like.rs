@@ -37,7 +37,7 @@ impl Binder<'_> {
             }
             column.sequence = None;
             if !includes("GENERATED") {
-                column.generated = None;
+                (column.generated, column.is_virtual) = (None, false);
             }
             map[at] = new.table.columns.len();
             new.table.columns.push(column);

@@ -1,6 +1,6 @@
 //! Binds literals and parameters.
 
-use rowlock_model::{DbError, Value};
+use rowlock_model::{DbError, PostgresVersion, Value};
 use sqlparser::ast;
 
 use super::{Binder, Typed, constant, error, reject_if, unsupported};
@@ -21,7 +21,7 @@ impl Binder<'_> {
             ast::Value::Boolean(b) => Ok(constant(Value::Bool(*b), Type::Bool, at)),
             ast::Value::Number(text, long) => {
                 reject_if(*long, "numbers with a suffix", at)?;
-                number(text, at)
+                self.number(text, at)
             }
             ast::Value::SingleQuotedString(s) | ast::Value::EscapedStringLiteral(s) => open(s),
             ast::Value::UnicodeStringLiteral(s) => open(s),
@@ -35,6 +35,32 @@ impl Binder<'_> {
                 Ok(constant(Value::text(digits), Type::Bit, at))
             }
             _ => unsupported("this form of literal", at),
+        }
+    }
+
+    /// Binds a numeric literal. Underscores and the prefixes `0x`, `0o` and `0b` require
+    /// PostgreSQL 16.
+    pub(super) fn number(&self, text: &str, at: usize) -> Result<Typed, DbError> {
+        let (sign, digits) = text.split_at(usize::from(text.starts_with('-')));
+        let radix = match digits.get(..2).map(str::to_ascii_lowercase).as_deref() {
+            Some("0x") => 16,
+            Some("0o") => 8,
+            Some("0b") => 2,
+            _ if digits.contains('_') => 10,
+            _ => return number(text, at),
+        };
+        if !self.is_at_least(PostgresVersion::V16) || digits.contains("__") || digits.ends_with('_')
+        {
+            let message = format!("trailing junk after numeric literal at or near \"{digits}\"");
+            return error("42601", message, at);
+        }
+        let digits = digits.replace('_', "");
+        if radix == 10 {
+            return number(&format!("{sign}{digits}"), at);
+        }
+        match u128::from_str_radix(&digits[2..], radix) {
+            Ok(value) => number(&format!("{sign}{value}"), at),
+            Err(_) => unsupported("this numeric literal", at),
         }
     }
 
@@ -101,7 +127,7 @@ impl Binder<'_> {
 }
 
 /// Binds a numeric literal as the first of `integer`, `bigint` and `numeric` that can represent it.
-pub(super) fn number(text: &str, at: usize) -> Result<Typed, DbError> {
+fn number(text: &str, at: usize) -> Result<Typed, DbError> {
     if let Ok(i) = text.parse::<i64>() {
         let ty = if i32::try_from(i).is_ok() {
             Type::Int4

@@ -361,6 +361,8 @@ impl Binder<'_> {
                     generation_expr_mode: Some(ast::GeneratedExpressionMode::Stored),
                     generated_keyword: _,
                 } => {
+                    let (tree, is_virtual) = self.generation_expr(tree)?;
+                    new.table.columns[column].is_virtual = is_virtual;
                     let at = start_offset(tree, self.begin);
                     let typed = self.row_expr(&new.table, "column generation expressions", tree)?;
                     let target = new.table.columns[column].declared;
@@ -430,6 +432,7 @@ pub(super) fn bare_column(name: &str, declared: DeclaredType) -> Column {
         not_null: false,
         default: None,
         generated: None,
+        is_virtual: false,
         sequence: None,
         identity: None,
         dropped: false,

@@ -1,8 +1,14 @@
 //! The syntax and functions that depend on the server's version.
 
 use rowlock_model::{DbError, PostgresVersion};
+use sqlparser::ast;
 
-use super::{Binder, error};
+use super::table::NewTable;
+use super::{Binder, error, reject_if, unsupported};
+use crate::parse::newer::{VIRTUAL_MARKER, marked};
+use crate::plan::catalog::{Check, Table};
+use crate::plan::expr::Expr;
+use crate::plan::walk;
 
 /// The functions that were added after PostgreSQL 15, or that got new signatures, by the version
 /// that added them (from `pg_proc`). Names that start with `pg_` or `json` and internal support
@@ -69,6 +75,54 @@ impl Binder<'_> {
         lists.any(|(since, names)| self.is_at_least(*since) && names.contains(&name))
     }
 
+    /// Returns the expression of a generated column, and whether the column is virtual, which
+    /// requires PostgreSQL 18.
+    pub(super) fn generation_expr<'t>(
+        &self,
+        tree: &'t ast::Expr,
+    ) -> Result<(&'t ast::Expr, bool), DbError> {
+        let Some((tree, at)) = marked(tree, VIRTUAL_MARKER) else {
+            return Ok((tree, false));
+        };
+        let rest = self.text.get(at..).unwrap_or_default();
+        let word = rest.split(|c: char| !c.is_ascii_alphabetic()).next();
+        let token = word.filter(|word| !word.is_empty()).or(rest.get(..1));
+        let token = token.unwrap_or_default().to_ascii_lowercase();
+        self.require_syntax(PostgresVersion::V18, &token, at)?;
+        Ok((tree, true))
+    }
+
+    /// Adds a `NOT NULL` table constraint, which requires PostgreSQL 18.
+    pub(super) fn not_null_constraint(
+        &mut self,
+        new: &mut NewTable,
+        name: Option<String>,
+        column: &ast::Expr,
+        at: usize,
+    ) -> Result<(), DbError> {
+        self.require_syntax(PostgresVersion::V18, "not", at)?;
+        let expr = self.row_expr(&new.table, "check constraints", column)?.expr;
+        let Expr::Column { column, .. } = expr else {
+            return unsupported("this NOT NULL constraint", at);
+        };
+        let (table, column) = (&new.table, column as usize);
+        let mut existing = table.checks.iter().filter_map(Check::not_null_column);
+        let is_second = table.columns[column].not_null || existing.any(|other| other == column);
+        reject_if(is_second, "a second NOT NULL constraint on a column", at)?;
+        let base = format!("{}_{}_not_null", table.name, table.columns[column].name);
+        let name = name.unwrap_or_else(|| self.choose_name(new, &base));
+        new.table.checks.push(Check {
+            name: name.into(),
+            expr: Expr::IsNull {
+                expr: Box::new(expr),
+                negated: true,
+            },
+            validated: true,
+            is_not_null: true,
+        });
+        Ok(())
+    }
+
     /// Returns the syntax error of servers older than `since`, at the first occurrence of `keyword`
     /// from byte offset `from` on.
     pub(super) fn require_syntax(
@@ -89,4 +143,30 @@ impl Binder<'_> {
             at,
         )
     }
+}
+
+/// Returns the positions of the columns that an expression over one row reads.
+pub(super) fn columns_read(expr: &Expr) -> Vec<usize> {
+    let mut columns = Vec::new();
+    walk::expr(&mut expr.clone(), 0, &mut |e, _| {
+        if let Expr::Column { column, .. } = e {
+            columns.push(*column as usize);
+        }
+        true
+    });
+    columns
+}
+
+/// Returns 0A000 if one of `columns` is a virtual generated column. `objects` names what would be
+/// created on it, in the plural.
+pub(super) fn reject_virtual_columns(
+    table: &Table,
+    columns: impl IntoIterator<Item = usize>,
+    objects: &str,
+) -> Result<(), DbError> {
+    if columns.into_iter().any(|c| table.columns[c].is_virtual) {
+        let message = format!("{objects} on virtual generated columns are not supported");
+        return Err(DbError::postgres("0A000", message));
+    }
+    Ok(())
 }

@@ -164,7 +164,7 @@ fn parse_one(
     }
     let mut folded = locks::encode(text, part)?;
     arbiter::encode(&mut folded);
-    newer::encode_returning_aliases(&mut folded);
+    newer::encode(&mut folded);
     compat::reject_foreign_syntax(text, &mut folded, next)?;
     let gap = compat::unsupported_syntax_error(&folded);
     procedure::rewrite_as_function(&mut folded);

@@ -36,6 +36,9 @@ pub struct Column {
     /// `GENERATED ALWAYS AS (..) STORED`: computed from the new row at range-table index 0, after
     /// defaults and before checks.
     pub generated: Option<Expr>,
+    /// Whether the generated column is `VIRTUAL`. The server computes it on reading. The simulator
+    /// stores it, which gives the same values because the expression is immutable.
+    pub is_virtual: bool,
     /// The sequence that a serial or identity column owns.
     pub sequence: Option<Arc<str>>,
     /// The kind of identity column, if it is one.
@@ -65,6 +68,21 @@ pub struct Check {
     /// Whether all rows are known to satisfy the constraint. `false` after `NOT VALID`, until it is
     /// validated.
     pub validated: bool,
+    /// Whether this is a `NOT NULL` table constraint, whose predicate is `column IS NOT NULL`.
+    pub is_not_null: bool,
+}
+
+impl Check {
+    /// Returns the position of the column, if this is a `NOT NULL` table constraint.
+    pub fn not_null_column(&self) -> Option<usize> {
+        match &self.expr {
+            Expr::IsNull { expr, .. } if self.is_not_null => match **expr {
+                Expr::Column { column, .. } => Some(column as usize),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
 }
 
 /// An `EXCLUDE` constraint: no two rows may satisfy all of its operators.

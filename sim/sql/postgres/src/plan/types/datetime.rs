@@ -290,6 +290,9 @@ pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
     if lower.starts_with('p') {
         return Err(DbError::unsupported("intervals in ISO 8601 form", None));
     }
+    if lower.trim_start_matches(['+', '-']) == "infinity" {
+        return Err(DbError::unsupported("infinite intervals", None));
+    }
     let bad = || invalid(Type::Interval, text);
     let mut sum = IntervalBuilder::default();
     let mut words = split_interval(&lower).ok_or_else(bad)?;
