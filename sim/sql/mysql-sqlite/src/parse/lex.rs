@@ -84,27 +84,6 @@ struct Lexer<'t> {
     in_executable_comment: bool,
 }
 
-/// Returns whether the optimizer hints contain nothing but `MAX_EXECUTION_TIME`.
-fn is_time_limit_hint(hints: &str) -> bool {
-    let hints = hints
-        .split_once("*/")
-        .map_or(hints, |(hints, _)| hints)
-        .trim();
-    let number = hints
-        .to_ascii_uppercase()
-        .strip_prefix("MAX_EXECUTION_TIME")
-        .and_then(|rest| {
-            Some(
-                rest.trim()
-                    .strip_prefix('(')?
-                    .strip_suffix(')')?
-                    .trim()
-                    .to_owned(),
-            )
-        });
-    hints.is_empty() || number.is_some_and(|number| number.parse::<u32>().is_ok())
-}
-
 impl Lexer<'_> {
     fn is_sqlite(&self) -> bool {
         self.dialect == Dialect::Sqlite
@@ -145,12 +124,6 @@ impl Lexer<'_> {
             if line_comment {
                 self.at += rest.find('\n').unwrap_or(rest.len());
             } else if rest.starts_with("/*") {
-                if self.dialect == Dialect::MySql
-                    && let Some(hints) = rest.strip_prefix("/*+")
-                    && !is_time_limit_hint(hints)
-                {
-                    return errors::unsupported("an optimizer hint", self.at);
-                }
                 if let Some(text) = self.executable_comment_start(rest) {
                     self.at += text;
                     self.in_executable_comment = true;

@@ -11,6 +11,7 @@ mod ddl;
 mod declare;
 mod expr;
 pub(crate) mod lex;
+mod optimizer_hint;
 mod primary;
 mod program;
 mod program_body;
@@ -31,6 +32,7 @@ use crate::errors;
 use crate::plan::program::{IntoTarget, Scope};
 use ast::{Ident, Statement, TableName};
 use lex::{Token, TokenKind};
+pub use optimizer_hint::OptimizerHint;
 use program::ProgramBuilder;
 pub(super) use program::trigger_row;
 pub(super) use table::COLUMN_OPTIONS;
@@ -52,6 +54,8 @@ pub struct Parsed {
     pub tree: Statement,
     /// The variables in scope, if the statement is in a stored program.
     pub scope: Option<Arc<Scope>>,
+    /// The optimizer hints of all query blocks, in source order (MySQL).
+    pub hints: Vec<OptimizerHint>,
 }
 
 impl Parsed {
@@ -103,13 +107,16 @@ pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
         parser.draft = None;
         let tree = parser.top_level_statement().and_then(|tree| {
             if parser.is_symbol(";") || (parser.is_end() && parser.lexer_error.is_none()) {
-                Ok(tree)
+                let mut hints = parser.optimizer_hints(offset)?;
+                // The hints in a stored program belong to its individual statements.
+                hints.retain(|_| !matches!(tree, Statement::CreateProgram { .. }));
+                Ok((tree, hints))
             } else {
                 Err(parser.error())
             }
         });
         let failed = tree.is_err();
-        statements.push(tree.map(|tree| Parsed {
+        statements.push(tree.map(|(tree, hints)| Parsed {
             text: Arc::clone(&text),
             offset,
             end: parser.last_end(),
@@ -117,6 +124,7 @@ pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
             params: parser.params,
             tree,
             scope: None,
+            hints,
         }));
         if failed {
             return statements;

@@ -58,6 +58,8 @@ impl Parser<'_> {
             params: 0,
             tree,
             scope: scope.map(Arc::new),
+            // A malformed hint fails the statement that creates the program.
+            hints: self.optimizer_hints(offset).unwrap_or_default(),
         })
     }
 

@@ -81,6 +81,7 @@ impl Parser<'_> {
             params: 0,
             tree,
             scope: None,
+            hints: Vec::new(),
         })
     }
 
