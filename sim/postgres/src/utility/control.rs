@@ -349,7 +349,10 @@ impl Postgres {
             false => TableLockMode::ShareUpdateExclusive,
         };
         self.open_transaction(session, attempt);
-        self.lock_tables(session, tables, mode, WaitPolicy::Block, attempt)?;
+        match tables {
+            [] => self.lock_all_tables(session, lock_mode(mode), attempt)?,
+            _ => self.lock_tables(session, tables, mode, WaitPolicy::Block, attempt)?,
+        }
         Ok(QueryResult::tag(tag))
     }
 
@@ -772,25 +775,6 @@ impl Postgres {
             return Err(errors::read_only_transaction(tag).into());
         }
         self.first_snapshot(session, modes)?;
-        Ok(())
-    }
-
-    /// Rejects `ONLY` on a table that has partitions or child tables.
-    fn reject_only_with_children(
-        &mut self,
-        session: SessionId,
-        tables: &[RelationName],
-    ) -> Result<(), DbError> {
-        let schema = self.schema(session);
-        for name in tables {
-            if let Some(Relation::Table(table)) =
-                schema.relation(name.schema.as_deref(), &name.name)
-                && descendants(&*schema, &table).len() > 1
-            {
-                let feature = "LOCK TABLE ONLY on a table with partitions or child tables";
-                return Err(DbError::unsupported(feature, Some(name.position)));
-            }
-        }
         Ok(())
     }
 

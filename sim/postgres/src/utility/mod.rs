@@ -7,3 +7,4 @@ pub(crate) mod cursor;
 pub(crate) mod explain;
 pub(crate) mod role;
 pub(crate) mod sequence;
+mod table_list;

@@ -132,9 +132,10 @@ impl Binder<'_> {
         let ast::CheckConstraint {
             name: own_name,
             expr,
-            no_inherit: _,
+            no_inherit,
             enforced,
         } = check;
+        reject_if(*no_inherit, "NO INHERIT", self.begin)?;
         reject_if(enforced.is_some(), "ENFORCED", self.begin)?;
         let typed = self.row_expr(&new.table, "check constraints", expr)?;
         let condition = self.condition(typed, "CHECK")?;

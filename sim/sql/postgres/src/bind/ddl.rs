@@ -428,11 +428,18 @@ impl Binder<'_> {
         let mut tables = Vec::with_capacity(table_names.len());
         for ast::TruncateTableTarget {
             name,
-            only: _,
+            only,
             has_asterisk: _,
         } in table_names
         {
-            tables.push(self.existing_table(name)?);
+            let table = self.existing_table(name)?;
+            let has_children = super::inherit::descendants(self.catalog, &table).len() > 1;
+            reject_if(
+                *only && has_children,
+                "TRUNCATE ONLY on a table with partitions or child tables",
+                at,
+            )?;
+            tables.push(table);
         }
         let ddl = Ddl::Truncate {
             tables,
