@@ -140,9 +140,10 @@ impl Binder<'_> {
         let ast::CheckConstraint {
             name: own_name,
             expr,
-            no_inherit: _,
+            no_inherit,
             enforced,
         } = check;
+        reject_if(*no_inherit, "NO INHERIT", self.begin)?;
         reject_if(enforced.is_some(), "ENFORCED", self.begin)?;
         if let Some((column, at)) = marked(expr, NOT_NULL_MARKER) {
             let name = name.or(own_name.as_ref().map(ident));
