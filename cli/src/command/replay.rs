@@ -124,7 +124,9 @@ fn replay_with_retries(
         if let Some(simulated) = simulated.as_deref_mut().filter(|_| diverged) {
             let allowed = find_matching_branch(simulated, script, &run, false);
             if let Ok(allowed) = allowed {
-                run.classify_divergence(allowed.difference.is_none());
+                // The simulator's default branch follows the schedule. If the server matches that
+                // branch, the order was right and the expected outcome is wrong.
+                run.classify_divergence(allowed.difference.is_none() && allowed.other_branch);
             }
         }
         if number >= tries || !run.took_other_branch() {

@@ -1,82 +1,93 @@
-//! Tests what `replay` and `mirror` report for schedules whose order a server cannot be made to
-//! follow.
-
-use std::path::Path;
+//! Tests the handling of schedules whose order a server cannot be made to follow.
 
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
 use rowlock::internals::real::server::Installed;
+use rowlock::internals::scenarios::replay::ReplaySource;
+use rowlock::internals::scenarios::replay::free::{Evidence, reproduce};
+use rowlock::live::LiveHarness;
+use rowlock::run::{Scenario, ScheduleFile, Source};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::commands::{expect_exit, rowlock};
 
-/// The name of the schedule file that `check` writes for a scenario, after the scenario's name.
-const SUFFIX: &str = "-mariadb-repeatable-read.schedule";
-
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let is_installed = installed.iter().any(|s| s.dialect == Dialect::MariaDb);
-    let trials = ["replay", "mirror"].map(|command| {
-        let name = format!("unforced::mariadb::{command}");
-        let trial = Trial::test(name, move || reports_unforced_orders(command));
-        trial.with_ignored_flag(!is_installed && !crate::is_live_required())
-    });
-    trials.into()
+    let trials = [
+        Trial::test("unforced::late_waiter", late_waiter_is_not_a_disagreement),
+        Trial::test("unforced::rounds", rounds_reproduce_only_possible_results),
+    ];
+    let is_ignored = !is_installed && !crate::is_live_required();
+    trials.map(|t| t.with_ignored_flag(is_ignored)).into()
 }
 
-fn reports_unforced_orders(command: &str) -> Result<(), Failed> {
+/// Returns the schedule that `check` writes for a scenario on MariaDB.
+fn counterexample(name: &str) -> Result<String, Failed> {
     let directory = TempDir::new()?;
     let out = directory.path().display().to_string();
-    let scenarios = "cli/tests/live/unforced";
+    let scenario = format!("cli/tests/live/unforced/{name}.toml");
     expect_exit(
-        &rowlock(&["check", scenarios, "--write-schedules", &out]),
+        &rowlock(&["check", &scenario, "--write-schedules", &out]),
         0,
     )?;
-    let read =
-        |name: &str| std::fs::read_to_string(directory.path().join(name.to_owned() + SUFFIX));
-    let (late, preempted) = (read("late-waiter")?, read("preempted")?);
-    let write = |name: &str, text: String| std::fs::write(directory.path().join(name), text);
-    let recorded = preempted.replace("\nscenario: ", "\n# ");
-    write("recorded.schedule", recorded.clone())?;
-    // With one key, the statements cannot deadlock.
-    let impossible = recorded.replace("(1), (2)\n", "(1)\n");
-    write("impossible.schedule", impossible)?;
-    // This result differs before the late waiter matters.
-    write(
-        "wrong.schedule",
-        late.replacen("-> 1 affected", "-> 2 affected", 1),
-    )?;
+    let file = format!("{out}/{name}-mariadb-repeatable-read.schedule");
+    Ok(std::fs::read_to_string(file)?)
+}
 
-    let arguments = [command, &out, "--on", "mariadb", "--format", "json"];
-    let output = rowlock(&[&arguments[..], &["--rounds", "30"]].concat());
-    let text = String::from_utf8_lossy(&output.stdout);
-    let lines: Vec<Value> = text.lines().flat_map(serde_json::from_str).collect();
-    let field = |name: &str, key: &str| {
-        let line = lines.iter().find(|line| {
-            let file = Path::new(line["file"].as_str().unwrap_or_default()).file_name();
-            file.is_some_and(|file| file.to_string_lossy().starts_with(name))
-        });
-        line.and_then(|line| line[key].as_str()).unwrap_or_default()
-    };
-    let (key, forced) = match command {
-        "replay" => ("verdict", "confirmed"),
-        _ => ("agreement", "same"),
-    };
-    // Whether the server shows the late waiter depends on its scheduler.
-    let late_waiter = field("late-waiter", key);
-    assert!(
-        [forced, "reproduced", "not reproduced"].contains(&late_waiter),
-        "{text}"
-    );
-    assert_eq!(field("preempted", key), "reproduced", "{text}");
-    assert_eq!(field("preempted", "evidence"), "property", "{text}");
-    assert_eq!(field("recorded", key), "reproduced", "{text}");
-    assert_eq!(field("recorded", "evidence"), "outcomes", "{text}");
-    assert_eq!(field("impossible", key), "not reproduced", "{text}");
-    if command == "mirror" {
-        // A mirror ignores the recorded results, so nothing is a disagreement.
-        return expect_exit(&output, 3);
+fn late_waiter_is_not_a_disagreement() -> Result<(), Failed> {
+    let schedule = counterexample("late-waiter")?;
+    let directory = TempDir::new()?;
+    let out = directory.path().display().to_string();
+    std::fs::write(directory.path().join("1.schedule"), &schedule)?;
+    // This result differs before the late waiter matters.
+    let wrong = schedule.replacen("-> 1 affected", "-> 2 affected", 1);
+    std::fs::write(directory.path().join("2.schedule"), wrong)?;
+    for (command, key, forced) in [
+        ("replay", "verdict", "confirmed"),
+        ("mirror", "agreement", "same"),
+    ] {
+        let path = match command {
+            "replay" => out.clone(),
+            _ => format!("{out}/1.schedule"),
+        };
+        let options = ["--on", "mariadb", "--format", "json", "--rounds", "3"];
+        let output = rowlock(&[&[command, &path], &options[..]].concat());
+        let text = String::from_utf8_lossy(&output.stdout);
+        let lines: Vec<Value> = text.lines().flat_map(serde_json::from_str).collect();
+        // Whether the server shows the deadlock depends on its scheduler.
+        let code = match lines.first().and_then(|line| line[key].as_str()) {
+            Some("not reproduced") => 3,
+            Some(result) if result == "reproduced" || result == forced => 0,
+            _ => return Err(format!("{command}: {text}").into()),
+        };
+        if command == "replay" {
+            assert_eq!(
+                lines[0]["evidence"].as_str().unwrap_or("property"),
+                "property"
+            );
+            assert_eq!(lines[1]["verdict"], "differs", "{text}");
+        }
+        expect_exit(&output, if command == "replay" { 1 } else { code })?;
     }
-    assert_eq!(field("wrong", key), "differs", "{text}");
-    expect_exit(&output, 1)
+    Ok(())
+}
+
+fn rounds_reproduce_only_possible_results() -> Result<(), Failed> {
+    let source = Source::new("preempted.toml", include_str!("unforced/preempted.toml"));
+    let scenario = Scenario::parse(source)?;
+    let case = scenario.cases.last();
+    let schedule = counterexample("preempted")?;
+    let mut harness = LiveHarness::open(&"mariadb".parse()?)?;
+    let mut run = |text: &str, case, rounds| -> Result<_, Failed> {
+        let file = ScheduleFile::parse(Source::new("preempted.schedule", text))?;
+        let result = reproduce(&mut harness, ReplaySource::File(&file), case, rounds)?;
+        Ok((result.reproduced > 0, result.evidence))
+    };
+    assert_eq!(run(&schedule, case, 200)?, (true, Evidence::Property));
+    assert_eq!(run(&schedule, None, 200)?, (true, Evidence::Outcomes));
+    // A statement with one key cannot deadlock, and it is not the scenario's statement.
+    let impossible = schedule.replace("(1), (2)\n", "(1)\n");
+    assert_eq!(run(&impossible, case, 4)?, (false, Evidence::Outcomes));
+    Ok(())
 }

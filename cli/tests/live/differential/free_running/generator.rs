@@ -42,17 +42,21 @@ pub(super) struct Program {
 }
 
 impl Program {
-    /// Generates a program. A `large` one may have a third process, delete rows and use the
-    /// SERIALIZABLE level.
-    pub(super) fn random(rng: &mut Rng, dialect: Dialect, is_large: bool) -> Program {
+    /// Generates a program. A `large` one may delete rows and use the SERIALIZABLE level.
+    /// `operations` holds the number of operations of each process.
+    pub(super) fn random(
+        rng: &mut Rng,
+        dialect: Dialect,
+        operations: &[usize],
+        is_large: bool,
+    ) -> Program {
         let levels = ["read committed", "repeatable read", "serializable"];
         let mut program = Program {
             isolation: rng.pick(&levels[..2 + usize::from(is_large)]),
             processes: String::new(),
             statements: 0,
         };
-        let count = 2 + usize::from(is_large && rng.chance(25));
-        for number in 1..=count {
+        for (number, &operations) in (1..).zip(operations) {
             let mut process = Process {
                 number,
                 dialect,
@@ -63,7 +67,6 @@ impl Program {
                 process.step("BEGIN", None, None);
             }
             // Neighboring processes prefer opposite orders of rows, which provokes deadlocks.
-            let operations = if count == 3 { 1 + rng.below(2) } else { 2 };
             for position in 0..operations {
                 let row = 1 + (number + position + usize::from(rng.chance(20))) % 2;
                 process.operation(rng, row, is_large);

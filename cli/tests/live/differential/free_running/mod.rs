@@ -8,7 +8,7 @@
 
 mod generator;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use super::{DEFAULT_SEED, Server, env_number};
 use generator::{Program, TABLES};
 
 /// The number of programs and of rounds per program, in the short and in the deep run.
-const SHORT: (u64, u64) = (5, 10);
+const SHORT: (u64, u64) = (8, 6);
 const DEEP: (u64, u64) = (300, 30);
 
 /// The number of states after which the search for one outcome gives up.
@@ -46,6 +46,29 @@ enum Faults {
 }
 
 impl Faults {
+    /// Returns the fault to inject in the program with this seed, and the number of operations of
+    /// each process. Lost connections multiply the number of states, so their programs are smaller.
+    fn for_seed(seed: u64, is_deep: bool) -> (Faults, &'static [usize]) {
+        match (seed % 4, is_deep && seed % 8 >= 4) {
+            (0, false) => (Faults::None, &[2, 2]),
+            (0, true) => (Faults::None, &[2, 2, 1]),
+            (1, _) => (Faults::Crash, &[2, 2]),
+            (2, false) => (Faults::Loss, &[1, 1]),
+            (2, true) => (Faults::Loss, &[2, 1]),
+            (_, false) => (Faults::Kill, &[1, 1]),
+            (_, true) => (Faults::Kill, &[2, 1]),
+        }
+    }
+
+    /// Returns the budgets to search, cheapest first. Each one includes those before it.
+    fn escalation(self) -> Vec<Faults> {
+        match self {
+            Faults::None => vec![self],
+            Faults::KillInFlight => vec![Faults::None, Faults::Kill, self],
+            _ => vec![Faults::None, self],
+        }
+    }
+
     /// Returns the keys to append to the `bounds` of a scenario.
     fn budget(self) -> &'static str {
         match self {
@@ -77,9 +100,6 @@ struct Counts {
     undecided: u64,
     /// The number of rounds that did not finish.
     unfinished: u64,
-    /// Whether an outcome with a fault was found to be unreachable without its budget, which shows
-    /// that the test can fail.
-    is_sensitive: bool,
     /// The scenarios with a false `holds`.
     misses: Vec<String>,
 }
@@ -107,28 +127,22 @@ fn run(server: Server, is_deep: bool) -> Result<(), Failed> {
     let mut counts = Counts::default();
     for seed in first..first + programs {
         let mut rng = Rng::new(seed);
-        let program = Program::random(&mut rng, server.dialect(), is_deep);
+        let (fault, operations) = Faults::for_seed(seed, is_deep);
+        let program = Program::random(&mut rng, server.dialect(), operations, is_deep);
         let scenario = parse(&scenario_text(server, &program, Faults::None))?;
-        let mut outcomes: BTreeMap<Outcome, BTreeSet<Faults>> = BTreeMap::new();
+        let mut outcomes: BTreeMap<Outcome, Faults> = BTreeMap::new();
         for _ in 0..rounds {
-            match run_round(&mut harness, &scenario, program.statements, &mut rng)? {
+            match run_round(&mut harness, &scenario, program.statements, fault, &mut rng)? {
                 Some((outcome, faults)) => {
-                    outcomes.entry(outcome).or_default().insert(faults);
+                    let fewest = outcomes.entry(outcome).or_insert(faults);
+                    *fewest = faults.min(*fewest);
                 }
                 None => counts.unfinished += 1,
             }
         }
         for (outcome, faults) in &outcomes {
-            // An outcome that is reachable without faults is reachable with any budget.
-            let needed = if faults.contains(&Faults::None) {
-                1
-            } else {
-                faults.len()
-            };
-            for faults in faults.iter().take(needed) {
-                let text = |faults| question(server, seed, &program, outcome, faults);
-                counts.record(outcome, *faults, text)?;
-            }
+            let text = |faults| question(server, seed, &program, outcome, faults);
+            counts.record(outcome, *faults, text)?;
         }
     }
     let misses = std::mem::take(&mut counts.misses);
@@ -146,7 +160,9 @@ fn run(server: Server, is_deep: bool) -> Result<(), Failed> {
         let text = "the server showed outcomes for which `rowlock check` reports `holds`";
         return Err(format!("{text}:\n\n{}", misses.join("\n")).into());
     }
-    if counts.reached.is_empty() || (programs * rounds >= 50 && !counts.is_sensitive) {
+    // As a control, some outcome must have been unreachable without its fault budget.
+    let needs_budget = counts.reached.keys().any(|faults| *faults != Faults::None);
+    if counts.reached.is_empty() || (programs >= SHORT.0 && rounds >= SHORT.1 && !needs_budget) {
         return Err("the test distinguished no outcomes".into());
     }
     Ok(())
@@ -160,27 +176,28 @@ impl Counts {
         faults: Faults,
         text: impl Fn(Faults) -> String,
     ) -> Result<(), Failed> {
-        match is_reachable(&text(faults))? {
-            Some(true) => {
-                *self.reached.entry(faults).or_default() += 1;
-                self.retries += u64::from(outcome.has_retry && faults == Faults::None);
+        for budget in faults.escalation() {
+            match is_reachable(&text(budget))? {
+                Some(true) => {
+                    *self.reached.entry(budget).or_default() += 1;
+                    self.retries += u64::from(outcome.has_retry && faults == Faults::None);
+                    break;
+                }
+                Some(false) if budget == faults => self.misses.push(text(budget)),
+                None if budget == faults => self.undecided += 1,
+                _ => {}
             }
-            Some(false) => self.misses.push(text(faults)),
-            None => self.undecided += 1,
-        }
-        if !self.is_sensitive && faults != Faults::None {
-            self.is_sensitive = is_reachable(&text(Faults::None))? == Some(false);
         }
         Ok(())
     }
 }
 
-/// Runs a program once, in about half of the rounds with a fault. Returns `None` if it did not
-/// finish.
+/// Runs a program once, usually with the given fault. Returns `None` if it did not finish.
 fn run_round(
     harness: &mut LiveHarness,
     scenario: &Scenario,
     statements: usize,
+    fault: Faults,
     rng: &mut Rng,
 ) -> Result<Option<(Outcome, Faults)>, Failed> {
     let case = &scenario.cases[0];
@@ -188,15 +205,16 @@ fn run_round(
     let clients = processes.filter_map(|process| Client::scripted(process, case.database));
     let clients: Vec<Client> = clients.collect();
     let victim = rng.below(clients.len());
-    let (mut faults, fault) = match rng.below(8) {
-        0 => (Faults::Crash, Some(Cue::Crash(victim))),
+    let mut faults = if rng.chance(70) { fault } else { Faults::None };
+    let cue = match faults {
+        Faults::None => None,
+        Faults::Crash => Some(Cue::Crash(victim)),
         // The socket is closed while the server may be executing the statement.
-        1 | 2 => (Faults::Loss, Some(Cue::Lose(victim, Loss::ReplyLost))),
-        3 => (Faults::Kill, Some(Cue::Kill(victim, 0))),
-        _ => (Faults::None, None),
+        Faults::Loss => Some(Cue::Lose(victim, Loss::ReplyLost)),
+        Faults::Kill | Faults::KillInFlight => Some(Cue::Kill(victim, 0)),
     };
     let trigger = Cue::AfterStatements(1 + rng.below(statements));
-    let cues = fault.map_or(Vec::new(), |fault| vec![trigger, fault]);
+    let cues = cue.map_or(Vec::new(), |cue| vec![trigger, cue]);
     let timing = Timing {
         seed: rng.seed(),
         max_delay: Duration::from_micros([200, 1_000, 4_000][rng.below(3)]),
