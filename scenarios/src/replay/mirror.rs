@@ -140,7 +140,12 @@ fn waits_match(left: &[BlockedSession], right: &[BlockedSession]) -> bool {
     let matches = |(l, r): (&BlockedSession, &BlockedSession)| {
         l.session == r.session && (l.blockers == r.blockers || r.blockers == [UNKNOWN_BLOCKER])
     };
-    left.len() == right.len() && left.iter().zip(right).all(matches)
+    // The simulator also lists a waiter that has its lock but is held back.
+    let is_compared = |l: &&BlockedSession| {
+        !l.blockers.is_empty() || right.iter().any(|r| r.session == l.session)
+    };
+    let left: Vec<&BlockedSession> = left.iter().filter(is_compared).collect();
+    left.len() == right.len() && left.into_iter().zip(right).all(matches)
 }
 
 /// Returns the event itself followed by the resumed sessions, sorted by label because their order
