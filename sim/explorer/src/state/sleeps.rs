@@ -5,12 +5,18 @@
 //! not count against the clock budget. In all other respects it is an ordinary advance, so
 //! schedules, replay and the reductions need no second kind of event.
 //!
+//! If a blocked statement would reach a server timeout during a sleep, the clock first stops just
+//! before the end of the sleep, and continues only after the timeout has fired. Otherwise the sleeper
+//! could release the lock to a statement that a real server has long since canceled.
+//!
 //! A timeout expires only if an operation is slow, which the clock budget models. The exception is
 //! a state in which nothing else can happen. There a timeout counts as a sleep. A background
 //! sleep is treated as a timeout.
 
+use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::Choice;
 
+use super::choices::JUST_AFTER_MICROS;
 use super::global::{Budget, GlobalState, ProcessState, Timer};
 use crate::reduction::footprints::ExplorerObject;
 use crate::runtime::HostRequest;
@@ -23,20 +29,43 @@ impl GlobalState {
     /// Appends an advance to the end of each sleep that is within the bound. This is needed only
     /// without a clock budget, which enables these advances and more.
     #[inline(never)]
-    pub(super) fn sleep_choices(&self, has_work: bool, out: &mut Vec<Choice>) {
-        let first = out.len();
+    pub(super) fn sleep_choices(&mut self, has_work: bool, out: &mut Vec<Choice>) {
         let now = self.db.now_micros();
-        for timer in &self.timers {
-            let advance = Choice::Advance(timer.due - now);
-            if (1..FOREVER_MICROS).contains(&(timer.due - now))
-                && self.has_sleeps_left(timer)
-                && !(has_work && self.is_timeout(timer))
-                && !out[first..].contains(&advance)
-            {
-                out.push(advance);
+        let mut times: Vec<i64> = (self.timers.iter())
+            .filter(|timer| (1..FOREVER_MICROS).contains(&(timer.due - now)))
+            .filter(|timer| self.has_sleeps_left(timer) && !(has_work && self.is_timeout(timer)))
+            .map(|timer| timer.due)
+            .collect();
+        if times.is_empty() || self.has_overdue_statement(now) {
+            return;
+        }
+        for time in &mut times {
+            let just_before = *time - JUST_AFTER_MICROS;
+            if just_before > now && self.has_overdue_statement(just_before) {
+                *time = just_before;
             }
         }
-        out[first..].sort_unstable();
+        times.sort_unstable();
+        times.dedup();
+        out.extend(times.into_iter().map(|at| Choice::Advance(at - now)));
+    }
+
+    /// Returns whether a statement in flight has reached a server timeout by the given time.
+    fn has_overdue_statement(&mut self, at_micros: i64) -> bool {
+        if self.connections.iter().all(|conn| conn.in_flight.is_none()) {
+            return false;
+        }
+        let mark = self.mark();
+        if at_micros != self.db.now_micros() {
+            self.db.set_now_micros(at_micros);
+        }
+        let mut events = Vec::new();
+        self.db.pending(&mut events);
+        self.undo_to(mark);
+        events.iter().any(|event| {
+            matches!(event, ServerEvent::Expire(session)
+                if self.connections[self.connection_index(*session)].in_flight.is_some())
+        })
     }
 
     /// Returns whether `choice` is an advance to the end of a sleep that is within the bound.

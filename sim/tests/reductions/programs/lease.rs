@@ -136,6 +136,7 @@ pub(crate) fn sleeping_programs() -> impl Strategy<Value = Program> {
     const OTHERS: &[&str] = &[
         "timeout 6 UPDATE lease SET n = n + 1 WHERE id = 1",
         "SET idle_session_timeout = '5s'",
+        "SET lock_timeout = '2s'",
         "SELECT 1",
     ];
     let programs = programs_of(|| {
