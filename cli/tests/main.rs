@@ -1,4 +1,5 @@
 //! Tests of the `rowlock` command that need no database server.
 
 mod cmd;
+mod plans;
 mod search_modes;

@@ -114,6 +114,39 @@ fn assert_violated_checks_the_invariant_name() {
     );
 }
 
+/// A claim that relies on the physical order of the rows, which an index scan does not follow.
+fn first_job() -> Explorer {
+    Explorer::new(rowlock::postgres())
+        .setup(
+            "CREATE TABLE job (id int PRIMARY KEY, due int, runs int);
+             CREATE INDEX ON job (due);
+             INSERT INTO job VALUES (1, 20, 0), (2, 10, 0)",
+        )
+        .process("worker", |mut worker| async move {
+            let mut session = worker.session();
+            let look = "SELECT id FROM job WHERE due > 0 LIMIT 1";
+            let found = session.execute(look, &[]).await?;
+            let take = "UPDATE job SET runs = runs + 1 WHERE id = $1";
+            session.execute(take, &found.rows[0]).await?;
+            Ok::<(), DbError>(())
+        })
+        .count(2)
+        .never(
+            "job 2 waits",
+            "SELECT id FROM job WHERE id = 2 AND runs > 0",
+        )
+}
+
+#[test]
+fn a_plan_dependent_warning_passes_unless_all_plans_count() {
+    let exploration = first_job().plans(rowlock::PlanMode::Warn).assert_holds();
+    assert_eq!(exploration.plans.warnings.len(), 1, "{exploration:?}");
+    let text = panic_text(|| {
+        first_job().plans(rowlock::PlanMode::All).assert_holds();
+    });
+    assert!(text.contains("statement: SELECT id FROM job"), "{text}");
+}
+
 /// Runs the ignored test `only_when_called` in a child process twice: first to write a schedule,
 /// then to replay it.
 #[test]

@@ -9,6 +9,7 @@ use rowlock_engine::database::Response;
 use rowlock_explorer::{
     CommittedState, Monitor, MonitorResult, NO_CONTENTION, NO_END, Observation, ObservationKind,
 };
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::sql_text::statements;
 use rowlock_model::{DbError, ErrorClass, Guarantee};
 use rowlock_scenarios::Case;
@@ -19,6 +20,8 @@ use rowlock_scenarios::script::PropertyEvent;
 /// The coverage of steps and events, accumulated over all interleavings.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
+    /// Whether an alternative query plan is in use. The notes describe only the default plans.
+    is_paused: bool,
     /// One entry per group of identical processes.
     groups: Vec<Group>,
     /// The index into `groups` for each process of the case.
@@ -419,8 +422,15 @@ impl Monitor for CoverageMonitor {
     /// observation, and coverage does not depend on their order, so this monitor does not restrict
     /// partial-order reduction.
     fn ignores(&self, observation: &Observation<'_>) -> bool {
-        self.0.borrow_mut().record(observation);
+        let mut coverage = self.0.borrow_mut();
+        if !coverage.is_paused {
+            coverage.record(observation);
+        }
         true
+    }
+
+    fn on_plans(&self, plans: &[PlanChoice]) {
+        self.0.borrow_mut().is_paused = !plans.is_empty();
     }
 
     fn is_symmetric(&self) -> bool {

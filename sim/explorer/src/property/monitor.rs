@@ -6,6 +6,7 @@ use std::fmt::Debug;
 use std::hash::Hash;
 
 use rowlock_engine::database::{Response, StatementId};
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::{DbError, ErrorClass, Row, Value};
 
@@ -141,6 +142,12 @@ pub trait Monitor {
     fn must_happen(&self) -> bool {
         false
     }
+
+    /// Called between searches with the alternative query plans that the next one uses. It concerns
+    /// only monitors that collect statistics across executions.
+    fn on_plans(&self, plans: &[PlanChoice]) {
+        let _ = plans;
+    }
 }
 
 /// A type-erased [`Monitor`] whose states are interned as integers.
@@ -157,6 +164,7 @@ pub(crate) trait DynMonitor {
     fn ignores(&self, observation: &Observation<'_>) -> bool;
     fn is_symmetric(&self) -> bool;
     fn end(&self, state: u32) -> MonitorResult;
+    fn on_plans(&self, plans: &[PlanChoice]);
 }
 
 /// Interns a monitor's states in order of discovery. The initial state has id 0.
@@ -196,6 +204,10 @@ impl<M: Monitor> DynMonitor for InternedMonitor<M> {
 
     fn checks_end(&self) -> bool {
         self.monitor.checks_end()
+    }
+
+    fn on_plans(&self, plans: &[PlanChoice]) {
+        self.monitor.on_plans(plans);
     }
 
     fn end(&self, state: u32) -> MonitorResult {

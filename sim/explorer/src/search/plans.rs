@@ -40,6 +40,9 @@ impl GlobalState {
         if let Some(serial) = &mut self.serial {
             serial.use_plans(plans);
         }
+        for monitor in &self.monitors {
+            monitor.on_plans(plans);
+        }
     }
 }
 
