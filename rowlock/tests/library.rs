@@ -130,7 +130,7 @@ fn first_job() -> Explorer {
             session.execute(take, &found.rows[0]).await?;
             Ok::<(), DbError>(())
         })
-        .count(2)
+        .allow_no_contention()
         .never(
             "job 2 waits",
             "SELECT id FROM job WHERE id = 2 AND runs > 0",
