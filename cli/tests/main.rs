@@ -1,5 +1,6 @@
 //! Tests of the `rowlock` command that need no database server.
 
 mod cmd;
+mod plans;
 mod search_modes;
 mod versions;

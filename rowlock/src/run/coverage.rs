@@ -128,8 +128,15 @@ impl Monitor for CoverageMonitor {
     /// observation, and coverage does not depend on their order, so this monitor does not restrict
     /// partial-order reduction.
     fn ignores(&self, observation: &Observation<'_>) -> bool {
-        self.0.borrow_mut().record(observation);
+        let mut coverage = self.0.borrow_mut();
+        if !coverage.is_paused {
+            coverage.record(observation);
+        }
         true
+    }
+
+    fn on_plans(&self, plans: &[PlanChoice]) {
+        self.0.borrow_mut().is_paused = !plans.is_empty();
     }
 
     fn is_symmetric(&self) -> bool {
