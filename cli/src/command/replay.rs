@@ -29,13 +29,13 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     let mut exit = Exit::Passed;
     let mut confirmed: u64 = 0;
     for item in &items {
-        let Some((harness, version)) = harnesses.get_or_open(item)? else {
+        let Some((harness, _)) = harnesses.get_or_open(item)? else {
             exit = exit.combine(Exit::Inconclusive);
             continue;
         };
         let simulated = match config.target {
             Target::Simulator(_) => None,
-            _ => Some(harnesses::simulated(version)),
+            _ => Some(harnesses::simulated(item.version)),
         };
         let (run, tries) = match replay_with_retries(harness, simulated, item.script, config.tries)
         {

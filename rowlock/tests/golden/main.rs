@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `simulated::SERVER/SCRIPT` | the simulator prints the script's expected output |
 //! | `live::SERVER/SCRIPT` | so does the real server, except for `pinned/SERVER.txt` |
-//! | `versions::postgres-N` | a newer PostgreSQL agrees with its simulator on all scripts (ignored) |
+//! | `versions::postgres-N` | a newer PostgreSQL agrees with its simulator (ignored) |
 //! | `omissions::SERVER` | `pinned/SERVER-omitted.txt` lists all that `live` leaves out |
 //!
 //! The tests for a server that is not installed are listed as ignored, with the reason. With

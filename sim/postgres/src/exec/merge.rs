@@ -156,8 +156,8 @@ impl Exec<'_> {
                     return Ok(rest);
                 }
                 RowWriteResult::Skip => return Ok(rest),
-                // PostgreSQL 18 goes on to the `NOT MATCHED` actions even without a source row, with
-                // nulls in its place (observed on 18.6).
+                // PostgreSQL 18 goes on to the `NOT MATCHED` actions even without a source row,
+                // with nulls in its place (observed on 18.6).
                 RowWriteResult::Deleted
                     if !has_source(bound) && self.store.server_version < PostgresVersion::V18 =>
                 {

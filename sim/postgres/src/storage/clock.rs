@@ -44,8 +44,8 @@ impl Store {
         }
     }
 
-    /// Returns a version 7 UUID. The server's have a precision below one microsecond, so they ascend
-    /// in the order of the calls of all sessions. A counter takes the place of that fraction.
+    /// Returns a version 7 UUID. The server's timestamp is finer than a microsecond, so the values
+    /// ascend in the order of the calls of all sessions. A counter replaces its fractional part.
     pub(crate) fn next_time_ordered_uuid(&mut self) -> String {
         self.mark_clock_observed();
         self.world.footprint.write(name::CLOCK);

@@ -8,6 +8,7 @@
 use std::hash::Hash;
 use std::rc::Rc;
 
+use rowlock_model::PostgresVersion;
 use rowlock_model::schedule::SessionId;
 
 use super::version::Hold;
@@ -59,10 +60,10 @@ impl MultiXactStatus {
         }
     }
 
-    /// Returns the mode name that `pgrowlocks` shows. A lock held by a single transaction is
-    /// prefixed with `For`.
-    fn name(self, single: bool) -> &'static str {
-        match (self, single) {
+    /// Returns the mode name that `pgrowlocks` shows. A shared lock is prefixed with `For` if a
+    /// single transaction holds it, and always since PostgreSQL 17.
+    fn name(self, single: bool, version: PostgresVersion) -> &'static str {
+        match (self, single || version >= PostgresVersion::V17) {
             (MultiXactStatus::Lock(RowLock::KeyShare), true) => "For Key Share",
             (MultiXactStatus::Lock(RowLock::KeyShare), false) => "Key Share",
             (MultiXactStatus::Lock(RowLock::Share), true) => "For Share",
@@ -194,7 +195,13 @@ impl Store {
                 locker: xmax.number(),
                 multi,
                 members: members
-                    .map(|(xid, status)| (xid, status.name(!multi), self.top_level_session(xid)))
+                    .map(|(xid, status)| {
+                        (
+                            xid,
+                            status.name(!multi, self.server_version),
+                            self.top_level_session(xid),
+                        )
+                    })
                     .collect(),
             });
         }

@@ -77,6 +77,7 @@ impl Binder<'_> {
             source.access_paths =
                 build_access_paths(table, at, &source.filter, order, checked).map(Box::new);
             source.rescan = rescan_candidate(table, at, &source.filter, checked).map(Box::new);
+            self.apply_version_to_costs(source);
         }
     }
 

@@ -8,6 +8,7 @@ use super::{Binder, error, reject_if, unsupported};
 use crate::parse::newer::{VIRTUAL_MARKER, marked};
 use crate::plan::catalog::{Check, Table};
 use crate::plan::expr::Expr;
+use crate::plan::query::Source;
 use crate::plan::walk;
 
 /// The functions that were added after PostgreSQL 15, or that got new signatures, by the version
@@ -73,6 +74,15 @@ impl Binder<'_> {
     pub(super) fn has_newer_function(&self, name: &str) -> bool {
         let mut lists = NEWER_FUNCTIONS.iter();
         lists.any(|(since, names)| self.is_at_least(*since) && names.contains(&name))
+    }
+
+    /// Makes the cost estimates of a source follow the server's version.
+    pub(super) fn apply_version_to_costs(&self, source: &mut Source) {
+        let rescan = source.rescan.iter_mut();
+        let rescan = rescan.flat_map(|rescan| [&mut rescan.outer, &mut rescan.lookup]);
+        for paths in rescan.chain(source.access_paths.as_deref_mut()) {
+            paths.shares_descents = self.is_at_least(PostgresVersion::V17);
+        }
     }
 
     /// Returns the expression of a generated column, and whether the column is virtual, which

@@ -58,8 +58,8 @@ fn encode_virtual_columns(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
-/// Rewrites `ADD [CONSTRAINT name] NOT NULL c` as `ADD [CONSTRAINT name] CHECK ("NOT NULL"(c))`. The
-/// marker has the position of `NOT`.
+/// Rewrites `ADD [CONSTRAINT name] NOT NULL c` as `ADD [CONSTRAINT name] CHECK ("NOT NULL"(c))`.
+/// The marker has the position of `NOT`.
 fn encode_not_null_constraints(tokens: &mut Vec<TokenWithSpan>) {
     for not in (3..tokens.len().saturating_sub(2)).rev() {
         let word = |i: usize, w: &str| is_keyword(&tokens[i].token, w);

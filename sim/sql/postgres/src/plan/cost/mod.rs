@@ -7,6 +7,8 @@
 //! PostgreSQL 15 with default settings. [`AccessPaths`] holds the information from the statement;
 //! [`Sizes`] and [`ScanRequirements`] hold the information that is known only at run time.
 
+use std::borrow::Cow;
+
 mod cache;
 mod estimate;
 mod paths;
@@ -37,6 +39,8 @@ pub struct AccessPaths {
     /// The index paths, in the order in which the planner considers them.
     pub index_paths: Vec<IndexPath>,
     cache: PathCache,
+    /// Whether the values of a list share descents of a B-tree, as they do since PostgreSQL 17.
+    pub(crate) shares_descents: bool,
 }
 
 /// The assumed number of distinct values of a sort key.
@@ -130,6 +134,20 @@ pub struct CostedPath {
 }
 
 impl AccessPaths {
+    /// Returns the path with the number of searches that the planner assumes for an index of this
+    /// size. If descents are shared, that is at most one per three pages (`btcostestimate`).
+    fn with_descents<'p>(&self, path: &'p IndexPath, pages: f64) -> Cow<'p, IndexPath> {
+        if !self.shares_descents || !path.is_btree || path.searches <= 1.0 {
+            return Cow::Borrowed(path);
+        }
+        let searches = path.distinct_searches.min((pages / 3.0).ceil()).max(1.0);
+        Cow::Owned(IndexPath {
+            searches,
+            distinct_searches: searches,
+            ..path.clone()
+        })
+    }
+
     /// Returns the planner's size estimates for a table with `pages` pages, whose indexes have
     /// `index_pages`.
     pub fn sizes(
@@ -168,6 +186,7 @@ impl AccessPaths {
         scans.add(Path::sequential(self, sizes, rows));
         let mut best: Option<Path> = None;
         for (at, index_path) in self.index_paths.iter().enumerate() {
+            let index_path = &*self.with_descents(index_path, sizes.index_pages[at]);
             let base = estimate::index_costs(index_path, sizes, at);
             let forward = index_path.sorted_keys.0.min(keys);
             let backward = index_path.sorted_keys.1.min(keys);

@@ -97,6 +97,7 @@ pub fn build_access_paths(
         sort_key_positions: positions,
         index_paths: list,
         cache: PathCache::default(),
+        shares_descents: false,
     })
 }
 
