@@ -8,6 +8,7 @@ use rowlock_explorer::{
     CommittedState, Monitor, MonitorResult, NO_CONTENTION, NO_END, Observation, ObservationKind,
 };
 use rowlock_model::Guarantee;
+use rowlock_model::plan::PlanChoice;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::actor::EVENT_NOTE;
 use rowlock_scenarios::scenario::{Body, Process, Test, When};
@@ -18,6 +19,8 @@ use rowlock_scenarios::script::PropertyEvent;
 pub(crate) struct Coverage {
     /// For each property, whether its event occurred.
     event_occurred: Vec<bool>,
+    /// Whether an alternative query plan is in use. The notes describe only the default plans.
+    is_paused: bool,
 }
 
 impl Coverage {
@@ -25,6 +28,7 @@ impl Coverage {
     pub(crate) fn new(case: &Case) -> Coverage {
         Coverage {
             event_occurred: vec![false; case.properties.len()],
+            is_paused: false,
         }
     }
 

@@ -93,6 +93,7 @@ impl ActiveExploration {
                     violation.schedule.plans = vec![plan];
                     if mode == PlanMode::All {
                         exploration.verdict = Verdict::Violated(violation);
+                        exploration.notes.clear();
                         return Ok(exploration);
                     }
                     coverage.warnings.push(*violation);

@@ -177,6 +177,7 @@ impl MySql {
                         overrides.warnings.push((3637, message));
                     }
                 }
+                _ if rowlock_sql_mysql_sqlite::bind::is_plan_hint(hint) => {}
                 _ => return Err(unsupported_hint(hint)),
             }
         }
