@@ -13,6 +13,7 @@ mod guarantees;
 mod innodb;
 mod innodb_experiments;
 mod innodb_footprints;
+mod innodb_plans;
 mod modes;
 mod reductions;
 mod scenario_postgres;

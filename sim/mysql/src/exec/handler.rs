@@ -22,6 +22,7 @@ use crate::errors;
 use crate::lock::{LockError, LockWaitPolicy, Mode, TableMode};
 use crate::optimizer::alternatives::{self, Execution};
 use crate::optimizer::range::{self, ColumnPredicate, KeyRange};
+use crate::optimizer::switch::OptimizerSwitch;
 use crate::session::state::WaitReason;
 use crate::storage::journal::{JournalEntry, ScanState, StatementJournal};
 use crate::storage::key::{Key, KeyField};
@@ -194,6 +195,7 @@ impl Handler<'_> {
         let in_change = plan.read_context.in_write || self.info.writes;
         let journal = &*self.journal;
         Execution {
+            switch: OptimizerSwitch::of(&self.store.session(self.session).settings),
             locks: plan
                 .purposes
                 .iter()

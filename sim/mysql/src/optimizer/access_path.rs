@@ -25,6 +25,7 @@ use rowlock_sql_mysql_sqlite::types::DeclaredType;
 use super::join_order::{self, Semijoin};
 use super::range::{ColumnPredicate, KeyRange, like_prefix, ranges};
 use super::sargable::sargable_predicates;
+use super::switch::OptimizerSwitch;
 use super::{cost, impossible_where, index_merge};
 use crate::flavor::Server;
 use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
@@ -56,8 +57,10 @@ pub(crate) struct Candidate {
 pub(super) struct Constraints {
     /// The entry to read first in a join of two tables.
     pub(super) first: Option<usize>,
-    /// Whether a subquery that could be a semijoin runs for each row instead.
-    pub(super) subquery_per_row: bool,
+    /// Whether a subquery that can be a semijoin runs before its table is read, or for each row.
+    pub(super) subquery_first: Option<bool>,
+    /// The optimizations that the session allows.
+    pub(super) switch: OptimizerSwitch,
 }
 
 /// The access type of a table, which determines the join order.
@@ -86,7 +89,7 @@ pub(super) fn choose(
     let mut bound = 0u64;
     let mut sorted = plan.order.is_empty();
     let pair = join_order::choose_pair(store, plan, constraints.first, counted);
-    let semijoin = join_order::choose_semijoin(store, plan, constraints.subquery_per_row, counted);
+    let semijoin = join_order::choose_semijoin(store, plan, constraints, counted);
     let scans_inner = pair.is_some_and(|pair| pair.scans_inner);
     // Only queries use a join buffer.
     let buffers = scans_inner && plan.purposes.iter().all(|p| *p == Purpose::Read);
@@ -116,10 +119,13 @@ pub(super) fn choose(
             let wants_order = first && !sorted && !constant && !buffers;
             let usable = if scans_inner { 0 } else { bound };
             let bounds = sargable_predicates(store, plan, next, usable);
-            let (path, in_order) =
-                table_access(store, plan, next, bounds, semijoin, wants_order, counted);
-            access[next] = path;
-            sorted |= in_order && wants_order;
+            if let Some(mut chooser) = PathChooser::new(store, plan, next, bounds) {
+                chooser.wants_order = wants_order;
+                chooser.switch = constraints.switch;
+                let (path, in_order) = table_access(chooser, semijoin, counted);
+                access[next] = path;
+                sorted |= in_order && wants_order;
+            }
         }
         bound |= 1 << next;
         order.push(next);
@@ -149,7 +155,7 @@ pub(super) fn prerequisites(plan: &SourcePlan<'_>) -> (Vec<u64>, Vec<u64>) {
         .source
         .range
         .iter()
-        .map(RangeEntry::lateral_dependencies)
+        .map(|entry| entry.lateral_dependencies() | entry.joined_after)
         .collect();
     let mut outer_joins = Vec::new();
     if let Some(from) = &plan.source.from {
@@ -387,21 +393,13 @@ fn is_independent_of_row_counts(paths: &[Candidate], reads: bool) -> bool {
 /// Chooses the access path for one table, and returns whether it yields rows in the requested
 /// order.
 fn table_access(
-    store: &Store,
-    plan: &SourcePlan<'_>,
-    entry: usize,
-    mut bounds: Vec<ColumnPredicate>,
+    mut chooser: PathChooser<'_>,
     semijoin: Option<Semijoin>,
-    wants_order: bool,
     counted: &mut Vec<TableId>,
 ) -> (AccessPath, bool) {
     if let Some(Semijoin::PerRow(at) | Semijoin::ScanAfterSubquery(at)) = semijoin {
-        bounds.retain(|b| b.condition != at);
+        chooser.bounds.retain(|b| b.condition != at);
     }
-    let Some(mut chooser) = PathChooser::new(store, plan, entry, bounds) else {
-        return (AccessPath::full_scan(), false);
-    };
-    chooser.wants_order = wants_order;
     let paths = chooser.candidates();
     let merges = chooser
         .range
@@ -448,6 +446,7 @@ pub(super) struct PathChooser<'a> {
     /// The number of records in the table that are not delete-marked.
     pub(super) row_count: usize,
     pub(super) server: Server,
+    pub(super) switch: OptimizerSwitch,
 }
 
 impl<'a> PathChooser<'a> {
@@ -477,6 +476,7 @@ impl<'a> PathChooser<'a> {
             wants_order: !plan.order.is_empty(),
             row_count: live_record_count(store, layout.clustered().id),
             server: store.flavor.server,
+            switch: OptimizerSwitch::default(),
         })
     }
 
@@ -495,13 +495,15 @@ impl<'a> PathChooser<'a> {
     fn access(&self, paths: &[Candidate]) -> (AccessPath, bool) {
         let best = self.cheapest(paths);
         let merge = match best {
-            None if !self.forced => index_merge::index_merge_access(
-                self.store,
-                self.plan,
-                self.entry,
-                self.layout,
-                self.row_count,
-            ),
+            None if !self.forced && self.switch.merges_indexes() => {
+                index_merge::index_merge_access(
+                    self.store,
+                    self.plan,
+                    self.entry,
+                    self.layout,
+                    self.row_count,
+                )
+            }
             _ => None,
         };
         // Only MariaDB 11.8 gives up an index merge to avoid a sort.
@@ -526,21 +528,36 @@ impl<'a> PathChooser<'a> {
             || cost::beats_table_scan(self.server, estimate, cost, all, limit)
     }
 
-    /// Returns whether a correlated subquery scans its table instead of looking up the value from
-    /// the outer query.
-    fn rescans(&self, path: &Candidate, paths: &[Candidate]) -> bool {
-        path.by_equality
-            && !(self.forced || path.unique || path.index == 0 || self.covers(path.index))
+    /// Returns whether a correlated subquery does without looking up the value from the outer query
+    /// in a secondary index, because a constant key or a full scan is cheaper.
+    fn avoids_lookup(&self, path: &Candidate, paths: &[Candidate]) -> bool {
+        let is_correlated = path.by_equality
+            && path.estimate.is_none()
             && self.plan.source.range.len() == 1
-            && self.plan.read_context.depth > 0
-            && paths.iter().all(|path| path.estimate.is_none())
-            && cost::prefers_rescan(self.server, path.rows as u64, self.row_count as u64)
+            && self.plan.read_context.depth > 0;
+        if !is_correlated || self.forced || path.unique || self.needs_no_lookup(path.index) {
+            return false;
+        }
+        let all = self.row_count.max(1) as u64;
+        let row_cost = cost::row_cost(self.server);
+        let lookup = cost::lookup_cost(self.server, self.shape(path.index, path.equalities), 1.0);
+        let constant = paths.iter().filter_map(|path| path.estimate).map(|path| {
+            cost::read_cost(self.server, path, all) as f64 + row_cost * path.rows as f64
+        });
+        match constant.reduce(f64::min) {
+            Some(constant) => constant < lookup,
+            // MySQL joins `EXISTS` by hashing, so one scan replaces the lookups of at least two rows.
+            None if self.server == Server::MySql97 && self.plan.limit == Some(1) => {
+                cost::scan_read_cost(self.server, all, 0.0) + row_cost < 2.0 * lookup
+            }
+            None => cost::scan_read_cost(self.server, all, 0.0) <= lookup + 1.0,
+        }
     }
 
     /// Returns the best of the candidates that are preferable to a full scan.
     pub(super) fn cheapest<'c>(&self, paths: &'c [Candidate]) -> Option<&'c Candidate> {
         let is_worthwhile =
-            |c: &&Candidate| self.beats_scan(c, self.plan.limit) && !self.rescans(c, paths);
+            |c: &&Candidate| self.beats_scan(c, self.plan.limit) && !self.avoids_lookup(c, paths);
         // Among indexes that match equally many rows, the shorter one is cheaper on servers that
         // take index width into account.
         let width = |c: &Candidate| {
@@ -596,6 +613,15 @@ impl<'a> PathChooser<'a> {
                 && is_single_range(self.layout, path, &self.bounds))
     }
 
+    /// Returns whether the server uses a path even if it spans all rows of a covering index.
+    fn keeps_range(&self, path: &Candidate) -> bool {
+        match self.server {
+            Server::MySql97 => path.by_equality,
+            Server::MariaDb1011 => path.index != 0 && self.covers(path.index),
+            Server::MariaDb118 => true,
+        }
+    }
+
     /// Builds the access path for the chosen candidate, and returns whether it yields rows in the
     /// requested order.
     pub(super) fn index_access(&self, path: &Candidate) -> (AccessPath, bool) {
@@ -612,6 +638,7 @@ impl<'a> PathChooser<'a> {
         if let Some(index) = shortest_covering(self.layout, self.range, &self.allowed)
             && self.reads
             && !path.unique
+            && !self.keeps_range(path)
         {
             let scan = cost::covering_scan_cost(self.server, index == 0, self.row_count as u64);
             let whole = self.wants_order.then(|| self.in_order(index, 0)).flatten();

@@ -9,17 +9,17 @@ use std::hash::Hash;
 
 use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
-use rowlock_sql_mysql_sqlite::exec::storage::{
-    AccessPath, AccessPlan, Purpose, SourcePlan, TieOverride,
-};
-use rowlock_sql_mysql_sqlite::plan::query::{HintKind, IndexHint, KeyOp};
+use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, AccessPlan, SourcePlan, TieOverride};
+use rowlock_sql_mysql_sqlite::plan::query::{HintKind, IndexHint, KeyOp, RangeEntry, RangeKind};
 
 use super::access_path::{self, Candidate, Constraints, PathChooser};
+use super::forcing::forcing;
 use super::impossible_where::satisfies;
 use super::join_order;
 use super::range::{ColumnPredicate, key_field_for};
-use super::registry::{Forcing, PlanRegistry};
+use super::registry::PlanRegistry;
 use super::sargable::sargable_predicates;
+use super::switch::OptimizerSwitch;
 use crate::flavor::Server;
 use crate::storage::key::Key;
 use crate::storage::store::Store;
@@ -31,21 +31,32 @@ pub(crate) struct Execution {
     pub(crate) locks: bool,
     /// Whether the statement is not part of the request's text, as in a stored program.
     pub(crate) is_indirect: bool,
+    /// The optimizations that the session allows.
+    pub(crate) switch: OptimizerSwitch,
+}
+
+impl Execution {
+    fn constraints(self) -> Constraints {
+        Constraints {
+            switch: self.switch,
+            ..Constraints::default()
+        }
+    }
 }
 
 /// A deviation from the default plan of a source.
 #[derive(Clone, Debug)]
-struct Variation {
+pub(super) struct Variation {
     name: String,
     /// The entry that gets an index hint.
-    entry: usize,
-    hint: Hint,
-    constraints: Constraints,
+    pub(super) entry: usize,
+    pub(super) hint: Hint,
+    pub(super) constraints: Constraints,
 }
 
 /// An index hint that a variation adds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Hint {
+pub(super) enum Hint {
     /// No hint.
     None,
     /// `FORCE INDEX` for the index at this position in the table layout.
@@ -86,7 +97,7 @@ pub(crate) fn choose(
         let in_use = store.plans.in_use();
         let chosen = match variations.iter().find(|v| Some(&*v.name) == in_use) {
             Some(variation) => variation.plan(store, plan, &mut counted),
-            None => access_path::choose(store, plan, Constraints::default(), &mut counted),
+            None => access_path::choose(store, plan, execution.constraints(), &mut counted),
         };
         record_alternatives(store, plan, execution, &variations, &chosen);
         Ok::<_, Infallible>((chosen, counted))
@@ -100,6 +111,7 @@ pub(crate) fn choose(
 fn planner_input_digest(store: &Store, plan: &SourcePlan<'_>, execution: Execution) -> u128 {
     let mut digest = Digest::new(0x6368_6f73);
     digest.word(store.schema().stamp);
+    execution.switch.hash(&mut digest);
     if let Some((search, request)) = store.plans.current() {
         // Alternatives are recorded on a cache miss, so each search needs its own entries.
         digest.word(search);
@@ -142,7 +154,7 @@ fn record_alternatives(
     let is_new = |v: &Variation| {
         !store
             .plans
-            .is_recorded(&v.name, &v.forcing(store, plan, execution))
+            .is_recorded(&v.name, &forcing(store, plan, execution, v))
     };
     if chosen.impossible || !variations.iter().any(is_new) {
         return;
@@ -153,7 +165,7 @@ fn record_alternatives(
         if !seen.iter().any(|known| is_alike(known, &other)) {
             store
                 .plans
-                .record(&variation.name, variation.forcing(store, plan, execution));
+                .record(&variation.name, forcing(store, plan, execution, variation));
             seen.push(other);
         }
     }
@@ -205,59 +217,6 @@ impl Variation {
         };
         access_path::choose(store, &hinted, self.constraints, counted)
     }
-
-    fn forcing(
-        &self,
-        store: &Store,
-        plan: &SourcePlan<'_>,
-        execution: Execution,
-    ) -> Option<Forcing> {
-        if self.constraints.subquery_per_row {
-            return Some(Forcing::SwitchOff(&["semijoin", "materialization"]));
-        }
-        let entry = &plan.source.range[self.entry];
-        // A second `USE INDEX` or `FORCE INDEX` would add to the first instead of replacing it.
-        if execution.is_indirect || entry.hints.iter().any(|hint| hint.kind != HintKind::Ignore) {
-            return None;
-        }
-        let layout = join_order::standalone(store, plan, self.entry)?.layout;
-        let name = match self.hint {
-            Hint::None => return None,
-            Hint::NoIndex => None,
-            Hint::Index(0) if &*layout.clustered().name == "PRIMARY" => Some("PRIMARY".to_owned()),
-            Hint::Index(index) => Some(quoted(&layout.indexes[index].name)),
-        };
-        let at = entry.hint_position?;
-        // Only MariaDB 11.8 accepts an index hint in a single-table `DELETE`.
-        match (plan.purposes, store.flavor.server) {
-            ([Purpose::Delete], Server::MariaDb1011) => None,
-            ([Purpose::Delete], Server::MySql97) => {
-                let (_, sql) = store.plans.current()?;
-                let keyword = sql
-                    .get(..entry.position)?
-                    .to_ascii_uppercase()
-                    .rfind("DELETE")?;
-                let alias = quoted(&entry.alias);
-                let hint = match name {
-                    Some(name) => format!(" /*+ INDEX({alias} {name}) */"),
-                    None => format!(" /*+ NO_INDEX({alias}) */"),
-                };
-                // The server reads only the first hint comment of a statement.
-                (!sql.contains("/*+")).then(|| Forcing::Hint(keyword + "DELETE".len(), hint))
-            }
-            _ => Some(Forcing::Hint(
-                at,
-                name.map_or_else(
-                    || " USE INDEX ()".to_owned(),
-                    |name| format!(" FORCE INDEX ({name})"),
-                ),
-            )),
-        }
-    }
-}
-
-fn quoted(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
 }
 
 /// Returns the plausible variations of a source. They depend only on the statement and the schema.
@@ -283,25 +242,58 @@ fn variations(store: &Store, plan: &SourcePlan<'_>, execution: Execution) -> Vec
             constraints,
         });
     };
+    let usual = execution.constraints();
+    if execution.locks
+        && let Some((at, condition, _)) = join_order::simple_subquery(plan.source)
+    {
+        let alias = &range[0].alias;
+        let per_row = Constraints {
+            subquery_first: Some(false),
+            ..usual
+        };
+        add(
+            format!("subquery run for each row of {alias}"),
+            0,
+            Hint::None,
+            per_row,
+        );
+        let is_sargable = sargable_predicates(store, plan, 0, 0)
+            .iter()
+            .any(|b| b.condition == at);
+        if let Some(index) = lookup_index(store, plan, 0, condition.column.as_slice())
+            && is_sargable
+        {
+            let first = Constraints {
+                subquery_first: Some(true),
+                ..usual
+            };
+            add(
+                format!("subquery run before {alias} is read"),
+                0,
+                Hint::Index(index),
+                first,
+            );
+        }
+    }
     let is_pair = join_order::is_costed_pair(store, plan);
-    for entry in 0..range.len() {
-        let alias = &range[entry].alias;
-        if is_pair && let Some((hinted, hint)) = hint_for_first(store, plan, entry) {
+    for (entry, RangeEntry { alias, .. }) in range.iter().enumerate() {
+        if is_pair && let Some(hint) = hint_for_inner(store, plan, 1 - entry) {
             let constraints = Constraints {
                 first: Some(entry),
-                ..Constraints::default()
+                ..usual
             };
             add(
                 format!("{alias} first in the join"),
-                hinted,
+                1 - entry,
                 hint,
                 constraints,
             );
         }
         let bounds = sargable_predicates(store, plan, entry, 0);
-        let Some(chooser) = PathChooser::new(store, plan, entry, bounds) else {
+        let Some(mut chooser) = PathChooser::new(store, plan, entry, bounds) else {
             continue;
         };
+        chooser.switch = execution.switch;
         let mut hints = chooser.plausible_hints();
         if range.len() > 1 {
             // Without its index, a table of a join usually moves to another place in the order.
@@ -314,52 +306,31 @@ fn variations(store: &Store, plan: &SourcePlan<'_>, execution: Execution) -> Vec
                 }
                 Hint::NoIndex | Hint::None => format!("full scan of {alias}"),
             };
-            add(name, entry, hint, Constraints::default());
+            add(name, entry, hint, usual);
         }
-    }
-    if execution.locks
-        && join_order::simple_subquery(plan.source).is_some()
-        && (range[0].hints.iter()).all(|hint| hint.kind != HintKind::Force)
-    {
-        let constraints = Constraints {
-            subquery_per_row: true,
-            ..Constraints::default()
-        };
-        let name = format!("subquery run for each row of {}", range[0].alias);
-        found.insert(
-            0,
-            Variation {
-                name: name + place,
-                entry: 0,
-                hint: Hint::None,
-                constraints,
-            },
-        );
     }
     found
 }
 
-/// Returns an entry and the hint on it that make `first` the first entry of a pair, if the other
-/// entry can then be read through an index.
-fn hint_for_first(store: &Store, plan: &SourcePlan<'_>, first: usize) -> Option<(usize, Hint)> {
-    let second = 1 - first;
-    let outer = join_order::standalone(store, plan, first);
-    let is_unrestricted = outer
-        .as_ref()
-        .is_none_or(|outer| outer.candidates().is_empty());
-    if is_unrestricted && outer.as_ref().is_some_and(|outer| outer.forced) {
-        return None;
+/// Returns the index through which an entry's rows are looked up by `columns`.
+fn lookup_index(
+    store: &Store,
+    plan: &SourcePlan<'_>,
+    entry: usize,
+    columns: &[usize],
+) -> Option<usize> {
+    let chooser = join_order::standalone(store, plan, entry)?;
+    join_order::lookup_index(&chooser, columns).map(|(index, _)| index)
+}
+
+/// Returns the hint that makes the second entry of a pair use an index for the join condition, or
+/// `None` if it has no such index. The server builds one on a derived table.
+fn hint_for_inner(store: &Store, plan: &SourcePlan<'_>, inner: usize) -> Option<Hint> {
+    if !matches!(plan.source.range[inner].kind, RangeKind::Table(_)) {
+        return Some(Hint::None);
     }
-    match join_order::standalone(store, plan, second) {
-        Some(inner) => {
-            let columns = join_order::join_columns(store, plan, second);
-            let (index, _) = join_order::lookup_index(&inner, &columns)?;
-            Some((second, Hint::Index(index)))
-        }
-        // The server builds an index on a derived table.
-        None if is_unrestricted => Some((first, Hint::NoIndex)),
-        None => None,
-    }
+    let columns = join_order::join_columns(store, plan, inner);
+    lookup_index(store, plan, inner, &columns).map(Hint::Index)
 }
 
 impl PathChooser<'_> {
@@ -386,11 +357,16 @@ impl PathChooser<'_> {
                     }
             })
         };
-        let useful = paths.iter().filter(|path| !is_inferior(path));
+        let useful = paths
+            .iter()
+            .filter(|path| !is_inferior(path) && !self.uses_subquery(path));
         let mut hints: Vec<Hint> = useful.map(|path| Hint::Index(path.index)).collect();
         let in_order = |index: &usize| self.wants_order && self.in_order(*index, 0).is_some();
         let ordered: Vec<usize> = self.allowed.iter().copied().filter(in_order).collect();
-        let can_switch = paths.is_empty() || (self.reads && !paths.iter().any(is_ordered));
+        let can_switch = paths.is_empty()
+            || (self.reads
+                && self.switch.prefers_ordering_index()
+                && !paths.iter().any(is_ordered));
         if self.plan.limit.is_some() && can_switch {
             hints.extend(ordered.iter().map(|index| Hint::Index(*index)));
         }
@@ -410,6 +386,12 @@ impl PathChooser<'_> {
         }
         hints.dedup();
         hints
+    }
+
+    /// Returns whether a path looks up the values of a subquery.
+    fn uses_subquery(&self, path: &Candidate) -> bool {
+        let mut conditions = path.conditions.iter();
+        conditions.any(|at| self.range.conditions[*at].subquery.is_some())
     }
 
     /// Returns whether a path reads a list of values of a unique key.
@@ -435,11 +417,7 @@ impl PathChooser<'_> {
         // A `LIMIT` makes the servers favor an index, unless a query must sort anyway.
         let stops_early = self.plan.limit.is_some()
             && (!self.reads || !self.wants_order || self.provides_order(path));
-        let has_subquery = |at: &usize| self.range.conditions[*at].subquery.is_some();
-        !(is_ref
-            || stops_early
-            || self.needs_no_lookup(path.index)
-            || path.conditions.iter().any(has_subquery))
+        !(is_ref || stops_early || self.needs_no_lookup(path.index) || self.uses_subquery(path))
     }
 
     /// Returns whether the server sorts a table that has more rows than the `LIMIT`, although one

@@ -252,15 +252,3 @@ pub(crate) fn lookup_cost(server: Server, index: IndexShape, count: f64) -> f64 
     };
     read + row_cost(server) * rows * count
 }
-
-/// Returns whether scanning a table of `all` rows is cheaper than fetching the `rows` rows of one
-/// key through a secondary index.
-pub(crate) fn prefers_rescan(server: Server, rows: u64, all: u64) -> bool {
-    let index = IndexShape {
-        clustered: false,
-        covering: false,
-        unique: false,
-        rows_per_key: rows as f64,
-    };
-    scan_read_cost(server, all.max(1), 0.0) < lookup_cost(server, index, 1.0)
-}

@@ -12,7 +12,7 @@ use rowlock_sql_mysql_sqlite::plan::query::{
     Body, CteBody, KeyCondition, KeyOp, RangeKind, Select, Source,
 };
 
-use super::access_path::{PathChooser, prerequisites};
+use super::access_path::{Constraints, PathChooser, prerequisites};
 use super::cost::{self, IndexShape};
 use super::sargable::{is_exists, sargable_predicates};
 use crate::flavor::Server;
@@ -52,7 +52,7 @@ struct Side {
     lookup: Option<IndexShape>,
     /// Whether it is a materialized derived table, for which the server builds an index.
     derived: bool,
-    /// Whether `FORCE INDEX` rules out a scan in favor of `lookup`.
+    /// Whether `FORCE INDEX` rules out a scan in favor of `lookup` if it is the inner side.
     needs_lookup: bool,
     /// Whether it is read through `ref` access that needs no sort.
     ordered: bool,
@@ -74,10 +74,7 @@ impl Side {
     /// Returns the estimates for reading `self` and joining each row with `inner`.
     fn join(&self, server: Server, inner: &Side) -> Estimate {
         let count = self.rows;
-        let first = match self.needs_lookup {
-            true => f64::INFINITY,
-            false => self.cost(server),
-        };
+        let first = self.cost(server);
         if inner.derived {
             let lookup = match server {
                 Server::MySql97 => 700.0,
@@ -94,7 +91,7 @@ impl Side {
         let scan = Estimate {
             cost: first + inner.read + per_pair * count * inner.rows,
             rows: match server {
-                Server::MySql97 => count * inner.rows * (1.0 / inner.all).max(0.1),
+                Server::MySql97 => count * (inner.rows * 0.1).max(1.0),
                 Server::MariaDb1011 | Server::MariaDb118 => count * inner.rows,
             },
             scans_inner: true,
@@ -345,7 +342,7 @@ fn subquery_side(store: &Store, plan: &SourcePlan<'_>, select: &Select) -> Optio
 pub(super) fn choose_semijoin(
     store: &Store,
     plan: &SourcePlan<'_>,
-    per_row: bool,
+    constraints: Constraints,
     counted: &mut Vec<TableId>,
 ) -> Option<Semijoin> {
     let (at, condition, select) = simple_subquery(plan.source)?;
@@ -356,6 +353,8 @@ pub(super) fn choose_semijoin(
         .any(|b| b.condition == at);
     // `UPDATE` and `DELETE` become joins only without `ORDER BY` and `LIMIT`.
     let is_join = !writes || (plan.order.is_empty() && plan.limit.is_none());
+    let per_row =
+        constraints.subquery_first == Some(false) || !constraints.switch.allows_semijoins();
     if per_row || !is_join || (writes && !is_sargable) {
         return Some(Semijoin::PerRow(at));
     }
@@ -364,6 +363,9 @@ pub(super) fn choose_semijoin(
         return Some(Semijoin::PerRow(at));
     };
     counted.extend(stored_tables(plan.source).chain(stored_tables(&select.source)));
+    if constraints.subquery_first == Some(true) {
+        return Some(Semijoin::LookupAfterSubquery(at));
+    }
     let table_first = outer.join(server, &inner);
     let subquery_first = inner.join(server, &outer);
     // Duplicate values are removed in a temporary table, unless an index returns them together.
@@ -379,7 +381,6 @@ pub(super) fn choose_semijoin(
     // MySQL does not consider an order whose first table is both larger and more expensive.
     let dominates = |a: &Side, b: &Side| {
         server == Server::MySql97
-            && !a.needs_lookup
             && a.all <= b.all
             && a.rows <= b.rows
             && a.cost(server) <= b.cost(server)
@@ -390,7 +391,7 @@ pub(super) fn choose_semijoin(
             .lookup
             .is_some_and(|index| index.covering && !index.unique);
     let runs_first = is_loose_scan
-        || dominates(&inner, &outer)
+        || (dominates(&inner, &outer) && (inner.lookup.is_none() || inner.all < outer.all))
         || (!dominates(&outer, &inner) && subquery_cost < table_first.cost);
     Some(match (runs_first, subquery_first.scans_inner) {
         (false, _) => Semijoin::PerRow(at),

@@ -4,6 +4,7 @@
 mod access_path;
 pub(crate) mod alternatives;
 pub(crate) mod cost;
+mod forcing;
 pub(crate) mod impossible_where;
 pub mod index_merge;
 mod join_order;
@@ -11,3 +12,4 @@ mod ordering;
 pub mod range;
 pub(crate) mod registry;
 pub(crate) mod sargable;
+pub(crate) mod switch;

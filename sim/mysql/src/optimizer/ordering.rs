@@ -30,6 +30,9 @@ impl PathChooser<'_> {
         if let Some(path) = best.and_then(|best| self.longer_ordered_index(best, paths)) {
             return Some(self.index_access(path));
         }
+        if best.is_some() && !self.forced && !self.switch.prefers_ordering_index() {
+            return None;
+        }
         let path_on = |index: usize| {
             let mut ordered = paths.iter().filter(|path| self.provides_order(path));
             ordered.find(|path| path.index == index)

@@ -11,8 +11,8 @@ use rowlock_model::plan::{PlanChoice, PlanForcing};
 /// One part of what makes a real server use a plan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Forcing {
-    /// A hint to insert at this byte offset of the statement.
-    Hint(usize, String),
+    /// The text that replaces the bytes from the first offset of the statement to the second.
+    Edit(usize, usize, String),
     /// Flags of `optimizer_switch` to turn off while the statement runs.
     SwitchOff(&'static [&'static str]),
 }
@@ -110,13 +110,15 @@ impl PlanRegistry {
 /// Returns the SQL that applies all parts to a statement, or `None` if one of them is missing.
 fn combine(sql: &str, forcings: &Forcings) -> Option<PlanForcing> {
     let mut combined = PlanForcing::default();
-    // Inserting from the end keeps the earlier offsets valid.
+    // Editing from the end keeps the earlier offsets valid.
+    let mut unedited = sql.len();
     for forcing in forcings.iter().rev() {
         match forcing.as_ref()? {
-            Forcing::Hint(at, hint) => {
+            Forcing::Edit(start, end, replacement) => {
+                sql.get(*start..*end).filter(|_| *end <= unedited)?;
                 let text = combined.sql.get_or_insert_with(|| sql.to_owned());
-                text.is_char_boundary(*at)
-                    .then(|| text.insert_str(*at, hint))?;
+                text.replace_range(*start..*end, replacement);
+                unedited = *start;
             }
             Forcing::SwitchOff(flags) => {
                 let set = |value: &str| {

@@ -10,6 +10,7 @@ use rowlock_sql_mysql_sqlite::plan::query;
 use super::state::{Completion, Settings};
 use crate::errors;
 use crate::flavor::{Flavor, Server};
+use crate::optimizer::switch::OptimizerSwitch;
 use crate::storage::store::Store;
 
 /// The value type of a variable.
@@ -488,6 +489,7 @@ fn apply_setting(
             let digits = clamp_with_warning(name, value, 0, 30, warnings)?;
             settings.division_digits = u8::try_from(digits).unwrap_or(4);
         }
+        "optimizer_switch" => OptimizerSwitch::assign(settings, flavor, value)?,
         "foreign_key_checks" => settings.foreign_key_checks = parse_bool(name, value)?,
         "innodb_deadlock_detect" => settings.detects_deadlocks = parse_bool(name, value)?,
         "innodb_rollback_on_timeout" => settings.rolls_back_on_timeout = parse_bool(name, value)?,

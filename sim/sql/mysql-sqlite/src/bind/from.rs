@@ -44,13 +44,14 @@ impl Binder<'_> {
                 name,
                 alias,
                 hints,
-                hint_at,
+                end,
             } => {
                 let mut entry = self.named_relation(name, alias.as_ref(), hints)?;
-                entry.hint_position = hint_at.filter(|_| !self.in_view);
+                entry.end = end.filter(|_| !self.in_view);
                 self.add_entry(entry).map(From::Entry)
             }
             TableRef::Derived {
+                end,
                 query,
                 alias,
                 columns,
@@ -58,7 +59,8 @@ impl Binder<'_> {
                 at,
             } => {
                 let name: Arc<str> = alias.as_ref().map_or_else(|| "".into(), |a| a.name.clone());
-                let entry = self.derived(query, name, columns, *lateral, *at)?;
+                let mut entry = self.derived(query, name, columns, *lateral, *at)?;
+                entry.end = (!self.in_view).then_some(*end);
                 self.add_entry(entry).map(From::Entry)
             }
             TableRef::Function { name, args, alias } => {
@@ -425,7 +427,11 @@ impl Binder<'_> {
         // Unnamed columns are named after their source text.
         let text = std::mem::replace(&mut self.text, Arc::clone(&parsed.text));
         let in_view = std::mem::replace(&mut self.in_view, true);
-        let bound = self.query(tree);
+        let hints = std::mem::replace(&mut self.plan_hints, super::plan_hints::of(&parsed));
+        let bound = self
+            .query(tree)
+            .and_then(|bound| self.check_plan_hints().map(|()| bound));
+        self.plan_hints = hints;
         self.in_view = in_view;
         self.text = text;
         self.levels = hidden;
@@ -531,7 +537,8 @@ fn entry(
         columns,
         lock: None,
         hints: Vec::new(),
-        hint_position: None,
+        end: None,
+        joined_after: 0,
         conditions: Vec::new(),
         used_columns: 0,
         position,

@@ -17,6 +17,7 @@ mod insert;
 mod literal;
 mod mysql_signature;
 mod names;
+mod plan_hints;
 mod program;
 mod query;
 mod result_type;
@@ -32,13 +33,14 @@ use rowlock_model::{DbError, Dialect, Value};
 
 use crate::catalog::{Catalog, Table};
 use crate::errors;
-use crate::parse::{Parsed, ast};
+use crate::parse::{OptimizerHint, Parsed, ast};
 use crate::plan::expr::Expr;
 use crate::plan::program::{Program, Scope};
 use crate::plan::query::{Cte, CteId, Kind, OutputColumn, SubPlan, SubPlanId};
 use crate::plan::{Plan, PlanKind, TableUse};
 pub use conditions::{join_entries, nullable_entries, rebase_to_entry};
 use names::Level;
+pub use plan_hints::is_plan_hint;
 
 /// Binds any statement other than a control statement. As on a real server, the parameter values
 /// determine the parameter types.
@@ -49,6 +51,7 @@ use names::Level;
 pub fn bind(parsed: &Parsed, catalog: &dyn Catalog, params: &[Value]) -> Result<Plan, DbError> {
     let mut binder = Binder::new(parsed, catalog, params);
     let (kind, columns, tag) = binder.statement(&parsed.tree)?;
+    binder.check_plan_hints()?;
     Ok(binder.finish(kind, columns, tag))
 }
 
@@ -182,6 +185,8 @@ struct Binder<'c> {
     in_exists: bool,
     /// Whether the definition of a view is being bound, so that positions refer to its text.
     in_view: bool,
+    /// The optimizer hints about plans that have not been applied to a query block yet.
+    plan_hints: Vec<OptimizerHint>,
     /// See [`Plan::views`].
     views: Vec<(Arc<str>, usize)>,
     /// See [`Plan::warnings`].
@@ -218,6 +223,7 @@ impl<'c> Binder<'c> {
             in_write: false,
             in_exists: false,
             in_view: false,
+            plan_hints: plan_hints::of(parsed),
             views: Vec::new(),
             warnings: Vec::new(),
             scope: parsed.scope.clone(),

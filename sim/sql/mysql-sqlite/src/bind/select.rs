@@ -41,6 +41,7 @@ impl Binder<'_> {
             }
         }
         let from = self.from(&select.from)?;
+        self.apply_plan_hints(select.at, from.as_ref())?;
         self.apply_locking_clauses(&query.locks)?;
         let filter = match &select.filter {
             Some(filter) => {

@@ -186,6 +186,7 @@ impl Binder<'_> {
     ) -> Result<(Update, Vec<OutputColumn>), DbError> {
         let items: Vec<TableRef> = update.tables.iter().chain(&update.from).cloned().collect();
         let from = self.from(&items)?;
+        self.apply_plan_hints(update.at, from.as_ref())?;
         self.field_list_name = "SET";
         let set = self.assignments(&update.set)?;
         self.field_list_name = "SELECT";
@@ -247,6 +248,7 @@ impl Binder<'_> {
         delete: &ast::Delete,
     ) -> Result<(Delete, Vec<OutputColumn>), DbError> {
         let from = self.from(&delete.from)?;
+        self.apply_plan_hints(delete.at, from.as_ref())?;
         let targets = match delete.targets.is_empty() {
             true => vec![0],
             false => self.delete_targets(&delete.targets)?,

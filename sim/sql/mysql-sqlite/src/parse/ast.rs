@@ -272,10 +272,12 @@ pub enum TableRef {
         name: TableName,
         alias: Option<Ident>,
         hints: Vec<Hint>,
-        /// The byte offset at which an index hint could be added.
-        hint_at: Option<usize>,
+        /// The byte offset just past the hints, if the syntax allows any.
+        end: Option<usize>,
     },
     Derived {
+        /// The byte offset just past the alias and its column list.
+        end: usize,
         query: Box<Query>,
         alias: Option<Ident>,
         columns: Vec<Ident>,

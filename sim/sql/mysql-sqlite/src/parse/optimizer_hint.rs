@@ -47,7 +47,8 @@ impl Parser<'_> {
         let tokens = &self.tokens[..self.pos.min(self.tokens.len())];
         for index in tokens.partition_point(|token| token.at < start)..tokens.len() {
             let keyword = &tokens[index];
-            let continues_clause = index > 0 && is_one_of(&tokens[index - 1], &["FOR", "KEY", "ON"]);
+            let continues_clause =
+                index > 0 && is_one_of(&tokens[index - 1], &["FOR", "KEY", "ON"]);
             let starts_block = is_one_of(keyword, &["SELECT"])
                 || (is_one_of(keyword, &["INSERT", "REPLACE", "UPDATE", "DELETE"])
                     && !continues_clause);

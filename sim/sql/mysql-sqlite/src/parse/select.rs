@@ -234,7 +234,7 @@ impl Parser<'_> {
                     name,
                     alias: None,
                     hints: Vec::new(),
-                    hint_at: None,
+                    end: None,
                 }],
                 at,
                 ..Select::default()
@@ -480,6 +480,7 @@ impl Parser<'_> {
                 false => Vec::new(),
             };
             return Ok(TableRef::Derived {
+                end: self.last_end(),
                 query,
                 alias,
                 columns,
@@ -512,7 +513,7 @@ impl Parser<'_> {
             name,
             alias,
             hints,
-            hint_at: Some(self.last_end()),
+            end: Some(self.last_end()),
         })
     }
 

@@ -298,7 +298,7 @@ impl Parser<'_> {
             name,
             alias,
             hints: Vec::new(),
-            hint_at: None,
+            end: None,
         };
         if self.is_word("INDEXED") || self.are_words(&["NOT", "INDEXED"]) {
             let TableRef::Table { hints, .. } = &mut target else {

@@ -244,8 +244,11 @@ pub struct RangeEntry {
     pub lock: Option<LockClause>,
     /// `FORCE INDEX`, `USE INDEX`, `IGNORE INDEX`, `INDEXED BY`, in the order written.
     pub hints: Vec<IndexHint>,
-    /// The byte offset in the statement's text at which an index hint could be added, if any.
-    pub hint_position: Option<usize>,
+    /// The byte offset just past the entry in the statement's text, where an index hint could be
+    /// added. `None` if it is not in that text, as in a view.
+    pub end: Option<usize>,
+    /// The bit set of entries that a join order hint places before this one.
+    pub joined_after: u64,
     /// The predicates that can bound an index scan: conjuncts of `WHERE`, of inner joins' `ON`, and
     /// of the `ON` of an outer join that has this entry on its inner side.
     pub conditions: Vec<KeyCondition>,

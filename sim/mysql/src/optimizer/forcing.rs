@@ -1,0 +1,124 @@
+//! Builds the SQL that makes a real server use an alternative plan.
+
+use rowlock_sql_mysql_sqlite::exec::storage::{Purpose, SourcePlan};
+use rowlock_sql_mysql_sqlite::plan::query::{HintKind, RangeEntry};
+
+use super::alternatives::{Execution, Hint, Variation};
+use super::join_order;
+use super::registry::Forcing;
+use crate::flavor::Server;
+use crate::storage::store::Store;
+
+/// Returns what forces a variation of a source in the current request, if anything can.
+pub(super) fn forcing(
+    store: &Store,
+    plan: &SourcePlan<'_>,
+    execution: Execution,
+    variation: &Variation,
+) -> Option<Forcing> {
+    if variation.constraints.subquery_first == Some(false) {
+        return Some(Forcing::SwitchOff(&["semijoin", "materialization"]));
+    }
+    let entry = &plan.source.range[variation.entry];
+    // A second `USE INDEX` or `FORCE INDEX` would add to the first instead of replacing it.
+    let is_hinted = entry.hints.iter().any(|hint| hint.kind != HintKind::Ignore);
+    let (_, sql) = store.plans.current()?;
+    if execution.is_indirect || is_hinted || (!entry.hints.is_empty() && sql.contains("/*+")) {
+        return None;
+    }
+    let index = match variation.hint {
+        Hint::Index(index) => {
+            let layout = join_order::standalone(store, plan, variation.entry)?.layout;
+            Some(quoted(&layout.indexes[index].name))
+        }
+        Hint::None | Hint::NoIndex => None,
+    };
+    let table_hint = match (&index, variation.hint) {
+        (Some(index), _) => format!(" FORCE INDEX ({index})"),
+        (None, Hint::NoIndex) => " USE INDEX ()".to_owned(),
+        (None, _) => String::new(),
+    };
+    if let Some(first) = variation.constraints.first {
+        return straight_join(sql, &plan.source.range, first, &table_hint);
+    }
+    let alias = quoted(&entry.alias);
+    let index_hint = match &index {
+        Some(index) => format!("INDEX({alias} {index})"),
+        None => format!("NO_INDEX({alias})"),
+    };
+    let end = entry.end?;
+    match (
+        store.flavor.server,
+        variation.constraints.subquery_first,
+        plan.purposes,
+    ) {
+        (Server::MySql97, Some(_), _) => {
+            hint_comment(sql, plan, &format!("JOIN_SUFFIX({alias}) {index_hint}"))
+        }
+        // Only MariaDB 11.8 accepts an index hint in a single-table `DELETE`.
+        (Server::MySql97, _, [Purpose::Delete]) => hint_comment(sql, plan, &index_hint),
+        (Server::MariaDb1011, _, [Purpose::Delete]) | (_, Some(_), _) => None,
+        _ => Some(Forcing::Edit(end, end, table_hint)),
+    }
+}
+
+/// Adds optimizer hints to the outermost query block of a MySQL request with a single statement.
+fn hint_comment(sql: &str, plan: &SourcePlan<'_>, hints: &str) -> Option<Forcing> {
+    let keyword = match plan.purposes.first()? {
+        Purpose::Read => "SELECT",
+        Purpose::Update => "UPDATE",
+        Purpose::Delete => "DELETE",
+    };
+    let start = sql.len() - sql.trim_start().len();
+    let end = start + keyword.len();
+    let is_outermost = plan.read_context.depth == 0
+        && sql.get(start..end)?.eq_ignore_ascii_case(keyword)
+        && !sql.get(..plan.source.range[0].position)?.contains(';');
+    // The server reads only the first hint comment of a query block.
+    (is_outermost && !sql.contains("/*+"))
+        .then(|| Forcing::Edit(end, end, format!(" /*+ {hints} */")))
+}
+
+/// Rewrites a join of two entries as a `STRAIGHT_JOIN` that starts with `first`. The other entry
+/// gets `inner_hint`. An index hint alone does not fix the order on small tables.
+fn straight_join(
+    sql: &str,
+    range: &[RangeEntry],
+    first: usize,
+    inner_hint: &str,
+) -> Option<Forcing> {
+    let [left, right] = range else {
+        return None;
+    };
+    let (start, end) = (left.position, right.end?);
+    let texts = [sql.get(start..left.end?)?, sql.get(right.position..end)?];
+    let operator = sql.get(left.end?..right.position)?.to_ascii_uppercase();
+    let words: Vec<&str> = operator.split_whitespace().collect();
+    let is_plain = matches!(words[..], [","] | ["JOIN"] | ["INNER" | "CROSS", "JOIN"])
+        && !sql[..start].ends_with('.')
+        && !sql[end..]
+            .trim_start()
+            .to_ascii_uppercase()
+            .starts_with("USING");
+    // Exchanging the operands would reorder the columns of `*`, and parameters on both sides.
+    let keeps_meaning = first == 0
+        || !(sql[..start]
+            .replace("(*)", "")
+            .replace(".*", "")
+            .contains('*')
+            || texts.iter().all(|text| text.contains('?')));
+    let join = format!(
+        "{} STRAIGHT_JOIN {}{inner_hint}",
+        texts[first],
+        texts[1 - first]
+    );
+    (is_plain && keeps_meaning).then_some(Forcing::Edit(start, end, join))
+}
+
+/// Quotes an identifier. `PRIMARY` is a keyword in hints.
+fn quoted(name: &str) -> String {
+    match name {
+        "PRIMARY" => name.to_owned(),
+        _ => format!("`{}`", name.replace('`', "``")),
+    }
+}
