@@ -15,9 +15,10 @@ use super::cost;
 use super::range::{ColumnPredicate, KeyRange};
 use super::sargable::is_index_compatible;
 use crate::exec::handler::Handler;
+use crate::lock::LockWaitPolicy;
 use crate::storage::journal::ScanState;
 use crate::storage::layout::{IndexLayout, TableLayout};
-use crate::storage::scan::ScanStop;
+use crate::storage::scan::{ScanPlan, ScanStop};
 use crate::storage::store::Store;
 
 /// Returns the index merge access path for an entry, if the server would choose it.
@@ -80,6 +81,12 @@ fn arm_bounds(condition: usize, arm: &[ArmCondition], values: &[Value]) -> Vec<C
     arm.iter().map(bound).collect()
 }
 
+/// Returns whether a scan finds rows in the order of their clustered keys.
+fn is_in_row_order(plan: &ScanPlan) -> bool {
+    let columns = plan.layout.indexes[plan.index].declared_columns;
+    plan.index == 0 || matches!(&plan.ranges[..], [KeyRange::Exact(key)] if key.len() >= columns)
+}
+
 impl Handler<'_> {
     /// Builds the index scans that make up an index merge.
     pub(crate) fn index_merge_scans(&mut self, scan: &Scan<'_>) -> Result<Vec<ScanState>, Stop> {
@@ -99,6 +106,16 @@ impl Handler<'_> {
             plan.constant = false;
             plan.semi_consistent = false;
             parts.push(ScanState::new(plan));
+        }
+        // A union of scans in clustered key order (`Using union` in `EXPLAIN`) runs on copies of the
+        // table handle, which lose `SKIP LOCKED` and, on MySQL, `NOWAIT` (observed on the servers).
+        if parts.iter().all(|part| is_in_row_order(&part.plan)) {
+            let keeps_nowait = self.store.flavor.is_mariadb();
+            for plan in parts.iter_mut().map(|part| &mut part.plan) {
+                if !(keeps_nowait && plan.wait_policy == LockWaitPolicy::Fail) {
+                    plan.wait_policy = LockWaitPolicy::Wait;
+                }
+            }
         }
         Ok(parts)
     }
