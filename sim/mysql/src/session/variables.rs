@@ -488,10 +488,16 @@ pub(crate) fn set(
 pub(crate) fn restore(store: &mut Store, session: SessionId, name: &str, before: &Settings) {
     let flavor = store.flavor;
     let variable = find(flavor, name).expect("the variable was set");
-    let value = value_from_settings(before, variable, flavor);
     let settings = &mut store.session_mut(session).settings;
-    let restored = apply_setting(settings, flavor, variable, &value, &mut Vec::new());
-    debug_assert!(restored.is_ok(), "{name} rejects its own value");
+    if variable.effect == Effect::Field {
+        let value = value_from_settings(before, variable, flavor);
+        let restored = apply_setting(settings, flavor, variable, &value, &mut Vec::new());
+        debug_assert!(restored.is_ok(), "{name} rejects its own value");
+    }
+    match before.others.get_key_value(name) {
+        Some((name, value)) => settings.others.insert(name.clone(), value.clone()),
+        None => settings.others.remove(name),
+    };
 }
 
 /// Applies a server startup option such as `--innodb_lock_wait_timeout=2`.
