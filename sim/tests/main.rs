@@ -14,6 +14,7 @@ mod innodb;
 mod innodb_experiments;
 mod innodb_footprints;
 mod modes;
+mod postgres_plans;
 mod reductions;
 mod scenario_postgres;
 mod scenario_toy;

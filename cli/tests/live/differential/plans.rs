@@ -210,7 +210,7 @@ pub(super) fn compare(_: Server, seed: u64, count: u64) -> Result<Report, Failed
                 continue;
             }
             let input = format!("{}; {sql}", setup.join("; "));
-            // The simulator does not combine the bitmaps of several indexes.
+            // The simulator combines bitmaps only for the arms of one `OR`.
             let combines = |n: &String| n.starts_with("BitmapAnd") || n.starts_with("BitmapOr");
             report.differences.push(Difference {
                 is_explained: theirs.iter().any(combines),

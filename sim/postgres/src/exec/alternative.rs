@@ -72,18 +72,18 @@ impl Exec<'_> {
             (Some(From::Join { .. }), _) => {
                 self.list_join_rescan(source);
                 if order_matters {
-                    return self.watched_join(source, outer, sink);
+                    return self.watched_join(source, outer, usage, sink);
                 }
             }
             (_, Some((table, entry))) if is_semi_join(source) => {
                 if order_matters {
-                    return self.watched_semi_join(source, (table, entry), outer, sink);
+                    return self.watched_semi_join(source, (table, entry), outer, usage, sink);
                 }
             }
             (_, Some(table)) => self.list_access_paths(source, table, outer, best_path, usage),
             (_, None) => {}
         }
-        self.ordered_source(source, outer, best_path, sink)
+        self.ordered_source(source, outer, best_path, usage, sink)
     }
 
     /// Lists the access paths of a single table that would make a difference.
@@ -219,10 +219,11 @@ impl Exec<'_> {
         source: &Source,
         (table, entry): (&Table, usize),
         outer: OuterScope<'_>,
+        usage: &RowUse<'_>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         let mut previous: Option<BoundRow> = None;
-        let result = self.ordered_source(source, outer, None, &mut |exec, bound| {
+        let result = self.ordered_source(source, outer, None, usage, &mut |exec, bound| {
             if let Some(previous) = previous.replace(bound[entry].clone()) {
                 if exec.is_stored_before(&bound[entry], &previous) {
                     let plan = Alternative::SeqScan(Arc::clone(&table.name));
@@ -248,13 +249,14 @@ impl Exec<'_> {
         &mut self,
         source: &Source,
         outer: OuterScope<'_>,
+        usage: &RowUse<'_>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         let (in_use, mut leaders) = self.join_leaders(source);
         let plan = |entry: usize| Alternative::JoinOrder(Arc::clone(&source.range[entry].alias));
         leaders.retain(|entry| self.wants_plan(&plan(*entry)));
         let mut previous: Option<BoundRows> = None;
-        let result = self.ordered_source(source, outer, None, &mut |exec, bound| {
+        let result = self.ordered_source(source, outer, None, usage, &mut |exec, bound| {
             if let Some(previous) = previous.replace(BoundRows::from(&*bound)) {
                 for &entry in &leaders {
                     let (row, before) = (&bound[entry], &previous[entry]);

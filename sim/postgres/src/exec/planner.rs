@@ -5,7 +5,7 @@ use rowlock_model::Value;
 use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::cost::{BestPath, PlannerSettings, ScanRequirements};
 use rowlock_sql_postgres::plan::expr::{Compare, Expr};
-use rowlock_sql_postgres::plan::query::{From, Query, Select, Source};
+use rowlock_sql_postgres::plan::query::{From, Query, RangeEntry, RangeKind, Select, Source};
 use rowlock_sql_postgres::plan::walk::entries_used;
 
 use super::bound::{BoundRow, OuterScope};
@@ -23,6 +23,13 @@ pub(super) struct RowUse<'a> {
     pub(super) requirements: ScanRequirements,
     /// Whether the order of the rows has no effect.
     pub(super) ignores_order: bool,
+}
+
+impl RowUse<'_> {
+    /// Returns whether the planner expects all rows to be fetched.
+    pub(super) fn fetches_all(&self) -> bool {
+        self.requirements.limit.is_none() && self.requirements.tuple_fraction == 0.0
+    }
 }
 
 /// Returns whether the server turns a condition of a single-table source into a semi-join.
@@ -90,6 +97,32 @@ impl Exec<'_> {
         settings.seqscan && (!has_indexes || self.is_known_small(table))
     }
 
+    /// Returns whether the server hashes the inner side of a join, reading it in full, because one of
+    /// the `outer` entries is a table without a selective condition.
+    pub(super) fn prefers_hash_join(&self, source: &Source, outer: u64) -> bool {
+        let is_selective = |e: &Expr| {
+            matches!(
+                e,
+                Expr::Compare {
+                    op: Compare::Eq,
+                    ..
+                } | Expr::AnyOfArray { all: false, .. }
+                    | Expr::IsNull { negated: false, .. }
+            )
+        };
+        let has_many_rows = |(at, entry): (usize, &RangeEntry)| {
+            outer & 1 << at != 0
+                && matches!(&entry.kind, RangeKind::Table(table) if !self.is_known_small(table))
+                && !source
+                    .split_conditions(at)
+                    .0
+                    .iter()
+                    .any(|c| c.uses == 1 << at && is_selective(&c.expr))
+        };
+        let settings = self.planner();
+        settings.hashjoin && settings.seqscan && source.range.iter().enumerate().any(has_many_rows)
+    }
+
     /// Passes the rows of a source to `sink` in the order of the plan in use.
     #[inline]
     pub(super) fn planned_source(
@@ -103,7 +136,7 @@ impl Exec<'_> {
         let may_differ = !self.store.is_order_independent || self.is_serializable();
         match self.store.plans.is_enabled && may_differ {
             true => self.watched_source(source, outer, best_path, usage, sink),
-            false => self.ordered_source(source, outer, best_path, sink),
+            false => self.ordered_source(source, outer, best_path, usage, sink),
         }
     }
 
@@ -114,6 +147,7 @@ impl Exec<'_> {
         source: &Source,
         outer: OuterScope<'_>,
         best_path: Option<BestPath>,
+        usage: &RowUse<'_>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         if best_path.is_none() {
@@ -129,7 +163,7 @@ impl Exec<'_> {
                 return self.reordered_source(source, outer, Some(key), sink);
             }
         }
-        self.source_with_path(source, outer, None, best_path, sink)
+        self.source_with_path(source, outer, None, best_path, usage.fetches_all(), sink)
     }
 
     /// Computes all rows of a source, and passes them on sorted by `key` or else in reverse.
@@ -142,7 +176,7 @@ impl Exec<'_> {
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         let mut rows: Vec<(Value, Vec<BoundRow>)> = Vec::new();
-        self.source_with_path(source, outer, None, None, &mut |exec, bound| {
+        self.source_with_path(source, outer, None, None, true, &mut |exec, bound| {
             let key = key
                 .map(|key| exec.evaluate(key, bound, outer))
                 .transpose()?;

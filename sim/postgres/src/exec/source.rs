@@ -41,6 +41,8 @@ struct ScanContext<'a> {
     fixed: Option<&'a [BoundRow]>,
     /// The chosen access path, for a single-table scan.
     best_path: Option<BestPath>,
+    /// Whether the planner expects all rows to be fetched.
+    fetches_all: bool,
 }
 
 /// The cached rows of inner-side entries, which are computed only once.
@@ -87,7 +89,7 @@ impl Exec<'_> {
             ..RowUse::default()
         };
         if fixed.is_some() {
-            return self.source_with_path(source, outer, fixed, None, sink);
+            return self.source_with_path(source, outer, fixed, None, false, sink);
         }
         if source.rescan.is_some()
             && let Some(flow) = self.rerun_rows(source, outer, sink)?
@@ -105,6 +107,7 @@ impl Exec<'_> {
         outer: OuterScope<'_>,
         fixed: Option<&[BoundRow]>,
         best_path: Option<BestPath>,
+        fetches_all: bool,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         let input = ScanContext {
@@ -112,6 +115,7 @@ impl Exec<'_> {
             outer,
             fixed,
             best_path,
+            fetches_all,
         };
         let bound: &mut [BoundRow] = match source.range.len() {
             1 => &mut [BoundRow::default()],
@@ -417,8 +421,16 @@ impl Exec<'_> {
             }
             let settings = self.planner();
             let is_scanned = self.avoids_indexes(table) || self.is_chosen_leader(entry);
-            // Only a nested loop can pass the values of the outer row to an index.
-            let available = if settings.nestloop { have } else { 0 };
+            // Only a nested loop can pass the values of the outer row to an index. It finds the same rows as
+            // a hash join, so the choice between them matters only for predicate locks.
+            let is_hashed = self.is_serializable()
+                && input.fetches_all
+                && self.prefers_hash_join(input.source, have);
+            let available = if settings.nestloop && !is_hashed {
+                have
+            } else {
+                0
+            };
             let keys = usable_keys(&entry.access, &entry.paths, available).filter(|_| !is_scanned);
             let looked_up = input.source.rescan.is_some()
                 && matches!(
