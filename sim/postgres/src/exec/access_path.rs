@@ -412,7 +412,8 @@ impl Exec<'_> {
             .collect()
     }
 
-    /// Puts entries that are in rank order into scan order. `whole` means that their keys are equal.
+    /// Puts entries that are in rank order into scan order. `whole` means that their keys are
+    /// equal.
     pub(super) fn sort_index_entries(
         &self,
         index: &Index,

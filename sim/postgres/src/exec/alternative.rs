@@ -212,8 +212,8 @@ impl Exec<'_> {
             .find(is_effective)
     }
 
-    /// Runs a single-table source with an `IN` or `EXISTS` condition. The server may scan the table,
-    /// or look up its rows in the order in which it hashed or sorted those of the subquery.
+    /// Runs a single-table source with an `IN` or `EXISTS` condition. The server may scan the
+    /// table, or look up its rows in the order in which it hashed or sorted those of the subquery.
     fn watched_semi_join(
         &mut self,
         source: &Source,
@@ -308,8 +308,8 @@ impl Exec<'_> {
         self.store.version(a).position < self.store.version(b).position
     }
 
-    /// Lists the reverse order if two neighbors among sorted rows tie. `same_effect` tells whether it
-    /// is irrelevant which of two rows comes first.
+    /// Lists the reverse order if two neighbors among sorted rows tie. `same_effect` tells whether
+    /// it is irrelevant which of two rows comes first.
     pub(super) fn list_ties<'r>(
         &mut self,
         rows: impl Iterator<Item = &'r [Value]> + Clone,

@@ -1,5 +1,5 @@
-//! Applies the session's planner settings, and the plan that the explorer chose, to the execution of
-//! a statement.
+//! Applies the session's planner settings, and the plan that the explorer chose, to the execution
+//! of a statement.
 
 use rowlock_model::Value;
 use rowlock_sql_postgres::plan::catalog::Table;
@@ -97,8 +97,8 @@ impl Exec<'_> {
         settings.seqscan && (!has_indexes || self.is_known_small(table))
     }
 
-    /// Returns whether the server hashes the inner side of a join, reading it in full, because one of
-    /// the `outer` entries is a table without a selective condition.
+    /// Returns whether the server hashes the inner side of a join, reading it in full, because one
+    /// of the `outer` entries is a table without a selective condition.
     pub(super) fn prefers_hash_join(&self, source: &Source, outer: u64) -> bool {
         let is_selective = |e: &Expr| {
             matches!(
@@ -195,8 +195,8 @@ impl Exec<'_> {
         Ok(Flow::Continue)
     }
 
-    /// Puts groups or distinct rows in the order of the plan in use, given the key of each. Lists the
-    /// other orders if `order_matters`.
+    /// Puts groups or distinct rows in the order of the plan in use, given the key of each. Lists
+    /// the other orders if `order_matters`.
     pub(super) fn order_groups<T>(
         &mut self,
         groups: &mut [T],

@@ -180,7 +180,8 @@ impl Exec<'_> {
         rows
     }
 
-    /// Returns the positions of the rows in the order that the query gives them with an access path.
+    /// Returns the positions of the rows in the order that the query gives them with an access
+    /// path.
     pub(super) fn probed_order(
         &self,
         rows: &ProbedRows,

@@ -41,8 +41,8 @@ struct LimitState {
 }
 
 impl LimitState {
-    /// Returns how many sorted rows decide the result: those up to the limit, and the next one, which
-    /// may tie with the last. A row that cannot be locked does not count toward the limit.
+    /// Returns how many sorted rows decide the result: those up to the limit, and the next one,
+    /// which may tie with the last. A row that cannot be locked does not count toward the limit.
     fn relevant_rows(&self, query: &Query) -> usize {
         match self.remaining {
             _ if self.ignores_order => 0,

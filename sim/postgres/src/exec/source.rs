@@ -421,8 +421,9 @@ impl Exec<'_> {
             }
             let settings = self.planner();
             let is_scanned = self.avoids_indexes(table) || self.is_chosen_leader(entry);
-            // Only a nested loop can pass the values of the outer row to an index. It finds the same rows as
-            // a hash join, so the choice between them matters only for predicate locks.
+            // Only a nested loop can pass the values of the outer row to an index. It finds the
+            // same rows as a hash join, so the choice between them matters only for predicate
+            // locks.
             let is_hashed = self.is_serializable()
                 && input.fetches_all
                 && self.prefers_hash_join(input.source, have);
@@ -828,8 +829,8 @@ impl Exec<'_> {
         Ok(None)
     }
 
-    /// Returns whether `node` is a table without a better access path that is probed through an index
-    /// for each row of the entries in `few`.
+    /// Returns whether `node` is a table without a better access path that is probed through an
+    /// index for each row of the entries in `few`.
     fn is_index_probed(&self, source: &Source, node: &From, few: u64) -> bool {
         let From::Entry(index) = node else {
             return false;

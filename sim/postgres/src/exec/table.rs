@@ -58,7 +58,8 @@ impl Exec<'_> {
         }
     }
 
-    /// Binds `entry` to each visible row that one of several index searches finds, as `BitmapOr` does.
+    /// Binds `entry` to each visible row that one of several index searches finds, as `BitmapOr`
+    /// does.
     pub(super) fn union_rows<'k>(
         &mut self,
         table: &Table,

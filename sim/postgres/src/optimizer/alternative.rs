@@ -104,7 +104,8 @@ impl Alternative {
     }
 }
 
-/// The parameters that make a real server use a plan. Each is set to `off`, or to 0 if it is a cost.
+/// The parameters that make a real server use a plan. Each is set to `off`, or to 0 if it is a
+/// cost.
 pub(crate) type Forcing = &'static [&'static str];
 
 /// Forces sequential scans.

@@ -73,8 +73,8 @@ impl Store {
         }
     }
 
-    /// Records the size of a table and, if `analyze` is set, the statistics of its columns. Like the
-    /// server's record of the size, the change is visible at once and survives a rollback.
+    /// Records the size of a table and, if `analyze` is set, the statistics of its columns. Like
+    /// the server's record of the size, the change is visible at once and survives a rollback.
     fn update_stats(&mut self, session: SessionId, table: &Table, analyze: bool) {
         let items = self.scan(table.id);
         let live = items.iter().filter(|v| self.live(Some(session), **v));

@@ -58,8 +58,8 @@ impl Query {
         !self.locks.is_empty() || self.subqueries().any(Query::locks_rows)
     }
 
-    /// Returns whether the query locks a limited number of rows. If it runs again after its statement
-    /// has written those rows, it skips them and returns others.
+    /// Returns whether the query locks a limited number of rows. If it runs again after its
+    /// statement has written those rows, it skips them and returns others.
     pub fn is_rescan_sensitive(&self) -> bool {
         self.limit.is_some() && self.locks_rows()
             || self.subqueries().any(Query::is_rescan_sensitive)

@@ -35,8 +35,8 @@ impl PartialEq for PathCache {
     }
 }
 
-/// Returns whether the fields of a cache entry determine the choice. With column statistics, it also
-/// depends on the parameter values.
+/// Returns whether the fields of a cache entry determine the choice. With column statistics, it
+/// also depends on the parameter values.
 #[inline]
 fn is_cacheable(table: &Table, input: &PlannerInput<'_>) -> bool {
     let has_own_stats =

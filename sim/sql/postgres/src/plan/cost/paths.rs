@@ -107,8 +107,8 @@ pub fn build_access_paths(
     })
 }
 
-/// Returns the most specific index path for each arm of an `OR`, or `None` if the condition is not an
-/// `OR` or an arm has no index.
+/// Returns the most specific index path for each arm of an `OR`, or `None` if the condition is not
+/// an `OR` or an arm has no index.
 fn or_arm_paths(
     subject: &SelectivityEstimator<'_>,
     condition: &Conjunct,
