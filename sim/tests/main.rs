@@ -15,6 +15,7 @@ mod innodb_experiments;
 mod innodb_footprints;
 mod innodb_plans;
 mod modes;
+mod postgres_plans;
 mod reductions;
 mod scenario_postgres;
 mod scenario_toy;

@@ -144,6 +144,7 @@ impl Simulator {
             dialect,
             database: SimulatedDatabase::new(dialect),
             level: is_innodb(dialect).then_some(Isolation::RepeatableRead),
+            pauses: false,
             sessions: Vec::new(),
             waiting: Vec::new(),
             transcript: Vec::new(),
