@@ -28,32 +28,37 @@ pub struct PlanChoice {
 }
 
 impl PlanChoice {
-    /// Returns the alternative in which InnoDB does not purge delete-marked records during the run.
+    /// Returns the alternative in which InnoDB keeps delete-marked records instead of purging them.
     ///
     /// Like a plan, the timing of the purge decides which records are locked and is explored in a
-    /// search of its own. It belongs to no statement. An open read view forces it on a real server.
+    /// search of its own. It belongs to no statement. A replay forces it by keeping a read view open.
     pub fn delayed_purge() -> PlanChoice {
         PlanChoice {
             sql: "".into(),
             name: DELAYED_PURGE.to_owned(),
-            forcing: Some(PlanForcing {
-                setup: vec![
-                    "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ".to_owned(),
-                    "START TRANSACTION WITH CONSISTENT SNAPSHOT".to_owned(),
-                ],
-                ..PlanForcing::default()
-            }),
+            forcing: Some(PlanForcing::default()),
         }
     }
 
-    /// Returns whether this is [`PlanChoice::delayed_purge`]. A purge can be late at any table
-    /// size, so a violation that needs it is never a mere warning.
+    /// Like [`PlanChoice::delayed_purge`], but the purge may also run while a session waits for a
+    /// delete-marked record. A replay cannot force that.
+    pub fn purge_during_wait() -> PlanChoice {
+        PlanChoice {
+            sql: "".into(),
+            name: PURGE_DURING_WAIT.to_owned(),
+            forcing: None,
+        }
+    }
+
+    /// Returns whether this is [`PlanChoice::delayed_purge`] or [`PlanChoice::purge_during_wait`].
+    /// A purge can be late at any table size, so a violation that needs it is never a mere warning.
     pub fn is_delayed_purge(&self) -> bool {
-        self.sql.is_empty() && self.name == DELAYED_PURGE
+        self.sql.is_empty() && [DELAYED_PURGE, PURGE_DURING_WAIT].contains(&self.name.as_str())
     }
 }
 
 const DELAYED_PURGE: &str = "delayed purge";
+const PURGE_DURING_WAIT: &str = "purge during a wait";
 
 /// The SQL that makes a real server use a plan. A replay sends it in the statement's session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -115,6 +120,10 @@ pub struct PlanCoverage {
     pub mode: PlanMode,
     /// The number of alternative plans whose search finished or found a violation.
     pub explored: u32,
+    /// Whether the search was repeated with [`PlanChoice::delayed_purge`], which `explored` does
+    /// not count.
+    #[serde(default)]
+    pub delayed_purge: bool,
     /// The total number of states in the searches of alternative plans.
     pub states: u64,
     /// The plan-dependent warnings, at most one per statement. The schedule of each names its plan.
@@ -129,6 +138,7 @@ impl Default for PlanCoverage {
         PlanCoverage {
             mode: PlanMode::Default,
             explored: 0,
+            delayed_purge: false,
             states: 0,
             warnings: Vec::new(),
             unexplored: Vec::new(),

@@ -20,6 +20,9 @@ pub struct Scope {
     pub bounds: Bounds,
     /// The number of alternative query plans explored, or `None` if none were looked for.
     pub plans: Option<u32>,
+    /// Whether InnoDB's purge was explored both as immediate and as delayed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub delayed_purge: bool,
     /// The number of server connections of the pooler, or 0 if there is no pooler.
     pub pool_size: u8,
     /// Whether the server was assumed to detect the crash of a client immediately.
@@ -97,6 +100,9 @@ impl fmt::Display for Scope {
                 let plans = counted(count, "alternative plan", "alternative plans");
                 write!(f, "; {plans}")?;
             }
+        }
+        if self.delayed_purge {
+            f.write_str("; immediate and delayed purge")?;
         }
         if self.allows_blocked_forever {
             f.write_str("; processes may block forever")?;

@@ -7,13 +7,17 @@ use crate::layout::pluralize;
 use crate::shorten::one_line;
 use crate::style::{Palette, paint};
 
-/// Returns two lines for each plan: its name, and its statement.
+/// Returns the lines that give the name and the statement of each plan.
 pub(crate) fn describe(plans: &[PlanChoice]) -> Vec<String> {
-    let lines = plans.iter().flat_map(|plan| {
-        [
+    let lines = plans.iter().flat_map(|plan| match plan.is_delayed_purge() {
+        true => vec![format!(
+            "{}: InnoDB does not remove deleted records immediately",
+            plan.name
+        )],
+        false => vec![
             format!("plan: {}", plan.name),
             format!("statement: {}", one_line(&plan.sql)),
-        ]
+        ],
     });
     lines.collect()
 }

@@ -375,6 +375,7 @@ mod tests {
             server: "PostgreSQL 18".into(),
             processes: vec![("worker".into(), 2), ("reaper".into(), 1)],
             plans: Some(3),
+            delayed_purge: false,
             ..Scope::default()
         };
         CaseResult {

@@ -176,6 +176,15 @@ impl SimHarness {
             ServerEvent::Resume(_) => !self.held.contains(session),
             ServerEvent::Expire(_) => true,
         });
+        // A delayed purge may wait indefinitely. It runs last, and only if it is to wake `first`.
+        let woken_by_purge = self.sessions_woken_by_purge();
+        let (by_purge, mut pending): (Vec<_>, Vec<_>) = pending.into_iter().partition(
+            |(_, event)| matches!(event, ServerEvent::Resume(id) if woken_by_purge.contains(id)),
+        );
+        if pending.is_empty() {
+            let mut by_purge = by_purge.into_iter();
+            return by_purge.find(|(session, _)| Some(*session) == first);
+        }
         pending.sort_by_key(|(session, internal)| {
             let timer = matches!(internal, ServerEvent::Expire(_));
             (
@@ -189,6 +198,16 @@ impl SimHarness {
             timer @ (_, ServerEvent::Expire(_)) => Some(*timer),
             _ => Some(pending[self.choose_alternative(pending.len())]),
         }
+    }
+
+    /// Returns the database's ids of the sessions that can resume only if a delayed purge runs.
+    fn sessions_woken_by_purge(&self) -> Vec<SessionId> {
+        let mut plans = self.plans.iter().flatten();
+        if !plans.any(PlanChoice::is_delayed_purge) {
+            return Vec::new();
+        }
+        let waits = self.db.waits().into_iter().filter(|wait| !wait.granted);
+        waits.map(|wait| wait.session).collect()
     }
 
     /// Picks one of `count` alternatives and records the decision.

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use rowlock_engine::database::Database;
+use rowlock_engine::database::{Database, Plans};
+use rowlock_model::plan::PlanChoice;
 use rowlock_mysql::session::state::WaitReason;
 
 use crate::innodb::{Outcome, Server, Target, report, result_text};
@@ -217,7 +218,12 @@ impl ScriptRunner {
 }
 
 /// Runs a script. `picks` selects the session that resumes first whenever several can.
-fn run(experiment: &Experiment, target: &Target, picks: &[usize]) -> (Vec<String>, Vec<usize>) {
+fn run(
+    experiment: &Experiment,
+    target: &Target,
+    plans: &[PlanChoice],
+    picks: &[usize],
+) -> (Vec<String>, Vec<usize>) {
     let mut server = Server::new(target);
     let setup: Vec<String> = experiment
         .setup
@@ -226,6 +232,9 @@ fn run(experiment: &Experiment, target: &Target, picks: &[usize]) -> (Vec<String
         .cloned()
         .collect();
     server.setup(&setup);
+    if !plans.is_empty() {
+        server.db.use_plans(plans);
+    }
     server.inits.clone_from(&experiment.init);
     server.picks = picks.to_vec();
     let mut run = ScriptRunner {
@@ -301,13 +310,26 @@ fn is_equal(found: &[String], expected: &[String]) -> bool {
     found.len() == expected.len() && pairs.all(|(found, expected)| is_equal_event(found, expected))
 }
 
+/// Compares a transcript with the simulator. The server's purge may have been immediate or delayed.
 fn compare(experiment: &Experiment, target: &Target, events: &[String]) -> Result<(), String> {
+    compare_with(experiment, target, &[], events).or_else(|difference| {
+        compare_with(experiment, target, &[PlanChoice::delayed_purge()], events)
+            .map_err(|_| difference)
+    })
+}
+
+fn compare_with(
+    experiment: &Experiment,
+    target: &Target,
+    plans: &[PlanChoice],
+    events: &[String],
+) -> Result<(), String> {
     let expected = expected(events);
     let mut picks: Vec<usize> = Vec::new();
     let mut first = None;
     // Where the resumption order is nondeterministic, at least one order must match the transcript.
     for _ in 0..64 {
-        let (found, choices) = run(experiment, target, &picks);
+        let (found, choices) = run(experiment, target, plans, &picks);
         let found: Vec<String> = found.iter().map(|event| mask_threads(event)).collect();
         if is_equal(&found, &expected) {
             return Ok(());

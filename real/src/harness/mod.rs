@@ -519,7 +519,16 @@ impl Harness for LiveHarness {
         self.may_terminate = false;
         self.exited_backends.clear();
         let setup = &self.plans.begin_run(setup);
-        on!(&mut self.server, server => self.runtime.block_on(server.reset(setup)))
+        on!(&mut self.server, server => self.runtime.block_on(server.reset(setup)))?;
+        let delays_purge = self
+            .plans
+            .requested
+            .iter()
+            .any(PlanChoice::is_delayed_purge);
+        match &mut self.server {
+            Server::MySql(server) if delays_purge => self.runtime.block_on(server.delay_purge()),
+            _ => Ok(()),
+        }
     }
 
     fn connect(

@@ -30,6 +30,11 @@ impl ForcedPlans {
     /// Starts a run, and returns `setup` followed by the setup that the plans need.
     pub(super) fn begin_run(&mut self, setup: &[String]) -> Vec<String> {
         self.unforced.clear();
+        // No statement is sent for the purge, so `rewrite` would not notice it.
+        let purge = PlanChoice::purge_during_wait();
+        if self.requested.contains(&purge) {
+            self.unforced.push(purge);
+        }
         self.pending_cleanup.clear();
         let forcings = self.requested.iter().flat_map(|plan| &plan.forcing);
         let extra = forcings.flat_map(|forcing| &forcing.setup);

@@ -79,7 +79,8 @@ pub enum SubmitResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ServerEvent {
     /// A blocked session whose lock was granted resumes. If several are ready, their order is
-    /// nondeterministic.
+    /// nondeterministic. InnoDB also offers this event without a grant ([`Wait::granted`]) if a
+    /// delayed purge may remove the record that the session waits for.
     Resume(SessionId),
     /// A session that was preempted continues. This event is never forced to happen next.
     Continue(SessionId),

@@ -571,6 +571,7 @@ impl Explorer {
                 ..self.bounds
             },
             plans: None,
+            delayed_purge: false,
             pool_size: self.db.pool_size(),
             detects_crashes_immediately: self.detect_crashes_immediately,
             allows_blocked_forever: self.allow_blocked_forever,

@@ -415,6 +415,9 @@ impl MySql {
 
     fn resume(&mut self, session: SessionId, timed_out: bool) -> Progress {
         self.store.record_resume(session);
+        if !timed_out && self.store.waits_for_purgeable(session) {
+            self.store.run_delayed_purge();
+        }
         let Some(pending) = self.store.session_mut(session).pending.take() else {
             panic!("session {} has nothing to resume", session.0)
         };
@@ -651,6 +654,8 @@ impl Database for MySql {
                 out.push(ServerEvent::Resume(session));
             } else if self.store.is_deadline_passed(session) || self.is_idle_too_long(session) {
                 expired.push(ServerEvent::Expire(session));
+            } else if self.store.waits_for_purgeable(session) {
+                out.push(ServerEvent::Resume(session));
             }
         }
         out.append(&mut expired);

@@ -174,7 +174,18 @@ impl Flavor {
         self.is_mariadb()
     }
 
-    /// Returns whether a multi-table `UPDATE` can use semi-consistent reads.
+    /// Returns whether a single-table `UPDATE` or `DELETE` locks a row before it evaluates an
+    /// uncorrelated subquery of its `WHERE` clause. `is_exists` means that the predicate is a plain
+    /// `EXISTS`.
+    pub fn defers_subquery_of_write(self, is_exists: bool) -> bool {
+        match self.server {
+            Server::MySql97 => false,
+            Server::MariaDb1011 => !is_exists,
+            Server::MariaDb118 => true,
+        }
+    }
+
+    /// Returns whether a multi-table `UPDATE` reads its outermost table semi-consistently.
     pub fn joins_semi_consistently(self) -> bool {
         !self.is_mariadb()
     }

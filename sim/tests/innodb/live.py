@@ -109,7 +109,8 @@ def _monitor_locks(lines, tables):
             continue
         m = re.match(r"TABLE LOCK table `(\w+)`\.`(\w+)` trx id \d+ lock mode (\S+)", line)
         if m and m[1] == tables.database:
-            locks.append(f'{m[2]} {m[3].replace("AUTO-INC", "AUTO_INC")}')
+            waiting = " WAITING" if line.endswith("waiting") else ""
+            locks.append(f'{m[2]} {m[3].replace("AUTO-INC", "AUTO_INC")}{waiting}')
             lock = record = None
             continue
         m = re.match(

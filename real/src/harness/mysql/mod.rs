@@ -37,6 +37,8 @@ const END_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct MySqlHarness {
     // Field order matters: sessions must be dropped before their server.
     observer: MySqlConn,
+    /// The session whose read view delays the purge, if the run needs that.
+    purge_blocker: Option<MySqlConn>,
     /// Keeps the throwaway server alive. `None` for an external server.
     _server: Option<Arc<MySqlServer>>,
     /// The database of the run.
@@ -56,6 +58,7 @@ impl MySqlHarness {
         let queue = WaitTracker::new(&mut observer).await?;
         Ok(MySqlHarness {
             observer,
+            purge_blocker: None,
             target: server.target().with_database(DATABASE),
             _server: Some(server),
             database: DATABASE.to_owned(),
@@ -102,6 +105,7 @@ impl MySqlHarness {
         let queue = WaitTracker::new(&mut observer).await?;
         Ok(MySqlHarness {
             observer,
+            purge_blocker: None,
             _server: None,
             target: target.clone(),
             database,
@@ -118,6 +122,7 @@ impl MySqlHarness {
     }
 
     pub(crate) async fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
+        self.purge_blocker = None;
         self.terminate_others().await?;
         let name = quote_identifier(&self.database);
         // Preserve the character set of a database that the user created.
@@ -141,6 +146,18 @@ impl MySqlHarness {
             .await
             .map_err(with_context("cannot switch to the empty database"))?;
         self.run_setup(setup).await
+    }
+
+    /// Keeps InnoDB from purging the records that are deleted until the next reset.
+    pub(super) async fn delay_purge(&mut self) -> Result<(), HarnessError> {
+        let target = self.target.with_isolation(Isolation::RepeatableRead);
+        let mut session = target
+            .connect()
+            .await
+            .map_err(with_context("cannot connect to delay the purge"))?;
+        super::run_setup_script(&mut session, "START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+        self.purge_blocker = Some(session);
+        Ok(())
     }
 
     async fn run_setup(&self, setup: &[String]) -> Result<(), HarnessError> {

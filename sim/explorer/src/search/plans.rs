@@ -3,6 +3,9 @@
 //! If the search with the default plans finds no violation, it is repeated once for each
 //! alternative plan that the server reported during it. One statement deviates at a time, and its
 //! plan is fixed for the whole run, so the cost is linear in the number of plans.
+//!
+//! InnoDB reports a delayed purge in the same way. It does not depend on the size of a table, so its
+//! search counts toward the verdict like the first one.
 
 use std::ops::ControlFlow;
 
@@ -63,7 +66,7 @@ impl ActiveExploration {
         }
         let mut alternatives = self.global.db.alternative_plans();
         // Prefer a counterexample that can be confirmed on a real server.
-        alternatives.sort_by_key(|plan| plan.forcing.is_none());
+        alternatives.sort_by_key(|plan| (!plan.is_delayed_purge(), plan.forcing.is_none()));
         let coverage = &mut exploration.plans;
         coverage.mode = mode;
         let mut interrupt = None;
@@ -83,6 +86,29 @@ impl ActiveExploration {
                 flow
             });
             coverage.states += found.as_ref().map_or(0, |found| found.counts.states);
+            if plan.is_delayed_purge() {
+                let mut verdict = found?.verdict;
+                match &mut verdict {
+                    Verdict::Holds | Verdict::Vacuous(_) => {
+                        coverage.delayed_purge = true;
+                        continue;
+                    }
+                    Verdict::Violated(violation) => {
+                        violation.schedule.plans = vec![plan];
+                        // Prefer a counterexample without any purge, which a replay can force.
+                        let plan = PlanChoice::delayed_purge();
+                        let found = self.search_with_plan(&plan, limits, progress)?;
+                        if let Verdict::Violated(forcible) = found.verdict {
+                            *violation = forcible;
+                            violation.schedule.plans = vec![plan];
+                        }
+                    }
+                    Verdict::Incomplete(limit) => limit.push_str(", with a delayed purge"),
+                    Verdict::Unsupported(_) => {}
+                }
+                exploration.verdict = verdict;
+                return Ok(exploration);
+            }
             let reason = match found.map(|found| found.verdict) {
                 Ok(Verdict::Holds | Verdict::Vacuous(_)) => {
                     coverage.explored += 1;
@@ -101,7 +127,9 @@ impl ActiveExploration {
                 }
                 Ok(Verdict::Incomplete(limit)) => limit,
                 Ok(verdict @ Verdict::Unsupported(_)) => verdict.to_string(),
-                Err(error @ ExploreError::Nondeterministic { .. }) => return Err(error),
+                Err(
+                    error @ (ExploreError::Nondeterministic { .. } | ExploreError::Internal(_)),
+                ) => return Err(error),
                 Err(error) if mode == PlanMode::All => return Err(error),
                 // In this mode, nothing that needs another plan may fail the check.
                 Err(error) => error.to_string(),
@@ -109,6 +137,7 @@ impl ActiveExploration {
             coverage.unexplored.push(UnexploredPlan { plan, reason });
         }
         exploration.scope.plans = Some(coverage.explored);
+        exploration.scope.delayed_purge = coverage.delayed_purge;
         if let (PlanMode::All, Some(first)) = (mode, coverage.unexplored.first()) {
             let UnexploredPlan { plan, reason } = first;
             exploration.verdict =

@@ -14,6 +14,7 @@ use rowlock_sql_mysql_sqlite::exec::storage::{
 };
 use rowlock_sql_mysql_sqlite::exec::time_zone::shift_row;
 use rowlock_sql_mysql_sqlite::plan::Upsert;
+use rowlock_sql_mysql_sqlite::plan::expr::Expr;
 use rowlock_sql_mysql_sqlite::plan::program::TriggerTiming;
 use rowlock_sql_mysql_sqlite::plan::query::{self, KeyOp, LockStrength};
 
@@ -265,6 +266,7 @@ impl Handler<'_> {
             semi_consistent: scan.purpose == Purpose::Update
                 && position == 0
                 && !scan.feeds_sort
+                && scan.is_outermost
                 && (!scan.is_joined || self.store.flavor.joins_semi_consistently())
                 && self
                     .store
@@ -711,6 +713,11 @@ impl Storage for Handler<'_> {
         let mut first = table.indexes.iter().filter_map(|index| index.keys.first());
         self.store.flavor.min_max_uses_descending_index()
             || !first.any(|key| key.descending && key.column() == Some(column))
+    }
+
+    fn defers_subquery_of_write(&self, predicate: &Expr) -> bool {
+        let is_exists = matches!(predicate, Expr::Exists(_));
+        self.store.flavor.defers_subquery_of_write(is_exists)
     }
 
     fn tie_order(&self) -> TieOrder {

@@ -95,9 +95,10 @@ impl Handler<'_> {
                 self.store.trx_mut(self.session).is_deadlock_victim = true;
                 return Err(errors::auto_increment_failed().into());
             }
-            Err(lock_error) => {
+            Err(LockError::Busy) => return Err(errors::auto_increment_failed().into()),
+            Err(LockError::Wait) => {
                 self.journal.waits_to_reserve = true;
-                return Err(self.lock_error_to_stop(lock_error));
+                return Err(self.lock_error_to_stop(LockError::Wait));
             }
         }
         let first = self.store.next_auto_increment(layout.table.id);

@@ -198,7 +198,12 @@ impl Store {
     }
 
     /// Removes a record from its index, turning the locks on it into gap locks on its successor.
-    fn remove_from_index(&mut self, layout: &TableLayout, index: &IndexLayout, key: &Key) {
+    pub(super) fn remove_from_index(
+        &mut self,
+        layout: &TableLayout,
+        index: &IndexLayout,
+        key: &Key,
+    ) {
         let successor = self.records(index.id).successor(key);
         let pos = Pos::Record(key.clone());
         self.merge_gap(layout.table.id, index, &pos, &successor);
@@ -314,15 +319,10 @@ impl Store {
         if record.holder().is_some() {
             return true;
         }
-        let row_key = record.row_key.clone();
-        let row = row_key.and_then(|row| self.records(layout.clustered().id).get(&row));
-        let needed = row.is_some_and(|row| {
-            let mut versions = row.versions().filter(|v| !v.deleted);
-            versions.any(|v| layout.key(index, &v.row) == *key)
-        });
-        if !needed && self.purge_timing.removes_record() {
+        let is_obsolete = self.is_obsolete(layout, index, key);
+        if is_obsolete && self.purge_timing.removes_record() {
             self.remove_from_index(layout, index, key);
         }
-        !needed
+        is_obsolete
     }
 }

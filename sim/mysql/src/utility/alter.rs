@@ -114,7 +114,8 @@ impl MySql {
                     sources.insert(*to, source);
                 }
                 Alter::AddIndex(index) => {
-                    if new.index(&index.name).is_some() {
+                    let mut others = new.indexes.iter().filter(|old| !old.is_replaced_by(index));
+                    if others.any(|other| other.name.eq_ignore_ascii_case(&index.name)) {
                         let message = format!("Duplicate key name '{}'", index.name);
                         return Err(crate::errors::mysql(1061, "42000", message));
                     }
@@ -156,6 +157,7 @@ impl MySql {
                 add_foreign_key_indexes(&mut new);
             }
         }
+        new.drop_replaced_indexes();
         let current_auto_increment = self.store.next_auto_increment(table.id);
         let id = new.id;
         let key = |table: &Table| {

@@ -608,6 +608,7 @@ pub(crate) fn add_foreign_key_indexes(table: &mut Table) {
                 filter: None,
                 on_conflict: rowlock_sql_mysql_sqlite::catalog::ConflictAction::Abort,
                 from_constraint: true,
+                is_implicit: true,
             });
     }
 }

@@ -123,6 +123,8 @@ pub struct Index {
     pub on_conflict: ConflictAction,
     /// Whether a `CREATE TABLE` constraint created the index, rather than `CREATE INDEX`.
     pub from_constraint: bool,
+    /// Whether InnoDB created it for a foreign key, so that a later index can replace it.
+    pub is_implicit: bool,
 }
 
 /// One key part of an index.

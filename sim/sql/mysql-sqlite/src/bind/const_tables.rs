@@ -6,6 +6,8 @@
 //! all subqueries in advance. MySQL plans a scalar subquery of a data-modifying statement only when
 //! it needs the value.
 
+use std::collections::BTreeSet;
+
 use rowlock_model::Dialect;
 
 use super::Binder;
@@ -34,9 +36,12 @@ impl Binder<'_> {
         if !is_planned_early || (!self.in_write && entry.lock.is_none()) {
             return;
         }
-        let Some(conjuncts) = unique_key_conjuncts(entry) else {
+        if !has_constant_unique_key(entry) {
             return;
-        };
+        }
+        // All comparisons with constants are kept, because nothing is read if they contradict.
+        let constant = entry.conditions.iter().filter(|c| c.constant);
+        let conjuncts: BTreeSet<usize> = constant.filter_map(|c| c.conjunct).collect();
         let filter = conjuncts.iter().map(|at| select.source.filter[*at].clone());
         let mut source = Source {
             range: select.source.range.clone(),
@@ -73,21 +78,18 @@ impl Binder<'_> {
     }
 }
 
-/// Returns the positions of the `WHERE` conjuncts that compare all columns of a unique index with
-/// constants.
-fn unique_key_conjuncts(entry: &RangeEntry) -> Option<Vec<usize>> {
+/// Returns whether the conditions compare all columns of a unique index with constants.
+fn has_constant_unique_key(entry: &RangeEntry) -> bool {
     let RangeKind::Table(table) = &entry.kind else {
-        return None;
+        return false;
     };
-    let equality = |column: usize| {
+    let is_fixed = |column: usize| {
         let mut conditions = entry.conditions.iter();
-        let found =
-            conditions.find(|c| c.column == Some(column) && c.op == KeyOp::Eq && c.constant);
-        found?.conjunct
+        conditions.any(|c| c.column == Some(column) && c.op == KeyOp::Eq && c.constant)
     };
     let mut unique = table.indexes.iter().filter(|index| index.unique);
-    unique.find_map(|index| {
-        let keys = index.keys.iter();
-        keys.map(|key| equality(key.column()?)).collect()
+    unique.any(|index| {
+        let mut keys = index.keys.iter();
+        keys.all(|key| key.column().is_some_and(is_fixed))
     })
 }

@@ -387,6 +387,7 @@ impl Binder<'_> {
             return Err(errors::sqlite(1, message).at(create.name.name.at));
         }
         if !self.is_sqlite() {
+            table.drop_replaced_indexes();
             // InnoDB orders the clustered index first, then unique indexes, then the rest.
             table
                 .indexes
@@ -569,6 +570,7 @@ impl Binder<'_> {
                     filter: None,
                     on_conflict: ConflictAction::Abort,
                     from_constraint: true,
+                    is_implicit: true,
                 });
             }
         }
@@ -747,6 +749,7 @@ impl Binder<'_> {
             filter: None,
             on_conflict: def.on_conflict,
             from_constraint: true,
+            is_implicit: false,
         })
     }
 }

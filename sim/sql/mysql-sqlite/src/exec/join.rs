@@ -118,12 +118,11 @@ impl<'e, S: Storage> Executor<'e, S> {
                 JoinMethod::SubqueryPerRow => probe_for(request.source, at),
                 JoinMethod::NestedLoop | JoinMethod::Buffered => None,
             };
-            attach(
-                &mut steps,
-                0,
-                probe.unwrap_or(&conjunct.expr),
-                conjunct.uses,
-            );
+            let is_deferred = conjunct.has_subquery
+                && matches!(request.purposes, [Purpose::Update | Purpose::Delete])
+                && self.storage.defers_subquery_of_write(&conjunct.expr);
+            let uses = conjunct.uses | u64::from(is_deferred);
+            attach(&mut steps, 0, probe.unwrap_or(&conjunct.expr), uses);
         }
         let mut current = CurrentRows {
             tuples: vec![None; count],
@@ -256,6 +255,11 @@ impl<'e, S: Storage> Executor<'e, S> {
                 && (!context.choice.sorted
                     || (context.request.limit.is_none() && access.conditions.is_empty())),
             is_joined: context.request.source.range.len() > 1,
+            is_outermost: context
+                .choice
+                .order
+                .first()
+                .is_none_or(|first| *first == number),
             read_context: self.read_context,
         })?;
         let scanning = (at, number, conditions);

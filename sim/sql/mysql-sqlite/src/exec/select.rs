@@ -111,8 +111,6 @@ impl<'e, S: Storage> Executor<'e, S> {
         let plain = select.grouping.is_none()
             && select.windows.is_empty()
             && select.distinct.is_none()
-            && query.sort.is_empty()
-            && query.limit.is_none()
             && query.offset.is_none()
             && query.with.is_empty()
             && select.source.from.is_some()
@@ -120,16 +118,29 @@ impl<'e, S: Storage> Executor<'e, S> {
         if !plain {
             return self.for_each_buffered_row(query, outer, sink);
         }
+        let limit = match &query.limit {
+            Some(limit) => self.eval_limit(limit, &Frame::empty(outer))?,
+            None => None,
+        };
+        if limit == Some(0) {
+            return Ok(());
+        }
+        let sort = query.sort.iter();
+        let order: Vec<SortKey> = sort.map(|key| resolve_sort_key(key, select)).collect();
         let purposes = vec![Purpose::Read; select.source.range.len()];
         let request = ReadRequest {
             source: &select.source,
             purposes: &purposes,
-            order: &[],
-            limit: None,
+            order: &order,
+            limit,
             with: &query.with,
             exposes_row_order: true,
         };
         let choice = self.choose(&request, outer)?;
+        if !order.is_empty() && !choice.sorted {
+            return self.for_each_buffered_row(query, outer, sink);
+        }
+        let mut count = 0;
         let width = query.columns.len();
         self.join(&request, &choice, outer, &mut |executor, current| {
             let frame = Frame {
@@ -139,7 +150,8 @@ impl<'e, S: Storage> Executor<'e, S> {
             let mut row = executor.values(&select.targets, &frame)?;
             row.truncate(width);
             sink(executor, row.into())?;
-            Ok(true)
+            count += 1;
+            Ok(limit.is_none_or(|limit| count < limit))
         })
     }
 

@@ -42,7 +42,7 @@ use rowlock_model::{DbError, Row, Value};
 
 use crate::catalog::{ConflictAction, Table, VirtualTable};
 use crate::functions::table_function::TableFunction;
-use crate::plan::expr::HostFunction;
+use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::program::TriggerTiming;
 use crate::plan::query::{Cte, LockClause, RangeEntry, SortKey, Source};
 use crate::plan::{Upsert, UpsertTarget};
@@ -217,6 +217,8 @@ pub struct Scan<'p> {
     pub feeds_sort: bool,
     /// Whether the source has other entries.
     pub is_joined: bool,
+    /// Whether the entry comes first in the join order.
+    pub is_outermost: bool,
     /// The read context.
     pub read_context: ReadContext,
 }
@@ -400,6 +402,12 @@ pub trait Storage: Host {
     fn optimizes_min_max(&self, table: &Table, column: usize) -> bool {
         let _ = (table, column);
         true
+    }
+
+    /// Returns whether a single-table `UPDATE` or `DELETE` tests this predicate, which contains a
+    /// subquery, only after it has locked a row, even if the predicate does not depend on the row.
+    fn defers_subquery_of_write(&self, _predicate: &Expr) -> bool {
+        false
     }
 
     /// Returns how a single-table `ORDER BY .. LIMIT` query orders ties.

@@ -2,10 +2,28 @@
 
 use std::sync::Arc;
 
-use crate::catalog::{KeyPart, Table};
+use crate::catalog::{Index, KeyPart, Table};
 use crate::plan::Alter;
 
+impl Index {
+    /// Returns whether this is the implicit index of a foreign key and `other` can serve that key
+    /// instead (MySQL manual, "FOREIGN KEY Constraints", conditions and restrictions).
+    pub fn is_replaced_by(&self, other: &Index) -> bool {
+        let mut pairs = self.keys.iter().zip(&other.keys);
+        self.is_implicit
+            && other.keys.len() >= self.keys.len() + usize::from(other.is_implicit)
+            && pairs.all(|(own, other)| own.column() == other.column() && other.prefix.is_none())
+    }
+}
+
 impl Table {
+    /// Drops the implicit indexes that another index replaces.
+    pub fn drop_replaced_indexes(&mut self) {
+        let all = self.indexes.clone();
+        self.indexes
+            .retain(|index| !all.iter().any(|other| index.is_replaced_by(other)));
+    }
+
     /// Applies one action to the definition. Positions in the action refer to the definition before
     /// the change.
     pub fn apply(&mut self, action: &Alter) {
