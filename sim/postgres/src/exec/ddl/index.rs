@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Row, Value};
+use rowlock_model::{DbError, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, Table};
 use rowlock_sql_postgres::plan::cost::estimated_rows;
 
@@ -119,7 +119,10 @@ impl Exec<'_> {
         if !items.is_empty() {
             let entries = self.store.index(index.id).entries.len();
             index.entries_at_build = (entries > 0).then_some(entries);
-            table.stats = Some(self.store.measure_table(table, items.len()));
+            // Since version 18, a server without autovacuum leaves the statistics alone.
+            if self.store.server_version < PostgresVersion::V18 {
+                table.stats = Some(self.store.measure_table(table, items.len()));
+            }
         }
         table.indexes.push(index);
         Ok(())
