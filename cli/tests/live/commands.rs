@@ -129,7 +129,7 @@ fn replay_confirms_violations(database: &str, schedules: &Path) -> TestResult {
     for entry in std::fs::read_dir(schedules)? {
         let path = entry?.path().display().to_string();
         let file = path.rsplit('/').next().unwrap_or(&path);
-        // Only PostgreSQL can be paused between two row locks.
+        // InnoDB has no gate inside a locking read, which the other preempted schedules need.
         let stops = std::fs::read_to_string(&path)?.contains("\ngranularity: row\n");
         let is_unforcible = |line: &str| line.starts_with("plan ") && !line.contains(", forced:");
         if names_newest_version(&path)?
@@ -137,7 +137,8 @@ fn replay_confirms_violations(database: &str, schedules: &Path) -> TestResult {
         {
             continue;
         }
-        if file.contains(&suffix) && (!stops || database == "postgres") {
+        if file.contains(&suffix) && (!stops || database == "postgres" || file.contains("-innodb-"))
+        {
             replay.push(path);
         }
     }

@@ -85,7 +85,10 @@ impl LiveHarness {
             .map_err(with_context("cannot pause a statement"))?
             .status;
         let in_transaction = status != TransactionStatus::Idle;
-        slot.split = Some(SplitStatement::new(statement, point, in_transaction));
+        slot.split = SplitStatement::new(statement, point, slot.session.dialect(), in_transaction);
+        if slot.split.is_none() {
+            return self.start(session, statement);
+        }
         self.advance_split(session, None);
         Ok(())
     }

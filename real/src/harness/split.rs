@@ -5,18 +5,21 @@
 //! | Before an implicit commit | `BEGIN`, the statement, the pause, `COMMIT` |
 //! | Between the deferred checks of a `COMMIT` and the commit | `SET CONSTRAINTS ALL IMMEDIATE`, the pause, the statement |
 //! | After a new transaction snapshot | `SELECT 1`, the pause, the statement; in a block of its own if none is open |
+//! | Between the statements of a script | The earlier statements, the pause, the rest; on PostgreSQL in a block of their own if none is open |
 
 use std::collections::VecDeque;
 
-use rowlock_model::DbError;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::schedule::Statement;
+use rowlock_model::{DbError, Dialect, sql_text};
 use rowlock_scenarios::harness::StatementResult;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     /// The client's statement.
     Statement,
+    /// The statements of the client's script that precede the pause.
+    Head,
     /// A statement of the replay, whose result the client sees only if it fails.
     Helper(&'static str),
     Pause,
@@ -34,7 +37,10 @@ pub(super) enum Next {
 /// A statement that is being sent in parts.
 #[derive(Debug)]
 pub(super) struct SplitStatement {
+    /// The client's statement, or the part of its script that follows the pause.
     statement: Statement,
+    /// The part of the client's script that precedes the pause.
+    head: String,
     point: PreemptionPoint,
     current: Option<Part>,
     rest: VecDeque<Part>,
@@ -46,17 +52,24 @@ pub(super) struct SplitStatement {
 impl SplitStatement {
     /// Returns whether splitting implements the point.
     pub(super) fn supports(point: &PreemptionPoint) -> bool {
-        matches!(point.kind, PointKind::Commit | PointKind::Read) && point.occurrence == 1
+        match point.kind {
+            PointKind::Commit | PointKind::Read => point.occurrence == 1,
+            kind => kind == PointKind::Statement,
+        }
     }
 
     /// Plans the parts that pause `statement` at `point`, which must be
-    /// [supported](Self::supports).
+    /// [supported](Self::supports). Returns `None` if the point is inside a trigger or a routine.
     pub(super) fn new(
         statement: &Statement,
         point: &PreemptionPoint,
+        dialect: Dialect,
         in_transaction: bool,
-    ) -> SplitStatement {
+    ) -> Option<SplitStatement> {
         use Part::{Helper, Pause, Statement};
+        if point.kind == PointKind::Statement {
+            return SplitStatement::script(statement, point, dialect, in_transaction);
+        }
         let commits = point.kind == PointKind::Commit;
         let mut parts = VecDeque::from(match (commits, in_transaction) {
             (true, false) => vec![Statement, Pause],
@@ -67,14 +80,48 @@ impl SplitStatement {
             parts.push_front(Helper("BEGIN"));
             parts.push_back(Helper("COMMIT"));
         }
-        SplitStatement {
+        Some(SplitStatement {
             statement: statement.clone(),
+            head: String::new(),
             point: point.clone(),
             current: None,
             rest: parts,
             ends_transaction: commits || !in_transaction,
             result: None,
+        })
+    }
+
+    /// Plans the parts that pause a script between two of its statements.
+    fn script(
+        script: &Statement,
+        point: &PreemptionPoint,
+        dialect: Dialect,
+        in_transaction: bool,
+    ) -> Option<SplitStatement> {
+        let statements = sql_text::statements(&script.sql, dialect);
+        let first = script.sql[statements.first()?.clone()].to_ascii_uppercase();
+        // There is no point after a leading `BEGIN`.
+        let begins = first.starts_with("BEGIN");
+        let next = statements.get(usize::from(point.occurrence) + usize::from(begins))?;
+        let (head, rest) = script.sql.split_at(next.start);
+        let is_implicit = dialect == Dialect::Postgres && !in_transaction && !begins;
+        let mut parts = VecDeque::from([Part::Head, Part::Pause, Part::Statement]);
+        if is_implicit {
+            parts.push_front(Part::Helper("BEGIN"));
+            parts.push_back(Part::Helper("COMMIT"));
         }
+        Some(SplitStatement {
+            statement: Statement {
+                sql: rest.into(),
+                ..script.clone()
+            },
+            head: head.to_owned(),
+            point: point.clone(),
+            current: None,
+            rest: parts,
+            ends_transaction: is_implicit,
+            result: None,
+        })
     }
 
     /// Returns the point if the statement is paused.
@@ -112,6 +159,10 @@ impl SplitStatement {
                 sql: sql.into(),
                 args: Vec::new(),
                 batch: true,
+            }),
+            Some(Part::Head) => Next::Send(Statement {
+                sql: self.head.as_str().into(),
+                ..self.statement.clone()
             }),
             Some(Part::Pause) => Next::Pause,
             None => Next::Done(

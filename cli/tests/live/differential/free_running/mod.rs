@@ -258,7 +258,14 @@ fn read_outcome(harness: &mut LiveHarness) -> Result<Outcome, Failed> {
 fn scenario_text(server: Server, program: &Program, faults: Faults) -> String {
     let granularity = std::env::var("ROWLOCK_GRANULARITY").unwrap_or_else(|_| "row".to_owned());
     let keys = format!("granularity = \"{granularity}\"");
-    program.scenario(server.dialect().name(), &keys, faults.budget())
+    let database = match server {
+        Server::Postgres => "postgres:15",
+        Server::MariaDb => "mariadb:10.11",
+        _ => server.dialect().name(),
+    };
+    // The server preempts statements without bound, so the default would be missed now and then.
+    let bounds = format!(", preemptions = 4{}", faults.budget());
+    program.scenario(database, &keys, &bounds)
 }
 
 /// Returns a scenario whose property is violated exactly if the outcome is reachable.
