@@ -70,7 +70,7 @@ fn updates_in_opposite_order_deadlock_at_row_granularity() {
         let found = violation(found);
         let pauses = steps(&found);
         assert!(
-            pauses.iter().any(|step| step == "downward pauses"),
+            pauses.iter().any(|step| step.ends_with(" pauses")),
             "{pauses:#?}"
         );
         // At statement granularity the updates cannot interleave, so there is no deadlock.

@@ -131,7 +131,11 @@ fn replay_confirms_violations(database: &str, schedules: &Path) -> TestResult {
         let file = path.rsplit('/').next().unwrap_or(&path);
         // InnoDB has no gate inside a locking read, which the other preempted schedules need.
         let stops = std::fs::read_to_string(&path)?.contains("\ngranularity: row\n");
-        let is_unforcible = |line: &str| line.starts_with("plan ") && !line.contains(", forced:");
+        // Some plans cannot be forced, and there is no gate before a function call.
+        let is_unforcible = |line: &str| {
+            (line.starts_with("plan ") && !line.contains(", forced:"))
+                || line.contains("pauses before 'calling ")
+        };
         if names_newest_version(&path)?
             || std::fs::read_to_string(&path)?.lines().any(is_unforcible)
         {

@@ -11,6 +11,7 @@ use rowlock_explorer::{
     ProcessSpec, Reductions, Worker,
 };
 use rowlock_model::schedule::Choice;
+use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Host as _, Isolation, Session as _, Task as _, Value};
 use rowlock_mysql::MySql;
@@ -88,6 +89,7 @@ fn violation_disables_a_timer() {
                     .count(2),
             )
             .no_deadlock()
+            .granularity(Granularity::Statement)
             .bounds(Bounds {
                 clock: 1,
                 ..Bounds::default()
@@ -110,6 +112,7 @@ fn last_process_to_finish_disables_clock_advances() {
                 "leases",
                 &["INSERT INTO lease VALUES ('2035-01-01 00:00:00')"],
             ))
+            .granularity(Granularity::Statement)
             .allow_no_contention()
             .bounds(Bounds {
                 clock: 1,
