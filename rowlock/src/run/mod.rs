@@ -91,6 +91,10 @@ pub struct ExploreOptions {
 
 /// The outcome of exploring a case.
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one per case, and most are `Done`"
+)]
 pub enum CaseOutcome {
     /// The exploration reached a verdict. Also holds a copy of its notes.
     Done(Exploration, Vec<String>),

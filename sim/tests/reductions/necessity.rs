@@ -11,6 +11,7 @@ use rowlock_explorer::{
 };
 use rowlock_model::Session as _;
 use rowlock_model::schedule::Choice;
+use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
 use rowlock_postgres::Postgres;
 
@@ -372,6 +373,7 @@ fn clock_may_advance_before_an_invisible_last_step() {
             .process("idles", idles)
             .process("takes", takes)
             .at_end("it is held", "SELECT until FROM lease WHERE until <= now()")
+            .granularity(Granularity::Statement)
             .bounds(Bounds {
                 clock: 1,
                 ..Bounds::default()

@@ -175,6 +175,21 @@ fn row(values: impl IntoIterator<Item = Value>) -> Value {
     Value::Array(values.into_iter().collect())
 }
 
+/// Pairs a table with each of its constraints.
+fn with_constraints<'a>(
+    table: &'a Table,
+    schema: &Schema,
+) -> impl Iterator<Item = (&'a Table, (Arc<str>, &'static str, &'static str))> + use<'a> {
+    let all = constraints(table, schema.server_version).into_iter();
+    all.map(move |constraint| (table, constraint))
+}
+
+/// Returns whether the column at `index` has no `NOT NULL` constraint, valid or not.
+fn is_nullable(table: &Table, index: usize) -> bool {
+    let mut checks = table.checks.iter();
+    !table.columns[index].not_null && checks.all(|check| check.not_null_column() != Some(index))
+}
+
 /// Builds the rows of the named catalog.
 fn rows(schema: &Schema, name: &str) -> Vec<Value> {
     let text = |s: &Arc<str>| Value::Text(Arc::clone(s));
@@ -253,19 +268,11 @@ fn rows(schema: &Schema, name: &str) -> Vec<Value> {
             .map(|(t, trigger)| row([id(t.id.0), text(&trigger.name)]))
             .collect(),
         "pg_constraint" => stored()
-            .flat_map(|t| {
-                constraints(t, schema.server_version)
-                    .into_iter()
-                    .map(move |c| (t, c))
-            })
+            .flat_map(|t| with_constraints(t, schema))
             .map(|(t, (name, kind, _))| row([text(&name), id(t.id.0), Value::text(kind)]))
             .collect(),
         "information_schema.table_constraints" => stored()
-            .flat_map(|t| {
-                constraints(t, schema.server_version)
-                    .into_iter()
-                    .map(move |c| (t, c))
-            })
+            .flat_map(|t| with_constraints(t, schema))
             .map(|(t, (name, _, kind))| {
                 let home = text(&t.schema);
                 let kind = Value::text(kind);
@@ -304,15 +311,7 @@ fn rows(schema: &Schema, name: &str) -> Vec<Value> {
                     text(&t.name),
                     text(&column.name),
                     Value::Int(i as i64 + 1),
-                    Value::text(
-                        if column.not_null
-                            || t.checks.iter().any(|c| c.not_null_column() == Some(i))
-                        {
-                            "NO"
-                        } else {
-                            "YES"
-                        },
-                    ),
+                    Value::text(if is_nullable(t, i) { "YES" } else { "NO" }),
                 ])
             })
             .collect(),
