@@ -8,6 +8,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use rowlock_engine::database::Engine;
 use rowlock_explorer::{Explorer, Reductions, Worker};
+use rowlock_model::plan::PlanMode;
+use rowlock_model::schedule::Granularity;
 use rowlock_model::{Dialect, Guarantee, Isolation, Session as _};
 
 use super::{LIMIT_PREFIX, check, long_test_rng, on_server, quick, rng};
@@ -115,7 +117,11 @@ fn violated<D: Engine + Clone>(
     program: &Program,
     reductions: Reductions,
 ) -> Result<BTreeSet<String>, String> {
-    let mut explorer = Explorer::new(db).setup(SETUP).reductions(reductions);
+    let mut explorer = Explorer::new(db)
+        .granularity(Granularity::Statement)
+        .plans(PlanMode::Default)
+        .setup(SETUP)
+        .reductions(reductions);
     for guarantee in Guarantee::ANOMALIES
         .into_iter()
         .chain([Guarantee::Serializable])

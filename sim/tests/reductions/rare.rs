@@ -10,6 +10,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use rowlock_engine::database::Engine;
 use rowlock_explorer::{Explorer, Reductions, Worker};
+use rowlock_model::plan::PlanMode;
+use rowlock_model::schedule::Granularity;
 use rowlock_model::{Dialect, Session as _};
 
 use super::{check, long_test_rng, on_server, quick, rng};
@@ -162,7 +164,11 @@ fn possible_results<D: Engine + Clone>(
     for statement in program.sessions.iter().flatten() {
         db.prepare(statement);
     }
-    let mut explorer = Explorer::new(db).setup(setup).allow_blocked_forever();
+    let mut explorer = Explorer::new(db)
+        .granularity(Granularity::Statement)
+        .plans(PlanMode::Default)
+        .setup(setup)
+        .allow_blocked_forever();
     let all = Rc::new(RefCell::new(BTreeSet::new()));
     for (at, statements) in program.sessions.iter().cloned().enumerate() {
         let all = Rc::clone(&all);

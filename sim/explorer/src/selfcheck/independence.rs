@@ -141,7 +141,7 @@ impl IndependenceChecker<'_> {
     fn enabled_work(&mut self) -> Vec<Choice> {
         let mut enabled = Vec::new();
         self.global.choices(&mut enabled);
-        enabled.retain(|choice| is_work(choice.uninterrupted()));
+        enabled.retain(|choice| is_work(*choice));
         enabled
     }
 

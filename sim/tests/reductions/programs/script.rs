@@ -6,6 +6,8 @@ use std::time::Duration;
 use proptest::prelude::*;
 use rowlock_engine::database::Engine;
 use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
+use rowlock_model::plan::PlanMode;
+use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::{Bounds, Limits};
 use rowlock_model::{DbError, ErrorClass, Host, Isolation, Session, Value};
 
@@ -159,7 +161,8 @@ pub(crate) fn explorer<D: Engine + Clone>(database: D, bounds: Bounds) -> Explor
         })
         .bounds(bounds)
         // `varied.rs` turns preemption on.
-        .granularity(rowlock_model::schedule::Granularity::Statement)
+        .granularity(Granularity::Statement)
+        .plans(PlanMode::Default)
 }
 
 /// Adds clients. Adjacent identical clients become instances of one process.
