@@ -213,7 +213,7 @@ impl Store {
     /// Removes the delete-marked records and versions that no transaction can see, and wakes the
     /// transactions that wait for those records. A real server purges in the background. The
     /// simulator purges between steps, once no session is about to resume (`busy`) and might reach
-    /// such a record. See also [`super::purge_timing`].
+    /// such a record. See also `purge_timing.rs`.
     ///
     /// Records that must be kept are revisited when a reason to keep them ends. A step that does so
     /// is dependent on the steps that leave garbage, and vice versa.
