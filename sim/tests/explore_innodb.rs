@@ -53,7 +53,7 @@ INSERT INTO account VALUES (1, 100), (2, 200);
 process = [
     { name = 'upward', step = [{ name = 'raise', sql = 'UPDATE account SET amount = amount + 1' }] },
     { name = 'downward', step = [
-        { name = 'lower', sql = 'UPDATE account SET amount = amount - 1 ORDER BY id DESC' },
+        { name = 'lower', sql = 'UPDATE account SET amount = amount - 1 WHERE id >= 1 ORDER BY id DESC' },
     ] },
 ]
 

@@ -6,7 +6,7 @@ use proptest::test_runner::TestRng;
 use rowlock_engine::pooler::Pooler;
 use rowlock_explorer::Explorer;
 use rowlock_model::schedule::Granularity;
-use rowlock_model::verdict::Bounds;
+use rowlock_model::verdict::{Bounds, Limits};
 use rowlock_postgres::Postgres;
 
 use super::programs::{self, Program, script};
@@ -24,7 +24,15 @@ impl<S: Subject> Subject for Preempted<S> {
     const ENUMERATION_MAX: u64 = S::ENUMERATION_MAX;
 
     fn explorer(&self) -> Explorer {
-        self.0.explorer().granularity(Granularity::Row)
+        // A few programs have a hundred times the states of the others, and would take all the time.
+        let limits = Limits {
+            states: 2_000,
+            ..Limits::default()
+        };
+        self.0
+            .explorer()
+            .granularity(Granularity::Row)
+            .limits(limits)
     }
 }
 

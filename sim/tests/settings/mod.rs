@@ -8,7 +8,7 @@
 use rowlock_engine::database::{BoxedEngine, Progress, Request, ServerEvent};
 use rowlock_engine::setting::SettingClass;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, ErrorClass};
+use rowlock_model::{DbError, ErrorClass, PostgresVersion};
 use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
 use rowlock_mysql::session::sql_mode::SqlMode;
@@ -34,7 +34,7 @@ struct Server {
 const SERVERS: [Server; 4] = [
     Server {
         name: "postgres",
-        create: || Box::new(Postgres::default()),
+        create: || Box::new(Postgres::with_version(PostgresVersion::V15)),
         settings: include_str!("postgres.txt"),
         commands: &["SET"],
         class: rowlock_postgres::parameter_class,
