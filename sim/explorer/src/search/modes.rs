@@ -232,6 +232,12 @@ impl ActiveExploration {
         // less.
         let faults = used(|c| is_fault(*c));
         let all = self.global.budget;
+        // The exhaustive search prefers any schedule that needs fewer preemptions.
+        for preemptions in 0..narrow_budget.preemptions {
+            if let Some((other, true)) = self.smallest_within(Budget { preemptions, ..all })? {
+                return Ok(other);
+            }
+        }
         let wide = match faults {
             0 => narrow_budget,
             _ => Budget {
