@@ -89,6 +89,8 @@ pub mod internals {
     pub use rowlock_mysql as mysql;
     #[cfg(feature = "postgres")]
     pub use rowlock_postgres as postgres;
+    #[cfg(feature = "postgres")]
+    pub use rowlock_program as program;
     #[cfg(feature = "live")]
     pub use rowlock_real as real;
     pub use rowlock_reports as reports;
@@ -96,4 +98,6 @@ pub mod internals {
     pub use rowlock_sim as sim;
     #[cfg(feature = "sqlite")]
     pub use rowlock_sqlite as sqlite;
+    #[cfg(feature = "postgres")]
+    pub use rowlock_wire as wire;
 }

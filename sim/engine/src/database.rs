@@ -14,6 +14,7 @@ use rowlock_model::{
     BatchResult, DbError, Dialect, Isolation, QueryResult, Row, ServerVersion, Value,
 };
 
+use crate::protocol::Protocol;
 use crate::trace::{Tracer, VolatileInputs};
 use crate::uncommitted;
 pub use crate::world::Renaming;
@@ -270,6 +271,9 @@ pub trait Database {
     /// Returns whether a server timer may eventually end this session's statement, its transaction
     /// or the session itself. Returns `true` if unknown.
     fn has_timeouts(&self, session: SessionId) -> bool;
+
+    /// Returns the operations that PostgreSQL's wire protocol needs, if this server has them.
+    fn protocol(&mut self) -> Option<&mut dyn Protocol>;
 }
 
 /// Server and connection options that a scenario sets before the search starts.

@@ -23,6 +23,7 @@ pub mod json;
 pub mod like;
 pub mod pooler;
 pub mod preemption;
+pub mod protocol;
 pub mod server_ids;
 pub mod setting;
 pub mod splitmix;

@@ -25,6 +25,7 @@ use crate::database::{
     Plans, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult,
     Wait,
 };
+use crate::protocol::Protocol;
 use crate::trace::{TraceEvent, Tracer, VolatileInputs};
 
 /// A server that can be used with a pooler.
@@ -527,6 +528,10 @@ impl<D: Poolable> Database for Pooler<D> {
 
     fn has_timeouts(&self, _session: SessionId) -> bool {
         true
+    }
+
+    fn protocol(&mut self) -> Option<&mut dyn Protocol> {
+        None
     }
 }
 

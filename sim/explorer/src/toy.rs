@@ -21,6 +21,7 @@ use rowlock_engine::database::{
     Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
 };
+use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
@@ -546,6 +547,10 @@ impl Database for Toy {
 
     fn has_timeouts(&self, _: SessionId) -> bool {
         false
+    }
+
+    fn protocol(&mut self) -> Option<&mut dyn Protocol> {
+        None
     }
 }
 

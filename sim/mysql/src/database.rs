@@ -9,6 +9,7 @@ use rowlock_engine::database::{
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
     query_committed,
 };
+use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PointKind, PreemptionPoint};
@@ -768,6 +769,10 @@ impl Database for MySql {
     fn has_timeouts(&self, session: SessionId) -> bool {
         // The other timeouts only end waits.
         self.store.session(session).settings.idle.may_expire()
+    }
+
+    fn protocol(&mut self) -> Option<&mut dyn Protocol> {
+        None
     }
 }
 

@@ -7,6 +7,7 @@ use rowlock_engine::database::{
     Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
 };
+use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
@@ -383,6 +384,10 @@ impl Database for Sqlite {
 
     fn has_timeouts(&self, _session: SessionId) -> bool {
         true
+    }
+
+    fn protocol(&mut self) -> Option<&mut dyn Protocol> {
+        None
     }
 }
 

@@ -10,6 +10,7 @@ use rowlock_engine::database::{
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
     query_committed,
 };
+use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
 use rowlock_model::plan::PlanChoice;
@@ -138,6 +139,10 @@ impl Database for Registers {
 
     fn has_timeouts(&self, _session: SessionId) -> bool {
         true
+    }
+
+    fn protocol(&mut self) -> Option<&mut dyn Protocol> {
+        None
     }
 }
 

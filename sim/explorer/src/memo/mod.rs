@@ -22,6 +22,7 @@ use rowlock_engine::database::{
     Pause, Plans, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId,
     SubmitResult, Wait,
 };
+use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
@@ -188,6 +189,10 @@ impl Database for Memoized {
             true => server.current_state().sessions[usize::from(session.0)][2],
             false => server.db.has_timeouts(session),
         }
+    }
+
+    fn protocol(&mut self) -> Option<&mut dyn Protocol> {
+        None
     }
 }
 

@@ -13,6 +13,7 @@ use rowlock_engine::database::{
     Configure, Database, Pause, Plans, Progress, Request, Response, ServerEvent, StatementId, Wait,
 };
 use rowlock_engine::pooler::Poolable;
+use rowlock_engine::protocol::Protocol;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
@@ -601,6 +602,10 @@ impl Database for Postgres {
 
     fn has_timeouts(&self, session: SessionId) -> bool {
         self.store.session(session).has_timeouts()
+    }
+
+    fn protocol(&mut self) -> Option<&mut dyn Protocol> {
+        None
     }
 }
 

@@ -1,0 +1,174 @@
+//! What PostgreSQL's frontend/backend protocol needs from a server beyond [`Database`].
+//!
+//! A protocol message becomes an ordinary [`Request`], so it blocks, pauses and leaves a footprint
+//! like any other. See the PostgreSQL manual, "Frontend/Backend Protocol", section "Message Flow".
+//!
+//! [`Database`]: crate::database::Database
+
+use std::sync::Arc;
+
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{TransactionStatus, Value};
+
+use crate::database::{Progress, Request, Response, StatementId};
+
+/// The object identifier of a type in `pg_type`.
+pub type Oid = u32;
+
+/// A request from a client that speaks the wire protocol.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ClientRequest {
+    /// A simple query, which may contain several statements.
+    Query(Arc<str>),
+    /// A step of the extended query protocol, with the values of its parameters. A [`Value::Text`]
+    /// is converted by the input function of the parameter's type.
+    Extended(ExtendedStatement, Arc<[Value]>),
+}
+
+/// A step of the extended query protocol, without the values of its parameters.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ExtendedStatement {
+    /// The text of one statement. Empty for [`ExtendedAction::Sync`].
+    pub sql: Arc<str>,
+    /// The declared parameter types. The server infers those that are 0 or missing.
+    pub parameter_types: Arc<[Oid]>,
+    /// What to do with the statement.
+    pub action: ExtendedAction,
+    /// Whether a `Sync` message follows, so that this step also ends the implicit transaction.
+    pub syncs: bool,
+}
+
+/// The operation of an [`ExtendedStatement`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ExtendedAction {
+    /// Analyzes the statement without executing it, as `Parse` does. This takes table locks and may
+    /// take the transaction's snapshot.
+    Describe,
+    /// Analyzes the statement and executes it to completion.
+    Execute,
+    /// Only ends the implicit transaction.
+    Sync,
+}
+
+/// The server's answer to a [`ClientRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ClientReply {
+    /// [`Response::Batch`] for a simple query, and [`Response::Exec`] otherwise.
+    pub response: Response,
+    /// Everything else that the client is told.
+    pub report: SessionReport,
+}
+
+/// The protocol-level information that accompanies a response.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct SessionReport {
+    /// The transaction status for `ReadyForQuery`.
+    pub status: TransactionStatus,
+    /// One description for each statement of the request that was analyzed successfully, in order.
+    pub descriptions: Vec<Description>,
+    /// The reported settings that have changed, with their new values (`ParameterStatus`).
+    pub changed_settings: Vec<(Arc<str>, Arc<str>)>,
+    /// The notifications to deliver, oldest first.
+    pub notifications: Vec<Notification>,
+}
+
+/// The parameter and result types of a statement.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Description {
+    /// The type of each parameter, declared or inferred.
+    pub parameters: Vec<TypeInfo>,
+    /// The result columns, or `None` if the statement returns no result set.
+    pub columns: Option<Vec<ColumnDescription>>,
+}
+
+/// A result column, as in a `RowDescription` message.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ColumnDescription {
+    /// The column name.
+    pub name: Arc<str>,
+    /// The column's type. For a domain, this is its base type.
+    pub type_info: TypeInfo,
+    /// The type modifier (`atttypmod`), or -1.
+    pub type_modifier: i32,
+    /// The table's OID and the attribute number, if the column is a plain column of a table.
+    pub origin: Option<(Oid, i16)>,
+}
+
+/// A type, in enough detail to encode and decode its values.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct TypeInfo {
+    /// The type's OID. Built-in types have the same OIDs as on a real server.
+    pub oid: Oid,
+    /// How values of the type are represented.
+    pub kind: TypeKind,
+}
+
+/// The category of a type, which determines its binary format.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum TypeKind {
+    /// A built-in type, whose OID determines its format.
+    Builtin,
+    /// An enum, or another type whose binary format is its text, such as `citext`.
+    Textual,
+    /// An array with this element type.
+    Array(Arc<TypeInfo>),
+    /// A composite type with these field types.
+    Composite(Arc<[TypeInfo]>),
+    /// A domain over this type.
+    Domain(Arc<TypeInfo>),
+}
+
+/// A notification for a listening session.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Notification {
+    /// The process ID of the notifying backend.
+    pub pid: i32,
+    /// The channel.
+    pub channel: Arc<str>,
+    /// The payload, which may be empty.
+    pub payload: Arc<str>,
+}
+
+/// The server's side of the wire protocol.
+pub trait Protocol {
+    /// Returns a statement that performs this step when it is submitted as a [`Request::Exec`].
+    /// Equal steps get the same identifier.
+    fn prepare_extended(&mut self, statement: &ExtendedStatement) -> StatementId;
+
+    /// Declares that a session's client speaks the wire protocol, so that the server collects its
+    /// [`SessionReport`]. Calling it again has no effect.
+    fn attach(&mut self, session: SessionId);
+
+    /// Returns and clears what has been collected for an attached session. The caller calls it
+    /// after every completed request, and may call it for an idle session to fetch notifications.
+    fn take_report(&mut self, session: SessionId) -> SessionReport;
+
+    /// Returns whether an idle session has notifications to deliver.
+    fn has_notifications(&self, session: SessionId) -> bool;
+
+    /// Cancels the session's blocked request, as a `CancelRequest` does. Returns `None` if there is
+    /// none.
+    fn cancel(&mut self, session: SessionId) -> Option<Progress>;
+
+    /// Returns the settings that a new session reports at startup (`ParameterStatus`).
+    fn startup_settings(&self) -> Vec<(Arc<str>, Arc<str>)>;
+
+    /// Returns the session's process ID, as `pg_backend_pid()` does.
+    fn backend_pid(&self, session: SessionId) -> i32;
+
+    /// Sets the time at which the server's clock starts, in microseconds since 1970-01-01 UTC, and
+    /// makes the clock advance without limit. Must be called before the first statement.
+    fn start_clock(&mut self, now_micros: i64);
+}
+
+impl ClientRequest {
+    /// Converts this to the request that the server executes.
+    pub fn prepare(&self, server: &mut dyn Protocol) -> Request {
+        match self {
+            ClientRequest::Query(sql) => Request::Batch(Arc::clone(sql)),
+            ClientRequest::Extended(statement, args) => {
+                Request::Exec(server.prepare_extended(statement), Arc::clone(args))
+            }
+        }
+    }
+}

@@ -1,0 +1,1 @@
+//! Runs an unmodified program against a private socket, and detects when it is waiting.

@@ -1,0 +1,5 @@
+//! PostgreSQL's wire protocol in front of the simulated server.
+//!
+//! A connection is a state machine without I/O. It turns a client's bytes into requests, and the
+//! server's replies into bytes. It is driven either by a server on the real clock or by the
+//! explorer.
