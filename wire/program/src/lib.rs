@@ -1,1 +1,159 @@
 //! Runs an unmodified program against a private socket, and detects when it is waiting.
+//!
+//! A [`Program`] describes how to start a command, a function in a fork server or a Rust future.
+//! Each [`Instance`] of it gets a listening socket of its own, so every connection can be
+//! attributed without the program's cooperation. This crate only moves bytes; it does not know the
+//! database protocol. All calls block, and the caller needs no async runtime.
+//!
+//! # Idle detection
+//!
+//! On Linux, [`Instance::is_idle`] reads the scheduler state of every thread of the program twice.
+//! If all threads sleep and none was scheduled in between, then there was an instant at which all
+//! of them slept, and only a timer or input can wake one. Between the two readings it asks the
+//! kernel whether any bytes are still in transit. Other systems wait for a quiet period instead;
+//! see [`has_exact_idle_detection`].
+//!
+//! A program that waits for a timer is idle too. So an idle program without an outstanding request
+//! has not necessarily finished; only [`Activity::Exited`] means that.
+
+mod endpoint;
+mod fork;
+mod idle;
+mod instance;
+mod peer;
+mod process;
+mod procfs;
+mod sockets;
+mod task;
+mod tree;
+mod watchdog;
+
+use std::io;
+use std::path::PathBuf;
+
+pub use endpoint::Endpoint;
+pub use instance::Instance;
+pub use watchdog::kill_all;
+
+/// Describes how to start a program. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Program(Kind);
+
+#[derive(Clone, Debug)]
+enum Kind {
+    Command {
+        argv: Vec<String>,
+        directory: Option<PathBuf>,
+    },
+    Forked {
+        socket: PathBuf,
+        function: String,
+    },
+    Task(task::Function),
+}
+
+impl Program {
+    /// A program that runs `argv` in `directory`, or else in the current directory.
+    ///
+    /// The command runs in a new process group, with an empty standard input and the environment
+    /// of [`Endpoint::configure`]. `PYTHONUNBUFFERED=1` and `PYTHONHASHSEED=0` are added unless
+    /// those variables are already set.
+    pub fn command(argv: Vec<String>, directory: Option<PathBuf>) -> Program {
+        Program(Kind::Command { argv, directory })
+    }
+
+    /// A program that the fork server at the Unix socket `socket` starts by forking and calling
+    /// the function named `function`. The pytest fixture is such a server.
+    pub fn forked(socket: PathBuf, function: String) -> Program {
+        Program(Kind::Forked { socket, function })
+    }
+
+    /// A program that calls `function` with the database URL and runs the future on a thread of
+    /// its own, with a current-thread tokio runtime. An `Err` or a panic is an [`Exit::Failure`].
+    ///
+    /// Idle detection covers that thread, the runtime's blocking pool and the unnamed threads that
+    /// they spawn. It does not cover named threads, other runtimes or child processes.
+    pub fn task<F, Fut>(function: F) -> Program
+    where
+        F: Fn(String) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), String>> + 'static,
+    {
+        Program(Kind::Task(task::Function::new(function)))
+    }
+
+    /// Starts an instance with a listening socket of its own. Does not wait for it to connect.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the executable or its directory does not exist, if the fork server does not start
+    /// the function, or if the operating system is out of resources.
+    pub fn start(&self) -> Result<Instance, ProgramError> {
+        Instance::start(&self.0)
+    }
+}
+
+/// Identifies a connection of an [`Instance`]. Numbered from 0 in order of acceptance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionId(pub u32);
+
+/// Something that a program did.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Activity {
+    /// It opened a connection.
+    Connected(ConnectionId),
+    /// It sent bytes. How they are split depends on timing.
+    Data(ConnectionId, Vec<u8>),
+    /// It closed a connection. Not reported after [`Instance::close`].
+    Closed(ConnectionId),
+    /// It ended. This is the last activity, and follows the `Closed` of every open connection.
+    ///
+    /// A command that succeeds has ended only when its background processes have ended too.
+    Exited(Exit),
+}
+
+/// How a program ended.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Exit {
+    /// With exit status 0, or with `Ok`.
+    Success,
+    /// With this reason: "exit status 1", "killed by signal 9", or an error or panic message.
+    Failure(String),
+}
+
+/// A failure to start or observe a program, as opposed to a failure of the program.
+#[derive(Debug, thiserror::Error)]
+pub enum ProgramError {
+    /// The command has no executable.
+    #[error("the command is empty")]
+    EmptyCommand,
+    /// The executable does not exist, or is not in `PATH`.
+    #[error("cannot run `{0}`: command not found")]
+    NotFound(String),
+    /// The working directory does not exist.
+    #[error("cannot run a command in `{}`: no such directory", .0.display())]
+    NoDirectory(PathBuf),
+    /// The executable could not be started for another reason.
+    #[error("cannot run `{executable}`: {error}")]
+    Spawn {
+        /// The first word of the command.
+        executable: String,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// The fork server is unreachable, or rejected the request.
+    #[error("the fork server failed: {0}")]
+    ForkServer(String),
+    /// The program was killed by [`kill_all`].
+    #[error("interrupted")]
+    Interrupted,
+    /// A socket, pipe or thread could not be created or used.
+    #[error("cannot communicate with the program: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// Returns whether [`Instance::is_idle`] can see the state of threads, which needs Linux's `/proc`.
+///
+/// Otherwise a program counts as idle after 50 ms without traffic, which can be early.
+pub fn has_exact_idle_detection() -> bool {
+    procfs::is_available()
+}

@@ -1,0 +1,117 @@
+//! The client of a fork server.
+//!
+//! To start a program, the client opens two connections to the server's Unix socket, one directly
+//! after the other. The first carries lines of JSON:
+//!
+//! 1. The client sends `{"function": NAME, "url": URL, "environment": {..}, "unset": [..]}`.
+//! 2. The server forks a child that leads a new process group, and replies `{"pid": PID}`. If it
+//!    cannot, it replies `{"error": MESSAGE}`.
+//! 3. When the child has ended, the server sends `{"exited": STATUS}` or `{"signaled": SIGNAL}`.
+//!
+//! The second connection becomes the child's standard output and standard error. If the client
+//! closes the first connection, the server kills the child's process group.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::process::Pid;
+use serde::Deserialize;
+
+use crate::endpoint::REMOVED_VARIABLES;
+use crate::process::exit_of;
+use crate::{Endpoint, Exit, ProgramError};
+
+const FORK_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Message {
+    Pid(i32),
+    Error(String),
+    Exited(i32),
+    Signaled(i32),
+}
+
+/// The connection on which the server reports about one child.
+#[derive(Debug)]
+pub(crate) struct Control {
+    stream: BufReader<UnixStream>,
+    /// The part of the next message that has arrived.
+    line: Vec<u8>,
+}
+
+impl Control {
+    /// Starts `function`, and returns the connection with the child's output and its process ID.
+    pub(crate) fn start(
+        socket: &Path,
+        function: &str,
+        endpoint: Endpoint,
+        marker: (&str, &str),
+    ) -> Result<(Control, OwnedFd, Pid), ProgramError> {
+        let connect = || {
+            UnixStream::connect(socket)
+                .map_err(|e| failure(format!("cannot connect to `{}`: {e}", socket.display())))
+        };
+        let (mut stream, output) = (connect()?, connect()?);
+        let mut environment: BTreeMap<_, _> = endpoint.environment().into_iter().collect();
+        environment.insert(marker.0.to_owned(), marker.1.to_owned());
+        let request = serde_json::json!({
+            "function": function,
+            "url": endpoint.url(),
+            "environment": environment,
+            "unset": REMOVED_VARIABLES,
+        });
+        stream.set_read_timeout(Some(FORK_TIMEOUT))?;
+        let request = format!("{request}\n");
+        stream.write_all(request.as_bytes()).map_err(failure)?;
+        let mut control = Control {
+            stream: BufReader::new(stream),
+            line: Vec::new(),
+        };
+        let pid = match control.receive()? {
+            // Signaling process group 1 would reach every process.
+            Some(Message::Pid(pid)) if pid > 1 => Pid::from_raw(pid),
+            Some(Message::Error(message)) => return Err(failure(message)),
+            _ => None,
+        };
+        let pid = pid.ok_or_else(|| failure("it did not report a process ID"))?;
+        control.stream.get_ref().set_nonblocking(true)?;
+        Ok((control, output.into(), pid))
+    }
+
+    /// Returns how the child ended, or `None` while it runs.
+    pub(crate) fn try_wait(&mut self) -> Result<Option<Exit>, ProgramError> {
+        match self.receive()? {
+            None => Ok(None),
+            Some(Message::Exited(code)) => Ok(Some(exit_of(Some(code), None))),
+            Some(Message::Signaled(signal)) => Ok(Some(exit_of(None, Some(signal)))),
+            Some(message) => Err(failure(format!("unexpected message {message:?}"))),
+        }
+    }
+
+    fn receive(&mut self) -> Result<Option<Message>, ProgramError> {
+        match self.stream.read_until(b'\n', &mut self.line) {
+            Ok(0) => Err(failure("it closed the connection")),
+            Ok(_) => serde_json::from_slice(&std::mem::take(&mut self.line))
+                .map(Some)
+                .map_err(failure),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
+            Err(error) => Err(failure(error)),
+        }
+    }
+}
+
+impl AsFd for Control {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.stream.get_ref().as_fd()
+    }
+}
+
+fn failure(reason: impl Display) -> ProgramError {
+    ProgramError::ForkServer(reason.to_string())
+}

@@ -1,0 +1,269 @@
+//! A running program together with its connections.
+
+use std::collections::VecDeque;
+use std::io;
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, Timespec};
+use rustix::io::Errno;
+
+use crate::idle::{Detector, LONG_GRACE, QUIET_PERIOD, Reading, SHORT_GRACE};
+use crate::process::Process;
+use crate::procfs::{self, ThreadId};
+use crate::sockets::{Backlog, Sockets};
+use crate::task::Task;
+use crate::{Activity, ConnectionId, Endpoint, Exit, Kind, ProgramError};
+
+/// How much of a program's output is kept.
+const OUTPUT_LIMIT_BYTES: usize = 64 << 10;
+
+/// How long the connections of a program that has ended may stay open without traffic. They do so
+/// only if a task leaked them or a process escaped.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+enum Runner {
+    Process(Box<Process>),
+    Task(Task),
+}
+
+impl Runner {
+    fn threads(&mut self) -> Vec<ThreadId> {
+        match self {
+            Runner::Process(process) => process.tree.threads(),
+            Runner::Task(task) => task.threads(),
+        }
+    }
+}
+
+/// One run of a [`Program`](crate::Program).
+///
+/// Dropping it kills the program with all its descendants, and reaps it.
+#[derive(Debug)]
+pub struct Instance {
+    // Dropped before the sockets, so that the program cannot react to losing its connections.
+    runner: Runner,
+    sockets: Sockets,
+    detector: Detector,
+    /// What the next `poll` returns.
+    activities: Vec<Activity>,
+    last_traffic: Instant,
+    has_exited: bool,
+}
+
+impl Instance {
+    pub(crate) fn start(kind: &Kind) -> Result<Instance, ProgramError> {
+        let sockets = Sockets::listen()?;
+        let endpoint = sockets.endpoint();
+        let runner = match kind {
+            Kind::Command { argv, directory } => {
+                let process = Process::spawn(argv, directory.as_deref(), endpoint)?;
+                Runner::Process(Box::new(process))
+            }
+            Kind::Forked { socket, function } => {
+                Runner::Process(Box::new(Process::fork(socket, function, endpoint)?))
+            }
+            Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint)?),
+        };
+        Ok(Instance {
+            runner,
+            sockets,
+            detector: Detector::default(),
+            activities: Vec::new(),
+            last_traffic: Instant::now(),
+            has_exited: false,
+        })
+    }
+
+    /// Returns the address that the program was given.
+    pub fn endpoint(&self) -> Endpoint {
+        self.sockets.endpoint()
+    }
+
+    /// Returns what has happened, waiting up to `timeout` for the first activity.
+    ///
+    /// The result is empty on timeout, and at once after [`Activity::Exited`] has been returned.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a connection cannot be accepted, if the fork server has gone, or after
+    /// [`kill_all`](crate::kill_all).
+    pub fn poll(&mut self, timeout: Duration) -> Result<Vec<Activity>, ProgramError> {
+        let start = Instant::now();
+        loop {
+            self.advance()?;
+            let remaining = timeout.saturating_sub(start.elapsed());
+            if !self.activities.is_empty() || self.has_exited || remaining.is_zero() {
+                return Ok(std::mem::take(&mut self.activities));
+            }
+            let mut interests = self.sockets.interests();
+            let limit = match &self.runner {
+                Runner::Process(process) => process.interests(&mut interests),
+                Runner::Task(task) => {
+                    interests.push(task.interest());
+                    Duration::from_millis(100)
+                }
+            };
+            wait_for(&mut interests, remaining.min(limit))?;
+        }
+    }
+
+    /// Returns whether the program can continue only on input or on a timer: every thread of it
+    /// and its descendants is asleep, no bytes are in transit, and [`Instance::poll`] has nothing
+    /// to return. A program whose exit has been returned is idle.
+    ///
+    /// Does not wait. After `false`, call `poll` with a short timeout and ask again. A program that
+    /// is in a plain sleep or has left bytes unread is idle only after 10 ms without change.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Instance::poll`].
+    pub fn is_idle(&mut self) -> Result<bool, ProgramError> {
+        if self.advance()? || !self.activities.is_empty() {
+            return Ok(false);
+        }
+        if self.has_exited {
+            return Ok(true);
+        }
+        let is_asleep = match procfs::is_available() {
+            true => self.is_asleep(),
+            false => self.is_quiet(),
+        };
+        // The program may have written something just before it fell asleep.
+        Ok(is_asleep && !self.advance()?)
+    }
+
+    /// Sends bytes, buffering what the socket does not accept. Does nothing if either side has
+    /// closed the connection.
+    pub fn send(&mut self, connection: ConnectionId, bytes: &[u8]) {
+        self.sockets.send(connection, bytes);
+        self.note_traffic();
+    }
+
+    /// Closes a connection after the bytes already sent. Later input on it is discarded.
+    pub fn close(&mut self, connection: ConnectionId) {
+        self.sockets.close(connection);
+        self.note_traffic();
+    }
+
+    /// Returns the last 64 KiB of the program's standard output and standard error, interleaved.
+    /// The output of a task consists of its panic messages.
+    pub fn output(&mut self) -> String {
+        match &mut self.runner {
+            Runner::Process(process) => {
+                process.read_output();
+                process.output.text()
+            }
+            Runner::Task(task) => task.output(),
+        }
+    }
+
+    fn note_traffic(&mut self) {
+        self.last_traffic = Instant::now();
+        self.detector.reset();
+    }
+
+    /// Does all I/O that is possible without waiting. Returns whether there was any.
+    fn advance(&mut self) -> Result<bool, ProgramError> {
+        if self.has_exited {
+            return Ok(false);
+        }
+        let (has_output, exit) = match &mut self.runner {
+            Runner::Process(process) => (process.read_output(), process.try_wait()?),
+            Runner::Task(task) => (false, task.try_wait()),
+        };
+        let has_traffic = self.sockets.transfer(&mut self.activities)?;
+        if has_traffic {
+            self.note_traffic();
+        }
+        if let Some(exit) = exit {
+            self.finish(exit)?;
+        }
+        Ok(has_output || has_traffic || self.has_exited)
+    }
+
+    /// Collects the last bytes of a program that has ended.
+    fn finish(&mut self, exit: Exit) -> io::Result<()> {
+        let mut deadline = Instant::now() + DRAIN_TIMEOUT;
+        while self.sockets.has_connections() && Instant::now() < deadline {
+            wait_for(&mut self.sockets.interests(), DRAIN_TIMEOUT)?;
+            if self.sockets.transfer(&mut self.activities)? {
+                deadline = Instant::now() + DRAIN_TIMEOUT;
+            }
+        }
+        self.sockets.disconnect(&mut self.activities);
+        self.activities.push(Activity::Exited(exit));
+        self.has_exited = true;
+        Ok(())
+    }
+
+    fn is_asleep(&mut self) -> bool {
+        // The second attempt is for when the first one finds new processes.
+        for _ in 0..2 {
+            let Some(first) = Reading::take(&self.runner.threads()) else {
+                return false;
+            };
+            // Everything that is checked between the readings holds while all threads sleep.
+            let mut grace = match self.sockets.backlog() {
+                Backlog::Empty => Duration::ZERO,
+                Backlog::Unread => SHORT_GRACE,
+                Backlog::InTransit => return false,
+            };
+            match &mut self.runner {
+                Runner::Process(process) => {
+                    if process.tree.refresh() {
+                        continue;
+                    }
+                }
+                // It may be waiting for a lock that a thread outside the task holds.
+                Runner::Task(task) if !task.is_parked() => grace = LONG_GRACE,
+                Runner::Task(_) => {}
+            }
+            let threads = self.runner.threads();
+            return !threads.is_empty() && self.detector.confirm(first, &threads, grace);
+        }
+        false
+    }
+
+    fn is_quiet(&self) -> bool {
+        let period = match &self.runner {
+            Runner::Task(task) if !task.is_parked() => LONG_GRACE,
+            _ => QUIET_PERIOD,
+        };
+        self.sockets.backlog() != Backlog::InTransit && self.last_traffic.elapsed() >= period
+    }
+}
+
+/// Waits for one of the events, the timeout or a signal.
+pub(crate) fn wait_for(interests: &mut [PollFd<'_>], timeout: Duration) -> io::Result<()> {
+    let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
+    match rustix::event::poll(interests, Some(&timeout)) {
+        Ok(_) | Err(Errno::INTR) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The end of a program's output.
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    tail: VecDeque<u8>,
+    is_truncated: bool,
+}
+
+impl Output {
+    pub(crate) fn append(&mut self, bytes: &[u8]) {
+        self.tail.extend(bytes);
+        let excess = self.tail.len().saturating_sub(OUTPUT_LIMIT_BYTES);
+        self.tail.drain(..excess);
+        self.is_truncated |= excess > 0;
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let (front, back) = self.tail.as_slices();
+        let notice: &[u8] = match self.is_truncated {
+            true => b"[earlier output omitted]\n",
+            false => b"",
+        };
+        String::from_utf8_lossy(&[notice, front, back].concat()).into_owned()
+    }
+}

@@ -1,0 +1,187 @@
+//! A program that runs as operating system processes.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{self, Path};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags};
+use rustix::process::Pid;
+
+use crate::fork::Control;
+use crate::instance::Output;
+use crate::sockets::read_available;
+use crate::tree::Tree;
+use crate::{Endpoint, Exit, ProgramError, watchdog};
+
+/// Python would otherwise lose buffered output when it is killed, and order sets at random.
+const DEFAULT_VARIABLES: [(&str, &str); 2] = [("PYTHONUNBUFFERED", "1"), ("PYTHONHASHSEED", "0")];
+
+#[derive(Debug)]
+enum Leader {
+    Child(Child),
+    Forked(Control),
+}
+
+#[derive(Debug)]
+pub(crate) struct Process {
+    leader: Leader,
+    pub(crate) tree: Tree,
+    /// Standard output and standard error, until they are closed.
+    pipe: Option<File>,
+    pub(crate) output: Output,
+    leader_exit: Option<Exit>,
+    /// Whether all processes have ended, after which their IDs may belong to others.
+    has_ended: bool,
+    is_interrupted: bool,
+}
+
+impl Process {
+    pub(crate) fn spawn(
+        argv: &[String],
+        directory: Option<&Path>,
+        endpoint: Endpoint,
+    ) -> Result<Process, ProgramError> {
+        let (executable, arguments) = argv.split_first().ok_or(ProgramError::EmptyCommand)?;
+        let mut command = match directory {
+            // Platforms differ in which directory a relative executable is resolved against.
+            Some(d) if executable.contains('/') => {
+                Command::new(path::absolute(d.join(executable))?)
+            }
+            _ => Command::new(executable),
+        };
+        // `Path::parent` returns the empty path for a file in the current directory.
+        if let Some(directory) = directory.filter(|d| !d.as_os_str().is_empty()) {
+            if !directory.is_dir() {
+                return Err(ProgramError::NoDirectory(directory.to_owned()));
+            }
+            command.current_dir(directory);
+        }
+        endpoint.configure(&mut command);
+        let is_unset = |(name, _): &(&str, &str)| std::env::var_os(name).is_none();
+        let (reader, writer) = io::pipe()?;
+        command
+            .args(arguments)
+            .envs(DEFAULT_VARIABLES.into_iter().filter(is_unset))
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(writer.try_clone()?)
+            .stderr(writer);
+        let (child, tree) = watchdog::register(|name, value| {
+            let executable = executable.clone();
+            match command.env(name, value).spawn() {
+                Ok(child) => {
+                    let pid = Pid::from_child(&child);
+                    Ok((child, pid))
+                }
+                Err(e) if e.kind() == ErrorKind::NotFound => {
+                    Err(ProgramError::NotFound(executable))
+                }
+                Err(error) => Err(ProgramError::Spawn { executable, error }),
+            }
+        })?;
+        Process::new(Leader::Child(child), tree, reader.into())
+    }
+
+    pub(crate) fn fork(
+        socket: &Path,
+        function: &str,
+        endpoint: Endpoint,
+    ) -> Result<Process, ProgramError> {
+        let ((control, pipe), tree) = watchdog::register(|name, value| {
+            let (control, pipe, pid) = Control::start(socket, function, endpoint, (name, value))?;
+            Ok(((control, pipe), pid))
+        })?;
+        Process::new(Leader::Forked(control), tree, pipe)
+    }
+
+    fn new(leader: Leader, tree: Tree, pipe: OwnedFd) -> Result<Process, ProgramError> {
+        let mut process = Process {
+            leader,
+            tree,
+            pipe: None,
+            output: Output::default(),
+            leader_exit: None,
+            has_ended: false,
+            is_interrupted: false,
+        };
+        rustix::io::ioctl_fionbio(&pipe, true).map_err(io::Error::from)?;
+        process.pipe = Some(pipe.into());
+        Ok(process)
+    }
+
+    /// Collects output. Returns whether there was any, which may have unblocked the program.
+    pub(crate) fn read_output(&mut self) -> bool {
+        let Some(pipe) = &self.pipe else {
+            return false;
+        };
+        let mut bytes = Vec::new();
+        if read_available(pipe, &mut bytes) {
+            self.pipe = None;
+        }
+        self.output.append(&bytes);
+        !bytes.is_empty()
+    }
+
+    /// Returns how the program ended, or `None` while it runs.
+    pub(crate) fn try_wait(&mut self) -> Result<Option<Exit>, ProgramError> {
+        if self.leader_exit.is_none() {
+            self.leader_exit = match &mut self.leader {
+                Leader::Child(child) => child.try_wait()?.map(|s| exit_of(s.code(), s.signal())),
+                Leader::Forked(control) => control.try_wait()?,
+            };
+        }
+        if !self.has_ended {
+            match self.leader_exit {
+                // A launcher may leave the real work to a background process.
+                Some(Exit::Success) if self.tree.has_ended() => {}
+                Some(Exit::Failure(_)) => self.tree.kill(),
+                _ => return Ok(None),
+            }
+            self.has_ended = true;
+            self.is_interrupted = !watchdog::unregister(self.tree.leader());
+        }
+        match self.is_interrupted {
+            true => Err(ProgramError::Interrupted),
+            false => Ok(self.leader_exit.clone()),
+        }
+    }
+
+    /// Adds the events to wait for, and returns how soon to check for an exit that none announces.
+    pub(crate) fn interests<'a>(&'a self, interests: &mut Vec<PollFd<'a>>) -> Duration {
+        interests.extend(self.pipe.iter().map(|p| PollFd::new(p, PollFlags::IN)));
+        match (&self.leader, &self.leader_exit) {
+            (Leader::Forked(control), None) => interests.push(PollFd::new(control, PollFlags::IN)),
+            // An exiting process closes its output shortly before it can be reaped.
+            (Leader::Child(_), None) if self.pipe.is_none() => return Duration::from_micros(500),
+            _ => {}
+        }
+        Duration::from_millis(10)
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if self.has_ended {
+            return;
+        }
+        self.tree.kill();
+        watchdog::unregister(self.tree.leader());
+        if let Leader::Child(child) = &mut self.leader {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+pub(crate) fn exit_of(code: Option<i32>, signal: Option<i32>) -> Exit {
+    match (code, signal) {
+        (Some(0), _) => Exit::Success,
+        (Some(code), _) => Exit::Failure(format!("exit status {code}")),
+        (None, Some(signal)) => Exit::Failure(format!("killed by signal {signal}")),
+        (None, None) => Exit::Failure("unknown exit status".to_owned()),
+    }
+}

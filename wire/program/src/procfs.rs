@@ -1,0 +1,162 @@
+//! Reads the state of processes and threads from Linux's `/proc`. See proc(5).
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::sync::{OnceLock, mpsc};
+use std::thread;
+use std::time::Duration;
+
+/// Identifies a thread by its process ID and thread ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ThreadId {
+    pub(crate) pid: i32,
+    pub(crate) tid: i32,
+}
+
+/// Where a thread whose state is "sleeping" waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    /// For another thread or for input, possibly with a timeout.
+    Event,
+    /// Only for time to pass.
+    Timer,
+    /// Unknown. The kernel marks a thread as sleeping before it checks the wake-up condition for
+    /// the last time, so the thread may have been preempted there and still be runnable.
+    Unconfirmed,
+}
+
+impl ThreadId {
+    fn read(self, file: &str) -> Option<String> {
+        read(&format!("/proc/{}/task/{}/{file}", self.pid, self.tid))
+    }
+
+    /// Returns the thread's name, which a new thread inherits from its creator.
+    pub(crate) fn name(self) -> Option<String> {
+        Some(self.read("comm")?.trim_end().to_owned())
+    }
+
+    /// Returns the number of context switches so far, or `None` unless the thread is asleep.
+    pub(crate) fn switches_if_asleep(self) -> Option<u64> {
+        let status = self.read("status")?;
+        let (_, state) = status.split_once("\nState:\t")?;
+        // A main thread that has exited stays a zombie until the other threads have exited.
+        if !state.starts_with(['S', 'Z']) {
+            return None;
+        }
+        let mut counters = status.lines().rev().filter_map(|line| {
+            let (name, count) = line.split_once(":\t")?;
+            name.ends_with("_ctxt_switches").then_some(count)
+        });
+        let mut next = || counters.next()?.parse::<u64>().ok();
+        Some(next()? + next()?)
+    }
+
+    pub(crate) fn wait(self) -> Wait {
+        if !has_wait_channels() {
+            return Wait::Event;
+        }
+        match self.read("wchan").as_deref() {
+            None | Some("0") => Wait::Unconfirmed,
+            Some(function) if function.contains("nanosleep") => Wait::Timer,
+            Some(_) => Wait::Event,
+        }
+    }
+}
+
+/// The fields of `/proc/PID/stat` that place a process in a tree.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stat {
+    /// Whether all threads have exited.
+    pub(crate) is_dead: bool,
+    pub(crate) parent: i32,
+    pub(crate) group: i32,
+    /// Distinguishes processes that had the same ID.
+    pub(crate) start_ticks: u64,
+}
+
+pub(crate) fn stat(pid: i32) -> Option<Stat> {
+    let text = read(&format!("/proc/{pid}/stat"))?;
+    // The name is in parentheses and may contain any character.
+    let fields: Vec<&str> = text.rsplit_once(") ")?.1.split(' ').take(20).collect();
+    let threads: u32 = fields.get(17)?.parse().ok()?;
+    Some(Stat {
+        is_dead: matches!(fields[0], "Z" | "X") && threads <= 1,
+        parent: fields[1].parse().ok()?,
+        group: fields[2].parse().ok()?,
+        start_ticks: fields.get(19)?.parse().ok()?,
+    })
+}
+
+/// Returns whether the process was started with `entry`, of the form `NAME=value`.
+pub(crate) fn has_in_environment(pid: i32, entry: &str) -> bool {
+    fs::read(format!("/proc/{pid}/environ"))
+        .is_ok_and(|bytes| bytes.split(|&b| b == 0).any(|e| e == entry.as_bytes()))
+}
+
+/// Returns the IDs of all processes in ascending order.
+pub(crate) fn processes() -> Vec<i32> {
+    numbered_entries("/proc")
+}
+
+/// Returns the threads of a process, or nothing if it no longer exists.
+pub(crate) fn threads(pid: i32) -> Vec<ThreadId> {
+    let tids = numbered_entries(&format!("/proc/{pid}/task"));
+    tids.into_iter().map(|tid| ThreadId { pid, tid }).collect()
+}
+
+/// Returns the most recently allocated process ID.
+pub(crate) fn last_pid() -> Option<i32> {
+    let text = read("/proc/loadavg")?;
+    text.split_whitespace().nth(4)?.parse().ok()
+}
+
+pub(crate) fn is_available() -> bool {
+    static AVAILABLE: OnceLock<bool> = OnceLock::new();
+    *AVAILABLE.get_or_init(|| {
+        // In a PID namespace, `/proc` may still be that of the parent namespace.
+        let own = std::process::id().to_string();
+        fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str())
+            && read("/proc/self/status").is_some_and(|s| s.contains("voluntary_ctxt_switches"))
+    })
+}
+
+/// Returns whether `wchan` works. Some kernels always report 0, so try it on a blocked thread.
+fn has_wait_channels() -> bool {
+    static WORKS: OnceLock<bool> = OnceLock::new();
+    *WORKS.get_or_init(|| {
+        let (send_link, link) = mpsc::channel();
+        let (_release, released) = mpsc::channel::<()>();
+        let probe = thread::Builder::new().spawn(move || {
+            let _ = send_link.send(fs::read_link("/proc/thread-self"));
+            let _ = released.recv();
+        });
+        let (Ok(_), Ok(Ok(link))) = (probe, link.recv()) else {
+            return false;
+        };
+        let path = format!("/proc/{}/wchan", link.display());
+        (0..200).any(|_| {
+            thread::sleep(Duration::from_millis(1));
+            read(&path).is_some_and(|function| function != "0")
+        })
+    })
+}
+
+fn numbered_entries(directory: &str) -> Vec<i32> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut numbers: Vec<i32> = entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect();
+    numbers.sort_unstable();
+    numbers
+}
+
+fn read(path: &str) -> Option<String> {
+    // These files report a size of 0, so `fs::read` would begin with several tiny reads.
+    let mut bytes = Vec::with_capacity(4096);
+    let mut file = File::open(path).ok()?.take(u64::MAX);
+    file.read_to_end(&mut bytes).ok()?;
+    Some(match String::from_utf8(bytes) {
+        Ok(text) => text,
+        Err(error) => String::from_utf8_lossy(error.as_bytes()).into_owned(),
+    })
+}

@@ -1,0 +1,241 @@
+//! The listening socket of an instance and its connections. Nothing here blocks.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags};
+use socket2::SockRef;
+
+use crate::peer::Diagnostics;
+use crate::{Activity, ConnectionId, Endpoint};
+
+/// The most that one call reads from a stream, so that an endless writer cannot block the caller.
+const READ_LIMIT_BYTES: u64 = 1 << 20;
+
+/// What the connections of a program hold, from least to most significant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Backlog {
+    Empty,
+    /// Bytes have reached the program, which has not read them. It may never do so: a notification
+    /// can arrive on an unused connection of a pool.
+    Unread,
+    /// Bytes have not reached the other side yet.
+    InTransit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Open,
+    /// Closed by the caller, with output left to write.
+    Flushing,
+    /// The end of the stream was sent. The socket stays open until the program closes it, because
+    /// otherwise the program would see either the end or a reset, depending on timing.
+    ShutDown,
+}
+
+#[derive(Debug)]
+struct Connection {
+    stream: TcpStream,
+    client_port: u16,
+    state: State,
+    unwritten: VecDeque<u8>,
+    written: u64,
+}
+
+impl Connection {
+    /// Writes as much as possible, and returns whether that was anything.
+    fn flush(&mut self) -> bool {
+        let before = self.written;
+        while !self.unwritten.is_empty() {
+            match self.stream.write(self.unwritten.as_slices().0) {
+                Ok(count) => {
+                    self.unwritten.drain(..count);
+                    self.written += count as u64;
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                // The program closed the connection, which the next read reports.
+                Err(_) => self.unwritten.clear(),
+            }
+        }
+        if self.state == State::Flushing && self.unwritten.is_empty() {
+            let _ = self.stream.shutdown(Shutdown::Write);
+            self.state = State::ShutDown;
+        }
+        self.written != before
+    }
+
+    /// Sends any delayed acknowledgment. Until it arrives, the program's bytes count as in
+    /// transit, and Nagle's algorithm holds back its next small write.
+    fn acknowledge(&self) {
+        #[cfg(target_os = "linux")]
+        let _ = SockRef::from(&self.stream).set_tcp_quickack(true);
+    }
+
+    fn backlog(&self, diagnostics: Option<&Diagnostics>, server_port: u16) -> Backlog {
+        if !self.unwritten.is_empty() {
+            return Backlog::InTransit;
+        }
+        // Without diagnostics, rely on loopback delivering bytes before the write returns. Linux
+        // does so unless it is flooded with packets.
+        let Some(peer) = diagnostics.and_then(|d| d.peer(self.client_port, server_port)) else {
+            return Backlog::Empty;
+        };
+        let is_delivered = peer.received >= self.written
+            && peer.has_received_end == (self.state == State::ShutDown);
+        if peer.is_closing || peer.unacknowledged > 0 || !is_delivered {
+            Backlog::InTransit
+        } else if peer.unread > 0 {
+            Backlog::Unread
+        } else {
+            Backlog::Empty
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Sockets {
+    listener: TcpListener,
+    endpoint: Endpoint,
+    diagnostics: Option<Diagnostics>,
+    connections: BTreeMap<ConnectionId, Connection>,
+    accepted: u32,
+}
+
+impl Sockets {
+    pub(crate) fn listen() -> io::Result<Sockets> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        listener.set_nonblocking(true)?;
+        let port = listener.local_addr()?.port();
+        Ok(Sockets {
+            listener,
+            endpoint: Endpoint { port },
+            diagnostics: Diagnostics::open(),
+            connections: BTreeMap::new(),
+            accepted: 0,
+        })
+    }
+
+    pub(crate) fn endpoint(&self) -> Endpoint {
+        self.endpoint
+    }
+
+    pub(crate) fn has_connections(&self) -> bool {
+        !self.connections.is_empty()
+    }
+
+    pub(crate) fn send(&mut self, id: ConnectionId, bytes: &[u8]) {
+        if let Some(connection) = self.open_connection(id) {
+            connection.unwritten.extend(bytes);
+            connection.flush();
+        }
+    }
+
+    pub(crate) fn close(&mut self, id: ConnectionId) {
+        if let Some(connection) = self.open_connection(id) {
+            connection.state = State::Flushing;
+            connection.flush();
+        }
+    }
+
+    fn open_connection(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+        let connection = self.connections.get_mut(&id)?;
+        (connection.state == State::Open).then_some(connection)
+    }
+
+    /// Drops all connections, as if the program had closed them.
+    pub(crate) fn disconnect(&mut self, activities: &mut Vec<Activity>) {
+        for (id, connection) in std::mem::take(&mut self.connections) {
+            if connection.state == State::Open {
+                activities.push(Activity::Closed(id));
+            }
+        }
+    }
+
+    /// Accepts, writes and reads what it can. Returns whether there was any traffic.
+    pub(crate) fn transfer(&mut self, activities: &mut Vec<Activity>) -> io::Result<bool> {
+        let mut has_traffic = self.accept(activities)?;
+        self.connections.retain(|&id, connection| {
+            has_traffic |= connection.flush();
+            let mut bytes = Vec::new();
+            let has_ended = read_available(&connection.stream, &mut bytes);
+            has_traffic |= has_ended || !bytes.is_empty();
+            let is_reported = connection.state == State::Open;
+            if !bytes.is_empty() {
+                connection.acknowledge();
+                if is_reported {
+                    activities.push(Activity::Data(id, bytes));
+                }
+            }
+            if has_ended && is_reported {
+                activities.push(Activity::Closed(id));
+            }
+            !has_ended
+        });
+        Ok(has_traffic)
+    }
+
+    fn accept(&mut self, activities: &mut Vec<Activity>) -> io::Result<bool> {
+        let before = self.accepted;
+        loop {
+            let (stream, address) = match self.listener.accept() {
+                Ok(accepted) => accepted,
+                Err(error) => match error.kind() {
+                    ErrorKind::WouldBlock => return Ok(self.accepted != before),
+                    ErrorKind::ConnectionAborted => continue,
+                    _ => return Err(error),
+                },
+            };
+            stream.set_nonblocking(true)?;
+            // On macOS this fails if the program has already reset the connection.
+            let _ = stream.set_nodelay(true);
+            let id = ConnectionId(self.accepted);
+            self.accepted += 1;
+            let connection = Connection {
+                stream,
+                client_port: address.port(),
+                state: State::Open,
+                unwritten: VecDeque::new(),
+                written: 0,
+            };
+            self.connections.insert(id, connection);
+            activities.push(Activity::Connected(id));
+        }
+    }
+
+    pub(crate) fn backlog(&self) -> Backlog {
+        let backlog = |c: &Connection| c.backlog(self.diagnostics.as_ref(), self.endpoint.port);
+        let backlogs = self.connections.values().map(backlog);
+        backlogs.max().unwrap_or(Backlog::Empty)
+    }
+
+    /// Returns the events after which `transfer` has work to do.
+    pub(crate) fn interests(&self) -> Vec<PollFd<'_>> {
+        let mut interests = vec![PollFd::new(&self.listener, PollFlags::IN)];
+        for connection in self.connections.values() {
+            let mut flags = PollFlags::IN;
+            flags.set(PollFlags::OUT, !connection.unwritten.is_empty());
+            interests.push(PollFd::new(&connection.stream, flags));
+        }
+        interests
+    }
+}
+
+impl Drop for Sockets {
+    fn drop(&mut self) {
+        // A reset leaves no socket in TIME_WAIT, so thousands of runs do not use up the ports.
+        for connection in self.connections.values() {
+            let _ = SockRef::from(&connection.stream).set_linger(Some(Duration::ZERO));
+        }
+    }
+}
+
+/// Appends what a nonblocking stream holds to `bytes`. Returns whether the stream has ended.
+pub(crate) fn read_available(stream: impl Read, bytes: &mut Vec<u8>) -> bool {
+    match stream.take(READ_LIMIT_BYTES).read_to_end(bytes) {
+        Ok(count) => (count as u64) < READ_LIMIT_BYTES,
+        Err(error) => error.kind() != ErrorKind::WouldBlock,
+    }
+}

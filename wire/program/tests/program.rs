@@ -1,0 +1,371 @@
+//! Starts real processes and threads, and checks what an instance observes.
+//!
+//! The programs with several threads are this test binary itself, started with `ROLE` set.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use rowlock_program::{Activity, ConnectionId, Exit, Instance, Program, ProgramError};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+const FIRST: ConnectionId = ConnectionId(0);
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn shell(script: &str) -> Program {
+    Program::command(["sh", "-c", script].map(String::from).into(), None)
+}
+
+/// Returns a shell command that runs `program_roles` in a new process.
+fn role(name: &str) -> String {
+    let binary = env::current_exe().unwrap();
+    format!(
+        "env ROLE={name} '{}' --exact program_roles --nocapture",
+        binary.display()
+    )
+}
+
+fn address(url: &str) -> &str {
+    url.split(['@', '/']).nth(3).unwrap()
+}
+
+fn compute() {
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_micros(200) {}
+}
+
+/// Echoes each byte twice, after passing it through a chain of threads.
+fn relay() {
+    let mut stream = TcpStream::connect(address(&env::var("DATABASE_URL").unwrap())).unwrap();
+    let (first, mut last) = mpsc::channel();
+    for _ in 0..4 {
+        let (sender, receiver) = mpsc::channel();
+        let previous = std::mem::replace(&mut last, receiver);
+        thread::spawn(move || {
+            for byte in previous {
+                compute();
+                sender.send(byte).unwrap();
+            }
+        });
+    }
+    // Like the housekeeping thread of a runtime.
+    thread::spawn(|| {
+        loop {
+            thread::park_timeout(Duration::from_millis(5));
+        }
+    });
+    let mut byte = [0];
+    while stream.read_exact(&mut byte).is_ok() {
+        first.send(byte).unwrap();
+        let byte = last.recv().unwrap();
+        match byte[0] % 16 {
+            0 => assert!(Command::new("true").status().unwrap().success()),
+            1 => thread::sleep(Duration::from_micros(500)),
+            2 => thread::spawn(compute).join().unwrap(),
+            // More than a pipe holds.
+            3 => println!("{}", "x".repeat(100_000)),
+            _ => {}
+        }
+        // Nagle's algorithm delays the second write.
+        stream.write_all(&byte).unwrap();
+        stream.write_all(&byte).unwrap();
+    }
+}
+
+/// Starts a family of processes, reports their IDs, and then ends as `ending` says.
+fn supervise(ending: &str) {
+    let (mut instance, pids) = start_family();
+    fs::write(env::var("PID_FILE").unwrap(), pids.join(" ")).unwrap();
+    if ending == "kill_all" {
+        rowlock_program::kill_all();
+        let result = instance.poll(PATIENCE);
+        assert!(matches!(result, Err(ProgramError::Interrupted)));
+    } else {
+        let own = rustix::process::getpid();
+        rustix::process::kill_process(own, rustix::process::Signal::KILL).unwrap();
+    }
+}
+
+/// Plays a role if `ROLE` is set, and otherwise checks that a role ends when its connection does.
+#[test]
+fn program_roles() {
+    match env::var("ROLE").as_deref() {
+        Ok("relay") => relay(),
+        Ok("environment") => {
+            let mut instance = shell("env").start().unwrap();
+            run_to_exit(&mut instance);
+            print!("{}", instance.output());
+        }
+        Ok(ending) => supervise(ending),
+        Err(_) => {
+            let mut instance = connected(&shell(&role("relay")));
+            instance.close(FIRST);
+            let activities = run_to_exit(&mut instance);
+            assert_eq!(activities, [Activity::Exited(Exit::Success)]);
+        }
+    }
+}
+
+fn connected(program: &Program) -> Instance {
+    let mut instance = program.start().unwrap();
+    let activities = instance.poll(PATIENCE).unwrap();
+    let output = instance.output();
+    assert_eq!(activities, [Activity::Connected(FIRST)], "{output}");
+    instance
+}
+
+fn run_until(
+    instance: &mut Instance,
+    mut is_done: impl FnMut(&mut Instance, &[Activity]) -> bool,
+) -> Vec<Activity> {
+    let start = Instant::now();
+    let mut activities = Vec::new();
+    while !is_done(instance, &activities) {
+        assert!(start.elapsed() < PATIENCE, "{}", instance.output());
+        activities.extend(instance.poll(Duration::from_micros(50)).unwrap());
+    }
+    activities
+}
+
+fn run_to_exit(instance: &mut Instance) -> Vec<Activity> {
+    run_until(instance, |_, seen| {
+        matches!(seen.last(), Some(Activity::Exited(_)))
+    })
+}
+
+fn data(activities: &[Activity]) -> Vec<u8> {
+    let mut all = Vec::new();
+    for activity in activities {
+        if let Activity::Data(_, bytes) = activity {
+            all.extend(bytes);
+        }
+    }
+    all
+}
+
+/// Checks that the whole answer to each byte has arrived by the time that the program is idle.
+fn assert_never_idle_early(program: &Program) {
+    let rounds = env::var("ROWLOCK_IDLE_ROUNDS").map_or(48, |n| n.parse::<u32>().unwrap());
+    let mut instance = connected(program);
+    for round in 0..rounds {
+        let byte = round as u8;
+        instance.send(FIRST, &[byte]);
+        let activities = run_until(&mut instance, |i, _| i.is_idle().unwrap());
+        assert_eq!(data(&activities), [byte, byte], "round {round}");
+    }
+}
+
+#[test]
+fn threads_and_children_that_hand_over_work_are_not_idle() {
+    assert_never_idle_early(&shell(&format!("{}; true", role("relay"))));
+}
+
+#[test]
+fn an_orphaned_background_process_belongs_to_the_program() {
+    assert_never_idle_early(&shell(&format!("({} &)", role("relay"))));
+}
+
+#[test]
+fn a_task_with_work_in_the_blocking_pool_is_not_idle() {
+    assert_never_idle_early(&Program::task(|url| async move {
+        let mut stream = tokio::net::TcpStream::connect(address(&url)).await.unwrap();
+        while let Ok(byte) = stream.read_u8().await {
+            tokio::spawn(async { compute() }).await.unwrap();
+            stream.write_u8(byte).await.unwrap();
+            let work = || thread::spawn(compute).join().unwrap();
+            tokio::task::spawn_blocking(work).await.unwrap();
+            stream.write_u8(byte).await.unwrap();
+        }
+        Ok(())
+    }));
+}
+
+#[test]
+fn a_program_that_ignores_its_input_becomes_idle() {
+    let mut instance = connected(&Program::task(|url| async move {
+        let _stream = TcpStream::connect(address(&url)).unwrap();
+        std::future::pending().await
+    }));
+    instance.send(FIRST, b"notification");
+    assert_eq!(run_until(&mut instance, |i, _| i.is_idle().unwrap()), []);
+    instance.close(FIRST);
+    assert_eq!(run_until(&mut instance, |i, _| i.is_idle().unwrap()), []);
+}
+
+#[test]
+fn large_transfers_complete_before_the_exit() {
+    let mut instance = connected(&Program::task(|url| async move {
+        let mut stream = tokio::net::TcpStream::connect(address(&url)).await.unwrap();
+        let mut bytes = vec![0; 8 << 20];
+        stream.read_exact(&mut bytes).await.unwrap();
+        stream.write_all(&bytes).await.unwrap();
+        Err("done".to_owned())
+    }));
+    instance.send(FIRST, &vec![7; 8 << 20]);
+    let activities = run_to_exit(&mut instance);
+    assert!(data(&activities) == vec![7; 8 << 20]);
+    let exit = Activity::Exited(Exit::Failure("done".to_owned()));
+    assert!(activities.ends_with(&[Activity::Closed(FIRST), exit]));
+}
+
+#[test]
+fn exits_are_reported_with_the_output() {
+    let failure = |reason: &str| Exit::Failure(reason.to_owned());
+    for (script, exit, output) in [
+        ("echo a; echo b >&2; cat", Exit::Success, "a\nb\n"),
+        ("(sleep 0.1; echo late) &", Exit::Success, "late\n"),
+        ("sleep 600 & exit 3", failure("exit status 3"), ""),
+        ("kill -9 $$", failure("killed by signal 9"), ""),
+    ] {
+        let mut instance = shell(script).start().unwrap();
+        assert_eq!(run_to_exit(&mut instance), [Activity::Exited(exit)]);
+        assert_eq!(instance.output(), output);
+        assert!(instance.is_idle().unwrap());
+    }
+}
+
+#[test]
+fn only_the_end_of_long_output_is_kept() {
+    let mut instance = shell("yes | head -n 200000; echo end").start().unwrap();
+    run_to_exit(&mut instance);
+    let output = instance.output();
+    assert!(output.starts_with("[earlier output omitted]\n") && output.ends_with("y\nend\n"));
+    assert!(output.len() < 70_000);
+}
+
+#[test]
+fn a_panic_is_a_failure() {
+    let program = Program::task(|_| async { panic!("no job {}", 7) });
+    let mut instance = program.start().unwrap();
+    let exit = Exit::Failure("panicked: no job 7".to_owned());
+    assert_eq!(run_to_exit(&mut instance), [Activity::Exited(exit)]);
+    assert!(instance.output().contains("program.rs"));
+}
+
+#[test]
+fn dropping_a_task_does_not_wait_for_a_blocked_thread() {
+    let instance = connected(&Program::task(|url| async move {
+        let _stream = TcpStream::connect(address(&url)).unwrap();
+        thread::sleep(PATIENCE);
+        Ok(())
+    }));
+    let start = Instant::now();
+    drop(instance);
+    assert!(start.elapsed() < PATIENCE / 4);
+}
+
+#[test]
+fn dropping_a_task_drops_its_future() {
+    let (sender, receiver) = mpsc::channel();
+    let program = Program::task(move |_| {
+        let sender = sender.clone();
+        async move {
+            sender.send(()).unwrap();
+            std::future::pending().await
+        }
+    });
+    let instance = program.start().unwrap();
+    receiver.recv().unwrap();
+    drop((program, instance));
+    let result = receiver.recv_timeout(PATIENCE);
+    assert_eq!(result, Err(mpsc::RecvTimeoutError::Disconnected));
+}
+
+#[test]
+fn programs_that_cannot_start_say_why() {
+    let error = |program: Program| program.start().unwrap_err().to_string();
+    assert_eq!(
+        error(Program::command(vec!["no-such-worker".to_owned()], None)),
+        "cannot run `no-such-worker`: command not found"
+    );
+    assert_eq!(
+        error(Program::command(vec!["sh".into()], Some("/absent".into()))),
+        "cannot run a command in `/absent`: no such directory"
+    );
+    assert_eq!(
+        error(Program::command(Vec::new(), None)),
+        "the command is empty"
+    );
+    let forked = error(Program::forked("/absent".into(), "f".to_owned()));
+    assert!(forked.starts_with("the fork server failed: cannot connect to `/absent`"));
+}
+
+#[test]
+fn inherited_variables_cannot_redirect_a_program() {
+    let output = Command::new("sh")
+        .args(["-c", &role("environment")])
+        .envs([("PGHOST", "production"), ("PGHOSTADDR", "production")])
+        .envs([("PGSERVICE", "production"), ("PGPASSWORD", "production")])
+        .env("PYTHONHASHSEED", "5")
+        .env_remove("PYTHONUNBUFFERED")
+        .output()
+        .unwrap();
+    let output = String::from_utf8_lossy(&output.stdout);
+    assert!(!output.contains("=production\n"));
+    for entry in ["PGHOST=127.0.0.1", "PYTHONHASHSEED=5", "PYTHONUNBUFFERED=1"] {
+        assert!(output.contains(entry), "{entry}");
+    }
+}
+
+/// Starts a shell with a child, an orphan and, on Linux, an orphan in a new session.
+fn start_family() -> (Instance, Vec<String>) {
+    let escape = match cfg!(target_os = "linux") {
+        true => "setsid",
+        false => "",
+    };
+    let member = "sh -c 'echo $$; exec sleep 600'";
+    let script = format!("echo $$; {member} & ({member} &); ({escape} {member} &); wait");
+    let mut instance = shell(&script).start().unwrap();
+    run_until(&mut instance, |i, _| i.output().lines().count() == 4);
+    let pids: Vec<_> = instance.output().lines().map(String::from).collect();
+    assert!(pids.iter().all(|pid| is_alive(pid)));
+    (instance, pids)
+}
+
+fn is_alive(pid: &str) -> bool {
+    if rowlock_program::has_exact_idle_detection() {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat"));
+        return stat.is_ok_and(|stat| !stat.contains(") Z "));
+    }
+    let pid = rustix::process::Pid::from_raw(pid.parse().unwrap()).unwrap();
+    rustix::process::test_kill_process(pid).is_ok()
+}
+
+fn assert_all_die<'a>(pids: impl Iterator<Item = &'a str>) {
+    let start = Instant::now();
+    for pid in pids {
+        while is_alive(pid) {
+            assert!(start.elapsed() < PATIENCE, "process {pid} survived");
+            thread::sleep(Duration::from_millis(5));
+        }
+    }
+}
+
+#[test]
+fn dropping_an_instance_kills_all_descendants() {
+    let (instance, pids) = start_family();
+    drop(instance);
+    assert_all_die(pids.iter().map(String::as_str));
+}
+
+#[test]
+fn programs_die_with_their_supervisor() {
+    for ending in ["kill_all", "sigkill"] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let status = Command::new("sh")
+            .args(["-c", &format!("exec {}", role(ending))])
+            .env("PID_FILE", file.path())
+            .process_group(0)
+            .stdout(Stdio::null())
+            .status()
+            .unwrap();
+        assert_eq!(status.success(), ending == "kill_all");
+        let pids = fs::read_to_string(file.path()).unwrap();
+        assert_eq!(pids.split(' ').count(), 4);
+        assert_all_die(pids.split(' '));
+    }
+}
