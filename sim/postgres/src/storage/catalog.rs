@@ -20,6 +20,7 @@ use rowlock_sql_postgres::plan::catalog::{
 };
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
+use rowlock_sql_postgres::plan::types::composite::RowType;
 use rowlock_sql_postgres::plan::types::{EnumId, Type};
 
 use crate::{Object, RelId};
@@ -320,6 +321,17 @@ impl Schema {
 impl catalog::Catalog for Schema {
     fn server_version(&self) -> PostgresVersion {
         self.server_version
+    }
+
+    fn row_type_owner(&self, row: RowType) -> Option<RelationId> {
+        // A row type does not record its schema, so a table on the search path takes precedence.
+        let visible = match self.user_relation(None, row.name()) {
+            Some(Relation::Table(table)) => Some(table),
+            _ => None,
+        };
+        let mut tables = visible.iter().chain(self.tables.values());
+        let owner = tables.find(|table| &*table.name == row.name() && table.row_type() == row);
+        owner.map(|table| table.id)
     }
 
     fn is_referenced(&self, id: RelationId) -> bool {

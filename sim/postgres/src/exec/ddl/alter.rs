@@ -118,7 +118,12 @@ impl Exec<'_> {
             AlterTable::DropConstraint { name, cascade } => {
                 self.drop_constraint(&mut table, name, *cascade)?;
             }
-            AlterTable::SetDefault { column, default } => {
+            AlterTable::SetDefault {
+                column,
+                default,
+                deparsed,
+            } => {
+                table.columns[*column].deparsed = deparsed.clone();
                 table.columns[*column].default = default.clone();
             }
             AlterTable::SetNotNull { column, not_null } => {

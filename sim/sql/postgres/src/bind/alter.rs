@@ -453,10 +453,12 @@ impl Binder<'_> {
             AlterColumnOperation::SetDefault { value } => AlterTable::SetDefault {
                 column,
                 default: Some(self.default_expr(&table.columns[column], value)?),
+                deparsed: self.deparse_default(value, table.columns[column].declared.ty),
             },
             AlterColumnOperation::DropDefault => AlterTable::SetDefault {
                 column,
                 default: None,
+                deparsed: Default::default(),
             },
             AlterColumnOperation::SetDataType {
                 data_type, using, ..

@@ -111,7 +111,7 @@ impl Binder<'_> {
             deferred: spec.deferred,
             predicate: None,
             entries_at_build: None,
-            predicate_text: None,
+            deparsed: Default::default(),
             parent: None,
         });
         Ok(())
@@ -171,7 +171,9 @@ impl Binder<'_> {
             Some(name) => name,
             None => self.choose_name(new, &base),
         };
+        let deparsed = self.deparse_over(&new.table, expr, Type::Bool, &condition);
         new.table.checks.push(Check {
+            deparsed,
             name: name.into(),
             expr: condition,
             validated: true,
@@ -477,6 +479,7 @@ fn index_key(column: usize, ty: Type) -> IndexKey {
             entry: 0,
             column: column as u32,
         },
+        deparsed: Default::default(),
         column: Some(column),
         ty,
         descending: false,

@@ -35,8 +35,8 @@ const ARRAY_TYPES: [(&Type, Type); 21] = [
 ];
 
 /// Returns the array type of an element type, if it is modeled.
-pub(super) fn array_of(element: Type) -> Option<Type> {
-    if let Type::Enum(_) = element {
+pub(crate) fn array_of(element: Type) -> Option<Type> {
+    if let Type::Enum(_) | Type::Oid | Type::InternalChar = element {
         return Some(Type::Array(intern(element)));
     }
     ARRAY_TYPES
@@ -160,7 +160,7 @@ impl Binder<'_> {
         }
     }
 
-    fn named_type(&self, parts: &[String], at: usize) -> Result<DeclaredType, DbError> {
+    pub(super) fn named_type(&self, parts: &[String], at: usize) -> Result<DeclaredType, DbError> {
         let name = parts.last().map_or("", String::as_str);
         let schema = parts.len().checked_sub(2).map(|at| parts[at].as_str());
         let ty = match name {
@@ -185,6 +185,15 @@ impl Binder<'_> {
             "jsonb" => Type::Jsonb,
             "uuid" => Type::Uuid,
             "void" => Type::Void,
+            "numeric" => Type::Numeric,
+            "bytea" => Type::Bytea,
+            "date" => Type::Date,
+            "time" => Type::Time,
+            "interval" => Type::Interval,
+            "bit" => Type::Bit,
+            "char" => Type::InternalChar,
+            "int2vector" => Type::Vector(&Type::Int2),
+            "oidvector" => Type::Vector(&Type::Oid),
             "serial" | "bigserial" | "smallserial" | "serial4" | "serial8" | "serial2" => {
                 return error("42704", format!("type \"{name}\" does not exist"), at);
             }

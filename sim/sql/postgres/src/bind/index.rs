@@ -125,7 +125,10 @@ impl Binder<'_> {
             deferrable: false,
             deferred: false,
             entries_at_build: None,
-            predicate_text: predicate.as_ref().map(|p| p.to_string().into()),
+            deparsed: match predicate.as_ref().zip(filter.as_ref()) {
+                Some((tree, bound)) => self.deparse_over(&table, tree, Type::Bool, bound),
+                None => Default::default(),
+            },
             predicate: filter,
             parent: None,
         };
@@ -176,6 +179,7 @@ impl Binder<'_> {
             _ => None,
         };
         let key = IndexKey {
+            deparsed: self.deparse_over(table, &column.column.expr, typed.ty, &typed.expr),
             expr: typed.expr,
             column: plain,
             ty: typed.ty,

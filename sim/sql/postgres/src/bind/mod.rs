@@ -33,6 +33,7 @@ mod constraint;
 mod cte;
 mod datatype;
 mod ddl;
+mod deparse;
 mod exclude;
 mod expr;
 mod from;
@@ -64,6 +65,7 @@ mod version;
 mod view;
 mod write;
 
+pub(crate) use datatype::array_of;
 pub use inherit::{column_map, descendants};
 use names::Level;
 pub use routine::argument_variables;
@@ -128,6 +130,14 @@ pub fn bind_with_values(
 pub fn variable_type(ty: &ast::DataType, catalog: &dyn Catalog) -> Result<DeclaredType, DbError> {
     let variables = Variables::default();
     Binder::new("", 0, catalog, &[], &variables).data_type(ty, 0)
+}
+
+/// Returns the built-in type with this `typname`, if it is modeled.
+pub(crate) fn builtin_type(name: &str, catalog: &dyn Catalog) -> Option<Type> {
+    let variables = Variables::default();
+    let parts = ["pg_catalog".to_owned(), name.to_owned()];
+    let declared = Binder::new("", 0, catalog, &[], &variables).named_type(&parts, 0);
+    declared.ok().map(|declared| declared.ty)
 }
 
 /// Like [`bind`], for a statement inside a function. Names may refer to `variables`, which are
@@ -259,6 +269,8 @@ struct Binder<'c> {
     cte_count: u32,
     /// The sequences of tables that are being created.
     defaults: Vec<Arc<str>>,
+    /// The argument types of the function or operator that was resolved last.
+    call_arg_types: Vec<Type>,
 }
 
 /// Returns an `unsupported` error at byte offset `at`.
@@ -339,6 +351,7 @@ impl<'c> Binder<'c> {
             subplans: 0,
             cte_count: 0,
             defaults: Vec::new(),
+            call_arg_types: Vec::new(),
         }
     }
 }

@@ -105,6 +105,7 @@ fn comparisons(op: Compare) -> Vec<Candidate> {
             }
         }
     }
+    list.push(candidate(&[Type::InternalChar; 2], Type::Bool, build));
     list.push(candidate(&[Type::Name, Type::Text], Type::Bool, build));
     list.push(candidate(&[Type::Text, Type::Name], Type::Bool, build));
     if matches!(op, Compare::Eq | Compare::Ne) {
@@ -679,6 +680,7 @@ impl Binder<'_> {
                 None => return unsupported(format!("a conversion to {}", ty.name()), offset),
             }
         }
+        self.call_arg_types.clone_from(&chosen.args);
         let expr = match chosen.implementation {
             Implementation::Compare(op) => {
                 let by = self.comparison(chosen.args[0]);

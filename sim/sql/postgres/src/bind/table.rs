@@ -215,6 +215,7 @@ impl Binder<'_> {
                 ColumnOption::Default(tree) => {
                     let default = self.default_expr(&new.table.columns[index], tree)?;
                     new.table.columns[index].default = Some(default);
+                    new.table.columns[index].deparsed = self.deparse_default(tree, declared.ty);
                 }
                 ColumnOption::Collation(collation) => {
                     let plain = matches!(collation.to_string().trim_matches('"'), "C" | "POSIX");
@@ -372,6 +373,8 @@ impl Binder<'_> {
                     if walk::volatility(&typed.expr) != Volatility::Immutable {
                         return error("42P17", "generation expression is not immutable", at);
                     }
+                    new.table.columns[column].deparsed =
+                        self.deparse_over(&new.table, tree, target.ty, &typed.expr);
                     new.table.columns[column].generated = Some(typed.expr);
                 }
                 _ => return unsupported("this column option", self.begin),
@@ -432,6 +435,7 @@ pub(super) fn bare_column(name: &str, declared: DeclaredType) -> Column {
         not_null: false,
         default: None,
         generated: None,
+        deparsed: Default::default(),
         is_virtual: false,
         sequence: None,
         identity: None,

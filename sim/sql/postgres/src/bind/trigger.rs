@@ -124,6 +124,8 @@ impl Binder<'_> {
             truncate: false,
             columns: Vec::new(),
             when: None,
+            deparsed: Default::default(),
+            is_constraint: create.is_constraint,
             old_table: None,
             new_table: None,
             enabled: true,
@@ -133,7 +135,7 @@ impl Binder<'_> {
         self.events(&mut trigger, &table, &create.events, at)?;
         referencing(&mut trigger, &table, create, at)?;
         if let Some(condition) = &create.condition {
-            trigger.when = Some(self.trigger_condition(&trigger, &table, condition, at)?);
+            trigger.when = Some(self.trigger_condition(&mut trigger, &table, condition, at)?);
         }
         let taken = table.triggers.iter().any(|t| t.name == trigger.name);
         if taken && !create.or_replace {
@@ -222,7 +224,7 @@ impl Binder<'_> {
     /// Binds `WHEN (..)`, with the old row as entry 0 and the new row as entry 1.
     fn trigger_condition(
         &mut self,
-        trigger: &Trigger,
+        trigger: &mut Trigger,
         table: &Arc<Table>,
         condition: &ast::Expr,
         at: usize,
@@ -235,7 +237,9 @@ impl Binder<'_> {
                 // Columns of either row must be qualified.
                 this.level().names.tables = old.tables.into_iter().chain(new.tables).collect();
                 let typed = this.expr(condition)?;
-                this.condition(typed, "WHEN")
+                let expr = this.condition(typed, "WHEN")?;
+                trigger.deparsed = this.deparse(condition, crate::plan::types::Type::Bool, &expr);
+                Ok(expr)
             },
         )?;
         let used = crate::plan::walk::entries_used(&expr);

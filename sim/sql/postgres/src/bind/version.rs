@@ -129,6 +129,7 @@ impl Binder<'_> {
             },
             validated: true,
             is_not_null: true,
+            deparsed: Default::default(),
         });
         Ok(())
     }

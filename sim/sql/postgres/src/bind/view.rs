@@ -73,6 +73,7 @@ impl Binder<'_> {
                 not_null: false,
                 default: None,
                 generated: None,
+                deparsed: Default::default(),
                 is_virtual: false,
                 sequence: None,
                 identity: None,

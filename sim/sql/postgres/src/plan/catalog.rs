@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::plan::cost::ColumnStats;
+use crate::plan::deparsed::Deparsed;
 use crate::plan::expr::Expr;
 use crate::plan::partition::{Bound, Partitioning};
 use crate::plan::qualified::PUBLIC;
@@ -37,6 +38,8 @@ pub struct Column {
     /// `GENERATED ALWAYS AS (..) STORED`: computed from the new row at range-table index 0, after
     /// defaults and before checks.
     pub generated: Option<Expr>,
+    /// The text of `default` or `generated`.
+    pub deparsed: Deparsed,
     /// Whether the generated column is `VIRTUAL`. The server computes it on reading. The simulator
     /// stores it, which gives the same values because the expression is immutable.
     pub is_virtual: bool,
@@ -66,6 +69,8 @@ pub struct Check {
     /// The predicate, over the new row at range-table index 0. The row is rejected (23514) only if
     /// it is false.
     pub expr: Expr,
+    /// The text of `expr`.
+    pub deparsed: Deparsed,
     /// Whether all rows are known to satisfy the constraint. `false` after `NOT VALID`, until it is
     /// validated.
     pub validated: bool,
@@ -103,6 +108,8 @@ pub struct Exclusion {
 pub struct IndexKey {
     /// The value: usually `Expr::Column` at range-table index 0, else an expression over that row.
     pub expr: Expr,
+    /// The text of `expr`, unless it is a plain column.
+    pub deparsed: Deparsed,
     /// The column position, if the key is a plain column.
     pub column: Option<usize>,
     /// The type of the key.
@@ -161,8 +168,8 @@ pub struct Index {
     /// The number of entries when the index was built, if any. The planner derives the tuple
     /// density from it.
     pub entries_at_build: Option<usize>,
-    /// The text of the predicate, for display.
-    pub predicate_text: Option<Arc<str>>,
+    /// The text of `predicate`.
+    pub deparsed: Deparsed,
 }
 
 /// The referential action on child rows when their parent key is deleted or updated.
@@ -246,6 +253,10 @@ pub struct Trigger {
     pub columns: Vec<usize>,
     /// The `WHEN` condition, over the old row at entry 0 and the new row at entry 1 of its level.
     pub when: Option<Expr>,
+    /// The text of `when`.
+    pub deparsed: Deparsed,
+    /// Whether this is a constraint trigger.
+    pub is_constraint: bool,
     /// `REFERENCING OLD TABLE AS ..`: the name of the transition table with the statement's old
     /// rows.
     pub old_table: Option<Arc<str>>,
@@ -504,6 +515,12 @@ pub trait Catalog {
     fn children(&self, id: RelationId) -> Vec<Arc<Table>> {
         let _ = id;
         Vec::new()
+    }
+
+    /// Returns the table or composite type that defines a row type, if it is not anonymous.
+    fn row_type_owner(&self, row: RowType) -> Option<RelationId> {
+        let _ = row;
+        None
     }
 
     /// Returns whether any foreign key references a table.

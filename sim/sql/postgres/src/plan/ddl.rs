@@ -244,6 +244,8 @@ pub enum AlterTable {
         column: usize,
         /// The new default.
         default: Option<Expr>,
+        /// The text of the new default.
+        deparsed: crate::plan::deparsed::Deparsed,
     },
     /// `ALTER COLUMN .. SET NOT NULL / DROP NOT NULL`.
     SetNotNull {

@@ -47,12 +47,28 @@ pub fn parse_list(text: &str) -> Vec<String> {
         .collect()
 }
 
+/// The keywords that are not unreserved (manual, "SQL Key Words").
+const KEYWORDS: &str = "\
+    all analyse analyze and any array as asc asymmetric authorization between bigint binary bit \
+    boolean both case cast char character check coalesce collate collation column concurrently \
+    constraint create cross current_catalog current_date current_role current_schema \
+    current_time current_timestamp current_user dec decimal default deferrable desc distinct do \
+    else end except exists extract false fetch float for foreign freeze from full grant greatest \
+    group grouping having ilike in initially inner inout int integer intersect interval into is \
+    isnull join lateral leading least left like limit localtime localtimestamp national natural \
+    nchar none normalize not notnull null nullif numeric offset on only or order out outer \
+    overlaps overlay placing position precision primary real references returning right row \
+    select session_user setof similar smallint some substring symmetric table tablesample then \
+    time timestamp to trailing treat trim true union unique user using values varchar variadic \
+    verbose when where window with xmlattributes xmlconcat xmlelement xmlexists xmlforest \
+    xmlnamespaces xmlparse xmlpi xmlroot xmlserialize xmltable";
+
 /// Formats an identifier as the server prints it, with quotes where necessary.
 pub fn quote_identifier(name: &str) -> String {
-    let plain = |(i, c): (usize, char)| {
-        c == '_' || c.is_ascii_lowercase() || (i > 0 && (c.is_ascii_digit() || c == '$'))
-    };
-    match !name.is_empty() && name.chars().enumerate().all(plain) {
+    let plain =
+        |(i, c): (usize, char)| c == '_' || c.is_ascii_lowercase() || (i > 0 && c.is_ascii_digit());
+    let is_keyword = KEYWORDS.split(' ').any(|word| word == name);
+    match !name.is_empty() && !is_keyword && name.chars().enumerate().all(plain) {
         true => name.to_owned(),
         false => format!("\"{}\"", name.replace('"', "\"\"")),
     }

@@ -480,7 +480,7 @@ impl Function {
             }
             F::ToHex => Value::text(format!("{:x}", int(args[0]))),
             F::QuoteLiteral => Value::text(text::quote_literal(string(args[0]))),
-            F::QuoteIdent => Value::text(text::quote_ident(string(args[0]))),
+            F::QuoteIdent => Value::text(crate::plan::qualified::quote_identifier(string(args[0]))),
             F::Format => text::format(args)?,
             F::Like(fold) => {
                 let escape = args.get(2).map_or("\\", |e| string(e));

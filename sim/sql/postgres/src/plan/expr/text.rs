@@ -136,18 +136,6 @@ pub(super) fn quote_literal(s: &str) -> String {
     }
 }
 
-/// `quote_ident`, without knowledge of the server's reserved words.
-pub(super) fn quote_ident(s: &str) -> String {
-    let plain = s.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
-        && s.chars()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
-    if plain {
-        s.to_owned()
-    } else {
-        format!("\"{}\"", s.replace('"', "\"\""))
-    }
-}
-
 /// `format`: `%s`, `%I`, `%L`, `%%` and positions (`%1$s`).
 pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
     let Some(pattern) = args[0].as_str() else {
@@ -185,7 +173,7 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
         next += 1;
         match (kind, arg.as_str()) {
             ('s', text) => out.push_str(text.unwrap_or("")),
-            ('I', Some(text)) => out.push_str(&quote_ident(text)),
+            ('I', Some(text)) => out.push_str(&crate::plan::qualified::quote_identifier(text)),
             ('I', None) => {
                 return Err(DbError::postgres(
                     "22004",

@@ -54,11 +54,12 @@ pub fn category(ty: Type) -> Category {
         | Type::Float8
         | Type::Numeric
         | Type::Oid
+        | Type::Reg(_)
         | Type::RegClass => Category::Numeric,
         Type::Text | Type::Varchar | Type::Char | Type::Name => Category::String,
         Type::Date | Type::Time | Type::Timestamp | Type::TimestampTz => Category::DateTime,
         Type::Interval => Category::Timespan,
-        Type::Array(_) => Category::Array,
+        Type::Array(_) | Type::Vector(_) => Category::Array,
         Type::Bit => Category::BitString,
         Type::Range(_) => Category::Range,
         Type::Enum(_) => Category::Enum,
@@ -70,6 +71,8 @@ pub fn category(ty: Type) -> Category {
         | Type::Jsonb
         | Type::Xid
         | Type::Xid8
+        | Type::InternalChar
+        | Type::NodeTree
         | Type::Tid => Category::User,
     }
 }
@@ -132,6 +135,10 @@ pub fn cast_context(from: Type, to: Type) -> Option<Context> {
         | (Interval, Time)
         | (Json, Jsonb)
         | (Jsonb, Json) => Context::Assignment,
+        (Int2 | Int4 | Int8 | Oid, Type::Reg(_)) | (Type::Reg(_), Oid) => Context::Implicit,
+        (Type::Reg(_), Int4 | Int8) => Context::Assignment,
+        (Type::InternalChar, Text) => Context::Implicit,
+        (Text | Varchar | Char, Type::InternalChar) => Context::Assignment,
         (Int4, Bool) | (Bool, Int4) | (Xid8, Xid) => Context::Explicit,
         (Int4 | Int8, Type::Bit) | (Type::Bit, Int4 | Int8) => Context::Explicit,
         (Type::Array(a), Type::Array(b)) => return cast_context(*a, *b),

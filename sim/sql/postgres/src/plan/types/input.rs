@@ -53,7 +53,13 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
         Type::Bit => Value::text(bits::parse(text)?),
         Type::Range(element) => Value::text(range::parse(text, *element)?),
         Type::Tid => Value::text(tid(text).ok_or_else(|| invalid(ty, text))?),
-        Type::RegClass | Type::Void | Type::Enum(_) => {
+        Type::InternalChar => Value::text(text.chars().take(1).collect::<String>()),
+        Type::Vector(element) => {
+            let parse = |item| integer(item, *element).map(|n| n.to_string());
+            let items: Result<Vec<String>, DbError> = text.split_whitespace().map(parse).collect();
+            Value::text(items?.join(" "))
+        }
+        Type::RegClass | Type::Reg(_) | Type::NodeTree | Type::Void | Type::Enum(_) => {
             return Err(DbError::unsupported(format!("text as {}", ty.name()), None));
         }
     })

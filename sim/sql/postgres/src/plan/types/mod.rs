@@ -71,6 +71,14 @@ pub enum Type {
     Oid,
     /// `regclass`.
     RegClass,
+    /// An object identifier type other than `regclass`, represented by the object's name.
+    Reg(RegKind),
+    /// `"char"`, the single-character type of the system catalogs.
+    InternalChar,
+    /// `int2vector` or `oidvector`, by element type. A value is represented by its output text.
+    Vector(&'static Type),
+    /// `pg_node_tree`. A value is an opaque reference that only `pg_get_expr` can read.
+    NodeTree,
     /// `xid`.
     Xid,
     /// `xid8`.
@@ -92,6 +100,22 @@ pub enum Type {
     Range(&'static Type),
     /// A one-dimensional array.
     Array(&'static Type),
+}
+
+/// The kinds of objects that an object identifier type can name (manual, "Object Identifier
+/// Types").
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RegKind {
+    /// `regtype`.
+    Type,
+    /// `regnamespace`.
+    Namespace,
+    /// `regproc`.
+    Proc,
+    /// `regprocedure`.
+    Procedure,
+    /// `regrole`.
+    Role,
 }
 
 /// A type modifier, as in `varchar(20)`, `numeric(10,2)` or `timestamp(0)`.
@@ -152,6 +176,15 @@ impl Type {
             Type::Bit => "bit",
             Type::Oid => "oid",
             Type::RegClass => "regclass",
+            Type::Reg(RegKind::Type) => "regtype",
+            Type::Reg(RegKind::Namespace) => "regnamespace",
+            Type::Reg(RegKind::Proc) => "regproc",
+            Type::Reg(RegKind::Procedure) => "regprocedure",
+            Type::Reg(RegKind::Role) => "regrole",
+            Type::InternalChar => "\"char\"",
+            Type::Vector(Type::Oid) => "oidvector",
+            Type::Vector(_) => "int2vector",
+            Type::NodeTree => "pg_node_tree",
             Type::Xid => "xid",
             Type::Xid8 => "xid8",
             Type::Tid => "tid",
@@ -201,6 +234,7 @@ impl Type {
             Type::Float8 => "float8",
             Type::Varchar => "varchar",
             Type::Char => "bpchar",
+            Type::InternalChar => "char",
             Type::Time => "time",
             Type::Timestamp => "timestamp",
             Type::TimestampTz => "timestamptz",
