@@ -2,10 +2,12 @@
 //!
 //! sqlx hides information that results need: PostgreSQL's command tags, notices, transaction status
 //! and the columns of an empty result, and MySQL's status flags and columns. All of it is on the
-//! wire. sqlx therefore connects to a local socket that relays bytes unchanged in both directions
-//! and records the server's messages. Only the client's first message, which holds the connection
-//! options, may be modified, because sqlx does not make them configurable.
+//! wire. sqlx therefore connects to a local socket that relays bytes in both directions and records
+//! the server's messages. The client's first message, which holds the connection options, may be
+//! modified, because sqlx does not make them configurable. Server messages that sqlx cannot handle
+//! are recorded but not relayed.
 
+use std::borrow::Cow;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -34,6 +36,11 @@ pub(crate) trait Framing: Default + Send + 'static {
 
     /// Removes and returns the next complete message.
     fn next(&mut self) -> Option<Self::Message>;
+
+    /// Returns the bytes to pass on to the client, after `received` has completed `messages`.
+    fn relayed<'a>(received: &'a [u8], _messages: &[Self::Message]) -> Cow<'a, [u8]> {
+        Cow::Borrowed(received)
+    }
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -93,13 +100,13 @@ impl<M: Clone + Send + 'static> Tap<M> {
         std::mem::take(&mut self.lock().messages)
     }
 
-    /// Waits until the last message `ends` a response or the server has closed the connection.
-    pub(crate) async fn wait_for_response(&self, ends: impl Fn(&M) -> bool) {
+    /// Waits until the recorded messages are complete or the server has closed the connection.
+    pub(crate) async fn wait_for_response(&self, is_complete: impl Fn(&[M]) -> bool) {
         loop {
             let changed = self.changed.notified();
             {
                 let state = self.lock();
-                if state.ended || state.messages.last().is_some_and(&ends) {
+                if state.ended || is_complete(&state.messages) {
                     return;
                 }
             }
@@ -167,11 +174,11 @@ async fn relay<F: Framing>(
                 // Record before forwarding, so that every message that the client sees is already
                 // recorded.
                 framing.push(bytes);
-                tap.lock()
-                    .messages
-                    .extend(std::iter::from_fn(|| framing.next()));
+                let messages: Vec<F::Message> = std::iter::from_fn(|| framing.next()).collect();
+                let bytes = F::relayed(bytes, &messages);
+                tap.lock().messages.extend(messages);
                 tap.changed.notify_waiters();
-                if to_client.write_all(bytes).await.is_err() {
+                if to_client.write_all(&bytes).await.is_err() {
                     break;
                 }
             }

@@ -16,6 +16,7 @@ mod innodb_footprints;
 mod innodb_plans;
 mod modes;
 mod postgres_plans;
+mod protocol;
 mod reductions;
 mod scenario_postgres;
 mod scenario_toy;

@@ -1,6 +1,7 @@
 //! Parses the backend messages of the PostgreSQL protocol (manual, "Message Formats"), as far as is
 //! needed to decode results.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -67,6 +68,24 @@ impl Framing for Splitter {
         let body = self.pending.drain(..length.max(4) - 4).collect();
         Some(Message { kind, body })
     }
+
+    /// Omits notifications, which sqlx treats as a protocol error outside its `PgListener`.
+    fn relayed<'a>(_received: &'a [u8], messages: &[Message]) -> Cow<'a, [u8]> {
+        let mut bytes = Vec::new();
+        for Message { kind, body } in messages.iter().filter(|m| m.kind != NOTIFICATION) {
+            bytes.push(*kind);
+            bytes.extend((body.len() as u32 + 4).to_be_bytes());
+            bytes.extend(body);
+        }
+        Cow::Owned(bytes)
+    }
+}
+
+/// Returns whether the messages end with `ReadyForQuery`, apart from notifications, which may
+/// arrive at any time.
+pub(super) fn is_complete(messages: &[Message]) -> bool {
+    let last = messages.iter().rfind(|m| m.kind != NOTIFICATION);
+    last.is_some_and(Message::is_ready)
 }
 
 /// Reads the fields of a message body. Reading past the end yields zeros instead of panicking.

@@ -263,7 +263,7 @@ impl PostgresConn {
             if self.tap.has(Message::is_error) {
                 // sqlx returns at the error, before the `ReadyForQuery` that carries the
                 // transaction status.
-                self.tap.wait_for_response(Message::is_ready).await;
+                self.tap.wait_for_response(message::is_complete).await;
             } else if let sqlx::Error::Encode(cause) = failure {
                 return Err(DbError::new(
                     ErrorClass::Invalid,
@@ -283,8 +283,9 @@ impl PostgresConn {
                 return Err(self.connection_lost_error(sql));
             }
         }
-        let messages = self.tap.messages();
-        if !messages.last().is_some_and(Message::is_ready) {
+        let mut messages = self.tap.messages();
+        messages.retain(|m| m.kind != message::NOTIFICATION);
+        if !message::is_complete(&messages) {
             self.broken = true;
             return Err(self.connection_lost_error(sql));
         }

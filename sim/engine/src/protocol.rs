@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{TransactionStatus, Value};
+use rowlock_model::{DbError, TransactionStatus, Value};
 
 use crate::database::{Progress, Request, Response, StatementId};
 
@@ -159,6 +159,21 @@ pub trait Protocol {
     /// Sets the time at which the server's clock starts, in microseconds since 1970-01-01 UTC, and
     /// makes the clock advance without limit. Must be called before the first statement.
     fn start_clock(&mut self, now_micros: i64);
+
+    /// Returns whether the clock has ever failed to advance after a statement that stored the time.
+    /// This only happens without [`start_clock`](Self::start_clock). Not affected by undo.
+    fn has_clock_stopped(&self) -> bool;
+
+    /// Opens a session for a new connection of a long-running server. `closed` is a terminated
+    /// session that the caller no longer uses, whose ID is then reused.
+    ///
+    /// # Errors
+    /// Returns 53300 if too many sessions are open.
+    fn accept(&mut self, closed: Option<SessionId>) -> Result<SessionId, DbError>;
+
+    /// Frees the memory that only undo needs, which invalidates all marks. A long-running server
+    /// calls it regularly.
+    fn discard_history(&mut self);
 }
 
 impl ClientRequest {

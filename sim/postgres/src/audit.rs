@@ -18,9 +18,12 @@ impl Postgres {
         Arc::clone(&self.texts[statement.0 as usize])
     }
 
-    /// Returns whether the session is in a transaction block, including a failed one.
+    /// Returns whether the session is in a transaction block, including a failed one, or between
+    /// two steps of a pipeline's implicit transaction.
     pub(super) fn is_in_transaction(&self, session: SessionId) -> bool {
-        self.store.session(session).status() != TransactionStatus::Idle
+        let state = self.store.session(session);
+        state.status() != TransactionStatus::Idle
+            || (state.transaction.is_some() && state.pending.is_none())
     }
 
     /// Describes the resources that a session holds: an open transaction and session-level advisory

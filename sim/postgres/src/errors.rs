@@ -550,6 +550,14 @@ pub(crate) fn undefined_prepared(name: &str) -> DbError {
     )
 }
 
+/// 42601: the text of a prepared statement contains several statements.
+pub(crate) fn multiple_commands() -> DbError {
+    DbError::postgres(
+        "42601",
+        "cannot insert multiple commands into a prepared statement",
+    )
+}
+
 /// 42601: `EXECUTE` with fewer arguments than the statement has parameters.
 pub(crate) fn wrong_parameter_count(name: &str) -> DbError {
     DbError::postgres(

@@ -12,6 +12,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("notices", notices),
     ("enums_are_named", enums_are_named),
     ("scripts", scripts),
+    ("notifications_keep_the_session_open", notifications),
 ];
 
 /// An expression, its type name and its printed value.
@@ -274,6 +275,18 @@ fn scripts() -> TestResult {
             .await
             .expect_err("no COPY");
         assert_eq!(&*error.code, "08P01");
+        Ok(())
+    })
+}
+
+fn notifications() -> TestResult {
+    block_on(async {
+        let (mut listener, mut sender) = (session().await, session().await);
+        run(&mut listener, "LISTEN values_test").await;
+        run(&mut listener, "NOTIFY values_test").await;
+        run(&mut sender, "NOTIFY values_test, 'from another session'").await;
+        let result = listener.execute("SELECT $1", &[Value::Int(7)]).await?;
+        assert_eq!(result.scalar(), Some(&Value::Int(7)));
         Ok(())
     })
 }

@@ -423,13 +423,19 @@ impl<O: Object> World<O> {
                 None => unreachable!("the length was checked"),
             }
         }
-        // Only computing a fingerprint drains this list, and random runs may never compute one.
+        self.compact_dirty_list();
+        // Start a new epoch, so that slots logged in the undone one are logged again.
+        self.epoch.set(self.epoch.get() + 1);
+    }
+
+    /// Bounds the list of stale slots. Only computing a fingerprint drains it, and random runs may
+    /// never compute one.
+    #[inline]
+    fn compact_dirty_list(&mut self) {
         if self.dirty.len() > 8 * self.entries.len() {
             let dirty = (0..).zip(&self.entries).filter(|(_, entry)| entry.dirty);
             self.dirty = dirty.map(|(at, _)| Slot(at)).collect();
         }
-        // Start a new epoch, so that slots logged in the undone one are logged again.
-        self.epoch.set(self.epoch.get() + 1);
     }
 
     /// Marks the digest of the object that includes the counters as stale.
@@ -596,6 +602,7 @@ impl<O: Object> World<O> {
     /// Discards the undo log and the old objects that it holds. Earlier marks become invalid.
     pub fn clear_undo_log(&mut self) {
         self.log.clear();
+        self.compact_dirty_list();
         self.epoch.set(self.epoch.get() + 1);
     }
 

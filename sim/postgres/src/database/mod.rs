@@ -3,6 +3,7 @@
 
 mod audit;
 mod backtrack;
+mod protocol;
 mod reduce;
 mod request;
 
@@ -13,7 +14,7 @@ use rowlock_engine::database::{
     Configure, Database, Pause, Plans, Progress, Request, Response, ServerEvent, StatementId, Wait,
 };
 use rowlock_engine::pooler::Poolable;
-use rowlock_engine::protocol::Protocol;
+use rowlock_engine::protocol::{ExtendedStatement, Protocol};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
@@ -45,6 +46,9 @@ pub struct Postgres {
     /// The SQL text of each prepared statement.
     pub(crate) texts: Vec<Arc<str>>,
     ids: FxHashMap<Arc<str>, StatementId>,
+    /// The step of the extended query protocol that each prepared statement performs, if any.
+    extended: Vec<Option<Rc<ExtendedStatement>>>,
+    extended_ids: FxHashMap<ExtendedStatement, StatementId>,
     scripts: FxHashMap<Arc<str>, Script>,
     /// Notices in the order sent, for callers that need them before the result. Not part of the
     /// state.
@@ -109,6 +113,8 @@ impl Postgres {
             prepared: Vec::new(),
             texts: Vec::new(),
             ids: FxHashMap::default(),
+            extended: Vec::new(),
+            extended_ids: FxHashMap::default(),
             scripts: FxHashMap::default(),
             outbox: FxHashMap::default(),
             notifications: FxHashMap::default(),
@@ -605,7 +611,7 @@ impl Database for Postgres {
     }
 
     fn protocol(&mut self) -> Option<&mut dyn Protocol> {
-        None
+        Some(self)
     }
 }
 

@@ -122,6 +122,9 @@ impl Postgres {
         args: &[Value],
         attempt: &mut Attempt,
     ) -> Result<Response, WaitReason> {
+        if let Some(Some(step)) = self.extended.get(id.0 as usize) {
+            return self.run_extended(session, id, &Rc::clone(step), args, attempt);
+        }
         let result = match self.prepared[id.0 as usize].clone() {
             Err(error) => Err(error),
             Ok(statements) => match &statements[..] {
@@ -131,10 +134,7 @@ impl Postgres {
                     Err(Interrupt::Wait(waiting)) => return Err(waiting),
                     Err(Interrupt::Error(error)) => Err(*error),
                 },
-                _ => Err(DbError::postgres(
-                    "42601",
-                    "cannot insert multiple commands into a prepared statement",
-                )),
+                _ => Err(errors::multiple_commands()),
             },
         };
         Ok(Response::Exec(
@@ -144,7 +144,7 @@ impl Postgres {
 
     /// Finishes a statement. On error, rolls back as much as the error requires.
     #[inline(always)]
-    fn finish_statement_result(
+    pub(super) fn finish_statement_result(
         &mut self,
         session: SessionId,
         result: Result<QueryResult, DbError>,
@@ -180,12 +180,24 @@ impl Postgres {
             }
         };
         let count = statements.len();
+        if count == 0 {
+            // Even an empty query ends the implicit transaction of a pipeline.
+            attempt.uncommitted = None;
+            match self.commit_implicit(session, QueryResult::tag(""), attempt, true) {
+                Ok(_) => {}
+                Err(Interrupt::Wait(waiting)) => return Err(waiting),
+                Err(Interrupt::Error(error)) => {
+                    return Ok(self.batch_response(session, Vec::new(), Some(*error)));
+                }
+            }
+        }
         while results.len() < count {
             let at = results.len();
             let last = at + 1 == count;
             if count > 1 && attempt.fresh && self.store.session(session).block == BlockState::Idle {
                 self.store.session_mut(session).block = BlockState::Implicit;
             }
+            self.describe_statement(session, at, &statements[at], None);
             let result = self.statement(session, &statements[at], &[], attempt, last);
             let result = match result {
                 Ok(query_result) => Ok(query_result),
@@ -193,7 +205,10 @@ impl Postgres {
                 Err(Interrupt::Error(error)) => Err(*error),
             };
             match self.finish_statement_result(session, result) {
-                Ok(query_result) => results.push(query_result),
+                Ok(query_result) => {
+                    self.complete_description(session, at, &query_result);
+                    results.push(query_result);
+                }
                 Err(error) => {
                     let results = std::mem::take(results);
                     if self.store.session(session).terminated.is_some() {
@@ -219,7 +234,7 @@ impl Postgres {
     }
 
     /// Closes an implicit block that has no transaction at the end of a message.
-    fn leave_implicit(&mut self, session: SessionId) {
+    pub(super) fn leave_implicit(&mut self, session: SessionId) {
         if self.store.session(session).block == BlockState::Implicit {
             self.store.session_mut(session).block = BlockState::Idle;
         }

@@ -6,7 +6,7 @@ use rowlock_engine::clock;
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::query::{
-    Cte, CteBody, LockStrength, Query, RangeEntry, RangeKind, SubPlan,
+    Body, Cte, CteBody, LockStrength, Query, RangeEntry, RangeKind, SubPlan,
 };
 use rowlock_sql_postgres::plan::write::Write;
 use rowlock_sql_postgres::plan::{Plan, PlanKind};
@@ -17,7 +17,7 @@ use super::walk::{self, Visitor};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PlanInfo {
     /// The common table expressions, indexed by ID.
-    pub(super) ctes: Vec<Arc<Cte>>,
+    pub(crate) ctes: Vec<Arc<Cte>>,
     /// The number of readers of each CTE. A reader that may run repeatedly counts more than once.
     pub(super) readers: Vec<u32>,
     /// Whether the statement reads system columns.
@@ -72,6 +72,37 @@ impl PlanInfo {
             clock::mark_observed();
         }
     }
+}
+
+/// Returns whether the rows of a query that reads the clock may contain the time. They do not if
+/// the query only uses it to select rows from tables.
+pub(crate) fn may_return_time(query: &Query) -> bool {
+    struct ClockReads(bool);
+    impl Visitor for ClockReads {
+        fn expr(&mut self, expr: &Expr) {
+            self.0 |= match expr {
+                Expr::Host { function, .. } => function.reads_clock(),
+                other => matches!(other, Expr::Routine { .. }),
+            };
+        }
+    }
+    let Body::Select(select) = &query.body else {
+        return true;
+    };
+    let mut reads = ClockReads(false);
+    let grouped = select.grouping.iter().flat_map(|grouping| {
+        let arguments = grouping.aggregates.iter().flat_map(|call| &call.args);
+        arguments.chain(&grouping.keys)
+    });
+    for expr in select.targets.iter().chain(grouped) {
+        walk::expr(&mut reads, expr);
+    }
+    let computes_time = |entry: &RangeEntry| match &entry.kind {
+        RangeKind::Table(_) => false,
+        RangeKind::Subquery(query) => may_return_time(query),
+        _ => true,
+    };
+    reads.0 || select.source.range.iter().any(computes_time)
 }
 
 /// Returns the name of a row-locking query as the error for read-only transactions prints it.

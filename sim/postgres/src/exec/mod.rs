@@ -68,7 +68,7 @@ use rowlock_model::{Notice, Row, Value};
 use self::bound::OuterScope;
 use self::cte::CteState;
 pub(crate) use self::foreign_key::RowEvent;
-pub(crate) use self::info::{PlanInfo, locking_command_name};
+pub(crate) use self::info::{PlanInfo, locking_command_name, may_return_time};
 pub(super) use self::routine::FrameEnd;
 pub(crate) use self::view::{view, view_name};
 use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SystemColumn};

@@ -254,6 +254,7 @@ impl Store {
     }
 
     /// Takes the notifications that can be delivered now, each paired with its recipient.
+    /// Those for a client of the wire protocol are added to its next report instead.
     pub(crate) fn take_deliverable_notifications(&mut self) -> Vec<(SessionId, Message)> {
         let mut delivered = Vec::new();
         let end = self.world.counters().notified;
@@ -265,14 +266,12 @@ impl Store {
             self.world.footprint.write(name::NOTIFICATIONS);
             let listener_state = self.notify_state_mut(listener);
             listener_state.position = end;
-            for message in std::mem::take(&mut listener_state.inbox) {
-                if listener_state
-                    .channels
-                    .binary_search(&message.channel)
-                    .is_ok()
-                {
-                    delivered.push((listener, message));
-                }
+            let mut messages = std::mem::take(&mut listener_state.inbox);
+            let channels = &listener_state.channels;
+            messages.retain(|message| channels.binary_search(&message.channel).is_ok());
+            match &mut self.session_mut(listener).unreported {
+                Some(unreported) => Rc::make_mut(unreported).notifications.extend(messages),
+                None => delivered.extend(messages.into_iter().map(|message| (listener, message))),
             }
         }
         delivered

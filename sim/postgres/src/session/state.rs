@@ -9,8 +9,10 @@ use rowlock_engine::database::{Request, Response};
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::preemption::PreemptionPoint;
 use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus};
+use rowlock_sql_postgres::plan::types::Type;
 
 use super::notify::NotifyState;
+use super::report::Unreported;
 use super::settings::{SettingStack, Settings};
 use crate::optimizer::statistics::RetainedStats;
 use crate::session::version::TransactionTimer;
@@ -23,7 +25,8 @@ pub(crate) enum BlockState {
     /// No block is open. Each statement runs in its own transaction.
     #[default]
     Idle,
-    /// Inside a multi-statement message, which runs as one transaction without `BEGIN`.
+    /// Inside a multi-statement message or a pipeline, which runs as one transaction without
+    /// `BEGIN`.
     Implicit,
     /// After `BEGIN`.
     Open,
@@ -149,6 +152,15 @@ pub(crate) struct GeneratedValues {
 }
 
 impl GeneratedValues {
+    /// Returns a copy without the sequence values. Random values must not repeat, so their count is
+    /// kept.
+    pub(crate) fn discarded(&self) -> Rc<GeneratedValues> {
+        Rc::new(GeneratedValues {
+            uuids: self.uuids,
+            ..GeneratedValues::default()
+        })
+    }
+
     fn is_empty(&self) -> bool {
         self.values.is_empty() && self.last.is_none() && self.uuids == 0
     }
@@ -159,8 +171,8 @@ impl GeneratedValues {
 pub(crate) struct PreparedText {
     /// The statement text.
     pub(crate) statement: Arc<str>,
-    /// The names of the parameter types.
-    pub(crate) types: Vec<Arc<str>>,
+    /// The declared or inferred types of all parameters.
+    pub(crate) types: Vec<Type>,
 }
 
 /// The executor's state for one session.
@@ -189,6 +201,8 @@ pub struct SessionState {
     pub(crate) notify: Rc<NotifyState>,
     /// The statistics that the pending request was planned with, if they have changed since.
     pub(crate) retained_stats: Option<RetainedStats>,
+    /// What the client has yet to be told, if it speaks the wire protocol.
+    pub(crate) unreported: Option<Rc<Unreported>>,
 }
 
 impl Default for SessionState {
@@ -222,6 +236,7 @@ impl SessionState {
             cursors: Rc::default(),
             notify: Rc::default(),
             retained_stats: None,
+            unreported: None,
         }
     }
 
@@ -297,6 +312,9 @@ impl SessionState {
         self.notify.digest(world, digest);
         if let Some(pending) = &self.pending {
             pending.digest(world, digest);
+        }
+        if let Some(unreported) = &self.unreported {
+            unreported.digest(self.pending.is_some(), digest);
         }
         if let Some(stats) = &self.retained_stats {
             format!("{stats:?}").hash(digest);

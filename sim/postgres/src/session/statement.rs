@@ -1,10 +1,11 @@
 //! Runs one statement of a session from text to result, including planning, transaction management
 //! and error handling.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::protocol::Description;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
@@ -14,11 +15,12 @@ use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::variables::Variables;
 use rowlock_sql_postgres::plan::{
-    Plan, PlanError, PlanKind, TableLock, bind, bind_in_routine, bind_with_values,
+    Plan, PlanError, PlanKind, TableLock, argument_type, bind_in_routine, bind_with_values,
 };
 
+use super::prepared::PreparedPlans;
 use super::state::{BlockState, DeferredCheck, Transaction, TransactionModes, WaitReason};
-use crate::exec::{Exec, PlanInfo, StatementContext, locking_command_name};
+use crate::exec::{Exec, PlanInfo, StatementContext, locking_command_name, may_return_time};
 use crate::session::version::TransactionTimer;
 use crate::storage::catalog::Schema;
 use crate::storage::object::name;
@@ -35,15 +37,17 @@ pub(crate) struct Parsed {
     /// The most recent plan. One entry suffices because sessions usually see one schema and send
     /// the same argument types.
     plan: RefCell<Option<CachedPlan>>,
+    /// The plans for parameters with declared or inferred types.
+    pub(super) prepared: PreparedPlans,
 }
 
 #[derive(Debug)]
-struct CachedPlan {
-    stamp: u64,
-    types: Vec<Type>,
+pub(super) struct CachedPlan {
+    pub(super) stamp: u64,
+    pub(super) types: Vec<Type>,
     /// The parameter values, if the plan is valid only for them.
-    values: Option<Vec<Value>>,
-    planned: Result<Rc<Planned>, PlanError>,
+    pub(super) values: Option<Vec<Value>>,
+    pub(super) planned: Result<Rc<Planned>, PlanError>,
 }
 
 /// A plan together with the metadata that its executions need.
@@ -53,6 +57,8 @@ pub(crate) struct Planned {
     pub(crate) info: Rc<PlanInfo>,
     pub(crate) columns: Arc<[Column]>,
     pub(crate) tag: Arc<str>,
+    /// The description for clients of the wire protocol, computed on first use.
+    pub(super) description: OnceCell<Description>,
 }
 
 /// One execution of a statement: the first, or a rerun after a wait.
@@ -146,7 +152,7 @@ impl Planned {
         Planned::new(plan, schema)
     }
 
-    fn new(plan: Plan, schema: &Schema) -> Planned {
+    pub(crate) fn new(plan: Plan, schema: &Schema) -> Planned {
         let columns = plan.columns.iter().map(|c| Column {
             name: Arc::clone(&c.name),
             type_name: schema.type_name(c.ty),
@@ -155,6 +161,7 @@ impl Planned {
             columns: columns.collect(),
             info: Rc::new(PlanInfo::analyze(&plan)),
             tag: plan.tag.into(),
+            description: OnceCell::new(),
             plan,
         }
     }
@@ -193,6 +200,7 @@ impl Parsed {
         Parsed {
             statement,
             plan: RefCell::new(None),
+            prepared: PreparedPlans::default(),
         }
     }
 
@@ -265,20 +273,12 @@ impl Postgres {
             self.commit(session, attempt)?;
             return Ok(result);
         }
-        if attempt.fresh && self.store.session(session).block == BlockState::Failed {
-            let accepted = match &parsed.statement.kind {
-                StatementKind::Control(c) => control::is_allowed_in_failed_transaction(c),
-                StatementKind::Data(_) | StatementKind::Do(_) => false,
-            };
-            if !accepted {
-                return Err(errors::transaction_aborted().into());
-            }
-        }
+        self.reject_if_failed(session, parsed, attempt)?;
         let result = match &parsed.statement.kind {
             StatementKind::Control(rowlock_sql_postgres::parse::control::Control::Execute {
                 name,
                 args,
-            }) => self.execute_named(session, name, args, parsed, attempt)?,
+            }) => self.execute_named(session, name, args, attempt)?,
             StatementKind::Control(c) => {
                 if control::takes_snapshot(c) && self.store.session(session).transaction.is_some() {
                     self.first_snapshot(session, self.modes(session))?;
@@ -291,6 +291,39 @@ impl Postgres {
                 self.run_data_statement(session, parsed, args, attempt)?
             }
         };
+        self.commit_implicit(session, result, attempt, last)
+    }
+
+    /// Rejects a statement that is not allowed in a failed transaction, if the session is in one.
+    #[inline(always)]
+    pub(super) fn reject_if_failed(
+        &self,
+        session: SessionId,
+        parsed: &Parsed,
+        attempt: &Attempt,
+    ) -> Result<(), Interrupt> {
+        if attempt.fresh && self.store.session(session).block == BlockState::Failed {
+            let accepted = match &parsed.statement.kind {
+                StatementKind::Control(c) => control::is_allowed_in_failed_transaction(c),
+                StatementKind::Data(_) | StatementKind::Do(_) => false,
+            };
+            if !accepted {
+                return Err(errors::transaction_aborted().into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits after a statement that ran outside a transaction block, or that is the `last` of an
+    /// implicit one, and then returns its result.
+    #[inline(always)]
+    pub(crate) fn commit_implicit(
+        &mut self,
+        session: SessionId,
+        result: QueryResult,
+        attempt: &mut Attempt,
+        last: bool,
+    ) -> Result<QueryResult, Interrupt> {
         let state = self.store.session(session);
         let ends = match state.block {
             BlockState::Idle => true,
@@ -371,7 +404,12 @@ impl Postgres {
     /// Returns whether the statement has done nothing but request table locks so far. Associates
     /// the attempt with the schema identified by `stamp`.
     #[inline]
-    fn may_plan(&mut self, session: SessionId, attempt: &mut Attempt, stamp: u64) -> bool {
+    pub(super) fn may_plan(
+        &mut self,
+        session: SessionId,
+        attempt: &mut Attempt,
+        stamp: u64,
+    ) -> bool {
         let has_waited = !attempt.fresh && attempt.journal.waits_for_table();
         if has_waited && stamp != attempt.stamp {
             // The schema changed during the wait. The statement keeps its granted locks and
@@ -385,7 +423,7 @@ impl Postgres {
 
     /// Takes the snapshot and table locks of a statement that is analyzed but not executed.
     #[cold]
-    fn lock_analyzed(
+    pub(super) fn lock_analyzed(
         &mut self,
         session: SessionId,
         locks: &[TableLock],
@@ -403,44 +441,6 @@ impl Postgres {
         Ok(())
     }
 
-    /// Analyzes the statement of a `PREPARE` with the given parameter types.
-    pub(crate) fn analyze(
-        &mut self,
-        session: SessionId,
-        text: &str,
-        types: &[Arc<str>],
-        attempt: &mut Attempt,
-    ) -> Result<(), Interrupt> {
-        self.open_transaction(session, attempt);
-        let (schema, stamp) = self.store.schema_of(session);
-        self.may_plan(session, attempt, stamp);
-        let mut plan = |text: &str, params: &[Type]| match &self.script(text)?[..] {
-            [parsed] => bind(&parsed.statement, &*schema, params),
-            _ => Err(DbError::unsupported("PREPARE of several statements", None).into()),
-        };
-        let mut params = Vec::new();
-        for name in types {
-            if name.eq_ignore_ascii_case("unknown") {
-                params.push(Type::Unknown);
-                continue;
-            }
-            let null = plan(&format!("SELECT NULL::{name}"), &[]).map_err(DbError::from)?;
-            params.push(null.columns[0].ty);
-        }
-        match plan(text, &params) {
-            Ok(Plan { mut locks, .. }) => {
-                // Partitions and inheritance children are not locked until planning.
-                let all: Vec<RelId> = locks.iter().map(|lock| lock.table.id).collect();
-                locks.retain(|lock| !lock.table.parents.iter().any(|parent| all.contains(parent)));
-                self.lock_analyzed(session, &locks, attempt)
-            }
-            Err(PlanError { error, locks }) => {
-                self.lock_analyzed(session, &locks, attempt)?;
-                Err(Interrupt::Error(error))
-            }
-        }
-    }
-
     /// Executes a query, a DML statement or a DDL statement.
     pub(crate) fn run_data_statement(
         &mut self,
@@ -449,12 +449,35 @@ impl Postgres {
         args: &[Value],
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
+        let (schema, stamp) = self.begin_data_statement(session, attempt);
+        let planned = parsed.planned(args, &schema, stamp);
+        self.run_planned(session, planned, (schema, stamp), args, attempt)
+    }
+
+    /// Opens a transaction if necessary, and returns the schema to plan with and its stamp.
+    #[inline(always)]
+    pub(super) fn begin_data_statement(
+        &mut self,
+        session: SessionId,
+        attempt: &Attempt,
+    ) -> (Rc<Schema>, u64) {
         if attempt.fresh {
             self.open_transaction(session, attempt);
             self.store.record_xmin(session);
         }
-        let (schema, stamp) = self.store.schema_of(session);
-        let planned = parsed.planned(args, &schema, stamp);
+        self.store.schema_of(session)
+    }
+
+    /// Executes a plan, or reports the error of planning after taking the locks that precede it.
+    #[inline(always)]
+    pub(super) fn run_planned(
+        &mut self,
+        session: SessionId,
+        planned: Result<Rc<Planned>, PlanError>,
+        (schema, stamp): (Rc<Schema>, u64),
+        args: &[Value],
+        attempt: &mut Attempt,
+    ) -> Result<QueryResult, Interrupt> {
         let begins = self.may_plan(session, attempt, stamp);
         let planned = match planned {
             Ok(planned) => planned,
@@ -501,7 +524,15 @@ impl Postgres {
         exec.store.is_order_independent = false;
         let notices = std::mem::take(&mut exec.notices);
         let sleeps_until = exec.sleeps_until;
-        let ticks = exec.ticks();
+        let mut ticks = exec.ticks();
+        if exec.clock_reads > ticks
+            && exec.store.is_clock_unbounded
+            && result.as_ref().is_ok_and(|done| !done.rows.is_empty())
+            && matches!(&planned.plan.kind, PlanKind::Query(query) if may_return_time(query))
+        {
+            // A time that the client has seen is in the past for all later statements.
+            ticks = exec.clock_reads;
+        }
         attempt.insert_targets = exec.opened;
         if let Err(Stop::Wait) = result {
             // Schema changes that a function made before the wait must not be mistaken for
@@ -732,75 +763,6 @@ impl Postgres {
         }
         checked
     }
-
-    /// Executes a prepared statement with the arguments of `EXECUTE`.
-    #[inline(never)]
-    fn execute_named(
-        &mut self,
-        session: SessionId,
-        name: &str,
-        args: &[Arc<str>],
-        parsed: &Parsed,
-        attempt: &mut Attempt,
-    ) -> Result<QueryResult, Interrupt> {
-        let prepared = self.store.session(session).prepared.get(name).cloned();
-        let Some(prepared) = prepared else {
-            return Err(errors::undefined_prepared(name).into());
-        };
-        let mut values = Vec::with_capacity(args.len());
-        for arg in args {
-            values.push(self.eval_argument(session, arg, attempt)?);
-        }
-        let statements = self.script(&prepared.statement)?;
-        match &statements[..] {
-            [statement] => {
-                let statement = Rc::clone(statement);
-                let result = self.run_data_statement(session, &statement, &values, attempt);
-                match result {
-                    // These errors mean that a parameter has no value.
-                    Err(Interrupt::Error(error)) if matches!(&*error.code, "42P02" | "08P01") => {
-                        Err(errors::wrong_parameter_count(name).into())
-                    }
-                    result => result,
-                }
-            }
-            _ => Err(DbError::unsupported(
-                "PREPARE of several statements",
-                Some(parsed.statement.offset),
-            )
-            .into()),
-        }
-    }
-}
-
-impl Postgres {
-    /// Evaluates an argument of `EXECUTE`. The expression reads no rows and cannot wait.
-    fn eval_argument(
-        &mut self,
-        session: SessionId,
-        text: &str,
-        attempt: &Attempt,
-    ) -> Result<Value, Interrupt> {
-        let statements = self.script(&format!("SELECT {text}"))?;
-        let [statement] = &statements[..] else {
-            return Err(DbError::unsupported("this argument of EXECUTE", None).into());
-        };
-        let statement = Rc::clone(statement);
-        let mut inner = Attempt {
-            fresh: attempt.fresh,
-            ..Attempt::first(session, attempt.start_micros)
-        };
-        let before = self.store.xact(session).snapshots.len();
-        // The journal is discarded, so the evaluation must not pause either.
-        let preemptor = std::mem::take(&mut self.store.preemptor);
-        let result = self.run_data_statement(session, &statement, &[], &mut inner);
-        self.store.preemptor = preemptor;
-        let result = result?;
-        let retained = self.store.session(session).transaction;
-        let retained = usize::from(retained.is_some_and(|t| t.snapshot.is_some()));
-        self.store.keep_snapshots(session, before.max(retained));
-        Ok(result.scalar().cloned().unwrap_or(Value::Null))
-    }
 }
 
 fn to_interrupt(stop: Stop, sleeps_until: Option<i64>, run: &StatementJournal) -> Interrupt {
@@ -811,29 +773,6 @@ fn to_interrupt(stop: Stop, sleeps_until: Option<i64>, run: &StatementJournal) -
             (None, _) => WaitReason::Lock,
         }),
         Stop::Error(error) => Interrupt::Error(error),
-    }
-}
-
-/// Returns the type that an argument is bound as.
-fn argument_type(value: &Value) -> Type {
-    match value {
-        Value::Null => Type::Unknown,
-        Value::Bool(_) => Type::Bool,
-        Value::Int(_) => Type::Int8,
-        Value::Float(_) => Type::Float8,
-        Value::Decimal(_) => Type::Numeric,
-        Value::Text(_) => Type::Text,
-        Value::Bytes(_) => Type::Bytea,
-        Value::Date(_) => Type::Date,
-        Value::Time(_) => Type::Time,
-        Value::Timestamp(_) => Type::Timestamp,
-        Value::TimestampTz(_) => Type::TimestampTz,
-        Value::Interval { .. } => Type::Interval,
-        Value::Array(items) => match items.first() {
-            Some(Value::Int(_)) => Type::Array(&Type::Int8),
-            Some(Value::Bool(_)) => Type::Array(&Type::Bool),
-            _ => Type::Array(&Type::Text),
-        },
     }
 }
 

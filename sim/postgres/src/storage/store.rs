@@ -81,6 +81,10 @@ pub struct Store {
     pub(crate) tracks_views: bool,
     /// Whether any session had a timeout configured at the end of a statement.
     pub(crate) has_timers: bool,
+    /// Whether the clock advances automatically without limit.
+    pub(crate) is_clock_unbounded: bool,
+    /// Whether the clock has ever failed to advance because its budget was used up.
+    pub(crate) has_clock_stopped: bool,
     /// Decides where the current step pauses.
     pub(crate) preemptor: Preemptor,
     /// How the fingerprint treats physical row order.
@@ -170,6 +174,8 @@ impl Store {
             function_plans: FxHashMap::default(),
             tracks_views: false,
             has_timers: false,
+            is_clock_unbounded: false,
+            has_clock_stopped: false,
             preemptor: Preemptor::default(),
             row_order: Abstraction::Exact,
             is_order_independent: false,
@@ -459,17 +465,25 @@ impl Store {
     /// states.
     pub(crate) fn remaining_auto_micros(&self) -> i64 {
         const SPARE: i64 = 12;
-        SPARE - self.server().elapsed_micros
+        match self.is_clock_unbounded {
+            true => i64::MAX,
+            false => SPARE - self.server().elapsed_micros,
+        }
     }
 
     /// Advances the clock automatically by `micros`, up to the remaining budget.
     pub(crate) fn auto_advance_clock(&mut self, micros: i64) {
-        let micros = micros.min(self.remaining_auto_micros());
+        let remaining = self.remaining_auto_micros();
+        self.has_clock_stopped |= micros > remaining;
+        let micros = micros.min(remaining);
+        let is_bounded = !self.is_clock_unbounded;
         if micros > 0 {
             self.world.footprint.write(name::CLOCK);
             let server = self.server_mut();
             server.now_micros += micros;
-            server.elapsed_micros += micros;
+            if is_bounded {
+                server.elapsed_micros += micros;
+            }
             self.world.counters_mut().committed += 1;
             self.world.on_clock_advance();
         }

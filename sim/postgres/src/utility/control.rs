@@ -23,6 +23,7 @@ use rowlock_sql_postgres::parse::control::{
     Constraints, Control, RelationName, Setting, TableLockMode, TransactionModes as RequestedModes,
 };
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
+use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::{descendants, qualified};
 
 use crate::session::notify::ListenAction;
@@ -167,12 +168,8 @@ impl Postgres {
                 self.lock_table(session, tables, *mode, *nowait, attempt)
             }
             Control::Discard(target) => self.discard(session, target),
-            Control::Declare {
-                name,
-                scroll,
-                hold,
-                query,
-            } => self.declare(session, name, *scroll, *hold, query, parsed, attempt),
+            Control::Declare { .. } => self.declare(session, parsed, None, attempt),
+            Control::Copy(_) => Err(unsupported_statement("the statement COPY", parsed)),
             Control::Fetch {
                 name,
                 direction,
@@ -195,7 +192,7 @@ impl Postgres {
                 statement,
                 ..
             } => {
-                self.analyze(session, statement, types, attempt)?;
+                let types = self.analyze(session, statement, types, attempt)?;
                 self.prepare_named(session, name, types, statement)
             }
             Control::Deallocate(name) => self.deallocate(session, name.as_deref()),
@@ -649,7 +646,7 @@ impl Postgres {
         })
     }
 
-    fn show(
+    pub(crate) fn show(
         &mut self,
         session: SessionId,
         name: Option<&str>,
@@ -867,7 +864,7 @@ impl Postgres {
             state.prepared = Rc::default();
         }
         if matches!(target, "ALL" | "SEQUENCES") {
-            state.generated = Rc::default();
+            state.generated = state.generated.discarded();
         }
         Ok(QueryResult::tag(&tag))
     }
@@ -876,7 +873,7 @@ impl Postgres {
         &mut self,
         session: SessionId,
         name: &Arc<str>,
-        types: &[Arc<str>],
+        types: Vec<Type>,
         statement: &Arc<str>,
     ) -> Result<QueryResult, Interrupt> {
         let state = self.store.session_mut(session);
@@ -892,7 +889,7 @@ impl Postgres {
             Arc::clone(name),
             PreparedText {
                 statement: Arc::clone(statement),
-                types: types.to_vec(),
+                types,
             },
         );
         Ok(QueryResult::tag("PREPARE"))

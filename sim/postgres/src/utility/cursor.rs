@@ -4,13 +4,15 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::protocol::ColumnDescription;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Row};
 use rowlock_sql_postgres::parse::StatementKind;
-use rowlock_sql_postgres::parse::control::Direction;
+use rowlock_sql_postgres::parse::control::{Control, Direction};
 use rowlock_sql_postgres::plan::PlanKind;
 use rowlock_sql_postgres::plan::query::{Body, From, Query};
 
+use crate::session::prepared::Arguments;
 use crate::session::state::BlockState;
 use crate::session::statement::{Attempt, Interrupt, Parsed};
 use crate::{Postgres, RelId, errors};
@@ -19,6 +21,8 @@ use crate::{Postgres, RelId, errors};
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Cursor {
     columns: Arc<[Column]>,
+    /// The columns as clients of the wire protocol see them.
+    pub(crate) description: Option<Arc<[ColumnDescription]>>,
     rows: Arc<[Row]>,
     /// The tables that the cursor's query reads.
     tables: Vec<RelId>,
@@ -51,21 +55,24 @@ fn supports_backward_scan(query: &Query) -> bool {
 }
 
 impl Postgres {
-    /// Executes `DECLARE`.
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "one argument per clause of the statement"
-    )]
+    /// Executes `DECLARE`. It has `arguments` in the extended query protocol.
     pub(crate) fn declare(
         &mut self,
         session: SessionId,
-        name: &Arc<str>,
-        scroll: Option<bool>,
-        hold: bool,
-        query: &str,
         parsed: &Parsed,
+        arguments: Option<Arguments<'_>>,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
+        let StatementKind::Control(Control::Declare {
+            name,
+            scroll,
+            hold,
+            query,
+        }) = &parsed.statement.kind
+        else {
+            unreachable!("the statement is a DECLARE")
+        };
+        let (scroll, hold) = (*scroll, *hold);
         if !hold && self.store.session(session).block == BlockState::Idle {
             return Err(errors::only_in_transaction_block("DECLARE CURSOR").into());
         }
@@ -81,9 +88,13 @@ impl Postgres {
             _ => return Err(super::control::unsupported_statement("this cursor", parsed)),
         };
         let (schema, stamp) = self.store.schema_of(session);
-        let Ok(planned) = statement.planned(&[], &schema, stamp) else {
+        let bound = match arguments {
+            Some(arguments) => statement.bound_plan(arguments, &schema, stamp),
+            None => (statement.planned(&[], &schema, stamp)).map(|planned| (planned, Vec::new())),
+        };
+        let Ok((planned, _)) = bound.clone() else {
             // Run the query, so that `DECLARE` blocks or fails in the same way.
-            return self.run_data_statement(session, &statement, &[], attempt);
+            return self.run_bound(session, attempt, |_, _| bound);
         };
         let PlanKind::Query(plan) = &planned.plan.kind else {
             return Err(super::control::unsupported_statement(
@@ -98,10 +109,11 @@ impl Postgres {
             ));
         }
         let scroll = scroll.or_else(|| supports_backward_scan(plan).then_some(true));
-        let result = self.run_data_statement(session, &statement, &[], attempt)?;
+        let result = self.run_bound(session, attempt, |_, _| bound)?;
         let level = (self.store.xact(session).levels.len() - 1) as u8;
         let cursor = Cursor {
             columns: result.columns,
+            description: (planned.description(&schema).columns.as_deref()).map(Arc::from),
             rows: result.rows.iter().map(Arc::clone).collect(),
             tables: planned
                 .plan

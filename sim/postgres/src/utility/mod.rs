@@ -3,6 +3,7 @@
 
 pub(crate) mod alter_index;
 pub(crate) mod control;
+mod copy;
 pub(crate) mod cursor;
 pub(crate) mod explain;
 pub(crate) mod role;

@@ -81,7 +81,7 @@ impl crate::Store {
 
 impl Postgres {
     /// Returns the session's current role, or `None` if it is a superuser.
-    fn restricted_role(&self, session: SessionId) -> Option<Arc<str>> {
+    pub(crate) fn restricted_role(&self, session: SessionId) -> Option<Arc<str>> {
         let role = self.store.session(session).settings.get().role()?;
         let (schema, _) = self.store.catalog_unrecorded().view(Some(session));
         (!schema.is_superuser(&role)).then_some(role)

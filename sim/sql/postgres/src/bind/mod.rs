@@ -47,6 +47,7 @@ mod locking;
 mod merge;
 mod names;
 mod operator;
+mod parameters;
 mod partition;
 mod predicate;
 mod pull_up;
@@ -68,6 +69,9 @@ mod write;
 pub(crate) use datatype::array_of;
 pub use inherit::{column_map, descendants};
 use names::Level;
+pub use parameters::{
+    argument_type, bind_argument, bind_prepared, convert_argument, repeat_values,
+};
 pub use routine::argument_variables;
 pub(crate) use row::STAR;
 use variables::Variables;

@@ -153,8 +153,8 @@ fn parse_one(
         "" if tokens.peek() == Some(&Token::LParen) => {}
         "DO" => return do_block(&mut tokens),
         "CALL" => return procedure::call(&mut tokens),
-        "COPY" | "EXPLAIN" | "REINDEX" | "CLUSTER" | "REFRESH" | "CHECKPOINT" | "LOAD"
-        | "SECURITY" | "REASSIGN" | "IMPORT" => {
+        "EXPLAIN" | "REINDEX" | "CLUSTER" | "REFRESH" | "CHECKPOINT" | "LOAD" | "SECURITY"
+        | "REASSIGN" | "IMPORT" => {
             return Err(DbError::unsupported(
                 format!("the statement {word}"),
                 Some(tokens.position()),

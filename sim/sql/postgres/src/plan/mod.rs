@@ -35,6 +35,9 @@ pub mod write;
 pub(crate) use crate::bind::STAR;
 pub use crate::bind::variables;
 pub use crate::bind::{
+    argument_type, bind_argument, bind_prepared, convert_argument, repeat_values,
+};
+pub use crate::bind::{
     argument_variables, bind, bind_in_routine, bind_with_values, column_map, descendants,
     variable_type,
 };

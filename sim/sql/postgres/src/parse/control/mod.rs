@@ -1,11 +1,13 @@
 //! The syntax tree of session and transaction control statements (`BEGIN`, `SET`, `SAVEPOINT`,
 //! `LOCK TABLE`), and of the DDL statements that `sqlparser` does not support.
 
+pub use copy::ClientCopy;
 pub use cursor::Direction;
 use std::sync::Arc;
 
 use rowlock_model::Isolation;
 
+mod copy;
 mod cursor;
 mod parse;
 mod role;
@@ -253,6 +255,8 @@ pub enum Control {
     },
     /// `CLOSE name`; `None` is `ALL`.
     Close(Option<Arc<str>>),
+    /// `COPY` from or to the client.
+    Copy(ClientCopy),
     /// `LISTEN channel`.
     Listen(Arc<str>),
     /// `UNLISTEN channel`; `None` is `*`.

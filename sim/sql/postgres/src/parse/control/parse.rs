@@ -78,6 +78,7 @@ pub(in crate::parse) fn parse(
             }
             Control::Discard(target.into())
         }
+        "COPY" => super::copy::copy(tokens)?,
         "DECLARE" => cursor::declare(tokens)?,
         "FETCH" => cursor::fetch(tokens, false)?,
         "MOVE" => cursor::fetch(tokens, true)?,

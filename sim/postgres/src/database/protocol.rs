@@ -1,0 +1,149 @@
+//! Implements [`Protocol`], through which clients of the wire protocol reach the server.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rowlock_engine::database::{Database, Progress, Response, StatementId};
+use rowlock_engine::protocol::{ExtendedAction, ExtendedStatement, Protocol, SessionReport};
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{DbError, Isolation, Value};
+
+use super::{Postgres, parse};
+use crate::session::report::startup_settings;
+use crate::session::settings::{SettingStack, Settings};
+use crate::session::state::{SessionState, WaitReason};
+use crate::session::statement::{Attempt, Interrupt};
+use crate::txn::two_phase::FIRST_DUMMY_SESSION;
+use crate::{errors, pid};
+
+/// The number of sessions that clients can open. The remaining IDs are left for the sessions that
+/// run setup scripts and evaluate properties.
+const MAX_CONNECTIONS: u8 = FIRST_DUMMY_SESSION - 12;
+
+/// The number of parsed simple queries above which [`Protocol::discard_history`] drops them.
+const MAX_CACHED_SCRIPTS: usize = 1_024;
+
+impl Postgres {
+    fn default_settings(&self) -> Settings {
+        let mut settings = Settings::new(Isolation::ReadCommitted);
+        settings.server_version = self.store.server_version;
+        settings
+    }
+
+    /// Runs or resumes the step of the extended query protocol that was prepared as `id`.
+    #[inline(never)]
+    pub(super) fn run_extended(
+        &mut self,
+        session: SessionId,
+        id: StatementId,
+        step: &ExtendedStatement,
+        values: &[Value],
+        attempt: &mut Attempt,
+    ) -> Result<Response, WaitReason> {
+        let result = match self.prepared[id.0 as usize].clone() {
+            Err(error) => Err(error),
+            Ok(statements) => {
+                match self.extended_step(session, step, &statements, values, attempt) {
+                    Ok(result) => Ok(result),
+                    Err(Interrupt::Wait(waiting)) => return Err(waiting),
+                    Err(Interrupt::Error(error)) => Err(*error),
+                }
+            }
+        };
+        let result = self.finish_statement_result(session, result);
+        if step.syncs {
+            self.leave_implicit(session);
+        }
+        Ok(Response::Exec(result))
+    }
+}
+
+impl Protocol for Postgres {
+    fn prepare_extended(&mut self, statement: &ExtendedStatement) -> StatementId {
+        if let Some(id) = self.extended_ids.get(statement) {
+            return *id;
+        }
+        let at = self.prepared.len();
+        let id = StatementId(u32::try_from(at).expect("fewer than 2^32 texts"));
+        self.scan_sql_text(&statement.sql);
+        let script = parse(&statement.sql, self.store.server_version);
+        self.prepared.push(script);
+        self.texts.push(match statement.action {
+            ExtendedAction::Execute => Arc::clone(&statement.sql),
+            ExtendedAction::Describe => "/* Parse */".into(),
+            ExtendedAction::Sync => "/* Sync */".into(),
+        });
+        self.extended.resize(at, None);
+        self.extended.push(Some(Rc::new(statement.clone())));
+        self.extended_ids.insert(statement.clone(), id);
+        id
+    }
+
+    fn attach(&mut self, session: SessionId) {
+        self.start_reporting(session);
+    }
+
+    fn take_report(&mut self, session: SessionId) -> SessionReport {
+        self.drain_report(session)
+    }
+
+    fn has_notifications(&self, session: SessionId) -> bool {
+        !self.is_busy(session) && self.has_unreported_notifications(session)
+    }
+
+    fn cancel(&mut self, session: SessionId) -> Option<Progress> {
+        let pending = self.store.session(session).pending.as_ref()?;
+        let is_interrupted = matches!(pending.waiting, WaitReason::Interrupted(_));
+        self.store.record_view_write();
+        let error = errors::canceled_by_user();
+        let progress = if is_interrupted {
+            self.resume(session)
+        } else if let Some(progress) = self.fail_wait(session, &error) {
+            progress
+        } else {
+            Progress::Done(self.fail_request(session, error, false))
+        };
+        self.store.end_clock_tracking(&progress, false);
+        Some(progress)
+    }
+
+    fn startup_settings(&self) -> Vec<(Arc<str>, Arc<str>)> {
+        startup_settings(&self.default_settings())
+    }
+
+    fn backend_pid(&self, session: SessionId) -> i32 {
+        pid(session) as i32
+    }
+
+    fn start_clock(&mut self, now_micros: i64) {
+        self.store.is_clock_unbounded = true;
+        self.store.set_now_micros(now_micros);
+    }
+
+    fn has_clock_stopped(&self) -> bool {
+        self.store.has_clock_stopped
+    }
+
+    fn accept(&mut self, closed: Option<SessionId>) -> Result<SessionId, DbError> {
+        if let Some(session) = closed.filter(|session| self.is_terminated(*session)) {
+            let settings = SettingStack::new(self.default_settings());
+            let fresh = SessionState::new(settings, self.now_micros());
+            let state = self.store.session_mut(session);
+            let generated = state.generated.discarded();
+            *state = SessionState { generated, ..fresh };
+            return Ok(session);
+        }
+        if self.store.session_count() >= MAX_CONNECTIONS {
+            let message = "sorry, too many clients already";
+            return Err(DbError::postgres("53300", message));
+        }
+        Ok(self.connect(None))
+    }
+
+    fn discard_history(&mut self) {
+        self.store.world.clear_undo_log();
+        if self.scripts.len() > MAX_CACHED_SCRIPTS {
+            self.scripts.clear();
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Executes the steps of the extended query protocol (manual, "Extended Query").
+//!
+//! Outside a transaction block, the steps up to a `Sync` form one implicit transaction, as do the
+//! statements of a simple query.
+
+use std::rc::Rc;
+
+use rowlock_engine::protocol::{Description, ExtendedAction, ExtendedStatement, Oid};
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{DbError, PostgresVersion, QueryResult, Value};
+use rowlock_sql_postgres::parse::control::Control;
+use rowlock_sql_postgres::parse::{Statement, StatementKind};
+use rowlock_sql_postgres::plan::oid;
+use rowlock_sql_postgres::plan::types::Type;
+
+use super::prepared::Arguments;
+use super::state::BlockState;
+use super::statement::{Attempt, Interrupt, Parsed};
+use crate::{Postgres, errors};
+
+/// The OID of the pseudo-type `unknown`, which leaves a parameter's type open, as 0 does.
+const UNKNOWN_OID: Oid = 705;
+
+/// Returns the name of a command that is only allowed in a transaction block.
+fn block_command(statement: &Statement) -> Option<&'static str> {
+    match &statement.kind {
+        StatementKind::Control(Control::LockTable { .. }) => Some("LOCK TABLE"),
+        StatementKind::Control(Control::Declare { hold: false, .. }) => Some("DECLARE CURSOR"),
+        _ => None,
+    }
+}
+
+/// Returns whether a statement cannot run in a transaction block, so that the server commits it
+/// without waiting for `Sync`.
+fn commits_immediately(statement: &Statement) -> bool {
+    match &statement.kind {
+        StatementKind::Control(Control::Discard(target)) => &**target == "ALL",
+        StatementKind::Control(control) => matches!(
+            control,
+            Control::Maintain { vacuum: true, .. }
+                | Control::CommitPrepared(_)
+                | Control::RollbackPrepared(_)
+        ),
+        StatementKind::Data(_) if !statement.is_optimizable() => {
+            // The keyword is at most the fourth word, as in `CREATE UNIQUE INDEX CONCURRENTLY`.
+            let words = statement.text[statement.offset..].split_whitespace();
+            (words.take(4)).any(|word| word.eq_ignore_ascii_case("concurrently"))
+        }
+        _ => false,
+    }
+}
+
+impl Postgres {
+    /// Executes a step whose text was parsed into `statements`.
+    pub(crate) fn extended_step(
+        &mut self,
+        session: SessionId,
+        step: &ExtendedStatement,
+        statements: &[Rc<Parsed>],
+        values: &[Value],
+        attempt: &mut Attempt,
+    ) -> Result<QueryResult, Interrupt> {
+        if let Some(result) = attempt.uncommitted.take() {
+            self.commit(session, attempt)?;
+            return Ok(result);
+        }
+        let result = match (statements, step.action) {
+            (_, ExtendedAction::Sync) => QueryResult::tag(""),
+            ([], _) => {
+                self.set_description(session, 0, Some(Description::default()));
+                QueryResult::tag("")
+            }
+            ([parsed], action) => {
+                self.reject_if_failed(session, parsed, attempt)?;
+                let declared = &self.declared_types(session, &step.parameter_types)?;
+                if action == ExtendedAction::Describe {
+                    self.describe_step(session, parsed, declared, step.syncs, attempt)?
+                } else {
+                    let arguments = Arguments { declared, values };
+                    self.execute_step(session, parsed, arguments, step.syncs, attempt)?
+                }
+            }
+            _ => return Err(errors::multiple_commands().into()),
+        };
+        self.commit_implicit(session, result, attempt, step.syncs)
+    }
+
+    fn declared_types(&mut self, session: SessionId, oids: &[Oid]) -> Result<Vec<Type>, DbError> {
+        let resolve = |oid: &Oid| match *oid {
+            0 | UNKNOWN_OID => Ok(Type::Unknown),
+            oid => {
+                oid::to_type(oid, &*self.schema(session)).ok_or_else(|| match oid::builtin(oid) {
+                    Some(ty) => DbError::unsupported(format!("the type {}", ty.display_name), None),
+                    None => {
+                        DbError::postgres("XX000", format!("cache lookup failed for type {oid}"))
+                    }
+                })
+            }
+        };
+        oids.iter().map(resolve).collect()
+    }
+
+    /// Keeps the transaction that the step is about to start open until the next `Sync`.
+    fn enter_implicit(&mut self, session: SessionId, attempt: &Attempt) {
+        if attempt.fresh && self.store.session(session).block == BlockState::Idle {
+            self.store.session_mut(session).block = BlockState::Implicit;
+        }
+    }
+
+    fn describe_step(
+        &mut self,
+        session: SessionId,
+        parsed: &Parsed,
+        declared: &[Type],
+        syncs: bool,
+        attempt: &mut Attempt,
+    ) -> Result<QueryResult, Interrupt> {
+        let analysis = self.analyze_for_client(session, parsed, Some(declared));
+        if let Some(planned) = analysis.planned {
+            if !syncs {
+                self.enter_implicit(session, attempt);
+            }
+            self.finish_analysis(session, planned, attempt)?;
+        }
+        self.set_description(session, 0, Some(analysis.description?));
+        Ok(QueryResult::tag(""))
+    }
+
+    fn execute_step(
+        &mut self,
+        session: SessionId,
+        parsed: &Parsed,
+        arguments: Arguments<'_>,
+        syncs: bool,
+        attempt: &mut Attempt,
+    ) -> Result<QueryResult, Interrupt> {
+        let statement = &parsed.statement;
+        self.describe_statement(session, 0, parsed, Some(arguments.declared));
+        match block_command(statement) {
+            // A pipeline counts as a transaction block only since version 18.
+            Some(command)
+                if self.store.session(session).block == BlockState::Implicit
+                    && self.store.server_version < PostgresVersion::V18 =>
+            {
+                return Err(errors::only_in_transaction_block(command).into());
+            }
+            None if !syncs && !commits_immediately(statement) => {
+                self.enter_implicit(session, attempt);
+            }
+            _ => {}
+        }
+        let result = match &statement.kind {
+            StatementKind::Data(_) => self.run_bound(session, attempt, |schema, stamp| {
+                parsed.bound_plan(arguments, schema, stamp)
+            }),
+            StatementKind::Control(Control::Copy(copy)) => {
+                self.copy(session, copy, arguments.values, attempt)
+            }
+            StatementKind::Control(Control::Declare { .. }) => {
+                self.declare(session, parsed, Some(arguments), attempt)
+            }
+            _ => self.statement(session, parsed, &[], attempt, syncs),
+        }?;
+        self.complete_description(session, 0, &result);
+        Ok(result)
+    }
+}

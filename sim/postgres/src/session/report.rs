@@ -1,0 +1,189 @@
+//! Collects what a client of the wire protocol is told in addition to the results of its
+//! statements: descriptions, changed settings and notifications.
+
+use std::hash::Hash;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rowlock_engine::protocol::{Description, Notification, SessionReport};
+use rowlock_engine::world::Digest;
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{PostgresVersion, QueryResult};
+use rowlock_sql_postgres::plan::types::Type;
+
+use super::describe::text_columns;
+use super::notify::Message;
+use super::settings::Settings;
+use super::state::BlockState;
+use super::statement::Parsed;
+use super::version;
+use crate::storage::object::name;
+use crate::utility::role::SUPERUSER;
+use crate::{Postgres, pid};
+
+/// The names and values of settings.
+type SettingValues = Vec<(Arc<str>, Arc<str>)>;
+
+/// The information that has not been sent to the client of an attached session yet.
+#[derive(Clone, Debug)]
+pub(crate) struct Unreported {
+    /// The descriptions of the current request's statements.
+    descriptions: Vec<Description>,
+    /// The delivered notifications, oldest first.
+    pub(super) notifications: Vec<Message>,
+    /// The values that the client knows for the reported settings that can change.
+    known_settings: SettingValues,
+}
+
+impl Unreported {
+    /// Adds the information to `digest`. An idle session whose report has been taken has the same
+    /// digest as one that is not attached.
+    pub(super) fn digest(&self, is_busy: bool, digest: &mut Digest) {
+        if is_busy || !self.descriptions.is_empty() || !self.notifications.is_empty() {
+            (&self.descriptions, &self.notifications).hash(digest);
+            self.known_settings.hash(digest);
+        }
+    }
+}
+
+/// Returns the reported settings (`GUC_REPORT`) that a session can change.
+fn changeable_settings(settings: &Settings, is_superuser: bool) -> SettingValues {
+    let names = ["application_name", "default_transaction_read_only"];
+    let path = (settings.server_version >= PostgresVersion::V18).then_some("search_path");
+    let value = |name: &str| Some((name.into(), settings.show(name).ok()?));
+    let mut values: SettingValues = names.into_iter().chain(path).filter_map(value).collect();
+    let is_superuser = if is_superuser { "on" } else { "off" };
+    values.push(("is_superuser".into(), is_superuser.into()));
+    values
+}
+
+/// Returns the settings that the server reports to a new session, ordered by name. See
+/// "Asynchronous Operations" in the manual.
+pub(crate) fn startup_settings(settings: &Settings) -> SettingValues {
+    let version = settings.server_version;
+    let fixed = [
+        ("client_encoding", "UTF8"),
+        ("DateStyle", "ISO, MDY"),
+        ("in_hot_standby", "off"),
+        ("integer_datetimes", "on"),
+        ("IntervalStyle", "postgres"),
+        ("server_encoding", "UTF8"),
+        ("server_version", version::release(version).0),
+        ("session_authorization", SUPERUSER),
+        ("standard_conforming_strings", "on"),
+        ("TimeZone", "UTC"),
+    ];
+    let scram = (version >= PostgresVersion::V16).then_some(("scram_iterations", "4096"));
+    let mut values = changeable_settings(settings, true);
+    let fixed = fixed.into_iter().chain(scram);
+    values.extend(fixed.map(|(name, value)| (name.into(), value.into())));
+    values.sort_by_key(|(name, _)| name.to_ascii_lowercase());
+    values
+}
+
+impl Postgres {
+    fn reported_settings(&self, session: SessionId) -> SettingValues {
+        let settings = self.store.session(session).settings.get();
+        changeable_settings(settings, self.restricted_role(session).is_none())
+    }
+
+    fn unreported_mut(&mut self, session: SessionId) -> Option<&mut Unreported> {
+        self.store.session(session).unreported.as_ref()?;
+        let unreported = &mut self.store.session_mut(session).unreported;
+        unreported.as_mut().map(Rc::make_mut)
+    }
+
+    /// Starts collecting reports for a session.
+    pub(crate) fn start_reporting(&mut self, session: SessionId) {
+        if self.store.session(session).unreported.is_none() {
+            let unreported = Unreported {
+                descriptions: Vec::new(),
+                notifications: Vec::new(),
+                known_settings: self.reported_settings(session),
+            };
+            self.store.session_mut(session).unreported = Some(Rc::new(unreported));
+        }
+    }
+
+    /// Replaces the descriptions from the request's statement number `at` on.
+    pub(super) fn set_description(
+        &mut self,
+        session: SessionId,
+        at: usize,
+        description: Option<Description>,
+    ) {
+        if let Some(unreported) = self.unreported_mut(session) {
+            unreported.descriptions.truncate(at);
+            unreported.descriptions.extend(description);
+        }
+    }
+
+    /// Describes the request's statement number `at` before it runs or is run again after a wait,
+    /// if it is valid and the session is attached.
+    pub(crate) fn describe_statement(
+        &mut self,
+        session: SessionId,
+        at: usize,
+        parsed: &Parsed,
+        declared: Option<&[Type]>,
+    ) {
+        let state = self.store.session(session);
+        if state.unreported.is_some() && state.block != BlockState::Failed {
+            let analysis = self.analyze_for_client(session, parsed, declared);
+            self.set_description(session, at, analysis.description.ok());
+        }
+    }
+
+    /// Makes sure that the request's statement number `at`, which has succeeded, has a description
+    /// that covers its result.
+    pub(crate) fn complete_description(
+        &mut self,
+        session: SessionId,
+        at: usize,
+        result: &QueryResult,
+    ) {
+        if let Some(unreported) = self.unreported_mut(session) {
+            let descriptions = &mut unreported.descriptions;
+            descriptions.resize_with(at + 1, Description::default);
+            if descriptions[at].columns.is_none() && !result.columns.is_empty() {
+                descriptions[at].columns = Some(text_columns(&result.columns));
+            }
+        }
+    }
+
+    /// Returns whether notifications have been delivered to an attached session.
+    pub(crate) fn has_unreported_notifications(&self, session: SessionId) -> bool {
+        let unreported = self.store.session(session).unreported.as_ref();
+        unreported.is_some_and(|unreported| !unreported.notifications.is_empty())
+    }
+
+    /// Returns and clears what has been collected for a session.
+    pub(crate) fn drain_report(&mut self, session: SessionId) -> SessionReport {
+        let mut report = SessionReport {
+            status: self.store.session(session).status(),
+            ..SessionReport::default()
+        };
+        self.store.record_listening(session);
+        if self.has_unreported_notifications(session) {
+            self.store.world.footprint.write(name::NOTIFICATIONS);
+        }
+        let current = self.reported_settings(session);
+        let Some(unreported) = self.unreported_mut(session) else {
+            return report;
+        };
+        let known = &unreported.known_settings;
+        let changed = current.iter().filter(|setting| !known.contains(setting));
+        report.changed_settings = changed.cloned().collect();
+        unreported.known_settings = current;
+        report.descriptions = std::mem::take(&mut unreported.descriptions);
+        let notifications = std::mem::take(&mut unreported.notifications).into_iter();
+        report.notifications = notifications
+            .map(|message| Notification {
+                pid: pid(message.from) as i32,
+                channel: message.channel,
+                payload: message.payload,
+            })
+            .collect();
+        report
+    }
+}

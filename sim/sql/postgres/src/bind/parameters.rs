@@ -1,0 +1,181 @@
+//! Binds prepared statements, whose parameters have declared or inferred types, and converts their
+//! arguments. See `PREPARE` and `EXECUTE` in the manual.
+
+use rowlock_model::{DbError, Value};
+use sqlparser::ast;
+
+use super::variables::Variables;
+use super::{Binder, Typed, bind_statement, client_columns, constant};
+use crate::parse::{Statement, StatementKind};
+use crate::plan::catalog::Catalog;
+use crate::plan::expr::Expr;
+use crate::plan::query::Body;
+use crate::plan::types::Type;
+use crate::plan::types::coerce::Context;
+use crate::plan::types::convert::{Conversion, convert};
+use crate::plan::write::Write;
+use crate::plan::{Plan, PlanError, PlanKind, walk};
+
+/// Binds a prepared statement. Parameter types that are missing from `declared` or are
+/// [`Type::Unknown`] are inferred. `values` are the converted arguments, if they are known; they
+/// are used for partition pruning.
+///
+/// # Errors
+/// See [`bind`](super::bind).
+pub fn bind_prepared(
+    statement: &Statement,
+    catalog: &dyn Catalog,
+    declared: &[Type],
+    values: &[Value],
+) -> Result<Plan, PlanError> {
+    let variables = Variables {
+        list: Vec::new(),
+        columns_first: true,
+        numbered: usize::MAX,
+    };
+    bind_statement(statement, catalog, declared, &variables, values)
+}
+
+/// Binds `SELECT argument`, where the argument of an `EXECUTE` is assigned to the parameter with
+/// the zero-based `index` and the type `ty`.
+///
+/// # Errors
+/// Returns 42804 if there is no assignment cast, or any error in the expression.
+pub fn bind_argument(
+    statement: &Statement,
+    catalog: &dyn Catalog,
+    index: usize,
+    ty: Type,
+) -> Result<Plan, DbError> {
+    let unsupported = || DbError::unsupported("this argument of EXECUTE", None);
+    let StatementKind::Data(tree) = &statement.kind else {
+        return Err(unsupported());
+    };
+    let ast::Statement::Query(tree) = &**tree else {
+        return Err(unsupported());
+    };
+    let variables = Variables::default();
+    let mut binder = Binder::new(&statement.text, statement.offset, catalog, &[], &variables);
+    let mut query = binder.query(tree, &[ty.into()])?;
+    let (Body::Select(select), [column]) = (&mut query.body, &mut query.columns[..]) else {
+        return Err(unsupported());
+    };
+    let argument = Typed::new(select.targets[0].clone(), column.ty, statement.offset);
+    let Some(argument) = binder.coerce(argument, ty, Context::Assignment)? else {
+        let message = format!(
+            "parameter ${} of type {} cannot be coerced to the expected type {}",
+            index + 1,
+            binder.type_name(column.ty),
+            binder.type_name(ty)
+        );
+        return Err(DbError::postgres("42804", message));
+    };
+    (select.targets[0], select.target_types[0], column.ty) = (argument.expr, ty, ty);
+    let columns = client_columns(&query.columns);
+    binder.finish(PlanKind::Query(Box::new(query)), columns, "SELECT")
+}
+
+/// Converts an argument to the type of its parameter. Text is read by the type's input function.
+///
+/// # Errors
+/// Returns the error of the input function or the cast, without a position.
+pub fn convert_argument(value: &Value, ty: Type, catalog: &dyn Catalog) -> Result<Value, DbError> {
+    match (value, ty) {
+        (Value::Null, _) | (Value::Text(_), Type::Text | Type::Varchar) => Ok(value.clone()),
+        (Value::Text(_), _) => {
+            let variables = Variables::default();
+            let mut binder = Binder::new("", 0, catalog, &[], &variables);
+            let literal = constant(value.clone(), Type::Unknown, 0);
+            let typed = binder
+                .coerce(literal, ty, Context::Explicit)
+                .map_err(without_position)?;
+            match typed.map(|typed| typed.expr) {
+                Some(Expr::Const(value)) => Ok(value),
+                _ => Err(DbError::unsupported(
+                    format!("a parameter of type {}", binder.type_name(ty)),
+                    None,
+                )),
+            }
+        }
+        (Value::Array(items), Type::Array(element)) => {
+            let convert_item = |item| convert_argument(item, *element, catalog);
+            let items: Result<_, DbError> = items.iter().map(convert_item).collect();
+            Ok(Value::Array(items?))
+        }
+        _ => {
+            let conversion = Conversion {
+                from: argument_type(value),
+                to: ty,
+                modifier: None,
+                explicit: false,
+                labels: None,
+            };
+            convert(value, conversion)
+        }
+    }
+}
+
+fn without_position(mut error: DbError) -> DbError {
+    error.position = None;
+    error
+}
+
+/// Returns the type of an argument that is sent without a declared type.
+#[inline]
+pub fn argument_type(value: &Value) -> Type {
+    match value {
+        Value::Null => Type::Unknown,
+        Value::Bool(_) => Type::Bool,
+        Value::Int(_) => Type::Int8,
+        Value::Float(_) => Type::Float8,
+        Value::Decimal(_) => Type::Numeric,
+        Value::Text(_) => Type::Text,
+        Value::Bytes(_) => Type::Bytea,
+        Value::Date(_) => Type::Date,
+        Value::Time(_) => Type::Time,
+        Value::Timestamp(_) => Type::Timestamp,
+        Value::TimestampTz(_) => Type::TimestampTz,
+        Value::Interval { .. } => Type::Interval,
+        Value::Array(items) => match items.first() {
+            Some(Value::Int(_)) => Type::Array(&Type::Int8),
+            Some(Value::Bool(_)) => Type::Array(&Type::Bool),
+            _ => Type::Array(&Type::Text),
+        },
+    }
+}
+
+/// Turns the plan of `INSERT .. VALUES ($1, .., $n)` into one that inserts `count` rows, each with
+/// its own `n` parameters. Other plans are left unchanged.
+pub fn repeat_values(plan: &mut Plan, count: usize) {
+    if let PlanKind::Write(write) = &mut plan.kind
+        && let Write::Insert(insert) = &mut **write
+        && let Some(source) = &mut insert.source
+        && let Body::Values(rows) = &mut source.body
+        && let Some(first) = rows.pop()
+    {
+        let width = plan.params.len();
+        for number in 0..count {
+            let mut row = first.clone();
+            for expr in &mut row {
+                walk::expr(expr, 0, &mut |expr, _| {
+                    if let Expr::Param(index) = expr {
+                        *index += number * width;
+                    }
+                    true
+                });
+            }
+            rows.push(row);
+        }
+        plan.params = plan.params.repeat(count);
+    }
+}
+
+impl Statement {
+    /// Returns whether this is a query or a DML statement. The server analyzes those when they are
+    /// prepared, and utility statements only when they are executed.
+    pub fn is_optimizable(&self) -> bool {
+        use ast::Statement::{Delete, Insert, Merge, Query, Update};
+        matches!(&self.kind, StatementKind::Data(tree)
+            if matches!(**tree, Query(_) | Insert(_) | Update(_) | Delete(_) | Merge(_)))
+    }
+}
