@@ -201,7 +201,7 @@ impl Postgres {
         };
         match &parsed.statement.kind {
             _ if parsed.statement.is_optimizable() => plan(self, Ok(parsed)),
-            StatementKind::Control(Control::Declare { query, .. }) => {
+            StatementKind::Control(Control::Declare { query, .. } | Control::Call { query }) => {
                 let query = self.embedded_statement(query);
                 plan(self, query.as_deref()).without_columns()
             }

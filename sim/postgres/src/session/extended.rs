@@ -153,6 +153,16 @@ impl Postgres {
             StatementKind::Data(_) => self.run_bound(session, attempt, |schema, stamp| {
                 parsed.bound_plan(arguments, schema, stamp)
             }),
+            StatementKind::Control(Control::Call { query }) => {
+                let query = self.embedded_statement(query)?;
+                let result = self.run_bound(session, attempt, |schema, stamp| {
+                    query.bound_plan(arguments, schema, stamp)
+                });
+                result.map(|result| QueryResult {
+                    notices: result.notices,
+                    ..QueryResult::tag("CALL")
+                })
+            }
             StatementKind::Control(Control::Copy(copy)) => {
                 self.copy(session, copy, arguments.values, attempt)
             }

@@ -169,6 +169,7 @@ impl Postgres {
             }
             Control::Discard(target) => self.discard(session, target),
             Control::Declare { .. } => self.declare(session, parsed, None, attempt),
+            Control::Call { .. } => Err(unsupported_statement("bind parameters in CALL", parsed)),
             Control::Copy(_) => Err(unsupported_statement("the statement COPY", parsed)),
             Control::Fetch {
                 name,

@@ -597,7 +597,11 @@ impl Binder<'_> {
     ) -> Result<Typed, DbError> {
         let mut texts = Vec::with_capacity(args.len());
         for arg in args {
-            let typed = self.resolve_unknown(arg.clone())?;
+            // A separator or a format string is declared as text.
+            let typed = match texts.is_empty() && name != "concat" {
+                true => self.resolve_unknown(arg.clone())?,
+                false => self.any_operand(arg.clone())?,
+            };
             texts.push(if typed.ty == Type::Text {
                 typed.expr
             } else {

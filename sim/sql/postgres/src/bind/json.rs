@@ -53,7 +53,7 @@ impl Binder<'_> {
     ) -> Result<Typed, DbError> {
         let mut parts = Vec::with_capacity(args.len());
         for (i, arg) in args.iter().enumerate() {
-            let typed = self.resolve_unknown(arg.clone())?;
+            let typed = self.any_operand(arg.clone())?;
             parts.push(if i % 2 == 0 {
                 Expr::Call {
                     function: Function::Output(typed.ty),
@@ -84,7 +84,7 @@ impl Binder<'_> {
     ) -> Result<Typed, DbError> {
         let mut parts = Vec::with_capacity(args.len());
         for arg in args {
-            let typed = self.resolve_unknown(arg.clone())?;
+            let typed = self.any_operand(arg.clone())?;
             parts.push(to_json_expr(typed, binary));
         }
         let ty = json_type(binary);

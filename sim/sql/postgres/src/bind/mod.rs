@@ -114,7 +114,7 @@ pub fn bind_with_values(
         columns_first: true,
         numbered: if values.is_empty() { 0 } else { usize::MAX },
     };
-    let plan = bind_statement(statement, catalog, params, &variables, values)?;
+    let plan = bind_statement(statement, catalog, params, &variables, values, false)?;
     if plan.params.len() > values.len() && !values.is_empty() {
         let (sent, required) = (values.len(), plan.params.len());
         return Err(DbError::postgres(
@@ -155,7 +155,7 @@ pub fn bind_in_routine(
     params: &[Type],
     variables: &Variables,
 ) -> Result<Plan, PlanError> {
-    bind_statement(statement, catalog, params, variables, &[])
+    bind_statement(statement, catalog, params, variables, &[], false)
 }
 
 fn bind_statement(
@@ -164,6 +164,7 @@ fn bind_statement(
     params: &[Type],
     variables: &Variables,
     values: &[Value],
+    is_prepared: bool,
 ) -> Result<Plan, PlanError> {
     let mut binder = Binder::new(
         &statement.text,
@@ -173,6 +174,7 @@ fn bind_statement(
         variables,
     );
     binder.values = values;
+    binder.is_prepared = is_prepared;
     let tree = match &statement.kind {
         StatementKind::Data(tree) => tree,
         StatementKind::Do(block) => {
@@ -255,6 +257,11 @@ struct Binder<'c> {
     text: &'c str,
     begin: usize,
     params: Vec<Type>,
+    /// Whether unknown parameter types are inferred by the server's rules. Otherwise they belong to
+    /// NULL arguments, which fit any context.
+    is_prepared: bool,
+    /// The references to parameters that got no type from their context: index and byte offset.
+    untyped_references: Vec<(usize, usize)>,
     /// The parameter values, if known.
     values: &'c [Value],
     /// Whether the plan is valid only for these parameter values.
@@ -345,6 +352,8 @@ impl<'c> Binder<'c> {
             text,
             begin,
             params: params.to_vec(),
+            is_prepared: false,
+            untyped_references: Vec::new(),
             values: &[],
             for_values: false,
             levels: Vec::new(),
@@ -399,6 +408,7 @@ impl Binder<'_> {
                 self.lock(&table, mode);
             }
         }
+        self.check_untyped_references()?;
         let mut params = self.params;
         for (i, ty) in params.iter_mut().enumerate() {
             if *ty == Type::Unknown {

@@ -5,7 +5,7 @@ use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 
 use super::variables::Variables;
-use super::{Binder, Typed, bind_statement, client_columns, constant};
+use super::{Binder, Typed, bind_statement, client_columns, constant, error};
 use crate::parse::{Statement, StatementKind};
 use crate::plan::catalog::Catalog;
 use crate::plan::expr::Expr;
@@ -33,7 +33,7 @@ pub fn bind_prepared(
         columns_first: true,
         numbered: usize::MAX,
     };
-    bind_statement(statement, catalog, declared, &variables, values)
+    bind_statement(statement, catalog, declared, &variables, values, true)
 }
 
 /// Binds `SELECT argument`, where the argument of an `EXECUTE` is assigned to the parameter with
@@ -167,6 +167,62 @@ pub fn repeat_values(plan: &mut Plan, count: usize) {
             rows.push(row);
         }
         plan.params = plan.params.repeat(count);
+    }
+}
+
+impl Binder<'_> {
+    /// Returns the index of a prepared statement's parameter, if `typed` is a reference to it from
+    /// before its type was known.
+    fn untyped_parameter(&self, typed: &Typed) -> Option<usize> {
+        match typed.expr {
+            Expr::Param(index) if self.is_prepared && typed.is_untyped() => Some(index),
+            _ => None,
+        }
+    }
+
+    /// Finalizes the type of an operand that may have any type. An untyped literal becomes text,
+    /// but nothing can be inferred about a parameter.
+    pub(super) fn any_operand(&mut self, typed: Typed) -> Result<Typed, DbError> {
+        match self.untyped_parameter(&typed) {
+            Some(index) => {
+                self.untyped_references.push((index, typed.at));
+                Ok(Typed::new(typed.expr, Type::Text, typed.at))
+            }
+            None => self.resolve_unknown(typed),
+        }
+    }
+
+    /// Returns 42P08 if a parameter got its type only after a reference that has none.
+    pub(super) fn check_untyped_references(&self) -> Result<(), DbError> {
+        let mut references = self.untyped_references.iter();
+        match references.find(|(index, _)| self.params[*index] != Type::Unknown) {
+            Some((index, at)) => {
+                let message = format!("could not determine data type of parameter ${}", index + 1);
+                error("42P08", message, *at)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns 42P08 if an untyped reference to a parameter is about to get the type `target`,
+    /// although another type has been inferred for the parameter in the meantime.
+    pub(super) fn check_consistent(&self, typed: &Typed, target: Type) -> Result<(), DbError> {
+        let Some(index) = self.untyped_parameter(typed) else {
+            return Ok(());
+        };
+        let inferred = self.params[index];
+        if inferred == Type::Unknown || inferred == target {
+            return Ok(());
+        }
+        let message = format!("inconsistent types deduced for parameter ${}", index + 1);
+        let detail = format!(
+            "{} versus {}",
+            self.type_name(inferred),
+            self.type_name(target)
+        );
+        Err(DbError::postgres("42P08", message)
+            .with_detail(detail)
+            .at(typed.at))
     }
 }
 

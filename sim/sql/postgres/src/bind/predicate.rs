@@ -26,7 +26,7 @@ impl Binder<'_> {
             return Ok(Typed::new(Expr::And(parts), Type::Bool, at));
         }
         let typed = self.expr(inner)?;
-        let typed = self.resolve_unknown(typed)?;
+        let typed = self.any_operand(typed)?;
         if matches!(typed.ty, Type::Record | Type::Row(_)) {
             let expr = Expr::Call {
                 function: Function::RowIsNull(negated),

@@ -55,8 +55,8 @@ impl Binder<'_> {
             .flatten();
         let select = moved.as_ref().unwrap_or(select);
         let from = self.from(&select.from)?;
-        let mut filter = self.filter(select.selection.as_ref())?;
         let mut targets = self.targets(&select.projection)?;
+        let mut filter = self.filter(select.selection.as_ref())?;
         self.resolve_target_types(&mut targets, expected, keep_untyped)?;
         let visible = targets.list.len();
         let keys = self.group_keys(&select.group_by, &targets)?;
@@ -352,6 +352,9 @@ impl Binder<'_> {
         keep_untyped: bool,
     ) -> Result<(), DbError> {
         for (i, typed) in targets.list.iter_mut().enumerate() {
+            if !keep_untyped {
+                self.check_consistent(typed, expected.get(i).map_or(Type::Text, |d| d.ty))?;
+            }
             self.resolve_param_type(typed);
             if !typed.is_untyped() {
                 continue;

@@ -278,15 +278,20 @@ impl Binder<'_> {
                 .or(missing)
                 .unwrap_or(at);
             self.check_width(width, columns.len(), !insert.columns.is_empty(), at)?;
+            // The server analyzes the whole row before it assigns any value to its column.
+            let mut items = Vec::with_capacity(width);
+            for tree in &row.content {
+                items.push((!is_default(tree)).then(|| self.expr(tree)).transpose()?);
+            }
             let mut values = Vec::with_capacity(width);
-            for (tree, column) in row.content.iter().zip(columns) {
+            for (item, column) in items.into_iter().zip(columns) {
                 let column = &table.columns[*column];
-                if is_default(tree) {
+                let Some(typed) = item else {
                     values.push(self.column_default(column));
                     continue;
-                }
+                };
                 self.check_not_generated(column, insert)?;
-                let typed = self.expr(tree)?;
+                self.check_consistent(&typed, column.declared.ty)?;
                 let value = if insert.overriding == Some(ast::InsertOverriding::User)
                     && column.identity.is_some()
                 {
@@ -484,13 +489,13 @@ impl Binder<'_> {
         Ok(table)
     }
 
-    /// Binds the `FROM` or `USING` list and the `WHERE` clause. `between` runs before `WHERE` is
-    /// bound.
+    /// Binds the `FROM` or `USING` list and the `WHERE` clause. `rest` runs afterward, in the
+    /// same scope. The order decides which use of a parameter determines its type.
     fn write_source<T>(
         &mut self,
         list: &[ast::TableWithJoins],
         selection: Option<&ast::Expr>,
-        between: impl FnOnce(&mut Self) -> Result<T, DbError>,
+        rest: impl FnOnce(&mut Self) -> Result<T, DbError>,
     ) -> Result<(Source, T), DbError> {
         use crate::plan::query::{From, Join};
         // FROM items cannot reference the target, even if they are LATERAL.
@@ -498,8 +503,8 @@ impl Binder<'_> {
         let from = self.from(list)?;
         let others = std::mem::take(&mut self.level().names);
         self.level().names = target.join(others);
-        let between = between(self)?;
         let filter = self.filter(selection)?;
+        let rest = rest(self)?;
         let from = match from {
             None => From::Entry(0),
             Some(others) => From::Join {
@@ -516,7 +521,7 @@ impl Binder<'_> {
             access_paths: None,
             rescan: None,
         };
-        Ok((source, between))
+        Ok((source, rest))
     }
 
     /// Binds `SET a = .., (b, c) = (..)`.

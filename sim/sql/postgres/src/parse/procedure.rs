@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use super::control::Control;
 use super::tokens::{Tokens, is_keyword};
 use super::{DoBlock, StatementKind, plpgsql};
 
@@ -55,15 +56,16 @@ pub(super) fn rewrite_as_function(tokens: &mut Vec<TokenWithSpan>) {
 
 /// Parses `CALL` as a `DO` block.
 pub(super) fn call(tokens: &mut Tokens<'_>) -> Result<StatementKind, DbError> {
-    let at = tokens.position();
     tokens.advance();
-    if tokens
+    let has_parameters = tokens
         .remaining()
-        .any(|t| matches!(t, Token::Placeholder(_)))
-    {
-        return Err(DbError::unsupported("bind parameters in CALL", Some(at)));
-    }
+        .any(|t| matches!(t, Token::Placeholder(_)));
     let (call, at) = tokens.rest();
+    if has_parameters {
+        // A `DO` block has no parameters.
+        let query = format!("SELECT {call}").into();
+        return Ok(StatementKind::Control(Control::Call { query }));
+    }
     let source = format!("BEGIN PERFORM {call}; END");
     let body = plpgsql::parse(&source).map_err(|e| e.at(at))?;
     Ok(StatementKind::Do(DoBlock {

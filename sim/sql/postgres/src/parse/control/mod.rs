@@ -255,6 +255,11 @@ pub enum Control {
     },
     /// `CLOSE name`; `None` is `ALL`.
     Close(Option<Arc<str>>),
+    /// `CALL` with parameters.
+    Call {
+        /// The text of a query that calls the procedure.
+        query: Arc<str>,
+    },
     /// `COPY` from or to the client.
     Copy(ClientCopy),
     /// `LISTEN channel`.
