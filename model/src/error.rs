@@ -1,5 +1,6 @@
 //! Database errors and their portable classification.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -129,9 +130,12 @@ impl fmt::Display for ErrorClass {
     }
 }
 
+/// The DETAIL of a syntax error for which [`DbError::is_parser_failure`] holds.
+const PARSER_FAILURE: &str = "the SQL is invalid or unsupported";
+
 /// An error as reported by the server, with its portable [`ErrorClass`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-#[error("{code}: {message}")]
+#[error("{code}: {}", self.full_message())]
 pub struct DbError {
     /// The error's category, which indicates how to react.
     pub class: ErrorClass,
@@ -242,6 +246,28 @@ impl DbError {
             "42P03" | "42P04" | "42P05" | "42P06" | "42P07" | "42701" | "42710" | "42723" => false,
             "0A000" => !mentions(&"cached plan"),
             code => matches!(code.get(..2), Some("42" | "3F")),
+        }
+    }
+
+    /// Marks a syntax error from a simulator's parser, whose grammar is smaller than the server's.
+    #[must_use]
+    pub fn into_parser_failure(self) -> DbError {
+        self.with_detail(PARSER_FAILURE)
+    }
+
+    /// Returns whether a simulator could not parse the statement and cannot tell whether the server
+    /// would. The code and message are those that the server gives if the statement is invalid. A
+    /// check in which such an error occurs never holds, even if the process handles the error.
+    pub fn is_parser_failure(&self) -> bool {
+        self.detail.as_deref() == Some(PARSER_FAILURE)
+    }
+
+    /// Returns the message to show to a user: the server's message, followed by a remark if
+    /// [`is_parser_failure`](Self::is_parser_failure) holds.
+    pub fn full_message(&self) -> Cow<'_, str> {
+        match self.is_parser_failure() {
+            true => format!("{} ({PARSER_FAILURE})", self.message).into(),
+            false => Cow::Borrowed(&self.message),
         }
     }
 

@@ -343,7 +343,7 @@ impl InvalidSqlMonitor {
         let steps = self.processes.get(usize::from(process.0))?.steps();
         let step = steps.iter().find(|s| *s.name == *step)?;
         let expected = step.continue_on_error || step.retry.contains(&error.class);
-        (!expected && error.is_invalid_sql()).then(|| InvalidStep {
+        (error.is_parser_failure() || (!expected && error.is_invalid_sql())).then(|| InvalidStep {
             step: step.clone(),
             error: error.clone(),
         })
@@ -418,7 +418,7 @@ impl InvalidStep {
         Diagnostic {
             path: scenario.source.path.to_string(),
             source: scenario.source.text.to_string(),
-            title: self.error.message.to_string(),
+            title: self.error.full_message().into_owned(),
             span: Some(span),
             label: format!("{} in step `{}`", self.error.code, self.step.name),
             help: self.cast_hint(),

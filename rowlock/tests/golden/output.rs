@@ -146,6 +146,7 @@ fn error_line(error: &DbError) -> String {
     // Omit the `DETAIL` of a deadlock, which contains process and transaction IDs.
     if let Some(detail) = &error.detail
         && &*error.code != "40P01"
+        && !error.is_parser_failure()
     {
         let _ = write!(line, " ({detail})");
     }

@@ -17,6 +17,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("arguments", arguments),
     ("errors", errors),
     ("scripts", scripts),
+    ("builtins_are_listed", super::builtins::mysql),
     ("a_dropped_server_is_gone", dropped),
 ];
 
@@ -39,7 +40,7 @@ fn server(flavor: Flavor) -> Arc<MySqlServer> {
 }
 
 /// Recreates the database `name` and opens a session in it.
-async fn session(flavor: Flavor, name: &str) -> LiveSession {
+pub(super) async fn session(flavor: Flavor, name: &str) -> LiveSession {
     let server = server(flavor);
     let mut admin = LiveHost::new("test", server.target())
         .connect()

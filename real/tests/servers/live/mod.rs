@@ -1,6 +1,7 @@
 //! Tests of the drivers, the harnesses and the claim library on live servers.
 
 mod blocking;
+mod builtins;
 mod claim_strategies;
 mod claims;
 mod errors;
@@ -48,6 +49,7 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
     let on_postgres = [
         values::TESTS,
         errors::TESTS,
+        builtins::TESTS,
         session_traits::TESTS,
         blocking::TESTS,
         servers::TESTS,

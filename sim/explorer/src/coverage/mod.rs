@@ -164,7 +164,8 @@ impl StatementCoverage {
         if (self.error.as_ref()).is_none_or(|first| is_lost(first) && !is_lost(error)) {
             self.error = Some(error.clone());
         }
-        let outranks = |first: &DbError| !first.is_invalid_sql() && error.is_invalid_sql();
+        let rank = |error: &DbError| (error.is_parser_failure(), error.is_invalid_sql());
+        let outranks = |first: &DbError| rank(error) > rank(first);
         if error.class == ErrorClass::Invalid && self.invalid.as_ref().is_none_or(outranks) {
             self.invalid = Some(error.clone());
         }

@@ -90,11 +90,12 @@ impl Coverage<'_> {
 
     /// Describes invalid SQL whose error the process did not report.
     fn ignored_invalid_sql(&self) -> Option<String> {
-        if self.spec.allows_invalid_sql {
-            return None;
-        }
         self.statements.iter().find_map(|statement| {
             let error = statement.invalid.as_ref().filter(|e| e.is_invalid_sql())?;
+            // The server might have executed a statement that the simulator cannot parse.
+            if self.spec.allows_invalid_sql && !error.is_parser_failure() {
+                return None;
+            }
             Some(format!(
                 "`{}` of `{}` is invalid SQL: {error}",
                 statement.name(),

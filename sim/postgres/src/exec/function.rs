@@ -464,6 +464,10 @@ impl Exec<'_> {
                 items(&values[0]).iter().map(items).collect()
             }
             SetFunction::Unnest => zip_arrays(&values),
+            SetFunction::UnnestRows(row) => {
+                let items = zip_arrays(&values).into_iter();
+                items.map(|item| row.values(&item[0])).collect()
+            }
             SetFunction::SeriesInt => single(integer_series(&values)?),
             SetFunction::SeriesTimestamp => single(datetime::series(&values)?),
             SetFunction::JsonElements { text, binary } => {

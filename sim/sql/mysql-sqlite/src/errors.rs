@@ -54,7 +54,7 @@ pub fn illegal_type(ty: &str, function: &str) -> DbError {
 }
 
 /// Creates a syntax error. MySQL shows up to 80 characters starting at the token; SQLite shows only
-/// the token.
+/// the token. The parser does not know the whole grammar, so the statement may be valid.
 pub fn syntax(dialect: Dialect, text: &str, at: usize, end: usize) -> DbError {
     let rest = text.get(at..).unwrap_or_default();
     let error = match dialect {
@@ -84,7 +84,7 @@ pub fn syntax(dialect: Dialect, text: &str, at: usize, end: usize) -> DbError {
             )
         }
     };
-    error.at(at)
+    error.at(at).into_parser_failure()
 }
 
 /// On MariaDB, fully qualifies the column name in an "incorrect value" error.

@@ -273,7 +273,7 @@ impl Activation {
         let from_outside = matches!(
             error.class,
             ErrorClass::Cancelled | ErrorClass::ConnectionLost | ErrorClass::Unsupported
-        );
+        ) || error.is_parser_failure();
         let is_substatement = self.journal.caller_context.is_some();
         if from_outside || (is_substatement && matches!(&*error.code, "1205" | "1213" | "1020")) {
             return None;

@@ -94,7 +94,8 @@ fn catches(handler: &Handler, error: &DbError) -> bool {
     if matches!(
         error.class,
         ErrorClass::Unsupported | ErrorClass::ConnectionLost
-    ) {
+    ) || error.is_parser_failure()
+    {
         return false;
     }
     handler.conditions.iter().any(|condition| match condition {

@@ -8,6 +8,7 @@ use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
 use rowlock_sql_postgres::plan::query::OutputColumn;
 use rowlock_sql_postgres::plan::routine::Routine;
 use rowlock_sql_postgres::plan::types::coerce::{Context, can_coerce};
+use rowlock_sql_postgres::plan::types::composite::RowType;
 use rowlock_sql_postgres::plan::types::convert::{Conversion, convert};
 use rowlock_sql_postgres::plan::types::{DeclaredType, Type, output};
 use rowlock_sql_postgres::plan::variables::{Variable, VariableKind, Variables};
@@ -375,6 +376,27 @@ impl Exec<'_> {
                 Datum::Record(Some(Record { columns, row: None }))
             }
             SlotType::Record if value.is_null() => Datum::Record(None),
+            SlotType::Row(_) | SlotType::Record if let Type::Row(ty) = from => {
+                let columns = ty.fields().map(|(name, ty)| OutputColumn {
+                    name: name.into(),
+                    ty,
+                });
+                let record = Record {
+                    columns: columns.collect(),
+                    row: Some(ty.values(&value).into()),
+                };
+                return self.assign_row(frame, at, Some(record));
+            }
+            SlotType::Row(columns) if matches!(from, Type::Record | Type::Unknown) => {
+                let ty = RowType::new("record", columns.iter().map(|c| (&*c.name, c.ty)));
+                let value = ty.parse(value.as_str().unwrap_or_default())?;
+                let row = Some(ty.values(&value).into());
+                Datum::Record(Some(Record { columns, row }))
+            }
+            SlotType::Record if from == Type::Record => {
+                let feature = "assignment of an anonymous row to a record variable";
+                return Err(DbError::unsupported(feature, None).into());
+            }
             SlotType::Row(_) | SlotType::Record => {
                 return Err(DbError::postgres(
                     "42804",

@@ -25,7 +25,13 @@ pub(super) const VARIADIC: usize = usize::MAX;
 /// Functions that MySQL has moved to a component that is not installed by default.
 const REMOVED_FROM_MYSQL: [&str; 3] = ["MD5", "SHA", "SHA1"];
 
-/// Functions that exist on the servers but are not modeled.
+/// The built-in functions of each server, one per line. The live test `builtins_are_listed` checks
+/// them, and extends them if `UPDATE_EXPECT` is set.
+const MYSQL_FUNCTIONS: &str = include_str!("mysql_functions.txt");
+const MARIADB_FUNCTIONS: &str = include_str!("mariadb_functions.txt");
+
+/// Further functions that are not modeled, including those of SQLite and those with their own
+/// syntax.
 const UNSUPPORTED: [&str; 130] = [
     "STR_TO_DATE",
     "FORMAT",
@@ -317,7 +323,12 @@ impl Binder<'_> {
     fn no_such_function(&self, name: &str, call: &Call) -> DbError {
         let at = call.name.at;
         let is_removed = self.dialect == Dialect::MySql && REMOVED_FROM_MYSQL.contains(&name);
-        if UNSUPPORTED.contains(&name) && !is_removed {
+        let listed = match self.dialect {
+            Dialect::MySql => MYSQL_FUNCTIONS,
+            Dialect::MariaDb => MARIADB_FUNCTIONS,
+            _ => "",
+        };
+        if (UNSUPPORTED.contains(&name) && !is_removed) || listed.lines().any(|line| line == name) {
             return DbError::unsupported(format!("the function {name}"), Some(at));
         }
         let display_name = &call.name.name;

@@ -95,7 +95,7 @@ impl Binder<'_> {
         self.reject_outer_aggregate(&args, call.at)?;
         let (mut function, args, ty) = self.aggregate_function(call, args)?;
         if let AggregateFunction::JsonAgg { rows: of_rows, .. } = &mut function {
-            *of_rows = rows;
+            *of_rows |= rows;
         }
         let filter = match call.filter {
             Some(tree) => {
@@ -168,6 +168,9 @@ impl Binder<'_> {
             return Ok((F::CountRows, args, Type::Int8));
         }
         let undefined_function = |this: &Self| {
+            if !call.star && super::builtins::has_function(&call.name, &types) {
+                return unsupported(format!("{} of these types", call.name), call.at);
+            }
             let type_names: Vec<String> = types.iter().map(|t| this.type_name(*t)).collect();
             error(
                 "42883",
@@ -271,7 +274,7 @@ impl Binder<'_> {
                     args: vec![arg.expr],
                 };
                 let arg = Typed::new(expr, json, arg.at);
-                let rows = false;
+                let rows = matches!(ty, Type::Row(_));
                 return Ok((F::JsonAgg { binary, rows }, vec![arg], json));
             }
             ("array_agg", _) => match super::datatype::array_of(ty) {

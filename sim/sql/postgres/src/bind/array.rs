@@ -88,6 +88,18 @@ impl Binder<'_> {
         from_zero: bool,
         at: usize,
     ) -> Result<Typed, DbError> {
+        if let (Type::Jsonb, ast::Subscript::Index { index }) = (array.ty, subscript) {
+            let key = self.expr(index)?;
+            let key = match key.ty {
+                Type::Int2 | Type::Int4 => self.explicit_cast(key, Type::Text.into())?,
+                _ => self.require_type(key, Type::Text, "jsonb subscript")?,
+            };
+            let expr = Expr::Call {
+                function: Function::JsonPath(false, Type::Jsonb),
+                args: vec![array.expr, Expr::Array(vec![key.expr])],
+            };
+            return Ok(Typed::new(expr, Type::Jsonb, at));
+        }
         let Type::Array(element) = array.ty else {
             return error(
                 "42804",

@@ -1,36 +1,67 @@
-//! The signatures of PostgreSQL 15's functions and operators. They let the binder report a call
-//! that the server accepts but the simulator does not model as unsupported, rather than as 42883.
+//! The built-in functions, operators and types of PostgreSQL 15. They let the binder report what the
+//! server accepts but the simulator does not model as unsupported, rather than as undefined.
 //!
-//! The lists come from `pg_proc` and `pg_operator`. Variadic functions and functions on internal
-//! types are omitted.
+//! The lists come from `pg_proc`, `pg_operator` and `pg_type`. The live test `builtins_are_listed`
+//! checks them against a server, and extends them if `UPDATE_EXPECT` is set.
 
-/// One function per line: name, argument types, and the number of arguments with defaults.
+use crate::plan::types::Type;
+use crate::plan::types::coerce::{Context, can_coerce};
+
+/// One function per line: name, argument types, and the number of arguments with defaults. The type
+/// of a variadic argument is its element type followed by `...`.
 const FUNCTIONS: &str = include_str!("builtin_functions.txt");
 
 /// One binary operator per line: symbol, left type and right type.
 const OPERATORS: &str = include_str!("builtin_operators.txt");
 
+/// One type per line: schema and name.
+const TYPES: &str = include_str!("builtin_types.txt");
+
+/// The modeled types that are the target of an implicit cast.
+const CAST_TARGETS: [Type; 14] = [
+    Type::Int4,
+    Type::Int8,
+    Type::Float4,
+    Type::Float8,
+    Type::Numeric,
+    Type::Oid,
+    Type::RegClass,
+    Type::Text,
+    Type::Varchar,
+    Type::Char,
+    Type::Name,
+    Type::Timestamp,
+    Type::TimestampTz,
+    Type::Interval,
+];
+
 /// Returns whether the server has a function that accepts arguments of these types.
-pub(super) fn has_function(name: &str, types: &[String]) -> bool {
-    signatures(FUNCTIONS, name).any(|line| {
-        let (declared, defaults) = line.split_once('\t').unwrap_or((line, "0"));
-        let declared: Vec<&str> = declared.split(',').filter(|t| !t.is_empty()).collect();
-        let least = declared.len() - defaults.parse::<usize>().unwrap_or(0);
-        (least..=declared.len()).contains(&types.len())
-            && types
-                .iter()
-                .zip(declared)
-                .all(|(have, expected)| is_implicitly_coercible(have, expected))
-    })
+pub(super) fn has_function(name: &str, types: &[Type]) -> bool {
+    // A type name can be used as a function to cast a literal, or to cast from a string.
+    let is_cast = matches!(types, [Type::Unknown | Type::Text | Type::Varchar]);
+    (is_cast && has_type(None, name))
+        || signatures(FUNCTIONS, name).any(|line| {
+            let (declared, defaults) = line.split_once('\t').unwrap_or((line, "0"));
+            let mut declared: Vec<&str> = declared.split(',').filter(|t| !t.is_empty()).collect();
+            let least = declared.len() - defaults.parse::<usize>().unwrap_or(0);
+            if let Some(element) = declared.last().and_then(|last| last.strip_suffix("...")) {
+                declared.pop();
+                declared.resize(types.len().max(declared.len()), element);
+            }
+            (least..=declared.len()).contains(&types.len()) && accepts(&declared, types)
+        })
 }
 
-/// Returns whether the server has an operator for operands of these types. `unknown` matches any
-/// type.
-pub(super) fn has_operator(symbol: &str, left: &str, right: &str) -> bool {
-    let accepts = |have: &str, expected: &str| have == expected || have == "unknown";
+/// Returns whether the server has an operator for operands of these types.
+pub(super) fn has_operator(symbol: &str, types: [Type; 2]) -> bool {
     signatures(OPERATORS, symbol)
         .filter_map(|line| line.split_once('\t'))
-        .any(|(l, r)| accepts(left, l) && accepts(right, r))
+        .any(|(left, right)| accepts(&[left, right], &types))
+}
+
+/// Returns whether the server has a built-in type of this name.
+pub(super) fn has_type(schema: Option<&str>, name: &str) -> bool {
+    signatures(TYPES, schema.unwrap_or("pg_catalog")).any(|line| line == name)
 }
 
 /// Returns the remainder of each line of `list` that starts with `name`.
@@ -39,48 +70,43 @@ fn signatures<'a>(list: &'static str, name: &'a str) -> impl Iterator<Item = &'s
         .filter_map(move |line| line.strip_prefix(name)?.strip_prefix('\t'))
 }
 
-/// Returns whether type `have` is implicitly accepted as `expected`, through an implicit cast in
-/// `pg_cast` or a polymorphic type.
-fn is_implicitly_coercible(have: &str, expected: &str) -> bool {
-    if have == expected || have == "unknown" {
-        return true;
-    }
-    let is_array = have.ends_with("[]");
-    match expected {
-        "any" | "anyelement" | "anycompatible" => return true,
-        "anynonarray" | "anycompatiblenonarray" => return !is_array,
-        "anyarray" | "anycompatiblearray" => return is_array,
-        _ => {}
-    }
-    let rank = |ty: &str| {
-        let numbers = [
-            "smallint",
-            "integer",
-            "bigint",
-            "numeric",
-            "real",
-            "double precision",
-        ];
-        numbers.iter().position(|t| *t == ty)
-    };
-    if let (Some(from), Some(to)) = (rank(have), rank(expected)) {
-        return from < to;
-    }
-    let is_reg = expected.starts_with("reg");
-    match have {
-        "smallint" | "integer" | "bigint" => expected == "oid" || is_reg,
-        "text" | "character varying" => {
-            matches!(
-                expected,
-                "text" | "character" | "character varying" | "name" | "regclass"
-            )
+/// Returns whether parameters of the `declared` types accept the arguments (manual, "Polymorphic
+/// Types").
+fn accepts(declared: &[&str], arguments: &[Type]) -> bool {
+    let mut element = None;
+    arguments.iter().zip(declared).all(|(have, expected)| {
+        let implied = match (*expected, *have) {
+            (_, Type::Unknown) => return true,
+            ("anyarray", Type::Array(of)) | ("anyrange", Type::Range(of)) => *of,
+            ("anynonarray", Type::Array(_)) => return false,
+            ("anyenum", Type::Enum(_)) | ("anyelement" | "anynonarray", _) => *have,
+            _ => return is_implicitly_coercible(*have, expected),
+        };
+        *element.get_or_insert(implied) == implied
+    })
+}
+
+/// Returns whether type `have` is implicitly accepted as `expected`.
+fn is_implicitly_coercible(have: Type, expected: &str) -> bool {
+    match (have, expected) {
+        (_, "\"any\"" | "anycompatible")
+        | (Type::Array(_), "anycompatiblearray")
+        | (Type::Range(_), "anycompatiblerange")
+        | (Type::Row(_), "record")
+        | (Type::Bit, "bit varying")
+        | (Type::Time, "time with time zone") => true,
+        (_, "anycompatiblenonarray") => !matches!(have, Type::Array(_)),
+        (Type::Array(element), _) => expected
+            .strip_suffix("[]")
+            .is_some_and(|expected| is_implicitly_coercible(*element, expected)),
+        (Type::Int2 | Type::Int4 | Type::Int8 | Type::Oid, _) if expected.starts_with("reg") => {
+            true
         }
-        "character" => matches!(expected, "text" | "character varying" | "name"),
-        "name" | "\"char\"" => expected == "text",
-        "oid" => is_reg,
-        "date" => expected.starts_with("timestamp"),
-        "time without time zone" => matches!(expected, "interval" | "time with time zone"),
-        "timestamp without time zone" => expected == "timestamp with time zone",
-        _ => have.starts_with("reg") && expected == "oid",
+        _ => {
+            let is_target = |to: &Type| to.name() == expected;
+            let target = CAST_TARGETS.into_iter().find(is_target);
+            have.name() == expected
+                || target.is_some_and(|to| can_coerce(have, to, Context::Implicit))
+        }
     }
 }

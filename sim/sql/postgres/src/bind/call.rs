@@ -296,7 +296,7 @@ impl Binder<'_> {
                     return error("42725", format!("function {signature} is not unique"), at);
                 }
                 if is_plain
-                    && (builtins::has_function(name, &type_names)
+                    && (builtins::has_function(name, &types)
                         || self.has_newer_function(name)
                         || (candidates.is_empty() && is_unmodeled_builtin(name)))
                     && self.catalog.routines(None, name).is_empty()
@@ -532,7 +532,8 @@ impl Binder<'_> {
             ("to_json", Some(ty), _, 1) if ty != Type::Unknown => {
                 pure(vec![ty], Type::Json, Function::JsonOutput(ty))
             }
-            ("array_to_json", Some(ty), Some(_), 1) => {
+            ("array_to_json", Some(ty), Some(_), 1)
+            | ("row_to_json", Some(ty @ Type::Row(_)), _, 1) => {
                 pure(vec![ty], Type::Json, Function::JsonOutput(ty))
             }
             ("to_jsonb", Some(ty), _, 1) if ty != Type::Unknown => {
@@ -567,7 +568,7 @@ impl Binder<'_> {
                 return self.text_output_call("quote_literal", args, at).map(Some);
             }
             (
-                "int4" | "int8" | "text" | "numeric" | "float8" | "varchar" | "bool",
+                "int4" | "int8" | "text" | "numeric" | "float8" | "varchar" | "bool" | "date",
                 Some(_),
                 _,
                 1,
@@ -579,6 +580,7 @@ impl Binder<'_> {
                     "numeric" => Type::Numeric,
                     "float8" => Type::Float8,
                     "varchar" => Type::Varchar,
+                    "date" => Type::Date,
                     _ => Type::Bool,
                 };
                 return self.coerce(args[0].clone(), ty, Context::Explicit);
@@ -705,54 +707,7 @@ impl Binder<'_> {
     }
 }
 
-/// Returns whether `name` is known to be a PostgreSQL function that is not modeled.
+/// Returns whether `name` belongs to a family of functions that grows with every release.
 fn is_unmodeled_builtin(name: &str) -> bool {
-    name.starts_with("pg_")
-        || name.starts_with("json")
-        || name.starts_with("regexp_")
-        || matches!(
-            name,
-            "to_char"
-                | "to_date"
-                | "to_number"
-                | "age"
-                | "timeofday"
-                | "width_bucket"
-                | "setseed"
-                | "log"
-                | "cbrt"
-                | "pi"
-                | "sin"
-                | "cos"
-                | "tan"
-                | "gcd"
-                | "lcm"
-                | "overlay"
-                | "array_agg"
-                | "array_dims"
-                | "array_ndims"
-                | "array_replace"
-                | "array_positions"
-                | "array_fill"
-                | "row_to_json"
-                | "to_regclass"
-                | "has_table_privilege"
-                | "inet_client_addr"
-                | "make_timestamp"
-                | "make_timestamptz"
-                | "make_time"
-                | "date_bin"
-                | "justify_days"
-                | "justify_hours"
-                | "sha256"
-                | "set_byte"
-                | "get_byte"
-                | "bit_length"
-                | "hashint8"
-                | "hashint4"
-                | "obj_description"
-                | "col_description"
-                | "format_type"
-                | "nextval"
-        )
+    name.starts_with("pg_") || name.starts_with("json")
 }

@@ -26,7 +26,10 @@ impl Binder<'_> {
         match self.enum_of(ty) {
             Some(labels) if matches!(ty, Type::Array(_)) => format!("{}[]", labels.name),
             Some(labels) => labels.name.to_string(),
-            None => ty.name().to_owned(),
+            None => match ty {
+                Type::Array(element) => format!("{}[]", element.name()),
+                _ => ty.name().to_owned(),
+            },
         }
     }
 
@@ -36,6 +39,10 @@ impl Binder<'_> {
             Type::Char => Comparison::Char,
             Type::Jsonb => Comparison::Jsonb,
             Type::Array(element) => self.comparison(*element),
+            Type::Row(row) => {
+                let fields = row.fields().map(|(_, ty)| (ty, self.comparison(ty)));
+                Comparison::Row(Arc::new(fields.collect()))
+            }
             _ => match self.enum_of(ty) {
                 Some(labels) => Comparison::Enum(labels),
                 None => Comparison::Plain,

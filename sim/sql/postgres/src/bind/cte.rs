@@ -7,9 +7,7 @@ use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier, visit_relations}
 
 use super::names::{ExprContext, Level};
 use super::query::{apply_column_aliases, convert_column, parse_tail};
-use super::{
-    Binder, BoundStatement, CteList, CteSource, VisibleCte, error, ident, reject_if, unsupported,
-};
+use super::{Binder, BoundStatement, CteList, CteSource, VisibleCte, error, ident, reject_if};
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::{Cte, CteBody, Query};
 use crate::plan::types::Type;
@@ -88,10 +86,9 @@ impl<'c> Binder<'c> {
             return self.recursive_cte(name, query, alias).map(Some);
         }
         // The server inlines a CTE that is referenced once and has no side effects.
+        let reads = self.correlated_cte_reads;
         let bound = self.query(query, &[])?;
-        if walk::max_outer_level(&bound) > 0 {
-            return unsupported("a common table expression that reads an outer query", at);
-        }
+        let is_correlated = self.is_correlated(&bound, reads);
         let plain = is_inlinable(&bound);
         let uses = count_references(whole, name);
         let inline = match materialized {
@@ -109,6 +106,7 @@ impl<'c> Binder<'c> {
                     ctes: self.ctes.len(),
                     levels: self.levels.len(),
                 },
+                is_correlated: false,
             });
             return Ok(None);
         }
@@ -117,6 +115,7 @@ impl<'c> Binder<'c> {
             name: name.into(),
             columns: columns.clone(),
             source: CteSource::Materialized(id),
+            is_correlated,
         });
         Ok(Some(Cte {
             id,
@@ -124,6 +123,12 @@ impl<'c> Binder<'c> {
             body: CteBody::Query(Box::new(bound)),
             columns,
         }))
+    }
+
+    /// Returns whether the rows of a query can depend on an outer query, directly or through a CTE.
+    /// `reads` is the value that `correlated_cte_reads` had before the query was bound.
+    pub(super) fn is_correlated(&self, query: &Query, reads: u32) -> bool {
+        self.correlated_cte_reads != reads || walk::max_outer_level(query) > 0
     }
 
     fn write_cte(
@@ -148,6 +153,7 @@ impl<'c> Binder<'c> {
             name: name.into(),
             columns: columns.clone(),
             source: CteSource::Materialized(id),
+            is_correlated: false,
         });
         Ok(Cte {
             id,
@@ -186,6 +192,7 @@ impl<'c> Binder<'c> {
             && tail.offset.is_none()
             && tail.locks.is_empty();
         reject_if(!plain, "clauses around a recursive query", at)?;
+        let reads = self.correlated_cte_reads;
         let mut first = self.arm(left)?;
         for i in 0..first.columns.len() {
             if first.columns[i].ty == Type::Unknown {
@@ -198,8 +205,13 @@ impl<'c> Binder<'c> {
             name: name.into(),
             columns: columns.clone(),
             source: CteSource::Materialized(id),
+            is_correlated: false,
         });
         let mut next = self.arm(right)?;
+        let is_correlated = self.is_correlated(&first, reads) || self.is_correlated(&next, reads);
+        if let Some(visible) = self.ctes.last_mut() {
+            visible.is_correlated = is_correlated;
+        }
         if next.columns.len() != columns.len() {
             return error(
                 "42601",

@@ -36,7 +36,8 @@ const ARRAY_TYPES: [(&Type, Type); 21] = [
 
 /// Returns the array type of an element type, if it is modeled.
 pub(crate) fn array_of(element: Type) -> Option<Type> {
-    if let Type::Enum(_) | Type::Oid | Type::InternalChar = element {
+    if let Type::Enum(_) | Type::Row(_) | Type::Range(_) | Type::Oid | Type::InternalChar = element
+    {
         return Some(Type::Array(intern(element)));
     }
     ARRAY_TYPES
@@ -45,7 +46,7 @@ pub(crate) fn array_of(element: Type) -> Option<Type> {
         .map(|(_, a)| *a)
 }
 
-/// Interns an enum type for use as an array's element type. Each is leaked once and shared by all
+/// Interns a type for use as an array's element type. Each is leaked once and shared by all
 /// catalogs, which use the same type IDs.
 fn intern(element: Type) -> &'static Type {
     static KEPT: Mutex<Vec<&'static Type>> = Mutex::new(Vec::new());
@@ -208,6 +209,9 @@ impl Binder<'_> {
                 Some(labels) => Type::Enum(labels.id),
                 None if let Some(Relation::Table(table)) = self.catalog.relation(schema, name) => {
                     Type::Row(table.row_type())
+                }
+                None if super::builtins::has_type(schema, name) => {
+                    return unsupported(format!("the type {name}"), at);
                 }
                 None => {
                     let display_name = parts.join(".");

@@ -177,11 +177,12 @@ impl Binder<'_> {
                 substring_from,
                 substring_for,
                 special: _,
-                shorthand: _,
+                shorthand,
             } => self.substring(
                 expr,
                 substring_from.as_deref(),
                 substring_for.as_deref(),
+                *shorthand,
                 at,
             ),
             ast::Expr::Trim {
@@ -493,6 +494,7 @@ impl Binder<'_> {
         value: &ast::Expr,
         from: Option<&ast::Expr>,
         count: Option<&ast::Expr>,
+        is_substr: bool,
         at: usize,
     ) -> Result<Typed, DbError> {
         let mut args = vec![self.expr(value)?];
@@ -503,10 +505,16 @@ impl Binder<'_> {
         if let Some(tree) = count {
             args.push(self.expr(tree)?);
         }
-        if args[1].is_untyped() || coerces_to_text(args[1].ty) {
-            return unsupported("substring with a pattern", at);
+        let is_pattern = args[1].is_untyped() || coerces_to_text(args[1].ty);
+        if !is_substr
+            && is_pattern
+            && args
+                .get(2)
+                .is_some_and(|a| a.is_untyped() || coerces_to_text(a.ty))
+        {
+            return unsupported("substring with a SIMILAR pattern", at);
         }
-        self.call("substring", args, at)
+        self.call(if is_substr { "substr" } else { "substring" }, args, at)
     }
 
     fn trim(
@@ -540,8 +548,9 @@ impl Binder<'_> {
         kind: SubqueryKind,
     ) -> Result<SubPlan, DbError> {
         let id = self.next_subplan();
+        let reads = self.correlated_cte_reads;
         let query = self.query(query, &[])?;
-        let once = walk::max_outer_level(&query) == 0;
+        let once = !self.is_correlated(&query, reads);
         Ok(SubPlan {
             id,
             query,

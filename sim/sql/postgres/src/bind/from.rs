@@ -478,6 +478,7 @@ impl Binder<'_> {
                         at,
                     );
                 }
+                self.correlated_cte_reads += u32::from(found.is_correlated);
                 RangeKind::Cte(id)
             }
             CteSource::Inline {

@@ -63,7 +63,12 @@ fn text_functions(name: &str) -> Vec<Candidate> {
             pure(&[Text], Int4, F::OctetLength),
             pure(&[Bytea], Int4, F::ByteLength),
         ],
-        "substr" | "substring" => vec![
+        "substring" => vec![
+            pure(&[Text, Int4], Text, F::Substring),
+            pure(&[Text, Int4, Int4], Text, F::Substring),
+            pure(&[Text, Text], Text, F::RegexpSubstring),
+        ],
+        "substr" => vec![
             pure(&[Text, Int4], Text, F::Substring),
             pure(&[Text, Int4, Int4], Text, F::Substring),
         ],
@@ -113,7 +118,12 @@ fn text_functions(name: &str) -> Vec<Candidate> {
             pure(&[Text], Text, F::Md5),
             pure(&[Bytea], Text, F::Md5Bytes),
         ],
-        "to_hex" => vec![pure(&[Int4], Text, F::ToHex), pure(&[Int8], Text, F::ToHex)],
+        "to_hex" => [Int4, Int8].map(|t| pure(&[t], Text, F::ToHex(t))).into(),
+        "regexp_match" => vec![
+            pure(&[Text, Text], TEXT_ARRAY, F::RegexpCaptures),
+            pure(&[Text, Text, Text], TEXT_ARRAY, F::RegexpCaptures),
+        ],
+        "convert_from" => vec![pure(&[Bytea, Name], Text, F::ConvertFrom)],
         "quote_literal" => vec![pure(&[Text], Text, F::QuoteLiteral)],
         "quote_ident" => vec![pure(&[Text], Text, F::QuoteIdent)],
         "hashtext" => vec![pure(&[Text], Int4, F::HashText)],
@@ -150,6 +160,13 @@ fn range_functions(name: &str) -> Vec<Candidate> {
         "lower" | "upper" => over(&|element| {
             let function = F::RangeBound(name == "upper", *element);
             pure(&[Type::Range(element)], *element, function)
+        }),
+        "lower_inf" | "upper_inf" | "lower_inc" | "upper_inc" => over(&|element| {
+            let function = match name.ends_with("inf") {
+                true => F::RangeIsUnbounded(name.starts_with("upper")),
+                false => F::RangeIsInclusive(name.starts_with("upper")),
+            };
+            pure(&[Type::Range(element)], Bool, function)
         }),
         "isempty" => over(&|element| pure(&[Type::Range(element)], Bool, F::RangeIsEmpty)),
         _ => {

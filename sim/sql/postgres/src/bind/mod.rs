@@ -231,6 +231,8 @@ struct VisibleCte {
     name: Arc<str>,
     columns: Vec<OutputColumn>,
     source: CteSource,
+    /// Whether it is materialized and its rows depend on an outer query.
+    is_correlated: bool,
 }
 
 /// How a reference to a common table expression is evaluated.
@@ -278,6 +280,8 @@ struct Binder<'c> {
     late_locks: Vec<(Arc<Table>, RelationId)>,
     subplans: u32,
     cte_count: u32,
+    /// The number of references so far to a CTE for which [`VisibleCte::is_correlated`] holds.
+    correlated_cte_reads: u32,
     /// The sequences of tables that are being created.
     defaults: Vec<Arc<str>>,
     /// The argument types of the function or operator that was resolved last.
@@ -363,6 +367,7 @@ impl<'c> Binder<'c> {
             late_locks: Vec::new(),
             subplans: 0,
             cte_count: 0,
+            correlated_cte_reads: 0,
             defaults: Vec::new(),
             call_arg_types: Vec::new(),
         }

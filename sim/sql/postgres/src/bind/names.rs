@@ -69,6 +69,9 @@ pub(super) struct Level {
     pub(super) in_aggregate: bool,
     /// The entry of a set-returning function in the select list, which is joined last.
     pub(super) target_srf: Option<usize>,
+    /// Whether the functions that are added to the range table come from the select list, where a
+    /// composite result stays one column.
+    pub(super) binds_target_sets: bool,
     /// The entries that are inlined common table expressions.
     pub(super) inlined: Vec<usize>,
     /// The column references outside aggregates, as entry, column and byte offset.
@@ -88,6 +91,7 @@ impl Level {
             context,
             in_aggregate: false,
             target_srf: None,
+            binds_target_sets: false,
             inlined: Vec::new(),
             column_refs: Vec::new(),
             returning: None,

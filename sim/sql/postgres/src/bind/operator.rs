@@ -541,7 +541,7 @@ impl Binder<'_> {
                         at,
                     );
                 }
-                if super::builtins::has_operator(symbol, &a, &b) {
+                if super::builtins::has_operator(symbol, [left.ty, right.ty]) {
                     return unsupported(format!("the operator {a} {symbol} {b}"), at);
                 }
                 error(
@@ -571,6 +571,11 @@ impl Binder<'_> {
         };
         let fits = |ty: Type| pair.iter().all(|t| *t == ty || *t == Type::Unknown);
         if let Some(op) = parse_comparison(symbol) {
+            if let [Type::Row(a), Type::Row(b)] = pair {
+                return self
+                    .compare_composites(op, (left, a), (right, b), at)
+                    .map(Some);
+            }
             for ty in array.into_iter().chain(enum_type) {
                 if fits(ty) {
                     let chosen = both(ty, Type::Bool, Implementation::Compare(op));

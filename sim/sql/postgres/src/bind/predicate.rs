@@ -89,16 +89,33 @@ impl Binder<'_> {
         distinct: bool,
         at: usize,
     ) -> Result<Typed, DbError> {
-        if is_row(left) || is_row(right) {
-            return unsupported("IS DISTINCT FROM on rows", at);
-        }
         let error_at = self.operator_offset(&["is"], left, right);
-        let (left, right) = (self.expr(left)?, self.expr(right)?);
-        let (by, left, right) = self.compare(Compare::Eq, left, right, error_at)?;
-        let expr = Expr::Distinct {
-            distinct,
-            by,
-            sides: Box::new((left, right)),
+        let fields = (
+            self.constructor_fields(strip_parens(left))?,
+            self.constructor_fields(strip_parens(right))?,
+        );
+        let (left, right) = match fields {
+            (None, None) => (vec![self.expr(left)?], vec![self.expr(right)?]),
+            (Some(left), Some(right)) => (left, right),
+            _ => return unsupported("comparing a row with a non-row value", at),
+        };
+        if left.len() != right.len() {
+            let message = "unequal number of entries in row expressions";
+            return error("42601", message, error_at);
+        }
+        let mut tests = Vec::with_capacity(left.len());
+        for (left, right) in left.into_iter().zip(right) {
+            let (by, left, right) = self.compare(Compare::Eq, left, right, error_at)?;
+            tests.push(Expr::Distinct {
+                distinct,
+                by,
+                sides: Box::new((left, right)),
+            });
+        }
+        let expr = match (tests.len(), distinct) {
+            (1, _) => tests.remove(0),
+            (_, true) => Expr::Or(tests),
+            (_, false) => Expr::And(tests),
         };
         Ok(Typed::new(expr, Type::Bool, at))
     }

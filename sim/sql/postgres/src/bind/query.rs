@@ -152,8 +152,17 @@ impl<'c> Binder<'c> {
             }
             SetExpr::Table(_) => return unsupported("TABLE inside a query", self.begin),
         };
-        self.limits(&mut query, tail)?;
-        Ok(query)
+        // The level's names refer to the range table, which has moved into the plan.
+        self.swap_range_table(&mut query);
+        let limits = self.limits(&mut query, tail);
+        self.swap_range_table(&mut query);
+        limits.map(|()| query)
+    }
+
+    fn swap_range_table(&mut self, query: &mut Query) {
+        if let Body::Select(select) = &mut query.body {
+            std::mem::swap(&mut self.level().range, &mut select.source.range);
+        }
     }
 
     /// Binds `LIMIT` and `OFFSET`.

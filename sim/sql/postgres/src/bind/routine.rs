@@ -612,11 +612,14 @@ impl Binder<'_> {
     }
 
     /// Binds `name.*` as a value, where `name` is a row variable.
-    pub(super) fn starred_variable(&self, name: &ast::ObjectName) -> Result<Typed, DbError> {
+    pub(super) fn starred_variable(&mut self, name: &ast::ObjectName) -> Result<Typed, DbError> {
         let at = name_offset(name, self.begin);
         if let [part] = &name.0[..]
             && let Some(part) = part.as_ident()
-            && let Some(typed) = self.variable(&ident(part), at)?
+            && let Some(typed) = match self.whole_row(&ident(part), at)? {
+                Some(row) => Some(row),
+                None => self.variable(&ident(part), at)?,
+            }
         {
             return Ok(typed);
         }

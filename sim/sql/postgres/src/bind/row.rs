@@ -7,7 +7,7 @@ use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 
 use super::{Binder, Typed, error, unsupported};
-use crate::plan::expr::{Expr, Function};
+use crate::plan::expr::{Compare, Expr, Function};
 use crate::plan::query::RangeKind;
 use crate::plan::types::Type;
 use crate::plan::types::composite::RowType;
@@ -108,7 +108,70 @@ pub(super) fn all_fields(row: &Typed) -> Result<Vec<(Typed, Arc<str>)>, DbError>
     Ok(each.collect())
 }
 
+/// Returns whether values of a type can be compared as a field of a composite value.
+fn is_comparable_field(ty: Type) -> bool {
+    match ty {
+        Type::Json | Type::Xid | Type::Record => false,
+        Type::Array(element) => is_comparable_field(*element),
+        Type::Row(row) => row.fields().all(|(_, ty)| is_comparable_field(ty)),
+        _ => true,
+    }
+}
+
 impl Binder<'_> {
+    /// Binds a comparison of two composite values, which treats NULL fields as equal.
+    pub(super) fn compare_composites(
+        &self,
+        op: Compare,
+        (left, left_type): (&Typed, RowType),
+        (right, right_type): (&Typed, RowType),
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        // The server fails only if the comparison reaches such a field.
+        let types = |row: RowType| row.fields().map(|(_, ty)| ty);
+        if !types(left_type).eq(types(right_type)) || !is_comparable_field(left.ty) {
+            return unsupported("comparing rows with fields that cannot be compared", at);
+        }
+        let expr = Expr::Compare {
+            op,
+            by: self.comparison(left.ty),
+            sides: Box::new((left.expr.clone(), right.expr.clone())),
+        };
+        Ok(Typed::new(expr, Type::Bool, at))
+    }
+
+    /// Binds the fields of a row constructor, in which `name.*` stands for the fields of a row.
+    /// Returns `None` for any other expression.
+    pub(super) fn constructor_fields(
+        &mut self,
+        tree: &ast::Expr,
+    ) -> Result<Option<Vec<Typed>>, DbError> {
+        use ast::{FunctionArg, FunctionArgExpr};
+        if let Some(items) = super::expr::row_items(tree) {
+            let fields = items.into_iter().map(|item| self.expr(item));
+            return fields.collect::<Result<_, _>>().map(Some);
+        }
+        let ast::Expr::Function(call) = tree else {
+            return Ok(None);
+        };
+        let is_row = call.name.to_string().eq_ignore_ascii_case("row");
+        let (ast::FunctionArguments::List(list), true) = (&call.args, is_row) else {
+            return Ok(None);
+        };
+        let mut fields = Vec::new();
+        for arg in &list.args {
+            match arg {
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(item)) => fields.push(self.expr(item)?),
+                FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) => {
+                    let row = self.starred_variable(name)?;
+                    fields.extend(all_fields(&row)?.into_iter().map(|(field, _)| field));
+                }
+                _ => return Ok(None),
+            }
+        }
+        Ok(Some(fields))
+    }
+
     /// Returns the whole row of the `FROM` item with the given name.
     pub(super) fn item_row(&mut self, name: &str, at: usize) -> Result<Option<WholeRow>, DbError> {
         let Some((index, distance, entry)) = self.find_table(name) else {

@@ -54,7 +54,9 @@ impl Binder<'_> {
             .then(|| set_returning::move_srf_into_from(select, &|name| self.is_scalar_srf(name)))
             .flatten();
         let select = moved.as_ref().unwrap_or(select);
+        self.level().binds_target_sets = moved.is_some();
         let from = self.from(&select.from)?;
+        self.level().binds_target_sets = true;
         let mut targets = self.targets(&select.projection)?;
         let mut filter = self.filter(select.selection.as_ref())?;
         self.resolve_target_types(&mut targets, expected, keep_untyped)?;

@@ -214,7 +214,15 @@ impl Binder<'_> {
             args.push(array.expr);
         }
         let function = SetFunction::Unnest;
+        let is_in_from = !self.level().binds_target_sets;
         match elements[..] {
+            [Type::Row(row)] if is_in_from => {
+                let (function, columns) = (SetFunction::UnnestRows(row), row.fields().collect());
+                self.rows_item("unnest", function, args, columns, ordinality, alias, at)
+            }
+            _ if is_in_from && elements.iter().any(|ty| matches!(ty, Type::Row(_))) => {
+                unsupported("unnest of an array of rows together with other arrays", at)
+            }
             [element] => self.set_item("unnest", function, args, element, ordinality, alias, at),
             _ => {
                 let columns = elements.iter().map(|ty| ("unnest", *ty)).collect();

@@ -19,6 +19,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 pub mod arbiter;
 mod compat;
 pub mod control;
+mod doubt;
 pub mod like;
 pub mod locks;
 pub mod newer;
@@ -91,7 +92,7 @@ pub fn parse(text: &str) -> Result<Vec<Statement>, DbError> {
         let next = all
             .iter()
             .find(|t| start_of(t.span) >= last && t.token == Token::SemiColon);
-        let kind = parse_one(&text, part, next)?;
+        let kind = parse_one(&text, part, next).map_err(|e| doubt::classify(e, part))?;
         statements.push(Statement {
             text: text.clone(),
             offset,
@@ -173,7 +174,7 @@ fn parse_one(
     compat::drop_planner_hints(&mut folded);
     compat::quote_row_stars(&mut folded);
     let folded = compat::end_select_lists(folded);
-    parse_data(text, folded, next).map_err(|e| gap.unwrap_or(e))
+    parse_data(text, folded, next).map_err(|e| gap.unwrap_or_else(|| doubt::classify_end(e, part)))
 }
 
 /// Parses `DO [LANGUAGE plpgsql] 'body'`, with the clauses in either order.

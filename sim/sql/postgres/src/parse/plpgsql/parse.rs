@@ -19,6 +19,10 @@ use crate::plan::qualified;
 /// # Errors
 /// Returns a syntax error (42601) with its position in `text`, or an `unsupported` error.
 pub fn parse(text: &str) -> Result<Block, DbError> {
+    parse_body(text).map_err(crate::parse::doubt::classify_token)
+}
+
+fn parse_body(text: &str) -> Result<Block, DbError> {
     let all = tokens::tokenize(text)?;
     let mut reader = BodyParser {
         tokens: Tokens::new(text, &all, None),

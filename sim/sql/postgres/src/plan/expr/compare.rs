@@ -6,7 +6,7 @@ use rowlock_model::Value;
 
 use super::{Compare, Comparison};
 use crate::plan::types::datetime::interval_span;
-use crate::plan::types::json;
+use crate::plan::types::{Type, composite, json};
 
 impl Compare {
     /// Returns whether an ordering satisfies the operator.
@@ -62,6 +62,7 @@ pub fn order(a: &Value, b: &Value, by: &Comparison) -> Ordering {
                 at(x).cmp(&at(y))
             }
             Comparison::Plain => x.cmp(y),
+            Comparison::Row(fields) => order_rows(x, y, fields),
             Comparison::Jsonb if x == y => Ordering::Equal,
             Comparison::Jsonb => match (json::parse(x), json::parse(y)) {
                 (Some(x), Some(y)) => x.order(&y),
@@ -106,6 +107,18 @@ pub fn order(a: &Value, b: &Value, by: &Comparison) -> Ordering {
         }
         _ => panic!("compared {a:?} with {b:?}"),
     }
+}
+
+/// Orders two composite values, given as text.
+#[cold]
+fn order_rows(a: &str, b: &str, fields: &[(Type, Comparison)]) -> Ordering {
+    let values = |row| composite::values(row, fields.iter().map(|(ty, _)| *ty));
+    let (a, b) = (values(a), values(b));
+    let pairs = a.iter().zip(&b).zip(fields);
+    pairs
+        .map(|((a, b), (_, by))| sort_order(a, b, by, false, false))
+        .find(|ordering| ordering.is_ne())
+        .unwrap_or(Ordering::Equal)
 }
 
 /// Evaluates `a op b`. Returns `None` (unknown) if either value is NULL.

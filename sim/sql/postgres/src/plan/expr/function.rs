@@ -126,7 +126,12 @@ pub enum Function {
     Sha(u16),
     /// `regexp_replace`.
     RegexpReplace,
-    ToHex,
+    /// `substring(text from pattern)`.
+    RegexpSubstring,
+    /// `regexp_match`.
+    RegexpCaptures,
+    ToHex(Type),
+    ConvertFrom,
     QuoteLiteral,
     QuoteIdent,
     Format,
@@ -150,6 +155,10 @@ pub enum Function {
     /// `upper(range)`, or `lower(range)`.
     RangeBound(bool, Type),
     RangeIsEmpty,
+    /// `upper_inf(range)`, or `lower_inf(range)`.
+    RangeIsUnbounded(bool),
+    /// `upper_inc(range)`, or `lower_inc(range)`.
+    RangeIsInclusive(bool),
 
     TimestampPlusInterval,
     TimestampMinusInterval,
@@ -384,7 +393,9 @@ impl Function {
             | F::JsonBuildObject
             | F::JsonBuildArray(_)
             | F::RowToJson => json::call(self, args),
-            F::RegexpMatch { .. } | F::RegexpReplace => pattern::call(self, args),
+            F::RegexpMatch { .. } | F::RegexpReplace | F::RegexpSubstring | F::RegexpCaptures => {
+                pattern::call(self, args)
+            }
             F::ToChar => format::to_char(args[0], string(args[1])),
             F::RowField(at, ty) => composite::field(string(args[0]), at, ty),
             F::RowIsNull(negated) => Ok(Value::Bool(match args[0] {
@@ -478,7 +489,9 @@ impl Function {
                     BitOp::Right => bits::shift(a, -int(args[1])),
                 })
             }
-            F::ToHex => Value::text(format!("{:x}", int(args[0]))),
+            F::ToHex(Type::Int4) => Value::text(format!("{:x}", int(args[0]) as i32)),
+            F::ToHex(_) => Value::text(format!("{:x}", int(args[0]))),
+            F::ConvertFrom => Value::text(text::convert_from(bytes(args[0]), string(args[1]))?),
             F::QuoteLiteral => Value::text(text::quote_literal(string(args[0]))),
             F::QuoteIdent => Value::text(crate::plan::qualified::quote_identifier(string(args[0]))),
             F::Format => text::format(args)?,
@@ -509,6 +522,10 @@ impl Function {
                 Value::Bool(range::contains_value(string(args[0]), args[1], element))
             }
             F::RangeBound(upper, element) => range::bound(string(args[0]), upper, element),
+            F::RangeIsUnbounded(true) => Value::Bool(string(args[0]).ends_with(",)")),
+            F::RangeIsUnbounded(false) => Value::Bool(string(args[0]).starts_with("(,")),
+            F::RangeIsInclusive(true) => Value::Bool(string(args[0]).ends_with(']')),
+            F::RangeIsInclusive(false) => Value::Bool(string(args[0]).starts_with('[')),
             F::RangeIsEmpty => Value::Bool(string(args[0]) == "empty"),
             F::ConvertTo => Value::Bytes(string(args[0]).as_bytes().into()),
             F::NumNulls(nulls) => {

@@ -605,6 +605,12 @@ fn json_output(value: &Value, ty: Type) -> String {
             let items: Vec<String> = items.iter().map(|i| json_output(i, *element)).collect();
             format!("[{}]", items.join(","))
         }
+        (Value::Text(_), Type::Row(row)) => {
+            let fields = row.fields().zip(row.values(value)).map(|((name, ty), v)| {
+                format!("{}:{}", Json::String(name.to_owned()), json_output(&v, ty))
+            });
+            format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+        }
         _ => to_json(value, ty).to_string(),
     }
 }
@@ -622,6 +628,9 @@ fn to_json(value: &Value, ty: Type) -> Json {
         }
         (Value::Array(items), Type::Array(element)) => {
             Json::Array(items.iter().map(|i| to_json(i, *element)).collect())
+        }
+        (Value::Text(s), Type::Row(_)) => {
+            json::parse(&json_output(value, ty)).unwrap_or_else(|| Json::String(s.to_string()))
         }
         (Value::Timestamp(_) | Value::TimestampTz(_), _) => {
             let text = output::text(value, ty).replacen(' ', "T", 1);

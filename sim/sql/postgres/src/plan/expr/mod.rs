@@ -238,6 +238,9 @@ pub enum Comparison {
     Enum(Arc<EnumType>),
     /// `jsonb`: equality of the canonical text only.
     Jsonb,
+    /// A composite value: by its fields, which have these types. NULL fields are equal to each
+    /// other and sort last (manual, "Composite Type Comparison").
+    Row(Arc<Vec<(Type, Comparison)>>),
 }
 
 /// The system columns that are modeled.
@@ -420,6 +423,8 @@ pub enum SetFunction {
     SeriesTimestamp,
     /// `unnest` of one or more arrays, with one output column per array.
     Unnest,
+    /// `unnest` of an array of composite values, with one output column per field.
+    UnnestRows(RowType),
     /// `json_array_elements` and its variants. Returns one column.
     JsonElements {
         /// `_text`.

@@ -36,6 +36,22 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             });
             Ok(Value::text(&*replaced))
         }
+        Function::RegexpSubstring | Function::RegexpCaptures => {
+            let options = args.get(2).map_or("", |o| string(o));
+            if !is_unambiguous(pattern) || !matches!(options, "" | "i") {
+                return Err(DbError::unsupported("this regular expression", None));
+            }
+            let Some(found) = regex(pattern, options == "i")?.captures(text) else {
+                return Ok(Value::Null);
+            };
+            // The whole match is the result only if the pattern has no groups.
+            let groups = found.iter().skip(usize::from(found.len() > 1));
+            let mut groups = groups.map(|g| g.map_or(Value::Null, |g| Value::text(g.as_str())));
+            Ok(match function {
+                Function::RegexpSubstring => groups.next().unwrap_or(Value::Null),
+                _ => Value::Array(groups.collect()),
+            })
+        }
         _ => panic!("{function:?} is not a regular expression function"),
     }
 }
@@ -46,11 +62,31 @@ fn regex(pattern: &str, ignore_case: bool) -> Result<Regex, DbError> {
         return Err(unsupported_pattern());
     }
     // `.` matches a newline, `^` and `$` only at the ends, as without options in PostgreSQL.
-    let built = RegexBuilder::new(pattern)
+    let built = RegexBuilder::new(&translate_escapes(pattern))
         .dot_matches_new_line(true)
         .case_insensitive(ignore_case)
         .build();
     built.map_err(|_| unsupported_pattern())
+}
+
+/// Rewrites the escapes that the `regex` crate spells differently.
+fn translate_escapes(pattern: &str) -> String {
+    let mut out = String::with_capacity(pattern.len());
+    let mut rest = pattern.chars();
+    while let Some(c) = rest.next() {
+        match if c == '\\' { rest.next() } else { None } {
+            Some('y') => out.push_str(r"\b"),
+            Some('Y') => out.push_str(r"\B"),
+            Some('m') => out.push_str(r"\b{start}"),
+            Some('M') => out.push_str(r"\b{end}"),
+            Some('Z') => out.push_str(r"\z"),
+            // With a backslash, these are word boundaries in the crate.
+            Some(literal @ ('<' | '>')) => out.push(literal),
+            Some(escaped) => out.extend([c, escaped]),
+            None => out.push(c),
+        }
+    }
+    out
 }
 
 /// Returns whether the first match is also the longest: the pattern has no alternation, repeated
@@ -86,8 +122,8 @@ fn expand_replacement(replacement: &str, found: &Captures<'_>) -> String {
     out
 }
 
-/// Returns whether both engines interpret a pattern identically: it has no constraint escapes, back
-/// references, look-around or embedded options, and only the class escapes that both support.
+/// Returns whether both engines interpret a pattern identically: it has no back references,
+/// look-around or embedded options, and only the class escapes that both support.
 fn is_portable(pattern: &str) -> bool {
     if pattern.starts_with("***") {
         return false;
@@ -97,7 +133,8 @@ fn is_portable(pattern: &str) -> bool {
     while let Some(c) = rest.next() {
         match c {
             '\\' => match rest.next() {
-                Some('d' | 'D' | 'w' | 'W' | 's' | 'S') if !in_class => {}
+                Some('d' | 'D' | 'w' | 'W' | 's' | 'S' | 'n' | 'r' | 't') => {}
+                Some('y' | 'Y' | 'm' | 'M' | 'A' | 'Z') if !in_class => {}
                 Some(escaped) if escaped.is_ascii_punctuation() => {}
                 _ => return false,
             },
@@ -151,7 +188,7 @@ mod tests {
             assert!(is_portable(pattern), "{pattern}");
         }
         for pattern in [
-            r"\mword", r"(a)\1", "(?=a)", "(?i)a", "***=a", "a**", "[[=a=]]", r"[\d]",
+            r"\bword", r"(a)\1", "(?=a)", "(?i)a", "***=a", "a**", "[[=a=]]", r"[\y]",
         ] {
             assert!(!is_portable(pattern), "{pattern}");
         }

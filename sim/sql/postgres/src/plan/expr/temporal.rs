@@ -231,7 +231,7 @@ fn scaled(value: i64, scale: u32) -> Decimal {
 }
 
 fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
-    let lower = field.to_ascii_lowercase();
+    let lower = datetime::unit_name(field);
     let unknown = || {
         DbError::postgres(
             "22023",
@@ -293,8 +293,8 @@ fn extract_time_field(field: &str, t: i64) -> Option<Decimal> {
         "hour" => Decimal::from(t / (3600 * SECOND)),
         "minute" => Decimal::from(t / (60 * SECOND) % 60),
         "second" => scaled(t % (60 * SECOND), 6),
-        "milliseconds" | "millisecond" => scaled(t % (60 * SECOND), 3),
-        "microseconds" | "microsecond" => Decimal::from(t % (60 * SECOND)),
+        "millisecond" => scaled(t % (60 * SECOND), 3),
+        "microsecond" => Decimal::from(t % (60 * SECOND)),
         _ => return None,
     })
 }
@@ -318,8 +318,8 @@ fn extract_interval(field: &str, (months, days, micros): (i32, i32, i64)) -> Opt
         "hour" => Decimal::from(micros / (3600 * SECOND)),
         "minute" => Decimal::from(micros / (60 * SECOND) % 60),
         "second" => scaled(micros % (60 * SECOND), 6),
-        "milliseconds" | "millisecond" => scaled(micros % (60 * SECOND), 3),
-        "microseconds" | "microsecond" => Decimal::from(micros % (60 * SECOND)),
+        "millisecond" => scaled(micros % (60 * SECOND), 3),
+        "microsecond" => Decimal::from(micros % (60 * SECOND)),
         _ => return None,
     })
 }

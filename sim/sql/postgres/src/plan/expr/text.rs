@@ -216,6 +216,14 @@ pub(super) fn like(
     })
 }
 
+/// `convert_from` for valid UTF-8.
+pub(super) fn convert_from<'b>(bytes: &'b [u8], encoding: &str) -> Result<&'b str, DbError> {
+    let is_utf8 = encoding.replace('-', "").eq_ignore_ascii_case("utf8");
+    let text = std::str::from_utf8(bytes).ok();
+    text.filter(|text| is_utf8 && !text.contains('\0'))
+        .ok_or_else(|| DbError::unsupported("convert_from of anything but valid UTF-8", None))
+}
+
 fn unknown_encoding(name: &str) -> DbError {
     DbError::postgres("22023", format!("unrecognized encoding: \"{name}\""))
 }

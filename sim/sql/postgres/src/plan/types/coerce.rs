@@ -139,6 +139,7 @@ pub fn cast_context(from: Type, to: Type) -> Option<Context> {
         (Type::Reg(_), Int4 | Int8) => Context::Assignment,
         (Type::InternalChar, Text) => Context::Implicit,
         (Text | Varchar | Char, Type::InternalChar) => Context::Assignment,
+        (Jsonb, Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Numeric) => Context::Explicit,
         (Int4, Bool) | (Bool, Int4) | (Xid8, Xid) => Context::Explicit,
         (Int4 | Int8, Type::Bit) | (Type::Bit, Int4 | Int8) => Context::Explicit,
         (Type::Array(a), Type::Array(b)) => return cast_context(*a, *b),

@@ -45,6 +45,12 @@ impl RowType {
         self.0.fields.iter().map(|(name, ty)| (name.as_str(), *ty))
     }
 
+    /// Returns the fields of a value of this type. They are all NULL if the value is.
+    pub fn values(self, row: &Value) -> Vec<Value> {
+        let types = self.fields().map(|(_, ty)| ty);
+        values(row.as_str().unwrap_or_default(), types)
+    }
+
     /// Parses a record literal, reading each field as its type.
     ///
     /// # Errors
@@ -76,6 +82,7 @@ fn parse_field(part: Option<&str>, ty: Type) -> Result<Value, DbError> {
     match (part, ty) {
         (None, _) => Ok(Value::Null),
         (Some(text), Type::Enum(_) | Type::RegClass | Type::Void) => Ok(Value::text(text)),
+        (Some(text), Type::Array(Type::Enum(_))) => input::parse(text, Type::Array(&Type::Text)),
         (Some(text), _) => input::parse(text, ty),
     }
 }
@@ -87,6 +94,19 @@ fn parse_field(part: Option<&str>, ty: Type) -> Result<Value, DbError> {
 pub fn field(row: &str, at: usize, ty: Type) -> Result<Value, DbError> {
     let parts = split(row).unwrap_or_default();
     parse_field(parts.get(at).and_then(|part| part.as_deref()), ty)
+}
+
+/// Returns the fields of a composite value whose fields have the given types. A field that the
+/// input function of its type does not read back is returned as text.
+pub fn values(row: &str, types: impl Iterator<Item = Type>) -> Vec<Value> {
+    let parts = split(row).unwrap_or_default();
+    let value = |(i, ty)| {
+        let part = parts
+            .get(i)
+            .and_then(|part: &Option<String>| part.as_deref());
+        parse_field(part, ty).unwrap_or_else(|_| Value::text(part.unwrap_or_default()))
+    };
+    types.enumerate().map(value).collect()
 }
 
 /// Returns whether all fields of a row are NULL or, if `not_null` is set, whether none is.

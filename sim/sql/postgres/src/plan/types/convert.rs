@@ -7,6 +7,7 @@ use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
 
+use super::json::{self, Json};
 use super::{Modifier, Type, bits, coerce, datetime, input, number, output};
 use crate::plan::catalog::EnumType;
 
@@ -60,6 +61,9 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
         (Value::Text(s), Type::Jsonb) => input::parse(s, Type::Jsonb)?,
         (Value::Bool(b), _) if is_text(to) => Value::text(if *b { "true" } else { "false" }),
         (Value::Text(s), Type::Int4 | Type::Int8) if from == Type::Bit => bits::to_integer(s, to)?,
+        (Value::Text(s), _) if from == Type::Jsonb && !is_text(to) && to != Type::Json => {
+            from_jsonb(s, conversion)?
+        }
         (Value::Text(_), _) => value.clone(),
         (_, _) if is_text(to) => Value::text(output::text(value, from)),
         (
@@ -151,6 +155,30 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
             ));
         }
     })
+}
+
+/// Casts a `jsonb` number or boolean to an SQL value.
+fn from_jsonb(text: &str, conversion: Conversion<'_>) -> Result<Value, DbError> {
+    let to = conversion.to;
+    let kind = match json::parse(text) {
+        Some(Json::Bool(b)) if to == Type::Bool => return Ok(Value::Bool(b)),
+        Some(Json::Number(number)) if to != Type::Bool => {
+            let from = Type::Numeric;
+            let number = Value::Decimal(input::decimal(&number)?);
+            return convert(&number, Conversion { from, ..conversion });
+        }
+        Some(Json::Bool(_)) => "boolean",
+        Some(Json::Number(_)) => "numeric",
+        Some(Json::String(_)) => "string",
+        Some(Json::Array(_)) => "array",
+        Some(Json::Object(_)) => "object",
+        // PostgreSQL 18 returns NULL, and earlier versions fail.
+        Some(Json::Null) | None => {
+            return Err(DbError::unsupported("a cast of a JSON null", None));
+        }
+    };
+    let message = format!("cannot cast jsonb {kind} to type {}", to.name());
+    Err(DbError::postgres("22023", message))
 }
 
 fn date_to_timestamp(day: i32) -> i64 {

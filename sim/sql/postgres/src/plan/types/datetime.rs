@@ -50,7 +50,13 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
     if matches!(ty, Type::Timestamp | Type::TimestampTz) {
         clock::mark_observed();
     }
-    let parts = parse_parts(&lower, text, ty)?;
+    let parts = parse_parts(&lower, text, ty).map_err(|error| {
+        // The server accepts many more formats, all of which have at least four digits.
+        match &*error.code == "22007" && lower.bytes().filter(u8::is_ascii_digit).count() >= 4 {
+            true => DbError::unsupported(format!("the date/time format of '{text}'"), None),
+            false => error,
+        }
+    })?;
     let day = |p: &Parts| p.day.ok_or_else(|| invalid(ty, text));
     Ok(match ty {
         Type::Time => Value::Time(parts.time.ok_or_else(|| invalid(ty, text))?),
@@ -211,20 +217,44 @@ pub fn zone_offset(name: &str) -> Result<i64, DbError> {
     ))
 }
 
+/// Returns the standard name of a unit, or the name in lowercase if it is not a known spelling. The
+/// server compares only the first ten characters.
+pub fn unit_name(name: &str) -> String {
+    let lower = name.to_ascii_lowercase();
+    let standard = match lower.get(..10).unwrap_or(&lower) {
+        "us" | "usec" | "usecs" | "usecond" | "useconds" | "microsecon" => "microsecond",
+        "ms" | "msec" | "msecs" | "msecond" | "mseconds" | "millisecon" => "millisecond",
+        "s" | "sec" | "secs" | "seconds" => "second",
+        "m" | "min" | "mins" | "minutes" => "minute",
+        "h" | "hr" | "hrs" | "hours" => "hour",
+        "d" | "days" => "day",
+        "w" | "weeks" => "week",
+        "mon" | "mons" | "months" => "month",
+        "qtr" => "quarter",
+        "y" | "yr" | "yrs" | "years" => "year",
+        "dec" | "decs" | "decades" => "decade",
+        "c" | "cent" | "centuries" => "century",
+        "mil" | "mils" | "millennia" | "millennium" => "millennium",
+        _ => return lower,
+    };
+    standard.to_owned()
+}
+
 /// Returns the months, days and microseconds in one interval unit.
 fn unit(name: &str) -> Option<(i64, i64, i64)> {
-    Some(match name {
-        "us" | "usec" | "usecs" | "microsecond" | "microseconds" | "microsecs" => (0, 0, 1),
-        "ms" | "msec" | "msecs" | "millisecond" | "milliseconds" | "millisecs" => (0, 0, 1_000),
-        "s" | "sec" | "secs" | "second" | "seconds" => (0, 0, SECOND),
-        "m" | "min" | "mins" | "minute" | "minutes" => (0, 0, 60 * SECOND),
-        "h" | "hr" | "hrs" | "hour" | "hours" => (0, 0, 3600 * SECOND),
-        "d" | "day" | "days" => (0, 1, 0),
-        "w" | "week" | "weeks" => (0, 7, 0),
-        "mon" | "mons" | "month" | "months" => (1, 0, 0),
-        "y" | "yr" | "yrs" | "year" | "years" => (12, 0, 0),
-        "decade" | "decades" | "decs" => (120, 0, 0),
-        "c" | "century" | "centuries" => (1200, 0, 0),
+    Some(match unit_name(name).as_str() {
+        "microsecond" => (0, 0, 1),
+        "millisecond" => (0, 0, 1_000),
+        "second" => (0, 0, SECOND),
+        "minute" => (0, 0, 60 * SECOND),
+        "hour" => (0, 0, 3600 * SECOND),
+        "day" => (0, 1, 0),
+        "week" => (0, 7, 0),
+        "month" => (1, 0, 0),
+        "year" => (12, 0, 0),
+        "decade" => (120, 0, 0),
+        "century" => (1200, 0, 0),
+        "millennium" => (12_000, 0, 0),
         _ => return None,
     })
 }
@@ -288,7 +318,10 @@ impl IntervalBuilder {
 pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
     let lower = text.trim().to_ascii_lowercase();
     if lower.starts_with('p') {
-        return Err(DbError::unsupported("intervals in ISO 8601 form", None));
+        let unsupported = || DbError::unsupported("this ISO 8601 interval", None);
+        return parse_iso_interval(&lower[1..])
+            .ok_or_else(unsupported)?
+            .finish(text);
     }
     if lower.trim_start_matches(['+', '-']) == "infinity" {
         return Err(DbError::unsupported("infinite intervals", None));
@@ -341,6 +374,28 @@ pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
         };
     }
     sum.finish(text)
+}
+
+/// Parses what follows the `p` of an ISO 8601 interval with designators, such as `p1dt2.5s`.
+fn parse_iso_interval(mut rest: &str) -> Option<IntervalBuilder> {
+    let mut sum = IntervalBuilder::default();
+    let mut in_time = false;
+    loop {
+        if let Some(time) = rest.strip_prefix('t') {
+            (rest, in_time) = (time, true);
+        }
+        let (number, tail) = rest.split_at(rest.find(|c: char| c.is_ascii_alphabetic())?);
+        let name = match (tail.split_at(1).0, in_time) {
+            ("m", false) => "month",
+            (name @ ("y" | "w" | "d"), false) | (name @ ("h" | "m" | "s"), true) => name,
+            _ => return None,
+        };
+        sum.add(number.parse().ok()?, unit(name)?);
+        rest = &tail[1..];
+        if rest.is_empty() {
+            return Some(sum);
+        }
+    }
 }
 
 /// Splits at whitespace and between a number and its unit.
@@ -539,17 +594,22 @@ pub fn truncate(field: &str, timestamp: i64, ty: Type) -> Result<i64, DbError> {
     let day = timestamp.div_euclid(DAY);
     let to = |unit: i64| timestamp.div_euclid(unit) * unit;
     let (y, m, _) = civil::from_days(day);
-    Ok(match field.to_ascii_lowercase().as_str() {
-        "microseconds" | "microsecond" => timestamp,
-        "milliseconds" | "millisecond" => to(1_000),
-        "second" | "seconds" => to(SECOND),
-        "minute" | "minutes" => to(60 * SECOND),
-        "hour" | "hours" => to(3600 * SECOND),
-        "day" | "days" => day * DAY,
-        "week" | "weeks" => (day - (day + 3).rem_euclid(7)) * DAY,
-        "month" | "months" => civil::days(y, m, 1) * DAY,
+    let year = |y: i64| civil::days(y, 1, 1) * DAY;
+    Ok(match unit_name(field).as_str() {
+        _ if timestamp == INFINITY || timestamp == i64::MIN => timestamp,
+        "microsecond" => timestamp,
+        "millisecond" => to(1_000),
+        "second" => to(SECOND),
+        "minute" => to(60 * SECOND),
+        "hour" => to(3600 * SECOND),
+        "day" => day * DAY,
+        "week" => (day - (day + 3).rem_euclid(7)) * DAY,
+        "month" => civil::days(y, m, 1) * DAY,
         "quarter" => civil::days(y, (m - 1) / 3 * 3 + 1, 1) * DAY,
-        "year" | "years" => civil::days(y, 1, 1) * DAY,
+        "year" => year(y),
+        "decade" => year(y.div_euclid(10) * 10),
+        "century" => year((y - 1).div_euclid(100) * 100 + 1),
+        "millennium" => year((y - 1).div_euclid(1000) * 1000 + 1),
         other => {
             return Err(DbError::postgres(
                 "22023",

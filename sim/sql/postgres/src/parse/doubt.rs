@@ -1,0 +1,63 @@
+//! Separates the syntax errors that the server certainly reports from those that may be due to a
+//! gap in the simulator's grammar ([`DbError::is_parser_failure`]).
+
+use rowlock_model::DbError;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::tokens::{is_keyword, start_of};
+
+/// Reserved words with which no statement ends, unless they are used as a name.
+const NEED_CONTINUATION: [&str; 4] = ["FROM", "WHERE", "ON", "INTO"];
+
+/// Marks a syntax error at a token of `statement` as a parser failure, unless the statement is
+/// certainly invalid.
+pub(super) fn classify(error: DbError, statement: &[TokenWithSpan]) -> DbError {
+    // The parser knows the first word of every statement.
+    let first = significant(statement).next().map(|t| start_of(t.span));
+    if error.position == first || is_malformed(statement) {
+        return error;
+    }
+    classify_token(error)
+}
+
+/// Marks a syntax error at a token as a parser failure. A hand-written parser reports the end of
+/// the input only where the server's grammar requires more.
+pub(super) fn classify_token(error: DbError) -> DbError {
+    match error.message.starts_with("syntax error at or near") {
+        true => error.into_parser_failure(),
+        false => error,
+    }
+}
+
+/// Marks an unexpected end of the input as a parser failure, unless the statement is certainly
+/// invalid. `sqlparser` requires some clauses that are optional on the server.
+pub(super) fn classify_end(error: DbError, statement: &[TokenWithSpan]) -> DbError {
+    match &*error.message == "syntax error at end of input" && !is_malformed(statement) {
+        true => error.into_parser_failure(),
+        false => error,
+    }
+}
+
+fn significant(statement: &[TokenWithSpan]) -> impl DoubleEndedIterator<Item = &TokenWithSpan> {
+    let tokens = statement.iter();
+    tokens.filter(|t| !matches!(t.token, Token::Whitespace(_)))
+}
+
+/// Returns whether a query or DML statement has unbalanced parentheses or stops in the middle of a
+/// clause. Other statements are excluded because they can contain semicolons (`CREATE RULE`) or end
+/// in these words (`SET x TO ON`).
+fn is_malformed(statement: &[TokenWithSpan]) -> bool {
+    let mut tokens = significant(statement).map(|t| &t.token);
+    let is_dml = tokens.next().is_some_and(|first| {
+        let words = ["SELECT", "INSERT", "UPDATE", "DELETE", "WITH", "VALUES"];
+        words.iter().any(|word| is_keyword(first, word))
+    });
+    let count = |token: Token| statement.iter().filter(|t| t.token == token).count();
+    let (last, before) = (tokens.next_back(), tokens.next_back());
+    let is_name = before.is_some_and(|t| *t == Token::Period || is_keyword(t, "AS"));
+    let stops = last.is_some_and(|last| match last {
+        Token::Comma | Token::Eq | Token::Plus | Token::Minus | Token::StringConcat => true,
+        _ => !is_name && NEED_CONTINUATION.iter().any(|word| is_keyword(last, word)),
+    });
+    is_dml && (stops || count(Token::LParen) != count(Token::RParen))
+}
