@@ -64,6 +64,7 @@ pub(crate) enum Command {
     Mysqltest(Mysqltest),
     Show(Show),
     List(List),
+    Serve(Serve),
     Servers(Servers),
     #[command(subcommand)]
     Bench(Bench),
@@ -79,6 +80,7 @@ impl Command {
             | Command::Spec(_)
             | Command::Mysqltest(_) => true,
             Command::Show(_) | Command::List(_) | Command::Servers(_) | Command::Bench(_) => false,
+            Command::Serve(_) => false,
         }
     }
 }
@@ -419,6 +421,31 @@ pub(crate) struct Show {
     /// Show only pinned schedules with this name (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) pinned: Vec<String>,
+}
+
+/// Run a simulated PostgreSQL that any client can connect to
+///
+/// The server runs on the real clock and keeps its data in memory. It accepts any user and database
+/// name without a password, and only from this machine. Without a command, it prints its URL and
+/// runs until Ctrl-C. With a command, it sets DATABASE_URL and the PG* variables, runs the command,
+/// and exits with the command's status.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Serve {
+    /// TCP port on 127.0.0.1 [default: a free port]
+    #[arg(long, value_name = "N")]
+    pub(crate) port: Option<u16>,
+    /// Listen on a Unix socket in this directory instead
+    #[arg(long, value_name = "DIR", conflicts_with = "port")]
+    pub(crate) socket: Option<PathBuf>,
+    /// SQL file to execute before clients connect
+    #[arg(long, value_name = "FILE")]
+    pub(crate) setup: Option<PathBuf>,
+    /// Version to simulate, such as sim:postgres:16
+    #[arg(long, value_name = "DATABASE", default_value = "sim:postgres")]
+    pub(crate) on: String,
+    /// Command to run, with its arguments
+    #[arg(last = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<std::ffi::OsString>,
 }
 
 /// List the database servers available for replays on this machine

@@ -3,3 +3,10 @@
 //! A connection is a state machine without I/O. It turns a client's bytes into requests, and the
 //! server's replies into bytes. It is driven either by a server on the real clock or by the
 //! explorer.
+
+mod codec;
+mod connection;
+pub mod serve;
+
+pub use self::connection::{Connection, Demand, Greeting};
+pub use self::serve::{LoggedRequest, ServeError, Served, serve_command};

@@ -25,7 +25,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "model claims lnd scenarios engine explorer postgres mysql sqlite",
     ),
     ("program", ""),
-    ("wire", "model engine explorer program"),
+    ("wire", "model engine sql-postgres explorer program"),
     ("real", "model scenarios program"),
     ("reports", "model scenarios"),
     (

@@ -1,0 +1,89 @@
+//! `rowlock serve`: runs a simulated PostgreSQL that ordinary clients can connect to.
+
+use std::ops::Range;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::{self, Command};
+
+use rowlock::internals::engine::database::BoxedEngine;
+use rowlock::internals::model::sql_text;
+use rowlock::internals::wire::serve::{Listener, Observation, ServeError, Server};
+use rowlock::report::Diagnostic;
+use rowlock::{DatabaseName, DbError, Dialect, ServerVersion};
+
+use crate::config::default_versions;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::{args, input, interrupt};
+
+/// Serves until Ctrl-C. With a command, serves until it ends and exits with its status.
+pub(crate) fn run(args: &args::Serve, output: &Output) -> Result<Exit, Failure> {
+    let mut engine = engine(&args.on)?;
+    let listener = match &args.socket {
+        Some(directory) => Listener::unix(directory),
+        None => Listener::tcp(args.port.unwrap_or(0)),
+    };
+    let listener = listener.map_err(|error| failure(ServeError::Socket(error)))?;
+    let url = listener.url();
+    let observer = |observation| {
+        if let Observation::Unsupported(sql, error) = observation {
+            let problem = diagnostic("statement", &sql, 0..sql.len(), &error);
+            output.report_failure(&Failure::Files(vec![problem]));
+        }
+    };
+    let mut server = Server::new(&mut engine, listener, observer).map_err(failure)?;
+    if let Some(file) = &args.setup {
+        set_up(&mut server, file)?;
+    }
+    // The terminal also sends Ctrl-C to the command, which may need the server to shut down.
+    interrupt::install_handler();
+    let Some((program, arguments)) = args.command.split_first() else {
+        output.line(&url)?;
+        server.run(interrupt::is_requested).map_err(failure)?;
+        return Ok(Exit::Passed);
+    };
+    let status = server.run_command(Command::new(program).args(arguments));
+    let status = status.map_err(failure)?;
+    process::exit(status.code().unwrap_or(128 + status.signal().unwrap_or(0)))
+}
+
+fn failure(error: ServeError) -> Failure {
+    Failure::Environment(error.to_string())
+}
+
+fn engine(on: &str) -> Result<BoxedEngine, Failure> {
+    let usage = |message: &str| Failure::Usage(format!("--on: {message}"));
+    let expected = "expected a simulated PostgreSQL, such as sim:postgres or sim:postgres:16";
+    // Anything else may be a URL with a password, which must not be printed.
+    let name = on.strip_prefix("sim:").filter(|name| !name.contains('@'));
+    let name = name.ok_or_else(|| usage(expected))?.parse::<DatabaseName>();
+    match default_versions()?.resolve(name.map_err(|error| usage(&error.to_string()))?) {
+        ServerVersion::Postgres(version) => Ok(Box::new(rowlock::postgres_version(version))),
+        _ => Err(usage(expected)),
+    }
+}
+
+fn set_up(server: &mut Server<'_>, file: &Path) -> Result<(), Failure> {
+    let source = input::read_source(file).map_err(|problem| Failure::Files(vec![*problem]))?;
+    let ranges = sql_text::statements(&source.text, Dialect::Postgres);
+    let statements: Vec<&str> = ranges
+        .iter()
+        .map(|range| &source.text[range.clone()])
+        .collect();
+    server.set_up(&statements).map_err(|errors| {
+        let problems = errors.iter().map(|(index, error)| {
+            diagnostic(&source.path, &source.text, ranges[*index].clone(), error)
+        });
+        Failure::Files(problems.collect())
+    })
+}
+
+/// Describes the error of the statement that occupies `statement` in `text`.
+fn diagnostic(path: &str, text: &str, statement: Range<usize>, error: &DbError) -> Diagnostic {
+    let position = error.position.map(|at| statement.start + at);
+    Diagnostic {
+        source: text.to_owned(),
+        span: Some(position.map_or(statement, |at| at..at + 1)),
+        ..Diagnostic::file(path, &*error.message)
+    }
+}

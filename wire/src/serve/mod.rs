@@ -1,0 +1,490 @@
+//! A simulated PostgreSQL that runs on the real clock and accepts ordinary clients.
+//!
+//! The engine is not `Send`, so one thread polls all sockets and executes all requests.
+
+mod client;
+mod socket;
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::{Command, ExitStatus};
+use std::sync::Arc;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::{fmt, io};
+
+use rowlock_engine::database::{BoxedEngine, Progress, Request, Response, ServerEvent};
+use rowlock_engine::protocol::{ClientReply, ClientRequest, Protocol};
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{DbError, ErrorClass};
+use rustix::event::{PollFd, PollFlags, Timespec};
+
+use self::client::Client;
+pub use self::socket::Listener;
+use crate::{Connection, Demand, Greeting};
+
+/// The longest wait for a socket. It bounds the delay of an idle timeout and of a request to stop.
+const TICK_MICROS: i64 = 10_000;
+
+/// PostgreSQL's default `deadlock_timeout`.
+const DEADLOCK_TIMEOUT_MICROS: i64 = 1_000_000;
+
+/// The maximum number of sessions. Further clients wait until one of them ends.
+const MAX_SESSIONS: usize = 200;
+
+/// The reason why a server could not start or continue.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    /// The engine does not implement the protocol.
+    #[error("only simulated PostgreSQL without a pooler can accept connections")]
+    NoProtocol,
+    /// A socket could not be opened or polled.
+    #[error("could not listen for connections: {0}")]
+    Socket(#[source] io::Error),
+    /// The command could not be started or waited for.
+    #[error("could not run `{0}`: {1}")]
+    Command(String, #[source] io::Error),
+    /// The engine panicked with this message, and its state is lost.
+    #[error("the simulator failed, which is a bug in Rowlock: {0}")]
+    Panic(String),
+}
+
+/// A request that the server has completed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoggedRequest {
+    /// The connection, numbered from 0 in the order of acceptance.
+    pub connection: u32,
+    /// The request.
+    pub request: ClientRequest,
+    /// The server's time at completion, in microseconds since 1970-01-01 UTC.
+    pub now_micros: i64,
+}
+
+/// What happened while a command ran.
+#[derive(Clone, Debug)]
+pub struct Served {
+    /// The command's exit status.
+    pub status: ExitStatus,
+    /// Each distinct statement that was answered with `unsupported`, and its error.
+    pub unsupported: Vec<(Arc<str>, DbError)>,
+    /// All requests, in order of completion.
+    pub log: Vec<LoggedRequest>,
+}
+
+/// Something that a [`Server`] reports while it runs.
+#[derive(Clone, Debug)]
+pub enum Observation {
+    /// A request has completed, successfully or not.
+    Completed(LoggedRequest),
+    /// This statement was answered with `unsupported` for the first time.
+    Unsupported(Arc<str>, DbError),
+}
+
+/// Serves `engine` on loopback while `command` runs, then terminates the remaining sessions. The
+/// command finds the server through [`Listener::environment`].
+///
+/// # Errors
+/// Fails if the server or the command cannot be started, or if the engine panics.
+pub fn serve_command(
+    engine: &mut BoxedEngine,
+    command: &mut Command,
+) -> Result<Served, ServeError> {
+    let listener = Listener::tcp(0).map_err(ServeError::Socket)?;
+    let (mut unsupported, mut log) = (Vec::new(), Vec::new());
+    let server = Server::new(engine, listener, |observation| match observation {
+        Observation::Completed(request) => log.push(request),
+        Observation::Unsupported(sql, error) => unsupported.push((sql, error)),
+    })?;
+    let status = server.run_command(command)?;
+    Ok(Served {
+        status,
+        unsupported,
+        log,
+    })
+}
+
+/// A server that executes its clients' requests on a simulated PostgreSQL as they arrive.
+pub struct Server<'a> {
+    engine: &'a mut BoxedEngine,
+    listener: Listener,
+    observer: Box<dyn FnMut(Observation) + 'a>,
+    clients: Vec<Client>,
+    accepted: u32,
+    /// An instant, and the server's time at that instant.
+    start: (Instant, i64),
+    reported: BTreeSet<Arc<str>>,
+    read_buffer: Vec<u8>,
+}
+
+impl fmt::Debug for Server<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut server = f.debug_struct("Server");
+        server
+            .field("listener", &self.listener)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<'a> Server<'a> {
+    /// Creates a server, and starts the clock of `engine` at the current time. The engine must not
+    /// have executed a statement.
+    ///
+    /// # Errors
+    /// Fails if the engine does not implement the protocol.
+    pub fn new(
+        engine: &'a mut BoxedEngine,
+        listener: Listener,
+        observer: impl FnMut(Observation) + 'a,
+    ) -> Result<Server<'a>, ServeError> {
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now_micros = since_epoch.unwrap_or_default().as_micros() as i64;
+        engine
+            .protocol()
+            .ok_or(ServeError::NoProtocol)?
+            .start_clock(now_micros);
+        Ok(Server {
+            engine,
+            listener,
+            observer: Box::new(observer),
+            clients: Vec::new(),
+            accepted: 0,
+            start: (Instant::now(), now_micros),
+            reported: BTreeSet::new(),
+            read_buffer: vec![0; 64 << 10],
+        })
+    }
+
+    /// Executes statements in a session of their own, before any client connects.
+    ///
+    /// # Errors
+    /// Returns the index and the error of each statement that is unsupported, up to and including
+    /// the first that fails for another reason.
+    pub fn set_up(&mut self, statements: &[&str]) -> Result<(), Vec<(usize, DbError)>> {
+        let session = self.open_session();
+        let mut errors = Vec::new();
+        for (index, sql) in statements.iter().enumerate() {
+            self.advance_clock();
+            let error = match self.engine.submit(session, &Request::Batch((*sql).into())) {
+                Progress::Done(response) => response.error().cloned(),
+                _ => Some(DbError::unsupported("a setup statement that waits", None)),
+            };
+            let Some(error) = error else { continue };
+            // Errors after the first are mostly its consequences.
+            if errors.is_empty() || error.class == ErrorClass::Unsupported {
+                errors.push((index, error.clone()));
+            }
+            if error.class != ErrorClass::Unsupported || self.engine.is_busy(session) {
+                break;
+            }
+        }
+        self.close_session(session);
+        errors.is_empty().then_some(()).ok_or(errors)
+    }
+
+    /// Serves clients until `should_stop` returns true, then terminates the remaining sessions.
+    ///
+    /// # Errors
+    /// Fails if the sockets cannot be polled, or if the engine panics.
+    pub fn run(mut self, mut should_stop: impl FnMut() -> bool) -> Result<(), ServeError> {
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            while !should_stop() {
+                self.wait().map_err(ServeError::Socket)?;
+                self.serve_ready_clients();
+            }
+            // A client may have sent its last request and exited without waiting for the reply.
+            self.serve_ready_clients();
+            let message = "terminating connection due to administrator command";
+            self.disconnect_all(&DbError::postgres("57P01", message));
+            (0..self.clients.len()).for_each(|index| self.end_session(index));
+            Ok(())
+        }));
+        outcome.unwrap_or_else(|payload| {
+            let text = payload.downcast_ref::<String>().map(String::as_str);
+            let text = text.or_else(|| payload.downcast_ref::<&str>().copied());
+            let error = ServeError::Panic(text.unwrap_or("no message").to_owned());
+            self.disconnect_all(&DbError::postgres("XX000", format!("rowlock: {error}")));
+            Err(error)
+        })
+    }
+
+    /// Serves clients while `command` runs with the variables of [`Listener::environment`].
+    ///
+    /// # Errors
+    /// Fails if the command cannot be started, or as [`run`](Self::run) does. In the second case,
+    /// the command is killed unless it exits within a second.
+    pub fn run_command(self, command: &mut Command) -> Result<ExitStatus, ServeError> {
+        let name = command.get_program().to_string_lossy().into_owned();
+        let failed = |error| ServeError::Command(name.clone(), error);
+        let mut child = command
+            .envs(self.listener.environment())
+            .spawn()
+            .map_err(failed)?;
+        let outcome = self.run(|| !matches!(child.try_wait(), Ok(None)));
+        // Give the command time to print the error that it has received.
+        let stopped = Instant::now();
+        while matches!(child.try_wait(), Ok(None)) {
+            if stopped.elapsed().as_secs() >= 1 {
+                child.kill().map_err(failed)?;
+            }
+            std::thread::sleep(std::time::Duration::from_micros(TICK_MICROS as u64));
+        }
+        outcome.and(child.wait().map_err(failed))
+    }
+
+    fn protocol(&mut self) -> &mut dyn Protocol {
+        self.engine.protocol().expect("checked by the constructor")
+    }
+
+    fn open_session(&mut self) -> SessionId {
+        self.engine.connect(None)
+    }
+
+    fn close_session(&mut self, session: SessionId) {
+        self.engine.terminate(session);
+    }
+
+    fn real_now_micros(&self) -> i64 {
+        self.start.1 + self.start.0.elapsed().as_micros() as i64
+    }
+
+    fn advance_clock(&mut self) {
+        let now_micros = self.real_now_micros();
+        if now_micros > self.engine.now_micros() {
+            self.engine.set_now_micros(now_micros);
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        let sessions = self
+            .clients
+            .iter()
+            .filter(|client| client.session.is_some());
+        sessions.count() < MAX_SESSIONS
+    }
+
+    /// Waits until a socket is ready or a timer is due.
+    fn wait(&self) -> io::Result<()> {
+        let mut deadlines = Vec::new();
+        if self.clients.iter().any(|client| client.request.is_some()) {
+            self.engine.deadlines(&mut deadlines);
+        }
+        let now_micros = self.real_now_micros();
+        let waits = deadlines
+            .into_iter()
+            .filter(|at| *at > self.engine.now_micros());
+        let wait_micros = waits.map(|at| at - now_micros).fold(TICK_MICROS, i64::min);
+        let timeout = Timespec {
+            tv_sec: 0,
+            tv_nsec: (wait_micros.max(0) * 1_000) as _,
+        };
+        let mut sockets: Vec<PollFd<'_>> =
+            self.clients.iter().filter_map(Client::interest).collect();
+        if self.has_room() {
+            sockets.push(PollFd::new(&self.listener, PollFlags::IN));
+        }
+        match rustix::event::poll(&mut sockets, Some(&timeout)) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn serve_ready_clients(&mut self) {
+        self.advance_clock();
+        self.accept();
+        for client in &mut self.clients {
+            client.write();
+            client.read(&mut self.read_buffer);
+        }
+        loop {
+            let mut has_progressed = self.apply_events();
+            for index in 0..self.clients.len() {
+                has_progressed |= self.step(index);
+            }
+            if !has_progressed {
+                break;
+            }
+        }
+        self.clients.iter_mut().for_each(Client::write);
+        self.clients.retain(|client| !client.is_finished());
+    }
+
+    fn accept(&mut self) {
+        // A connection that cannot be accepted has failed alone, or is retried in the next round.
+        while self.has_room()
+            && let Ok(stream) = self.listener.accept()
+        {
+            let session = self.open_session();
+            let protocol = self.protocol();
+            protocol.attach(session);
+            let greeting = Greeting {
+                settings: protocol.startup_settings(),
+                pid: protocol.backend_pid(session),
+                secret: RandomState::new().hash_one(self.accepted) as i32,
+            };
+            let key = (greeting.pid, greeting.secret);
+            let connection = Connection::new(greeting);
+            self.clients
+                .push(Client::new(stream, connection, self.accepted, session, key));
+            self.accepted += 1;
+        }
+    }
+
+    /// Meets one demand of a client's connection, and returns whether anything happened.
+    fn step(&mut self, index: usize) -> bool {
+        let client = &mut self.clients[index];
+        let Some(session) = client.session.filter(|_| !client.is_congested()) else {
+            return false;
+        };
+        let has_hung_up = client.has_hung_up;
+        match client.connection.poll() {
+            Some(Demand::Request(request)) => self.submit(index, session, request),
+            Some(Demand::Unsupported(sql, error)) => self.report_unsupported(&sql, &error),
+            Some(Demand::Cancel { pid, secret }) => {
+                self.end_session(index);
+                self.cancel((pid, secret));
+            }
+            Some(Demand::Close) => self.end_session(index),
+            None if has_hung_up => self.end_session(index),
+            None if self.engine.is_terminated(session) => {
+                // A terminated session answers with the error that ended it.
+                let progress = self.engine.submit(session, &Request::Batch("".into()));
+                self.record_progress(index, session, progress);
+                self.end_session(index);
+            }
+            None => {
+                if !self.engine.is_busy(session) && self.protocol().has_notifications(session) {
+                    let report = self.protocol().take_report(session);
+                    self.clients[index].connection.notify(&report.notifications);
+                }
+                return false;
+            }
+        }
+        true
+    }
+
+    fn submit(&mut self, index: usize, session: SessionId, request: ClientRequest) {
+        self.advance_clock();
+        let prepared = request.prepare(self.protocol());
+        let client = &mut self.clients[index];
+        if !std::mem::replace(&mut client.has_made_request, true)
+            && let Some(name) = client.connection.application_name()
+        {
+            self.engine.set_client_name(session, name);
+        }
+        client.request = Some(request);
+        let progress = self.engine.submit(session, &prepared);
+        self.record_progress(index, session, progress);
+        // A waiter gets its lock before a later request can compete for it.
+        self.apply_events();
+    }
+
+    fn cancel(&mut self, key: (i32, i32)) {
+        let is_target = |client: &Client| client.key == key && client.request.is_some();
+        if let Some(index) = self.clients.iter().position(is_target)
+            && let Some(session) = self.clients[index].session
+            && let Some(progress) = self.protocol().cancel(session)
+        {
+            self.record_progress(index, session, progress);
+        }
+    }
+
+    /// Applies all server events that are due, and returns whether there were any.
+    fn apply_events(&mut self) -> bool {
+        let mut has_applied = false;
+        while let Some((event, index, session)) = self.next_event() {
+            let progress = self.engine.apply_event(event);
+            self.record_progress(index, session, progress);
+            has_applied = true;
+        }
+        let now_micros = self.engine.now_micros();
+        for client in &mut self.clients {
+            client.deadlock_check_micros.take_if(|at| *at <= now_micros);
+        }
+        has_applied
+    }
+
+    /// Chooses the next event. As in PostgreSQL, a session checks for a deadlock once, when it has
+    /// waited for `deadlock_timeout`, and the first session to find the cycle is the victim.
+    fn next_event(&self) -> Option<(ServerEvent, usize, SessionId)> {
+        let mut events = Vec::new();
+        self.engine.pending(&mut events);
+        let events = events.into_iter().filter_map(|event| {
+            let (ServerEvent::Resume(session)
+            | ServerEvent::Continue(session)
+            | ServerEvent::Route(session, _)
+            | ServerEvent::Deadlock(session)
+            | ServerEvent::Expire(session)) = event;
+            let index = self
+                .clients
+                .iter()
+                .position(|client| client.session == Some(session))?;
+            Some((event, index, session))
+        });
+        let check_micros = |index: usize| self.clients[index].deadlock_check_micros;
+        let (deadlocks, others): (Vec<_>, Vec<_>) =
+            events.partition(|(event, ..)| matches!(event, ServerEvent::Deadlock(_)));
+        // If no session of a cycle has its check ahead of it, the cycle is broken at once.
+        let earliest = deadlocks
+            .into_iter()
+            .min_by_key(|(_, index, _)| check_micros(*index).unwrap_or(i64::MAX));
+        let is_due = |index| check_micros(index).is_none_or(|at| at <= self.engine.now_micros());
+        others
+            .first()
+            .copied()
+            .or(earliest.filter(|(_, index, _)| is_due(*index)))
+    }
+
+    fn record_progress(&mut self, index: usize, session: SessionId, progress: Progress) {
+        match progress {
+            Progress::Done(response) => self.complete(index, session, response),
+            Progress::Blocked | Progress::Paused => {
+                let at = self.engine.now_micros() + DEADLOCK_TIMEOUT_MICROS;
+                self.clients[index].deadlock_check_micros = Some(at);
+            }
+        }
+    }
+
+    fn complete(&mut self, index: usize, session: SessionId, response: Response) {
+        if let Some(request) = self.clients[index].request.take() {
+            if let Some(error) = response
+                .error()
+                .filter(|e| e.class == ErrorClass::Unsupported)
+            {
+                match &request {
+                    ClientRequest::Query(sql) => self.report_unsupported(sql, error),
+                    ClientRequest::Extended(step, _) => self.report_unsupported(&step.sql, error),
+                }
+            }
+            (self.observer)(Observation::Completed(LoggedRequest {
+                connection: self.clients[index].number,
+                request,
+                now_micros: self.engine.now_micros(),
+            }));
+        }
+        let report = self.protocol().take_report(session);
+        self.clients[index]
+            .connection
+            .complete(&ClientReply { response, report });
+    }
+
+    fn report_unsupported(&mut self, sql: &Arc<str>, error: &DbError) {
+        if self.reported.insert(Arc::clone(sql)) {
+            (self.observer)(Observation::Unsupported(Arc::clone(sql), error.clone()));
+        }
+    }
+
+    fn end_session(&mut self, index: usize) {
+        self.clients[index].request = None;
+        if let Some(session) = self.clients[index].session.take() {
+            self.close_session(session);
+        }
+    }
+
+    /// Sends a fatal error to every client, without using the engine.
+    fn disconnect_all(&mut self, error: &DbError) {
+        for client in &mut self.clients {
+            client.connection.terminate(error);
+            client.write();
+        }
+    }
+}

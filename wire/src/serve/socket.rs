@@ -1,0 +1,134 @@
+//! Non-blocking sockets that are reachable only from this machine.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::FileTypeExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+
+use rowlock_program::Endpoint;
+
+/// The port number in the name of a Unix socket. Clients assume it unless they are told another.
+const DEFAULT_PORT: u16 = 5432;
+
+/// A connected socket of either kind.
+pub(super) trait Stream: Read + Write + AsFd {}
+
+impl<T: Read + Write + AsFd> Stream for T {}
+
+/// A socket on which a [`Server`](super::Server) accepts connections.
+#[derive(Debug)]
+pub struct Listener(Socket);
+
+#[derive(Debug)]
+enum Socket {
+    Tcp(TcpListener, Endpoint),
+    /// The listener and the directory of its file.
+    Unix(UnixListener, PathBuf),
+}
+
+fn socket_file(directory: &Path) -> PathBuf {
+    directory.join(format!(".s.PGSQL.{DEFAULT_PORT}"))
+}
+
+impl Listener {
+    /// Listens on a TCP port of 127.0.0.1. Port 0 selects a free port.
+    ///
+    /// # Errors
+    /// Fails if the port is not available.
+    pub fn tcp(port: u16) -> io::Result<Listener> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+        listener.set_nonblocking(true)?;
+        let port = listener.local_addr()?.port();
+        Ok(Listener(Socket::Tcp(listener, Endpoint { port })))
+    }
+
+    /// Listens on a Unix socket in `directory`, with the file name that PostgreSQL uses. The file
+    /// is removed when the listener is dropped.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be created, or if another server listens on it.
+    pub fn unix(directory: &Path) -> io::Result<Listener> {
+        let directory = directory.canonicalize()?;
+        let file = socket_file(&directory);
+        // A server that was killed leaves its socket behind.
+        if file
+            .symlink_metadata()
+            .is_ok_and(|found| found.file_type().is_socket())
+            && UnixStream::connect(&file).is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused)
+        {
+            std::fs::remove_file(&file)?;
+        }
+        let listener = UnixListener::bind(file)?;
+        listener.set_nonblocking(true)?;
+        Ok(Listener(Socket::Unix(listener, directory)))
+    }
+
+    /// Returns the URL with which a client connects.
+    pub fn url(&self) -> String {
+        match &self.0 {
+            Socket::Tcp(_, endpoint) => endpoint.url(),
+            Socket::Unix(_, directory) => {
+                let bytes = directory.as_os_str().as_encoded_bytes().iter();
+                let host = bytes.map(|byte| match byte {
+                    b'-' | b'.' | b'_' => char::from(*byte).to_string(),
+                    _ if byte.is_ascii_alphanumeric() => char::from(*byte).to_string(),
+                    _ => format!("%{byte:02X}"),
+                });
+                let url = Endpoint { port: DEFAULT_PORT }.url();
+                url.replace(&Ipv4Addr::LOCALHOST.to_string(), &host.collect::<String>())
+            }
+        }
+    }
+
+    /// Returns the environment variables that direct common drivers to this socket.
+    pub fn environment(&self) -> Vec<(String, String)> {
+        let directory = match &self.0 {
+            Socket::Tcp(_, endpoint) => return endpoint.environment(),
+            Socket::Unix(_, directory) => directory,
+        };
+        let variables = Endpoint { port: DEFAULT_PORT }.environment().into_iter();
+        let variables = variables.filter_map(|(name, value)| match &*name {
+            "DATABASE_URL" => Some((name, self.url())),
+            "PGHOST" => Some((name, directory.display().to_string())),
+            // The JDBC driver cannot use a Unix socket.
+            "JDBC_DATABASE_URL" => None,
+            _ => Some((name, value)),
+        });
+        variables.collect()
+    }
+
+    pub(super) fn accept(&self) -> io::Result<Box<dyn Stream>> {
+        match &self.0 {
+            Socket::Tcp(listener, _) => {
+                let (stream, _) = listener.accept()?;
+                stream.set_nonblocking(true)?;
+                stream.set_nodelay(true)?;
+                Ok(Box::new(stream))
+            }
+            Socket::Unix(listener, _) => {
+                let (stream, _) = listener.accept()?;
+                stream.set_nonblocking(true)?;
+                Ok(Box::new(stream))
+            }
+        }
+    }
+}
+
+impl AsFd for Listener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match &self.0 {
+            Socket::Tcp(listener, _) => listener.as_fd(),
+            Socket::Unix(listener, _) => listener.as_fd(),
+        }
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        if let Socket::Unix(_, directory) = &self.0 {
+            let _ = std::fs::remove_file(socket_file(directory));
+        }
+    }
+}
