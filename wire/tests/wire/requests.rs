@@ -1,0 +1,165 @@
+//! The requests that a connection makes, without a socket.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::Index;
+use rowlock_engine::database::Progress;
+use rowlock_engine::protocol::{ClientReply, ClientRequest};
+use rowlock_wire::{Connection, Demand, Greeting};
+
+use crate::support::*;
+
+/// Feeds the chunks to a connection, and returns its demands and its output.
+fn drive<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Demand>, Vec<u8>) {
+    let mut engine = engine();
+    let session = engine.connect(None);
+    let protocol = engine.protocol().unwrap();
+    protocol.attach(session);
+    let mut connection = Connection::new(Greeting {
+        settings: protocol.startup_settings(),
+        pid: protocol.backend_pid(session),
+        secret: 0,
+    });
+    let mut demands = Vec::new();
+    for chunk in chunks {
+        connection.receive(chunk);
+        while let Some(demand) = connection.poll() {
+            if let Demand::Request(request) = &demand {
+                let request = request.prepare(engine.protocol().unwrap());
+                let Progress::Done(response) = engine.submit(session, &request) else {
+                    panic!("a single session is blocked");
+                };
+                let report = engine.protocol().unwrap().take_report(session);
+                connection.complete(&ClientReply { response, report });
+            }
+            demands.push(demand);
+        }
+    }
+    (demands, connection.take_output())
+}
+
+fn requests(parameters: &[&str], messages: &[Vec<u8>]) -> Vec<String> {
+    let (demands, _) = drive([&startup(0, parameters)[..], &messages.concat()]);
+    let summaries = demands.into_iter().map(|demand| match demand {
+        Demand::Request(ClientRequest::Query(sql)) => sql.to_string(),
+        Demand::Request(ClientRequest::Extended(step, _)) => {
+            format!("{:?}{}", step.action, if step.syncs { "!" } else { "" })
+        }
+        other => format!("{other:?}"),
+    });
+    summaries.collect()
+}
+
+#[test]
+fn handshakes_and_pings_need_no_request() {
+    let defaults = [
+        "client_encoding",
+        "'utf-8'",
+        "DateStyle",
+        "ISO",
+        "TimeZone",
+        "Etc/UTC",
+    ];
+    let pings = [
+        query(""),
+        query("/* ping */"),
+        statement("-- ping", &[]),
+        close("Sx"),
+        sync(),
+    ];
+    assert_eq!(requests(&defaults, &pings), [""; 0]);
+    assert_eq!(requests(&defaults, &[query("BEGIN")]), ["BEGIN"]);
+    let chosen = ["options", "-c search_path=a,B --lock-timeout=1s"];
+    assert_eq!(requests(&chosen, &pings), [""; 0]);
+    assert_eq!(
+        requests(&chosen, &[query("BEGIN"), query("END")]),
+        [
+            "SET lock_timeout = '1s'; SET search_path = 'a', 'b'",
+            "BEGIN",
+            "END"
+        ]
+    );
+}
+
+#[test]
+fn a_group_of_messages_is_one_request() {
+    let group = |types: &[u32]| {
+        let bind = bind_as("p", "s", &[&[0, 0, 0, 1]], [1, 1]);
+        let prepare = parse("s", "SELECT $1::int", types);
+        [
+            prepare,
+            bind,
+            describe("Pp"),
+            execute("p", 0),
+            close("Pp"),
+            sync(),
+        ]
+    };
+    assert_eq!(requests(&[], &group(&[23])), ["Execute!"]);
+    assert_eq!(requests(&[], &group(&[])), ["Describe", "Execute!"]);
+    let prepare = [parse("s", "SELECT 1", &[]), describe("Ss"), sync()];
+    assert_eq!(requests(&[], &prepare), ["Describe!"]);
+    let select = statement("SELECT 1", &[]);
+    assert_eq!(requests(&[], std::slice::from_ref(&select)), [""; 0]);
+    let flushed = [select, flush(), sync()];
+    assert_eq!(requests(&[], &flushed), ["Execute", "Sync!"]);
+    assert_eq!(
+        requests(&[], &[query("BEGIN"), flushed.concat()]),
+        ["BEGIN", "Execute"]
+    );
+}
+
+/// Generates the bytes of a client that sends valid messages in any order.
+fn conversation() -> impl Strategy<Value = Vec<u8>> {
+    let messages = vec![
+        query("BEGIN"),
+        query("ROLLBACK"),
+        query("COPY t FROM STDIN CSV; DEALLOCATE s"),
+        statement("COPY t FROM STDIN", &[]),
+        message(b'd', b"1\n"),
+        message(b'c', b""),
+        statement("INSERT INTO t VALUES ($1)", &["1"]),
+        statement("SELECT * FROM missing", &[]),
+        parse("s", "SELECT generate_series(1, $1::int)", &[]),
+        bind_as("p", "s", &[&[0, 0, 0, 3]], [1, 1]),
+        describe("Ss"),
+        describe("Pp"),
+        execute("p", 2),
+        close("Ss"),
+        close("Pp"),
+        flush(),
+        sync(),
+        sync(),
+    ];
+    vec(proptest::sample::select(messages), 0..30).prop_map(|messages| {
+        [
+            startup(0, &[]),
+            query("CREATE TABLE t (id int)"),
+            messages.concat(),
+            sync(),
+        ]
+        .concat()
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn requests_and_output_do_not_depend_on_reads(bytes in conversation(), size in 1..40_usize) {
+        prop_assert_eq!(drive(bytes.chunks(size)), drive([&bytes[..]]));
+    }
+
+    #[test]
+    fn damaged_input_is_handled_deterministically(
+        mut bytes in conversation(),
+        damage in vec((any::<Index>(), any::<u8>()), 1..4),
+    ) {
+        for (index, byte) in damage {
+            *index.get_mut(&mut bytes) = byte;
+        }
+        let whole = drive([&bytes[..]]);
+        prop_assert!(!whole.0.iter().rev().skip(1).any(|demand| *demand == Demand::Close));
+        prop_assert_eq!(drive(bytes.chunks(1)), whole);
+    }
+}
