@@ -42,8 +42,6 @@ pub(super) struct CopyOptions {
     has_header: bool,
     quote: u8,
     escape: u8,
-    /// The columns whose values are always quoted. `*` stands for all of them.
-    force_quote: Vec<Token>,
 }
 
 /// An option's name and the tokens of its value.
@@ -93,7 +91,7 @@ impl CopyOptions {
     fn new(direction: Direction, options: &[RawOption<'_>]) -> Result<CopyOptions, DbError> {
         let mut layout = Layout::Text;
         let (mut delimiter, mut null, mut quote, mut escape) = (None, None, None, None);
-        let (mut has_header, mut force_quote) = (false, Vec::new());
+        let mut has_header = false;
         for (name, tokens) in options {
             let value = tokens.first().and_then(Token::text);
             let lowercase = value.map(str::to_ascii_lowercase);
@@ -107,13 +105,12 @@ impl CopyOptions {
                 ("null", Some(_), _) => null = value,
                 ("header", None | Some("true" | "on" | "1"), _) => has_header = true,
                 ("header", Some("false" | "off" | "0"), _) => has_header = false,
-                ("force_quote", ..) if direction == Direction::Out => force_quote = tokens.to_vec(),
-                ("encoding", Some("utf8" | "utf-8"), _) | ("freeze", Some("false" | "off"), _) => {}
+                ("encoding", Some("utf8" | "utf-8"), _) => {}
                 _ => return Err(unsupported_option(name)),
             }
         }
         let is_csv = layout == Layout::Csv;
-        if !is_csv && (quote.is_some() || escape.is_some() || !force_quote.is_empty()) {
+        if !is_csv && (quote.is_some() || escape.is_some()) {
             let message = "COPY quoting options require CSV mode";
             return Err(DbError::postgres("0A000", message));
         }
@@ -130,7 +127,6 @@ impl CopyOptions {
             has_header,
             quote,
             escape: escape.unwrap_or(quote),
-            force_quote,
         })
     }
 
@@ -246,14 +242,8 @@ impl CopyOptions {
                     return self.null.clone().into_bytes();
                 }
                 let text = codec::text(value, &column.type_info);
-                let names_column = |token: &Token| {
-                    *token == Token::Symbol('*') || token.text() == Some(&column.name)
-                };
-                let is_end_marker = columns.len() == 1 && text == "\\.";
-                self.field(
-                    &text,
-                    is_end_marker || self.force_quote.iter().any(names_column),
-                )
+                // A line with only these characters would mark the end of the data.
+                self.field(&text, columns.len() == 1 && text == "\\.")
             });
             lines.push(self.line(fields.collect()));
         }
@@ -314,17 +304,6 @@ fn split_options(mut tokens: &[Token]) -> Vec<RawOption<'_>> {
         return options;
     }
     while let Some((name, mut rest)) = tokens.split_first() {
-        if name.is_word("force") && rest.first().is_some_and(|token| token.is_word("quote")) {
-            let list = &rest[1..];
-            let commas = list.iter().skip(1).step_by(2);
-            let commas = commas
-                .take_while(|token| **token == Token::Symbol(','))
-                .count();
-            let (columns, after) = list.split_at(list.len().min(2 * commas + 1));
-            options.push(("force_quote", columns));
-            tokens = after;
-            continue;
-        }
         if rest.first().is_some_and(|token| token.is_word("as")) {
             rest = &rest[1..];
         }

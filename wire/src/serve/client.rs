@@ -42,14 +42,14 @@ impl Client {
         stream: Box<dyn Stream>,
         connection: Connection,
         number: u32,
-        session: SessionId,
+        session: Option<SessionId>,
         key: (i32, i32),
     ) -> Client {
         Client {
             stream,
             connection,
             number,
-            session: Some(session),
+            session,
             key,
             request: None,
             has_made_request: false,

@@ -5,7 +5,7 @@
 mod client;
 mod socket;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, ExitStatus};
@@ -28,9 +28,6 @@ const TICK_MICROS: i64 = 10_000;
 
 /// PostgreSQL's default `deadlock_timeout`.
 const DEADLOCK_TIMEOUT_MICROS: i64 = 1_000_000;
-
-/// The maximum number of sessions. Further clients wait until one of them ends.
-const MAX_SESSIONS: usize = 200;
 
 /// The reason why a server could not start or continue.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +78,7 @@ pub enum Observation {
 }
 
 /// Serves `engine` on loopback while `command` runs, then terminates the remaining sessions. The
-/// command finds the server through [`Listener::environment`].
+/// command finds the server through [`Listener::configure`].
 ///
 /// # Errors
 /// Fails if the server or the command cannot be started, or if the engine panics.
@@ -109,6 +106,8 @@ pub struct Server<'a> {
     listener: Listener,
     observer: Box<dyn FnMut(Observation) + 'a>,
     clients: Vec<Client>,
+    /// The sessions that have ended, whose IDs are reused.
+    closed_sessions: VecDeque<SessionId>,
     accepted: u32,
     /// An instant, and the server's time at that instant.
     start: (Instant, i64),
@@ -127,7 +126,7 @@ impl fmt::Debug for Server<'_> {
 
 impl<'a> Server<'a> {
     /// Creates a server, and starts the clock of `engine` at the current time. The engine must not
-    /// have executed a statement.
+    /// have executed a statement. Running the server invalidates its marks.
     ///
     /// # Errors
     /// Fails if the engine does not implement the protocol.
@@ -147,6 +146,7 @@ impl<'a> Server<'a> {
             listener,
             observer: Box::new(observer),
             clients: Vec::new(),
+            closed_sessions: VecDeque::new(),
             accepted: 0,
             start: (Instant::now(), now_micros),
             reported: BTreeSet::new(),
@@ -160,7 +160,7 @@ impl<'a> Server<'a> {
     /// Returns the index and the error of each statement that is unsupported, up to and including
     /// the first that fails for another reason.
     pub fn set_up(&mut self, statements: &[&str]) -> Result<(), Vec<(usize, DbError)>> {
-        let session = self.open_session();
+        let session = self.open_session().map_err(|error| vec![(0, error)])?;
         let mut errors = Vec::new();
         for (index, sql) in statements.iter().enumerate() {
             self.advance_clock();
@@ -207,7 +207,7 @@ impl<'a> Server<'a> {
         })
     }
 
-    /// Serves clients while `command` runs with the variables of [`Listener::environment`].
+    /// Serves clients while `command` runs with the variables of [`Listener::configure`].
     ///
     /// # Errors
     /// Fails if the command cannot be started, or as [`run`](Self::run) does. In the second case,
@@ -215,10 +215,8 @@ impl<'a> Server<'a> {
     pub fn run_command(self, command: &mut Command) -> Result<ExitStatus, ServeError> {
         let name = command.get_program().to_string_lossy().into_owned();
         let failed = |error| ServeError::Command(name.clone(), error);
-        let mut child = command
-            .envs(self.listener.environment())
-            .spawn()
-            .map_err(failed)?;
+        self.listener.configure(command);
+        let mut child = command.spawn().map_err(failed)?;
         let outcome = self.run(|| !matches!(child.try_wait(), Ok(None)));
         // Give the command time to print the error that it has received.
         let stopped = Instant::now();
@@ -235,12 +233,14 @@ impl<'a> Server<'a> {
         self.engine.protocol().expect("checked by the constructor")
     }
 
-    fn open_session(&mut self) -> SessionId {
-        self.engine.connect(None)
+    fn open_session(&mut self) -> Result<SessionId, DbError> {
+        let closed = self.closed_sessions.pop_front();
+        self.protocol().accept(closed)
     }
 
     fn close_session(&mut self, session: SessionId) {
         self.engine.terminate(session);
+        self.closed_sessions.push_back(session);
     }
 
     fn real_now_micros(&self) -> i64 {
@@ -252,14 +252,6 @@ impl<'a> Server<'a> {
         if now_micros > self.engine.now_micros() {
             self.engine.set_now_micros(now_micros);
         }
-    }
-
-    fn has_room(&self) -> bool {
-        let sessions = self
-            .clients
-            .iter()
-            .filter(|client| client.session.is_some());
-        sessions.count() < MAX_SESSIONS
     }
 
     /// Waits until a socket is ready or a timer is due.
@@ -279,9 +271,7 @@ impl<'a> Server<'a> {
         };
         let mut sockets: Vec<PollFd<'_>> =
             self.clients.iter().filter_map(Client::interest).collect();
-        if self.has_room() {
-            sockets.push(PollFd::new(&self.listener, PollFlags::IN));
-        }
+        sockets.push(PollFd::new(&self.listener, PollFlags::IN));
         match rustix::event::poll(&mut sockets, Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
             Err(error) => Err(error.into()),
@@ -306,25 +296,36 @@ impl<'a> Server<'a> {
         }
         self.clients.iter_mut().for_each(Client::write);
         self.clients.retain(|client| !client.is_finished());
+        self.protocol().discard_history();
     }
 
     fn accept(&mut self) {
         // A connection that cannot be accepted has failed alone, or is retried in the next round.
-        while self.has_room()
-            && let Ok(stream) = self.listener.accept()
-        {
+        while let Ok(stream) = self.listener.accept() {
             let session = self.open_session();
+            let secret = RandomState::new().hash_one(self.accepted) as i32;
             let protocol = self.protocol();
-            protocol.attach(session);
-            let greeting = Greeting {
-                settings: protocol.startup_settings(),
-                pid: protocol.backend_pid(session),
-                secret: RandomState::new().hash_one(self.accepted) as i32,
-            };
-            let key = (greeting.pid, greeting.secret);
-            let connection = Connection::new(greeting);
-            self.clients
-                .push(Client::new(stream, connection, self.accepted, session, key));
+            let pid = session
+                .as_ref()
+                .map_or(0, |session| protocol.backend_pid(*session));
+            let settings = protocol.startup_settings();
+            let mut connection = Connection::new(Greeting {
+                settings,
+                pid,
+                secret,
+            });
+            match &session {
+                Ok(session) => protocol.attach(*session),
+                Err(error) => connection.terminate(error),
+            }
+            let client = Client::new(
+                stream,
+                connection,
+                self.accepted,
+                session.ok(),
+                (pid, secret),
+            );
+            self.clients.push(client);
             self.accepted += 1;
         }
     }

@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use rowlock_program::Endpoint;
 
@@ -82,21 +83,25 @@ impl Listener {
         }
     }
 
-    /// Returns the environment variables that direct common drivers to this socket.
-    pub fn environment(&self) -> Vec<(String, String)> {
-        let directory = match &self.0 {
-            Socket::Tcp(_, endpoint) => return endpoint.environment(),
-            Socket::Unix(_, directory) => directory,
-        };
-        let variables = Endpoint { port: DEFAULT_PORT }.environment().into_iter();
-        let variables = variables.filter_map(|(name, value)| match &*name {
-            "DATABASE_URL" => Some((name, self.url())),
-            "PGHOST" => Some((name, directory.display().to_string())),
+    /// Returns the port number. For a Unix socket, it is part of the file name.
+    pub fn port(&self) -> u16 {
+        match &self.0 {
+            Socket::Tcp(_, endpoint) => endpoint.port,
+            Socket::Unix(..) => DEFAULT_PORT,
+        }
+    }
+
+    /// Sets the environment variables that direct the drivers of `command` to this socket, as
+    /// [`Endpoint::configure`] does.
+    pub fn configure(&self, command: &mut Command) {
+        Endpoint { port: self.port() }.configure(command);
+        if let Socket::Unix(_, directory) = &self.0 {
+            command
+                .env("DATABASE_URL", self.url())
+                .env("PGHOST", directory);
             // The JDBC driver cannot use a Unix socket.
-            "JDBC_DATABASE_URL" => None,
-            _ => Some((name, value)),
-        });
-        variables.collect()
+            command.env_remove("JDBC_DATABASE_URL");
+        }
     }
 
     pub(super) fn accept(&self) -> io::Result<Box<dyn Stream>> {

@@ -59,8 +59,8 @@ fn csv_distinguishes_null_from_the_empty_string() {
             .contains("D(a,\"b\"\nc) D(NULL) D()")
     );
     assert_eq!(
-        client.query("COPY t TO STDOUT CSV HEADER DELIMITER E'\\t' FORCE QUOTE id"),
-        "H(0,2) d(id\tnote\n) d(\"1\"\t\"a,\"\"b\"\"\nc\"\n) d(\"2\"\t\n) d(\"3\"\t\"\"\n) c C(COPY 3) Z(I)"
+        client.query("COPY t TO STDOUT CSV HEADER DELIMITER E'\\t'"),
+        "H(0,2) d(id\tnote\n) d(1\t\"a,\"\"b\"\"\nc\"\n) d(2\t\n) d(3\t\"\"\n) c C(COPY 3) Z(I)"
     );
 }
 

@@ -47,8 +47,7 @@ impl TestServer {
     /// Starts a simulated server, for a test of behavior that a real one does not have.
     pub(crate) fn simulated() -> TestServer {
         let listener = Listener::tcp(0).unwrap();
-        let mut variables = listener.environment().into_iter();
-        let port = variables.find(|(name, _)| name == "PGPORT").unwrap().1;
+        let port = listener.port();
         let stop = Arc::new(AtomicBool::new(false));
         let is_stopped = Arc::clone(&stop);
         let thread = thread::Builder::new().stack_size(8 << 20).spawn(move || {
@@ -57,7 +56,7 @@ impl TestServer {
             server.run(|| is_stopped.load(Ordering::Relaxed)).unwrap();
         });
         TestServer {
-            port: port.parse().unwrap(),
+            port,
             database: "postgres".to_owned(),
             stop,
             thread: Some(thread.unwrap()),
