@@ -18,7 +18,8 @@
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
 //!   claim library maintains.
 //! * [`server_id`] describes the identifiers that a server assigns, such as process IDs.
-//! * [`sql_text`] splits a script into statements without parsing it.
+//! * [`sql_text`] splits a script into statements without parsing it, and [`psql_script`]
+//!   translates a script written for `psql` into plain SQL.
 //!
 //! The job queue, advisory-lock guard and retry code built on these traits is in `rowlock_claims`.
 
@@ -29,6 +30,7 @@ pub mod invariants;
 pub mod outcome;
 pub mod plan;
 pub mod preemption;
+pub mod psql_script;
 pub mod schedule;
 pub mod scope;
 pub mod server_id;

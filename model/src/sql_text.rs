@@ -38,18 +38,24 @@ pub fn skip_quoted_or_comment(sql: &str, at: usize, dialect: Dialect) -> Option<
 /// whitespace or a comment, and ends before the semicolon. Empty statements are omitted.
 ///
 /// A semicolon inside quotes, dollar quotes, comments or parentheses does not end a statement (as
-/// in PostgreSQL's `psqlscan.l`). In the other dialects, neither does one between the `BEGIN` and
+/// in PostgreSQL's `psqlscan.l`). Neither does one between the `BEGIN` and
 /// `END` of a stored program.
 pub fn statements(sql: &str, dialect: Dialect) -> Vec<Range<usize>> {
-    let found = scan(sql, dialect).into_iter();
+    let found = scan(sql, dialect, usize::MAX).into_iter();
     found.map(|statement| statement.tokens).collect()
 }
 
 /// Splits a script like [`statements`], but keeps the comments around each statement and its
 /// semicolon. A server's syntax error can depend on the semicolon.
 pub fn statements_verbatim(sql: &str, dialect: Dialect) -> Vec<&str> {
-    let found = scan(sql, dialect).into_iter();
+    let found = scan(sql, dialect, usize::MAX).into_iter();
     found.map(|statement| sql[statement.whole].trim()).collect()
+}
+
+/// Returns the length of a script's first statement, including its semicolon.
+pub(crate) fn first_statement(sql: &str, dialect: Dialect) -> usize {
+    let found = scan(sql, dialect, 1);
+    found.first().map_or(sql.len(), |first| first.whole.end)
 }
 
 /// The position of a statement in a script.
@@ -60,7 +66,8 @@ struct Extent {
     whole: Range<usize>,
 }
 
-fn scan(sql: &str, dialect: Dialect) -> Vec<Extent> {
+/// Finds the first `limit` statements.
+fn scan(sql: &str, dialect: Dialect, limit: usize) -> Vec<Extent> {
     let mut found = Vec::new();
     let mut boundary = 0;
     let mut start = None;
@@ -68,9 +75,12 @@ fn scan(sql: &str, dialect: Dialect) -> Vec<Extent> {
     let mut parentheses = 0usize;
     let mut body = ProgramTracker::default();
     let mut at = 0;
-    while at < sql.len() {
-        if dialect != Dialect::Postgres && !follows_word(sql, at) {
-            body.feed(&sql[at..]);
+    while at < sql.len() && found.len() < limit {
+        if !follows_word(sql, at) {
+            match dialect {
+                Dialect::Postgres => body.feed_postgres(&sql[at..]),
+                _ => body.feed(&sql[at..]),
+            }
         }
         if let Some(after) = skip_quoted_or_comment(sql, at, dialect) {
             if !is_comment(&sql[at..], dialect) {
@@ -126,6 +136,20 @@ enum ProgramTracker {
 impl ProgramTracker {
     fn is_open(&self) -> bool {
         matches!(self, ProgramTracker::Program(depth) if *depth > 0)
+    }
+
+    /// Like [`feed`](Self::feed) for PostgreSQL, whose only unquoted body is `BEGIN ATOMIC .. END`.
+    fn feed_postgres(&mut self, rest: &str) {
+        let first = word(rest);
+        let is = |keyword: &str| first.eq_ignore_ascii_case(keyword);
+        match self {
+            ProgramTracker::Program(depth) if is("CASE") => *depth += 1,
+            ProgramTracker::Program(depth) if is("END") => *depth -= 1,
+            _ if is("BEGIN") && word(rest[5..].trim_start()).eq_ignore_ascii_case("ATOMIC") => {
+                *self = ProgramTracker::Program(1);
+            }
+            _ => {}
+        }
     }
 
     /// Updates the state with the leading word of `rest`, if there is one.

@@ -23,6 +23,8 @@ pub struct HarnessError {
     pub message: String,
     /// Whether the server works, but cannot be made to follow the order of the schedule.
     pub cannot_force: bool,
+    /// The error of the setup, if it uses a feature that the simulator does not model.
+    pub unsupported_setup: Option<Box<rowlock_model::DbError>>,
 }
 
 impl HarnessError {
@@ -31,6 +33,17 @@ impl HarnessError {
         HarnessError {
             message: message.into(),
             cannot_force: false,
+            unsupported_setup: None,
+        }
+    }
+
+    /// Creates an error for a setup script that failed.
+    pub fn setup(error: rowlock_model::DbError) -> HarnessError {
+        let is_unsupported = error.class == rowlock_model::ErrorClass::Unsupported;
+        HarnessError {
+            message: format!("the setup failed: {error}"),
+            cannot_force: false,
+            unsupported_setup: is_unsupported.then(|| Box::new(error)),
         }
     }
 
@@ -41,6 +54,7 @@ impl HarnessError {
         HarnessError {
             message: reason.into(),
             cannot_force: true,
+            unsupported_setup: None,
         }
     }
 }

@@ -269,26 +269,7 @@ impl Harness for SimHarness {
         self.held.clear();
         self.pauses.clear();
         for script in setup {
-            let session = self.db.connect(None);
-            let done = self
-                .db
-                .submit(session, &Request::Batch(script.as_str().into()));
-            let error = match done {
-                Progress::Done(database::Response::Batch(Ok(batch))) => batch.error,
-                Progress::Done(database::Response::Batch(Err(error))) => Some(error),
-                Progress::Done(database::Response::Exec(_)) => {
-                    unreachable!("a script got a statement response")
-                }
-                Progress::Blocked | Progress::Paused => {
-                    Some(DbError::unsupported("a setup script that blocks", None))
-                }
-            };
-            if let Some(error) = error {
-                return Err(failure(format!("the setup failed: {error}")));
-            }
-            if !self.db.is_terminated(session) {
-                self.db.terminate(session);
-            }
+            rowlock_engine::setup::run(&mut self.db, script, setup).map_err(HarnessError::setup)?;
         }
         if let Some(plans) = &self.plans {
             self.db.use_plans(plans);

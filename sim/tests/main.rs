@@ -20,6 +20,7 @@ mod protocol;
 mod reductions;
 mod scenario_postgres;
 mod scenario_toy;
+mod schemas;
 mod settings;
 mod shuttle_tasks;
 mod specs;

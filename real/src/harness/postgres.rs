@@ -227,7 +227,11 @@ impl PostgresHarness {
             .await
             .map_err(with_context("cannot connect for the setup"))?;
         for script in setup {
-            super::run_setup_script(&mut session, script).await?;
+            let translation = rowlock_model::psql_script::translate(script, setup);
+            if let Some(problem) = translation.problems.first() {
+                return Err(HarnessError::setup(problem.clone()));
+            }
+            super::run_setup_script(&mut session, &translation.sql).await?;
         }
         session
             .close()

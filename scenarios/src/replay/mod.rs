@@ -71,6 +71,12 @@ pub enum ReplayError {
 
 impl From<HarnessError> for ReplayError {
     fn from(error: HarnessError) -> ReplayError {
+        if let Some(error) = error.unsupported_setup {
+            return ReplayError::ScriptFailed {
+                description: "the setup".to_owned(),
+                error: *error,
+            };
+        }
         match error.cannot_force {
             true => ReplayError::CannotForce(error.message),
             false => ReplayError::Harness(error),

@@ -301,6 +301,11 @@ pub trait Configure {
     /// maintains the data, or if a statement that reads the views is prepared.
     fn enable_system_views(&mut self);
 
+    /// Declares whether the following statements belong to the setup. The server then assumes that
+    /// their rows satisfy the types and constraints that it does not model, where it would report a
+    /// checked statement as unsupported.
+    fn set_loading(&mut self, _is_loading: bool) {}
+
     /// Returns whether statements have preemption points.
     fn is_preemptible(&self) -> bool;
 

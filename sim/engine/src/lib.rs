@@ -11,6 +11,7 @@
 //! * [`setting`] classifies the settings that a server accepts.
 //! * [`hash`] implements the SQL hash functions whose exact values programs rely on.
 //! * [`json`], [`like`] and [`calendar`] hold the parts of SQL functions that all dialects share.
+//! * [`setup`] runs the setup scripts of a test.
 //! * [`splitmix`] generates reproducible pseudorandom values.
 //! * [`stamp`] provides version stamps for data derived from a state.
 //! * [`pooler`] multiplexes client transactions onto server sessions.
@@ -26,6 +27,7 @@ pub mod preemption;
 pub mod protocol;
 pub mod server_ids;
 pub mod setting;
+pub mod setup;
 pub mod splitmix;
 pub mod stamp;
 pub mod trace;

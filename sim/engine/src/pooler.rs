@@ -551,6 +551,10 @@ impl<D: Poolable> Configure for Pooler<D> {
         false
     }
 
+    fn set_loading(&mut self, is_loading: bool) {
+        self.db.set_loading(is_loading);
+    }
+
     fn enable_system_views(&mut self) {
         self.db.enable_system_views();
     }

@@ -6,16 +6,13 @@ use std::future::Future;
 use std::hash::Hash;
 use std::ops::ControlFlow;
 
-use rowlock_engine::database::{
-    Abstraction, BoxedEngine, Engine, MemoMode, Progress as EngineProgress, Request, Response,
-    StatementId,
-};
+use rowlock_engine::database::{Abstraction, BoxedEngine, Engine, MemoMode, StatementId};
 use rowlock_engine::trace::TraceLevel;
 use rowlock_model::plan::{PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Limits, Verdict, Violation};
-use rowlock_model::{DbError, Dialect, Guarantee, Isolation};
+use rowlock_model::{Dialect, Guarantee, Isolation};
 
 use crate::error::ExploreError;
 use crate::memo::Memoized;
@@ -484,7 +481,7 @@ impl Explorer {
             Ok(Err(Exploration::new(verdict, scope)))
         };
         for sql in &self.setup {
-            if let Err(abort) = run_setup(&mut self.db, sql) {
+            if let Err(abort) = run_setup(&mut self.db, sql, &self.setup) {
                 return conclude(abort, scope);
             }
         }
@@ -590,21 +587,8 @@ fn without_details(exploration: Exploration) -> DetailedExploration {
 }
 
 /// Runs a setup script in a dedicated session.
-fn run_setup(db: &mut BoxedEngine, sql: &str) -> Result<(), PathAbort> {
-    let session = db.connect(None);
-    let error = match db.submit(session, &Request::Batch(sql.into())) {
-        EngineProgress::Done(Response::Batch(Ok(batch))) => batch.error,
-        EngineProgress::Done(Response::Batch(Err(error)) | Response::Exec(Err(error))) => {
-            Some(error)
-        }
-        EngineProgress::Done(Response::Exec(Ok(_))) => None,
-        EngineProgress::Blocked | EngineProgress::Paused => {
-            Some(DbError::unsupported("a setup script that blocks", None))
-        }
-    };
-    if !db.is_terminated(session) {
-        db.terminate(session);
-    }
+fn run_setup(db: &mut BoxedEngine, sql: &str, setup: &[String]) -> Result<(), PathAbort> {
+    let error = rowlock_engine::setup::run(db, sql, setup).err();
     // Time that elapsed during setup does not count against the processes.
     let now = db.now_micros();
     db.set_now_micros(now);

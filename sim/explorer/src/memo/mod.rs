@@ -215,6 +215,10 @@ impl Configure for Memoized {
         self.0.borrow().db.counts_found_rows()
     }
 
+    fn set_loading(&mut self, is_loading: bool) {
+        self.0.get_mut().change(|db| db.set_loading(is_loading));
+    }
+
     fn enable_system_views(&mut self) {
         self.0.get_mut().configure(|db| db.enable_system_views());
     }

@@ -636,6 +636,11 @@ impl Configure for Postgres {
         false
     }
 
+    fn set_loading(&mut self, is_loading: bool) {
+        let edit = crate::storage::catalog::Edit::Loading(is_loading);
+        self.store.catalog_mut().publish(&edit);
+    }
+
     fn enable_system_views(&mut self) {
         self.store.track_views();
     }

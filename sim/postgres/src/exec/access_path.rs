@@ -4,9 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use rowlock_model::Value;
-use rowlock_sql_postgres::plan::catalog::{
-    Catalog as _, EnumType, Index, IndexKey, IndexMethod, Table,
-};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, EnumType, Index, IndexKey, Table};
 use rowlock_sql_postgres::plan::cost::{
     AccessPaths, BestPath, PlannerInput, ScanKind, ScanRequirements,
 };
@@ -206,7 +204,7 @@ impl Exec<'_> {
             ScanKind::Index { path, backward } => {
                 let path = &paths.index_paths[path];
                 let index = &table.indexes[path.index];
-                if index.method == IndexMethod::BTree {
+                if index.is_ordered() {
                     self.note_index_read(table);
                     let keys = &path.keys;
                     return self

@@ -362,7 +362,9 @@ fn costed_candidates(table: &Table, paths: &AccessPaths, finds_one_row: bool) ->
 fn index_order(table: &Table, index: usize, backward: bool) -> ScanOrder {
     match table.indexes[index].method {
         IndexMethod::BTree => ScanOrder::Index { index, backward },
-        IndexMethod::Hash { .. } | IndexMethod::Gin { .. } => ScanOrder::Chains,
+        IndexMethod::Hash { .. } | IndexMethod::Gin { .. } | IndexMethod::Unsearched(_) => {
+            ScanOrder::Chains
+        }
     }
 }
 

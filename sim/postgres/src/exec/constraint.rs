@@ -19,6 +19,7 @@ impl Exec<'_> {
         outer: OuterScope<'_>,
     ) -> Result<Row, Stop> {
         self.compute_generated(table, &mut row, outer)?;
+        self.check_domains(table, &row, true)?;
         let row: Row = row.into();
         if table.partition.is_some() {
             self.check_partition_constraint(table, &row)?;

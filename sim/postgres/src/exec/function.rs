@@ -71,6 +71,7 @@ impl Exec<'_> {
             }
             F::NextVal => self.next_value(text(args, 0)),
             F::CurrVal => self.current_value(text(args, 0)),
+            F::Unmodeled => Err(DbError::unsupported(text(args, 0), None).into()),
             F::LastVal => self.last_value(),
             F::SetVal => self.set_value(
                 text(args, 0),
@@ -257,6 +258,10 @@ impl Exec<'_> {
 
     fn next_value(&mut self, name: &str) -> Result<Value, Stop> {
         let sequence = self.open_sequence(name)?;
+        if sequence.cache != 1 && !self.schema.is_loading {
+            let feature = format!("sequence {} (a sequence cache)", sequence.name);
+            return Err(DbError::unsupported(feature, None).into());
+        }
         let modes = self.context.modes;
         self.run.once_value(|| {
             if modes.read_only {

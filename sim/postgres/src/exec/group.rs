@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use rowlock_model::{DbError, Value};
-use rowlock_sql_postgres::plan::catalog::{IndexMethod, Table};
+use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::expr::{
     self, Accumulator, Aggregate, AggregateFunction, Expr, Window, WindowFunction,
 };
@@ -50,7 +50,7 @@ fn min_max_index(table: &Table, aggregate: &Aggregate) -> Option<(RelId, bool)> 
     };
     let leads = |index: &&rowlock_sql_postgres::plan::catalog::Index| {
         index.predicate.is_none()
-            && index.method == IndexMethod::BTree
+            && index.is_ordered()
             && index.keys.first().and_then(|key| key.column) == Some(*column as usize)
     };
     let index = table.indexes.iter().find(leads)?;

@@ -51,6 +51,9 @@ impl PlanInfo {
             PlanKind::Ddl(ddl) => {
                 if let Ddl::CreateTable {
                     fill: Some(query), ..
+                }
+                | Ddl::Refresh {
+                    fill: Some(query), ..
                 } = &**ddl
                 {
                     walk::query(&mut analyzer, query);

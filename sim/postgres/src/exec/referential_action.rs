@@ -174,6 +174,10 @@ impl Exec<'_> {
     ) -> Result<Vec<VersionId>, Stop> {
         let index = child.indexes.iter().find(|index| {
             index.predicate.is_none()
+                && !matches!(
+                    index.method,
+                    rowlock_sql_postgres::plan::catalog::IndexMethod::Unsearched(_)
+                )
                 && index
                     .keys
                     .first()

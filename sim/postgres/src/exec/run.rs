@@ -29,6 +29,7 @@ impl Exec<'_> {
             self.lock_views();
         }
         for lock in &plan.locks {
+            self.check_materialized(lock)?;
             self.lock_relation(lock.table.id, lock_mode(lock.mode))?;
         }
         for lock in plan.locks.iter().filter(|lock| lock.locks_indexes) {

@@ -319,6 +319,9 @@ impl Exec<'_> {
                 let feature = "a table with a GIN index on jsonb at SERIALIZABLE";
                 return Err(DbError::unsupported(feature, None).into());
             }
+            if let Some(table) = found {
+                reject_unsearched_indexes(table)?;
+            }
             self.store
                 .ssi_scan(self.run, &self.snapshot, table, items)?;
         }
@@ -499,4 +502,22 @@ impl Exec<'_> {
             None => panic!("table {id:?} was dropped but is still referenced"),
         }
     }
+}
+
+/// Rejects a sequential scan at SERIALIZABLE for which the server might use an index instead, and
+/// so take finer predicate locks.
+fn reject_unsearched_indexes(table: &Table) -> Result<(), DbError> {
+    for index in &table.indexes {
+        let is_readable = |column: usize| table.columns[column].unmodeled.is_none();
+        if let IndexMethod::Unsearched(method) = index.method
+            && index
+                .keys
+                .iter()
+                .any(|key| key.column.is_none_or(is_readable))
+        {
+            let feature = format!("the {method} index {} at SERIALIZABLE", index.name);
+            return Err(DbError::unsupported(feature, None));
+        }
+    }
+    Ok(())
 }

@@ -140,6 +140,8 @@ impl Exec<'_> {
         if table.triggers.is_empty() {
             return Ok(Some(new));
         }
+        // The server checks a domain when it computes the value, before any trigger.
+        self.check_domains(table, &new, false)?;
         let mut new: Row = new.into();
         for trigger in matching_triggers(table, Timing::Before, true, action, set) {
             let firing = TriggerContext {

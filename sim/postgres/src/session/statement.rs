@@ -287,7 +287,7 @@ impl Postgres {
                 self.send_notices(session, &result.notices);
                 result
             }
-            StatementKind::Data(_) | StatementKind::Do(_) => {
+            StatementKind::Data(_) | StatementKind::Do(_) | StatementKind::Schema(_) => {
                 self.run_data_statement(session, parsed, args, attempt)?
             }
         };
@@ -305,7 +305,7 @@ impl Postgres {
         if attempt.fresh && self.store.session(session).block == BlockState::Failed {
             let accepted = match &parsed.statement.kind {
                 StatementKind::Control(c) => control::is_allowed_in_failed_transaction(c),
-                StatementKind::Data(_) | StatementKind::Do(_) => false,
+                StatementKind::Data(_) | StatementKind::Do(_) | StatementKind::Schema(_) => false,
             };
             if !accepted {
                 return Err(errors::transaction_aborted().into());

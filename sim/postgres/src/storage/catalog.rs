@@ -16,12 +16,13 @@ use rowlock_model::PostgresVersion;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_postgres::parse::control::Privilege;
 use rowlock_sql_postgres::plan::catalog::{
-    self, EnumType, Relation, RelationId, Sequence, TEMPORARY, Table,
+    self, Domain, EnumType, Relation, RelationId, Sequence, TEMPORARY, Table,
 };
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 use rowlock_sql_postgres::plan::types::composite::RowType;
 use rowlock_sql_postgres::plan::types::{EnumId, Type};
+use rowlock_sql_postgres::plan::unmodeled::Unmodeled;
 
 use crate::{Object, RelId};
 
@@ -48,6 +49,12 @@ pub(crate) struct Schema {
     pub(crate) roles: BTreeMap<Arc<str>, bool>,
     /// The table privileges granted to roles.
     pub(crate) grants: BTreeSet<(RelationId, Arc<str>, Privilege)>,
+    /// The domains.
+    pub(crate) domains: Vec<Arc<Domain>>,
+    /// The unmodeled objects that do not belong to a table.
+    pub(crate) unmodeled: Vec<Arc<Unmodeled>>,
+    /// Whether the setup is running.
+    pub(crate) is_loading: bool,
 }
 
 /// A single schema change.
@@ -71,6 +78,12 @@ pub(crate) enum Edit {
     Role(Arc<str>, Option<bool>),
     /// Grants (`true`) or revokes (`false`) a table privilege.
     Grant(RelationId, Arc<str>, Privilege, bool),
+    /// Adds a domain.
+    Domain(Arc<Domain>),
+    /// Adds (`true`) or removes (`false`) an unmodeled object.
+    Unmodeled(Arc<Unmodeled>, bool),
+    /// Marks the start (`true`) or the end (`false`) of the setup.
+    Loading(bool),
     /// Removes a table or a sequence.
     Drop(RelationId),
     /// Removes an enum type.
@@ -140,6 +153,7 @@ impl Schema {
             }
             Edit::Namespace(name, None) => {
                 self.schemas.remove(name);
+                self.domains.retain(|domain| domain.schema != *name);
             }
             Edit::Table(table) => {
                 self.tables.insert(table.id, Arc::clone(table));
@@ -171,6 +185,14 @@ impl Schema {
             Edit::Grant(table, role, privilege, false) => {
                 self.grants.remove(&(*table, Arc::clone(role), *privilege));
             }
+            Edit::Domain(domain) => self.domains.push(Arc::clone(domain)),
+            Edit::Unmodeled(object, true) => self.unmodeled.push(Arc::clone(object)),
+            Edit::Unmodeled(object, false) => {
+                if let Some(at) = self.unmodeled.iter().position(|o| o == object) {
+                    self.unmodeled.remove(at);
+                }
+            }
+            Edit::Loading(is_loading) => self.is_loading = *is_loading,
             Edit::Drop(id) => {
                 self.grants.retain(|(table, ..)| table != id);
                 self.tables.remove(id);
@@ -220,6 +242,7 @@ impl Schema {
         use catalog::Catalog as _;
         let mut tables = self.tables.values();
         self.enum_type(Some(schema), name).is_some()
+            || self.domain(Some(schema), name).is_some()
             || tables.any(|table| &*table.name == name && &*table.schema == schema)
     }
 
@@ -382,6 +405,26 @@ impl catalog::Catalog for Schema {
         self.routines.get(&id).map(Arc::clone)
     }
 
+    fn all_tables(&self) -> Vec<Arc<Table>> {
+        self.tables.values().map(Arc::clone).collect()
+    }
+
+    fn domain(&self, schema: Option<&str>, name: &str) -> Option<Arc<Domain>> {
+        self.search_schemas(schema, |schema| {
+            let mut domains = self.domains.iter();
+            let found = domains.find(|d| &*d.name == name && &*d.schema == schema);
+            found.map(Arc::clone)
+        })
+    }
+
+    fn unmodeled(&self) -> &[Arc<Unmodeled>] {
+        &self.unmodeled
+    }
+
+    fn is_loading(&self) -> bool {
+        self.is_loading
+    }
+
     fn extension(&self, name: &str) -> bool {
         self.extensions.contains(name)
     }
@@ -522,6 +565,11 @@ impl Catalog {
         !self.overlays.is_empty() && self.overlays.contains_key(&session)
     }
 
+    /// Returns whether another session's open transaction has changed the schema.
+    pub(crate) fn has_foreign_edits(&self, session: SessionId) -> bool {
+        self.overlays.keys().any(|other| *other != session)
+    }
+
     /// Transfers the uncommitted schema changes of one session to another.
     pub(crate) fn transfer_edits(&mut self, from: SessionId, to: SessionId) {
         if let Some(overlay) = self.overlays.remove(&from) {
@@ -539,6 +587,11 @@ impl Catalog {
             committed.apply(edit);
             if let Some(row) = edit.row() {
                 *self.changes.entry(row).or_default() += 1;
+            }
+        }
+        for labels in committed.enums.values_mut() {
+            if !labels.uncommitted.is_empty() {
+                Arc::make_mut(labels).uncommitted.clear();
             }
         }
         self.committed_changed();

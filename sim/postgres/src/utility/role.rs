@@ -11,7 +11,9 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Notice, QueryResult};
 use rowlock_sql_postgres::parse::control::{Privilege, RelationName};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
 use rowlock_sql_postgres::plan::ddl::Ddl;
+use rowlock_sql_postgres::plan::unmodeled::{ObjectKind, Unmodeled};
 use rowlock_sql_postgres::plan::{PlanKind, TableLock};
 
 use crate::session::state::WaitReason;
@@ -27,8 +29,17 @@ const PUBLIC_ROLE: &str = "public";
 
 impl Schema {
     /// Returns whether a role is a superuser.
-    fn is_superuser(&self, role: &str) -> bool {
+    pub(crate) fn is_superuser(&self, role: &str) -> bool {
         role == SUPERUSER || self.roles.get(role) == Some(&true)
+    }
+
+    /// Rejects a statement of a role that is not a superuser if its privileges are not known.
+    fn check_privileges_modeled(&self) -> Result<(), DbError> {
+        let mut objects = self.unmodeled.iter();
+        match objects.find(|object| object.kind == ObjectKind::Privileges) {
+            Some(object) => Err(DbError::unsupported(object, None)),
+            None => Ok(()),
+        }
     }
 
     fn has_privilege(&self, role: &str, table: RelId, privilege: Privilege) -> bool {
@@ -68,6 +79,9 @@ impl crate::Store {
                 .iter()
                 .all(|p| schema.has_privilege(&role, lock.table.id, *p))
         };
+        if !schema.is_superuser(&role) {
+            schema.check_privileges_modeled()?;
+        }
         let is_ddl = matches!(planned.plan.kind, PlanKind::Ddl(_));
         if schema.is_superuser(&role) || (!is_ddl && planned.plan.locks.iter().all(is_granted)) {
             return Ok(());
@@ -98,6 +112,7 @@ impl Postgres {
             return Ok(());
         };
         let schema = self.schema(session);
+        schema.check_privileges_modeled()?;
         if let PlanKind::Ddl(ddl) = &planned.plan.kind {
             let Ddl::Truncate { tables, .. } = &**ddl else {
                 return self.reject_if_not_superuser(session, "schema changes");
@@ -263,6 +278,15 @@ impl Postgres {
         let schema = self.schema(session);
         let mut edits = Vec::new();
         for table in tables {
+            if let Some(Relation::Table(view)) =
+                schema.relation(table.schema.as_deref(), &table.name)
+                && view.view.is_some()
+            {
+                let (kind, reason) = (ObjectKind::Privileges, "privileges on views");
+                let object = Unmodeled::new(kind, "", &format!("view {}", view.name), reason);
+                edits.push(Edit::Unmodeled(Arc::new(object), true));
+                continue;
+            }
             let table = self.resolve_table(session, table)?;
             for role in roles {
                 let is_known = &**role == PUBLIC_ROLE || schema.has_role(role);

@@ -73,7 +73,7 @@ fn apply_changes(
             SequenceChange::Start(value) => new.start = *value,
             SequenceChange::Restart(value) => restart = Some(*value),
             SequenceChange::Cycle(cycle) => new.cycle = *cycle,
-            SequenceChange::Cache => {}
+            SequenceChange::Cache => new.cache = 1,
         }
     }
     let (least, greatest) = bounds(new.ty);

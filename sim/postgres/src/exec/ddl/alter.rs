@@ -6,6 +6,7 @@ use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Check, Column, ForeignKey, Sequence, Table};
 use rowlock_sql_postgres::plan::ddl::AlterTable;
 use rowlock_sql_postgres::plan::expr;
+use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
 use super::{EMPTY_SCOPE, resolve_foreign_key};
 use crate::exec::bound::BoundRow;
@@ -16,7 +17,7 @@ use crate::{RelId, errors};
 
 /// Returns whether an action makes the server rewrite the whole table (manual, `ALTER TABLE`,
 /// "Notes").
-pub(super) fn requires_rewrite(action: &AlterTable) -> bool {
+fn requires_rewrite(action: &AlterTable) -> bool {
     match action {
         AlterTable::SetType { rewrites, .. } => *rewrites,
         AlterTable::AddColumn { column, .. } => has_per_row_value(column),
@@ -31,6 +32,16 @@ fn has_per_row_value(column: &Column) -> bool {
             .default
             .as_ref()
             .is_some_and(crate::exec::walk::is_volatile)
+}
+
+fn rename_column(table: &mut Table, column: usize, name: &Arc<str>) {
+    let old = std::mem::replace(&mut table.columns[column].name, Arc::clone(name));
+    for object in table.unmodeled.iter_mut().map(Arc::make_mut) {
+        let names = object.columns.iter_mut().chain(&mut object.leading);
+        names
+            .filter(|n| **n == old)
+            .for_each(|n| *n = Arc::clone(name));
+    }
 }
 
 impl Exec<'_> {
@@ -52,7 +63,23 @@ impl Exec<'_> {
         Ok(())
     }
 
-    pub(super) fn alter(&mut self, mut table: Table, action: &AlterTable) -> Result<(), Stop> {
+    /// Executes `ALTER TABLE`.
+    pub(super) fn alter_table(&mut self, id: RelId, actions: &[AlterTable]) -> Result<(), Stop> {
+        for action in actions {
+            let table = Table::clone(&self.table(id));
+            self.alter(table, action)?;
+        }
+        if actions.iter().any(requires_rewrite) {
+            let table = self.table(id);
+            for index in &table.indexes {
+                self.check_unique(&table, index)?;
+            }
+            self.rewrite_table(id)?;
+        }
+        Ok(())
+    }
+
+    fn alter(&mut self, mut table: Table, action: &AlterTable) -> Result<(), Stop> {
         if let AlterTable::DropColumn { .. }
         | AlterTable::SetType { .. }
         | AlterTable::RenameColumn { .. }
@@ -104,16 +131,7 @@ impl Exec<'_> {
                 }
             }
             AlterTable::Validate { name, .. } => {
-                let at = table.foreign_keys.iter().position(|key| key.name == *name);
-                if let Some(at) = at.filter(|at| !table.foreign_keys[*at].validated) {
-                    self.validate_foreign_key(&table, &table.foreign_keys[at])?;
-                    table.foreign_keys[at].validated = true;
-                }
-                let at = table.checks.iter().position(|check| check.name == *name);
-                if let Some(at) = at.filter(|at| !table.checks[*at].validated) {
-                    self.validate_check(&table, &table.checks[at])?;
-                    table.checks[at].validated = true;
-                }
+                self.validate_constraint(&mut table, name)?;
             }
             AlterTable::DropConstraint { name, cascade } => {
                 self.drop_constraint(&mut table, name, *cascade)?;
@@ -141,9 +159,13 @@ impl Exec<'_> {
                 declared,
                 value,
                 rewrites,
+                is_constrained,
                 default,
             } => {
-                self.set_type(&mut table, *column, value, *rewrites)?;
+                self.set_type(&mut table, *column, value, *rewrites, *is_constrained)?;
+                let keys = table.indexes.iter_mut().flat_map(|index| &mut index.keys);
+                keys.filter(|key| key.column == Some(*column))
+                    .for_each(|key| key.ty = declared.ty);
                 table.columns[*column].declared = *declared;
                 table.columns[*column].default = default.clone();
             }
@@ -157,9 +179,22 @@ impl Exec<'_> {
                 table.checks.sort_by(|a, b| a.name.cmp(&b.name));
             }
             AlterTable::SetFillFactor(factor) => table.fillfactor = Some(*factor),
-            AlterTable::RenameColumn { column, name } => {
-                table.columns[*column].name = Arc::clone(name);
+            AlterTable::RenameColumn { column, name } => rename_column(&mut table, *column, name),
+            AlterTable::AddIdentity {
+                column,
+                identity,
+                sequence,
+                default,
+            } => {
+                self.check_relation_exists(&sequence.schema, &sequence.name, false)?;
+                self.create_sequence(sequence, Some((table.id, *column)));
+                let column = &mut table.columns[*column];
+                column.identity = Some(*identity);
+                column.sequence = Some(Arc::clone(&sequence.name));
+                column.default.clone_from(default);
             }
+            AlterTable::AddUnmodeled(object) => self.add_unmodeled(&mut table, object)?,
+            AlterTable::DropUnmodeled(object) => table.unmodeled.retain(|o| o != object),
             AlterTable::RenameTable { name } => {
                 self.check_relation_exists(&table.schema, name, false)?;
                 self.reserve_name(NewName::Relation(&table.schema, name))?;
@@ -167,6 +202,20 @@ impl Exec<'_> {
             }
         }
         self.edit(Edit::Table(Arc::new(table)));
+        Ok(())
+    }
+
+    fn validate_constraint(&mut self, table: &mut Table, name: &Arc<str>) -> Result<(), Stop> {
+        let at = table.foreign_keys.iter().position(|key| key.name == *name);
+        if let Some(at) = at.filter(|at| !table.foreign_keys[*at].validated) {
+            self.validate_foreign_key(table, &table.foreign_keys[at])?;
+            table.foreign_keys[at].validated = true;
+        }
+        let at = table.checks.iter().position(|check| check.name == *name);
+        if let Some(at) = at.filter(|at| !table.checks[*at].validated) {
+            self.validate_check(table, &table.checks[at])?;
+            table.checks[at].validated = true;
+        }
         Ok(())
     }
 
@@ -230,6 +279,9 @@ impl Exec<'_> {
                 )
                 .into());
             }
+            if column.domain.is_some() && self.store.live(Some(self.session), version) {
+                self.check_domains(&table, &[&row[..], &[value.clone()]].concat(), true)?;
+            }
             values.push(value);
         }
         let mut values = values.into_iter();
@@ -242,6 +294,15 @@ impl Exec<'_> {
     }
 
     fn drop_column(&mut self, table: &mut Table, column: usize) -> Result<(), Stop> {
+        let name = Arc::clone(&table.columns[column].name);
+        table.unmodeled.retain(|object| match object.kind {
+            ObjectKind::Generated => object.name != name,
+            _ => object.columns != [Arc::clone(&name)],
+        });
+        // The server drops the checks that read the column.
+        let reads =
+            |check: &Check| crate::exec::walk::columns_of_row(&check.expr).contains(&column);
+        table.checks.retain(|check| !reads(check));
         table.columns[column].dropped = true;
         table.columns[column].not_null = false;
         table.columns[column].default = None;
@@ -266,6 +327,7 @@ impl Exec<'_> {
         column: usize,
         value: &expr::Expr,
         rewrites: bool,
+        is_constrained: bool,
     ) -> Result<(), Stop> {
         let items = self.store.scan(table.id);
         let mut rows = Vec::with_capacity(items.len());
@@ -277,6 +339,13 @@ impl Exec<'_> {
                 // The rewrite discards this version, so it is never read again.
                 false => Value::Null,
             };
+            if self.store.live(Some(self.session), version) && new[column] != row[column] {
+                let is_required = table.columns[column].not_null && new[column].is_null();
+                if is_constrained || is_required {
+                    let feature = "a change of type that alters the values of a constrained column";
+                    return Err(DbError::unsupported(feature, None).into());
+                }
+            }
             rows.push(new.into());
         }
         let mut rows = rows.into_iter();

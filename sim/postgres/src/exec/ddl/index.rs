@@ -129,7 +129,7 @@ impl Exec<'_> {
     }
 
     /// Returns 23505 if the index is unique and the existing rows contain a duplicate key.
-    fn check_unique(&mut self, table: &Table, index: &Index) -> Result<(), Stop> {
+    pub(super) fn check_unique(&mut self, table: &Table, index: &Index) -> Result<(), Stop> {
         if !index.unique {
             return Ok(());
         }

@@ -6,8 +6,10 @@ use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl};
 use rowlock_sql_postgres::plan::descendants;
 use rowlock_sql_postgres::plan::partition::Bound as PartitionBound;
+use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
 use crate::storage::catalog::Schema;
+use crate::utility::control::lock_mode;
 use crate::{LockMode, RelId};
 
 /// Returns the tables that a DDL statement locks before it does anything else, with their lock
@@ -67,7 +69,19 @@ pub(in crate::exec) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode
         }
         Ddl::Comment { table } => vec![(table.id, LockMode::ShareUpdateExclusive)],
         Ddl::DropSchemas { names, .. } => super::schema::locks(names, schema),
-        Ddl::CreateSequence { .. }
+        Ddl::Group(steps) => steps.iter().flat_map(|step| locks(step, schema)).collect(),
+        Ddl::Lock { relation, mode } => vec![(*relation, lock_mode(*mode))],
+        // The server locks only the index. This mode excludes other DDL on its table, but no query.
+        Ddl::RenameIndex { table, .. } => vec![(table.id, LockMode::ShareUpdateExclusive)],
+        Ddl::AttachIndex { table, .. } => vec![(table.id, LockMode::Share)],
+        Ddl::ReplaceSequence(sequence) => vec![(sequence.id, LockMode::ShareRowExclusive)],
+        Ddl::Refresh { .. }
+        | Ddl::SetOwner { .. }
+        | Ddl::RenameEnum(_)
+        | Ddl::CreateDomain(_)
+        | Ddl::AddUnmodeled(_)
+        | Ddl::DropUnmodeled(_)
+        | Ddl::CreateSequence { .. }
         | Ddl::CreateExtension { .. }
         | Ddl::CreateSchema { .. }
         | Ddl::CreateEnum(_)
@@ -98,6 +112,12 @@ fn alter_table_locks(
         AlterTable::AddForeignKey(_)
         | AlterTable::AddTrigger(_)
         | AlterTable::SetTrigger { .. } => LockMode::ShareRowExclusive,
+        AlterTable::AddUnmodeled(object) => match object.kind {
+            ObjectKind::Index => LockMode::Share,
+            ObjectKind::Trigger => LockMode::ShareRowExclusive,
+            ObjectKind::Constraint if !object.references.is_empty() => LockMode::ShareRowExclusive,
+            _ => LockMode::AccessExclusive,
+        },
         _ => LockMode::AccessExclusive,
     };
     let table_mode = actions.iter().map(needs).max();
@@ -106,6 +126,26 @@ fn alter_table_locks(
             Some(parent) => referenced_table_locks(schema, parent),
             None => Vec::new(),
         },
+        AlterTable::AddUnmodeled(object) => {
+            let parents = object.references.iter();
+            parents
+                .map(|id| (*id, LockMode::ShareRowExclusive))
+                .collect()
+        }
+        // The server drops and recreates the foreign keys that use the column.
+        AlterTable::SetType { column, .. } => {
+            let own = table
+                .foreign_keys
+                .iter()
+                .filter(|key| key.columns.contains(column));
+            let incoming = schema
+                .references(table.id)
+                .filter(|(_, key)| key.parent_columns.contains(column));
+            let others = own
+                .map(|key| key.parent)
+                .chain(incoming.map(|(child, _)| child.id));
+            others.map(|id| (id, LockMode::AccessExclusive)).collect()
+        }
         AlterTable::Validate { parent, .. } => parent
             .iter()
             .map(|parent| (*parent, LockMode::RowShare))

@@ -6,6 +6,7 @@
 mod alter;
 mod index;
 mod locks;
+mod object;
 mod partition;
 mod schema;
 mod table;
@@ -24,10 +25,8 @@ use rowlock_sql_postgres::plan::types::{EnumId, Type};
 use crate::exec::bound::OuterScope;
 use crate::exec::run::ExecResult;
 use crate::exec::{Exec, Stop};
-use crate::session::state::BlockState;
 use crate::storage::catalog::{Edit, NewName, Schema, temporary_schema};
 use crate::{IndexSpec, LockMode, RelId, Tag, VersionId, errors};
-use alter::requires_rewrite;
 
 /// The scope for expressions that have no parameters and no outer levels.
 const EMPTY_SCOPE: OuterScope<'static> = OuterScope {
@@ -94,7 +93,7 @@ impl Exec<'_> {
                     self.create_sequence(sequence, sequence.owner);
                 }
             }
-            Ddl::Comment { .. } => {}
+            Ddl::Comment { .. } | Ddl::Lock { .. } => {}
             Ddl::CreateSchema {
                 name,
                 if_not_exists,
@@ -116,33 +115,52 @@ impl Exec<'_> {
                 before,
                 if_not_exists,
             } => self.add_enum_label(enum_type, label, *before, *if_not_exists)?,
-            Ddl::CreateRoutine { routine, replace } => self.create_routine(routine, *replace)?,
+            Ddl::CreateRoutine {
+                routine,
+                body_error,
+                replace,
+            } => {
+                self.check_body(body_error.as_deref())?;
+                self.create_routine(routine, *replace)?;
+            }
+            Ddl::Group(steps) => {
+                for step in steps {
+                    self.ddl(step)?;
+                }
+            }
+            Ddl::RenameEnum(renamed) => self.rename_enum(renamed)?,
+            Ddl::SetOwner {
+                role,
+                runs_as_owner,
+            } => self.set_owner(role, *runs_as_owner)?,
+            Ddl::CreateDomain(domain) => self.create_domain(domain)?,
+            Ddl::Refresh { table, fill } => return self.refresh(table.id, fill.as_deref()),
+            Ddl::RenameIndex { table, from, to } => self.rename_index(table.id, from, to)?,
+            Ddl::AttachIndex {
+                table,
+                index,
+                parent,
+            } => self.attach_index(table.id, index, parent),
+            Ddl::ReplaceSequence(sequence) => self.edit(Edit::Sequence(Arc::new(sequence.clone()))),
+            Ddl::AddUnmodeled(object) => self.edit_unmodeled(object, true)?,
+            Ddl::DropUnmodeled(object) => self.edit_unmodeled(object, false)?,
             Ddl::DropRoutines {
                 routines,
                 missing,
                 cascade,
             } => {
-                for name in missing {
-                    self.notice(
-                        "NOTICE",
-                        format!("function {name} does not exist, skipping"),
-                    );
-                }
+                let missing: Vec<Arc<str>> = missing
+                    .iter()
+                    .map(|f| format!("function {f}").into())
+                    .collect();
+                self.report_missing(&missing);
                 self.drop_routines(routines, *cascade)?;
             }
             Ddl::CreateExtension {
                 name,
                 if_not_exists,
             } => self.create_extension(name, *if_not_exists)?,
-            Ddl::AlterTable { table, actions } => {
-                for action in actions {
-                    let table = Table::clone(&self.table(table.id));
-                    self.alter(table, action)?;
-                }
-                if actions.iter().any(requires_rewrite) {
-                    self.rewrite_table(table.id)?;
-                }
-            }
+            Ddl::AlterTable { table, actions } => self.alter_table(table.id, actions)?,
             Ddl::DropTables {
                 tables,
                 missing,
@@ -198,11 +216,7 @@ impl Exec<'_> {
         at: Option<usize>,
         if_not_exists: bool,
     ) -> Result<(), Stop> {
-        if self.store.session(self.session).block != BlockState::Idle {
-            return Err(
-                DbError::unsupported("adding an enum label in a transaction block", None).into(),
-            );
-        }
+        self.check_sole_editor("ALTER TYPE")?;
         if of.labels.contains(label) {
             let message = format!("enum label \"{label}\" already exists");
             if !if_not_exists {
@@ -212,6 +226,7 @@ impl Exec<'_> {
             return Ok(());
         }
         let mut of = EnumType::clone(of);
+        of.uncommitted.push(Arc::clone(label));
         of.labels
             .insert(at.unwrap_or(of.labels.len()), Arc::clone(label));
         self.edit(Edit::Enum(Arc::new(of)));
@@ -220,7 +235,8 @@ impl Exec<'_> {
 
     /// Executes `CREATE EXTENSION`.
     fn create_extension(&mut self, name: &Arc<str>, if_not_exists: bool) -> Result<(), Stop> {
-        match (self.schema.extensions.contains(name), if_not_exists) {
+        let is_installed = &**name == "plpgsql" || self.schema.extensions.contains(name);
+        match (is_installed, if_not_exists) {
             (false, _) => self.edit(Edit::Extension(Arc::clone(name))),
             (true, true) => self.notice(
                 "NOTICE",
@@ -246,6 +262,7 @@ impl Exec<'_> {
                     | AlterTable::RenameConstraint { .. }
                     | AlterTable::AddTrigger(_)
                     | AlterTable::DropTrigger { .. }
+                    | AlterTable::AddUnmodeled(_)
             )
         };
         let (command, tables) = match ddl {

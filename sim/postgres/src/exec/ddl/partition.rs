@@ -27,6 +27,18 @@ impl Exec<'_> {
         let mut table = Table::clone(&self.table(partition));
         table.parents = vec![parent.id];
         table.partition = Some(bound.clone());
+        // Since version 17, a partition shares the identity columns of its parent.
+        let shares = self.store.server_version >= rowlock_model::PostgresVersion::V17;
+        for source in parent
+            .columns
+            .iter()
+            .filter(|c| shares && c.identity.is_some())
+        {
+            if let Some(at) = table.column(&source.name) {
+                table.columns[at].identity = source.identity;
+                table.columns[at].default.clone_from(&source.default);
+            }
+        }
         for index in indexes {
             match table
                 .indexes

@@ -123,7 +123,7 @@ impl Exec<'_> {
         table: &Table,
         description: &str,
     ) -> Result<(), Stop> {
-        let mut views = self.schema.tables.values().filter_map(|t| t.view.as_ref());
+        let mut views = self.schema.tables.values().filter_map(|t| t.definition());
         match views.any(|view| view.uses.contains(&table.id)) {
             true => Err(DbError::unsupported(
                 format!("{description} that a view references"),
@@ -163,7 +163,7 @@ impl Exec<'_> {
         for table in tables {
             let mut others = schema.tables.values().filter(|t| !ids.contains(&t.id));
             let references_table =
-                |t: &&Arc<Table>| t.view.as_ref().is_some_and(|v| v.uses.contains(&table.id));
+                |t: &&Arc<Table>| t.definition().is_some_and(|v| v.uses.contains(&table.id));
             let Some(view) = others.find(references_table) else {
                 continue;
             };

@@ -478,6 +478,7 @@ impl Exec<'_> {
     fn lock_tables(&mut self, locks: &[TableLock]) -> Result<(), Stop> {
         self.retry_table_locks(self.run.frame_position());
         for lock in locks {
+            self.check_materialized(lock)?;
             self.lock_relation(lock.table.id, lock_mode(lock.mode))?;
         }
         for lock in locks.iter().filter(|lock| lock.locks_indexes) {

@@ -147,6 +147,12 @@ impl Exec<'_> {
                     return Err(super::errors::undefined_table(table).into());
                 };
                 match found.column(column) {
+                    Some(at)
+                        if found.columns[at].unmodeled.is_some()
+                            || found.columns[at].domain.is_some() =>
+                    {
+                        Err(DbError::unsupported("%TYPE of this column", None).into())
+                    }
                     Some(at) => Ok(SlotType::Value(found.columns[at].declared)),
                     None => Err(DbError::postgres(
                         "42703",

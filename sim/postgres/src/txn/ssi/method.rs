@@ -139,7 +139,7 @@ impl Store {
             IndexMethod::BTree if page < 2 => page + 1,
             IndexMethod::BTree => page + 2,
             IndexMethod::Hash { .. } => page + 1,
-            IndexMethod::Gin { .. } => page,
+            IndexMethod::Gin { .. } | IndexMethod::Unsearched(_) => page,
         }
     }
 
@@ -176,6 +176,7 @@ impl Store {
             }
             IndexMethod::Hash { buckets } => self.bucket_pages(index, buckets, keys)?,
             IndexMethod::BTree => unreachable!("a B-tree is searched by ranks"),
+            IndexMethod::Unsearched(_) => unreachable!("no plan uses this index"),
         }))
     }
 
@@ -194,6 +195,7 @@ impl Store {
                     .partition_point(|entry| shape.compare(&entry.key, key).is_lt());
                 Ok(vec![self.leaf_of(index, rank)])
             }
+            IndexMethod::Unsearched(_) => Ok(Vec::new()),
             // Hash indexes do not store NULL.
             IndexMethod::Hash { .. } if key[0].is_null() => Ok(Vec::new()),
             IndexMethod::Hash { buckets } => self.bucket_pages(index, buckets, key),

@@ -161,6 +161,9 @@ fn paths(table: &Table, entry: u32, conditions: &[Conjunct]) -> Vec<Access> {
 
 /// Returns whether the index is not partial or the conditions imply its predicate.
 pub(crate) fn is_usable(index: &Index, entry: u32, conditions: &[Conjunct]) -> bool {
+    if let IndexMethod::Unsearched(_) = index.method {
+        return false;
+    }
     let Some(predicate) = &index.predicate else {
         return true;
     };
@@ -196,6 +199,8 @@ pub(crate) fn key_conditions(
         for conjunct in conditions.iter().filter(|c| !c.volatile) {
             if let Some((op, operand)) = match_key(&conjunct.expr, &key_expr)
                 && supports_op(index.method, op)
+                && (key.class.is_none()
+                    || !matches!(op, KeyOp::Lt | KeyOp::Le | KeyOp::Gt | KeyOp::Ge))
             {
                 let uses = walk::entries_used(operand);
                 if uses & (1 << entry) != 0 || (!joins && uses != 0) {
@@ -219,6 +224,7 @@ fn supports_op(method: IndexMethod, op: KeyOp) -> bool {
         IndexMethod::BTree => op != KeyOp::Contains,
         IndexMethod::Hash { .. } => matches!(op, KeyOp::Eq | KeyOp::Any),
         IndexMethod::Gin { .. } => op == KeyOp::Contains,
+        IndexMethod::Unsearched(_) => false,
     }
 }
 

@@ -10,8 +10,9 @@ use super::from::name_offset;
 use super::table::NewTable;
 use super::{Binder, BoundStatement, ident, reject_if, unsupported};
 use crate::parse::control::TableLockMode;
-use crate::plan::catalog::Table;
+use crate::plan::catalog::{Identity, Table};
 use crate::plan::ddl::{AlterTable, Ddl};
+use crate::plan::types::Type;
 
 /// Returns the lock mode that an action takes on its table (manual, `ALTER TABLE`).
 fn required_lock(operation: &AlterTableOperation) -> TableLockMode {
@@ -78,6 +79,7 @@ fn drop_constraint(
         .iter()
         .any(|i| i.constraint && *i.name == *name)
         || table.checks.iter().any(|c| *c.name == *name)
+        || table.exclusions.iter().any(|e| *e.name == *name)
         || table.foreign_keys.iter().any(|f| *f.name == *name);
     if exists {
         return Ok(Some(AlterTable::DropConstraint {
@@ -154,7 +156,7 @@ impl Binder<'_> {
         let ast::AlterTable {
             name,
             if_exists,
-            only: _,
+            only,
             operations,
             location,
             on_cluster,
@@ -181,9 +183,17 @@ impl Binder<'_> {
         let mut new = NewTable::new((*table).clone());
         let mut actions = Vec::with_capacity(operations.len());
         for operation in operations {
+            self.check_hierarchy(&new.table, operation, *only, at)?;
+            let renames = matches!(operation, AlterTableOperation::RenameTable { .. });
+            reject_if(
+                table.materialized.is_some() && !renames,
+                "ALTER TABLE on a materialized view",
+                at,
+            )?;
             self.alter_operation(&mut new, operation, at, &mut actions)?;
         }
-        Ok(bound_ddl(Ddl::AlterTable { table, actions }, "ALTER TABLE"))
+        let ddl = self.alter_with_partitions(table, &new.table, actions, *only)?;
+        Ok(bound_ddl(ddl, "ALTER TABLE"))
     }
 
     fn alter_operation(
@@ -193,22 +203,6 @@ impl Binder<'_> {
         at: usize,
         actions: &mut Vec<AlterTable>,
     ) -> Result<(), DbError> {
-        let in_hierarchy = !new.table.parents.is_empty()
-            || new.table.partitioned.is_some()
-            || !self.catalog.children(new.table.id).is_empty();
-        let is_supported = matches!(
-            operation,
-            AlterTableOperation::AttachPartitionOf { .. }
-                | AlterTableOperation::DetachPartitionOf { .. }
-                | AlterTableOperation::EnableTrigger { .. }
-                | AlterTableOperation::DisableTrigger { .. }
-                | AlterTableOperation::RenameTable { .. }
-        );
-        reject_if(
-            in_hierarchy && !is_supported,
-            "this ALTER TABLE action on a table with parents or children",
-            at,
-        )?;
         match operation {
             AlterTableOperation::AddColumn {
                 column_keyword: _,
@@ -419,10 +413,24 @@ impl Binder<'_> {
         let Some(column) = new.table.column(&name) else {
             return Err(undefined_column(&name, &new.table));
         };
+        if let AlterColumnOperation::AddGenerated {
+            generated_as,
+            sequence_options,
+        } = op
+        {
+            let identity = match generated_as {
+                Some(ast::GeneratedAs::Always) => Identity::Always,
+                Some(ast::GeneratedAs::ByDefault) => Identity::ByDefault,
+                _ => return unsupported("this ALTER COLUMN action", at),
+            };
+            let options = sequence_options.as_deref().unwrap_or_default();
+            return self.add_identity(new, column, identity, options);
+        }
         let action = self.alter_column(&new.table, column, op, at)?;
         let definition = &mut new.table.columns[column];
         match &action {
             AlterTable::SetDefault { default, .. } => definition.default = default.clone(),
+            AlterTable::SetNotNull { not_null, .. } => definition.not_null = *not_null,
             AlterTable::SetType {
                 declared, default, ..
             } => {
@@ -432,6 +440,41 @@ impl Binder<'_> {
             _ => {}
         }
         Ok(action)
+    }
+
+    /// Binds `ADD GENERATED .. AS IDENTITY`.
+    fn add_identity(
+        &mut self,
+        new: &mut NewTable,
+        column: usize,
+        identity: Identity,
+        options: &[ast::SequenceOptions],
+    ) -> Result<AlterTable, DbError> {
+        let definition = &new.table.columns[column];
+        let ty = definition.declared.ty;
+        if !matches!(ty, Type::Int2 | Type::Int4 | Type::Int8) {
+            let message = "identity column type must be smallint, integer, or bigint";
+            return Err(DbError::postgres("22023", message));
+        }
+        let problem = match definition {
+            c if !c.not_null => Some("must be declared NOT NULL before identity can be added"),
+            c if c.identity.is_some() => Some("is already an identity column"),
+            c if c.default.is_some() => Some("already has a default value"),
+            _ => None,
+        };
+        if let Some(problem) = problem {
+            let (name, table) = (&definition.name, &new.table.name);
+            let message = format!("column \"{name}\" of relation \"{table}\" {problem}");
+            return Err(DbError::postgres("55000", message));
+        }
+        self.add_owned_sequence(new, column, ty, options)?;
+        new.table.columns[column].identity = Some(identity);
+        Ok(AlterTable::AddIdentity {
+            column,
+            identity,
+            sequence: new.sequences.remove(new.sequences.len() - 1),
+            default: new.table.columns[column].default.clone(),
+        })
     }
 
     fn alter_column(
@@ -452,12 +495,19 @@ impl Binder<'_> {
             },
             AlterColumnOperation::SetDefault { value } => AlterTable::SetDefault {
                 column,
-                default: Some(self.default_expr(&table.columns[column], value)?),
+                default: Some(self.default_or_record(
+                    &table.name,
+                    &table.columns[column],
+                    value,
+                )?),
                 deparsed: self.deparse_default(value, table.columns[column].declared.ty),
             },
             AlterColumnOperation::DropDefault => AlterTable::SetDefault {
                 column,
-                default: None,
+                default: table.columns[column]
+                    .domain
+                    .as_ref()
+                    .and_then(|d| d.default.clone()),
                 deparsed: Default::default(),
             },
             AlterColumnOperation::SetDataType {
@@ -472,7 +522,7 @@ fn cascades(behavior: Option<ast::DropBehavior>) -> bool {
     matches!(behavior, Some(ast::DropBehavior::Cascade))
 }
 
-fn undefined_column(name: &str, table: &Table) -> DbError {
+pub(super) fn undefined_column(name: &str, table: &Table) -> DbError {
     DbError::postgres(
         "42703",
         format!(
@@ -488,6 +538,7 @@ struct ConstraintSnapshot {
     exclusions: usize,
     checks: Vec<Arc<str>>,
     foreign_keys: usize,
+    unmodeled: usize,
 }
 
 impl ConstraintSnapshot {
@@ -497,6 +548,7 @@ impl ConstraintSnapshot {
             exclusions: new.table.exclusions.len(),
             checks: new.table.checks.iter().map(|c| c.name.clone()).collect(),
             foreign_keys: new.foreign_keys.len(),
+            unmodeled: new.table.unmodeled.len(),
         }
     }
 
@@ -515,6 +567,9 @@ impl ConstraintSnapshot {
         }
         for key in &new.foreign_keys[self.foreign_keys..] {
             actions.push(AlterTable::AddForeignKey(key.clone()));
+        }
+        for object in &new.table.unmodeled[self.unmodeled..] {
+            actions.push(AlterTable::AddUnmodeled(Arc::clone(object)));
         }
     }
 }

@@ -280,6 +280,7 @@ impl Binder<'_> {
         let types: Vec<Type> = args.iter().map(|a| a.ty).collect();
         let mut candidates = match schema {
             None => functions::candidates(name),
+            Some(_) if self.is_extension_function(name) => functions::candidates(name),
             Some(_) => Vec::new(),
         };
         if is_plain && self.has_newer_function(name) {

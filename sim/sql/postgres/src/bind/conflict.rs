@@ -174,6 +174,12 @@ impl Binder<'_> {
                 "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
             ));
         }
+        if found
+            .iter()
+            .any(|i| !self.is_complete(table, &table.indexes[*i]))
+        {
+            return unsupported("an arbiter index that some partitions lack", at);
+        }
         if found.is_empty() {
             return Err(DbError::postgres(
                 "42P10",

@@ -21,7 +21,17 @@ use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::walk;
 
 impl Binder<'_> {
+    /// Adds a table constraint, or records it if it cannot be modeled.
     pub(super) fn table_constraint(
+        &mut self,
+        new: &mut NewTable,
+        constraint: &TableConstraint,
+    ) -> Result<(), DbError> {
+        let bind = |this: &mut Self, new: &mut NewTable| this.modeled_constraint(new, constraint);
+        self.constraint_or_record(new, || constraint.to_string(), bind)
+    }
+
+    fn modeled_constraint(
         &mut self,
         new: &mut NewTable,
         constraint: &TableConstraint,
@@ -66,6 +76,7 @@ impl Binder<'_> {
         let mut keys = Vec::with_capacity(spec.columns.len());
         for column in &spec.columns {
             let index = self.key_column(new, column)?;
+            self.depend_on_column(&new.table, &new.table.columns[index]);
             let kind = if spec.primary {
                 "primary keys"
             } else {
@@ -252,6 +263,8 @@ impl Binder<'_> {
         let name = name.or(own_name.as_ref().map(ident));
         for (child, parent) in own_constraints.iter().zip(&parent_columns) {
             let (a, b) = (&new.table.columns[*child], &target.columns[*parent]);
+            self.depend_on_column(&new.table, a);
+            self.depend_on_column(target, b);
             let comparable = a.declared.ty == b.declared.ty
                 || can_coerce(a.declared.ty, b.declared.ty, Context::Implicit)
                 || can_coerce(b.declared.ty, a.declared.ty, Context::Implicit);
@@ -484,6 +497,7 @@ fn index_key(column: usize, ty: Type) -> IndexKey {
         ty,
         descending: false,
         nulls_first: false,
+        class: None,
     }
 }
 

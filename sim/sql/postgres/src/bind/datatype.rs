@@ -208,10 +208,16 @@ impl Binder<'_> {
             _ => match self.catalog.enum_type(schema, name) {
                 Some(labels) => Type::Enum(labels.id),
                 None if let Some(Relation::Table(table)) = self.catalog.relation(schema, name) => {
+                    for column in &table.columns {
+                        self.depend_on_column(&table, column);
+                    }
                     Type::Row(table.row_type())
                 }
                 None if super::builtins::has_type(schema, name) => {
                     return unsupported(format!("the type {name}"), at);
+                }
+                None if self.catalog.domain(schema, name).is_some() => {
+                    return unsupported(format!("the domain {name} outside a table column"), at);
                 }
                 None => {
                     let display_name = parts.join(".");

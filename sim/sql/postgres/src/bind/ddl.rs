@@ -15,9 +15,6 @@ use crate::plan::ddl::Ddl;
 use crate::plan::types::{EnumId, Type};
 use crate::plan::{PlanKind, qualified};
 
-/// The extensions that are modeled.
-const EXTENSIONS: [&str; 3] = ["pgrowlocks", "btree_gist", "uuid-ossp"];
-
 /// Wraps a DDL plan as a bound statement.
 pub(super) fn bound_ddl(ddl: Ddl, tag: &'static str) -> BoundStatement {
     (PlanKind::Ddl(Box::new(ddl)), Vec::new(), tag)
@@ -69,18 +66,7 @@ impl Binder<'_> {
                 };
                 Ok(bound_ddl(ddl, "CREATE SCHEMA"))
             }
-            ast::Statement::CreateExtension(create) => {
-                let name = ident(&create.name);
-                let plain = create.schema.is_none() && create.version.is_none();
-                if !EXTENSIONS.contains(&name.as_str()) || !plain {
-                    return unsupported(format!("the extension {name}"), at);
-                }
-                let ddl = Ddl::CreateExtension {
-                    name: name.into(),
-                    if_not_exists: create.if_not_exists,
-                };
-                Ok(bound_ddl(ddl, "CREATE EXTENSION"))
-            }
+            ast::Statement::CreateExtension(create) => self.create_extension(create),
             ast::Statement::CreateType {
                 name,
                 representation,
@@ -112,6 +98,7 @@ impl Binder<'_> {
                 };
                 let ddl = Ddl::CreateEnum(EnumType {
                     id: EnumId(0),
+                    uncommitted: Vec::new(),
                     schema,
                     name: name.into(),
                     labels: labels.iter().map(|l| Arc::from(l.value.as_str())).collect(),
@@ -163,8 +150,14 @@ impl Binder<'_> {
             ast::CommentObject::Column if name.0.len() > 1 => name.0.pop(),
             other => return unsupported(format!("COMMENT ON {other}"), at),
         };
-        let table = self.ddl_target(&name, TableLockMode::ShareUpdateExclusive)?;
+        let (schema, bare) = self.split_name(&name, at)?;
+        let table = match self.catalog.relation(schema.as_deref(), &bare) {
+            Some(Relation::Table(table)) if column.is_some() => table,
+            _ => self.existing_table(&name)?,
+        };
+        self.lock_definition(&table, TableLockMode::ShareUpdateExclusive);
         if let Some(column) = column.as_ref().and_then(|c| c.as_ident()).map(ident)
+            && !table.is_unmodeled()
             && table.column(&column).is_none()
         {
             let message = format!(
@@ -186,6 +179,7 @@ impl Binder<'_> {
     ) -> Result<Sequence, DbError> {
         let at = self.begin;
         let (mut increment, mut start, mut min, mut max, mut cycle) = (1, None, None, None, false);
+        let mut cache = 1;
         for option in options {
             match option {
                 ast::SequenceOptions::DataType(_) => {}
@@ -198,9 +192,7 @@ impl Binder<'_> {
                     max = e.as_ref().map(|e| integer_option(e, at)).transpose()?;
                 }
                 ast::SequenceOptions::Cycle(no) => cycle = !no,
-                ast::SequenceOptions::Cache(e) => {
-                    reject_if(integer_option(e, at)? != 1, "a sequence cache", at)?;
-                }
+                ast::SequenceOptions::Cache(e) => cache = integer_option(e, at)?,
                 ast::SequenceOptions::OwnedBy(None) => {}
                 ast::SequenceOptions::OwnedBy(Some(_)) => return unsupported("OWNED BY", at),
             }
@@ -225,6 +217,7 @@ impl Binder<'_> {
             min,
             max,
             cycle,
+            cache,
             owner: None,
         })
     }
@@ -250,6 +243,7 @@ impl Binder<'_> {
             let (kind_name, code) = match kind {
                 ast::ObjectType::Table => ("table", "42P01"),
                 ast::ObjectType::View => ("view", "42P01"),
+                ast::ObjectType::MaterializedView => ("materialized view", "42P01"),
                 ast::ObjectType::Index => ("index", "42704"),
                 ast::ObjectType::Sequence => ("sequence", "42P01"),
                 ast::ObjectType::Type => ("type", "42704"),
@@ -273,14 +267,18 @@ impl Binder<'_> {
             }
         }
         Ok(match kind {
-            ast::ObjectType::Table | ast::ObjectType::View => {
-                let is_view = kind == ast::ObjectType::View;
+            ast::ObjectType::Table | ast::ObjectType::View | ast::ObjectType::MaterializedView => {
+                let tag = match kind {
+                    ast::ObjectType::Table => "DROP TABLE",
+                    ast::ObjectType::View => "DROP VIEW",
+                    _ => "DROP MATERIALIZED VIEW",
+                };
                 let ddl = Ddl::DropTables {
                     tables: found.tables,
                     missing,
                     cascade,
                 };
-                bound_ddl(ddl, if is_view { "DROP VIEW" } else { "DROP TABLE" })
+                bound_ddl(ddl, tag)
             }
             ast::ObjectType::Type if !found.tables.is_empty() => {
                 reject_if(
@@ -357,16 +355,19 @@ impl Binder<'_> {
         found: &mut DropTargets,
     ) -> Result<bool, DbError> {
         match kind {
-            ast::ObjectType::Table | ast::ObjectType::View => {
-                let is_view = kind == ast::ObjectType::View;
+            ast::ObjectType::Table | ast::ObjectType::View | ast::ObjectType::MaterializedView => {
+                let has_kind = |table: &Table| {
+                    table.view.is_some() == (kind == ast::ObjectType::View)
+                        && table.materialized.is_some()
+                            == (kind == ast::ObjectType::MaterializedView)
+                        && !table.is_type
+                };
                 match self.catalog.relation(schema, name) {
-                    Some(Relation::Table(table))
-                        if table.view.is_some() == is_view && !table.is_type =>
-                    {
+                    Some(Relation::Table(table)) if has_kind(&table) || table.is_unmodeled() => {
                         found.tables.push(table);
                     }
                     Some(_) => {
-                        let kind_name = if is_view { "view" } else { "table" };
+                        let kind_name = kind.to_string().to_ascii_lowercase();
                         return Err(DbError::postgres(
                             "42809",
                             format!("\"{name}\" is not a {kind_name}"),
@@ -387,7 +388,25 @@ impl Binder<'_> {
                             ),
                         ));
                     }
+                    let mut parents = table
+                        .parents
+                        .iter()
+                        .filter_map(|id| self.catalog.table(*id));
+                    let attached = |t: Arc<Table>| {
+                        t.indexes
+                            .iter()
+                            .find(|i| Some(i.id) == index.parent)
+                            .cloned()
+                    };
+                    if let Some(parent) = parents.find_map(attached) {
+                        let message = format!(
+                            "cannot drop index {name} because index {} requires it",
+                            parent.name
+                        );
+                        return Err(DbError::postgres("2BP01", message));
+                    }
                     found.indexes.push((table.clone(), index.name.clone()));
+                    found.indexes.extend(self.attached_indexes(&table, index));
                 }
                 None => match self.catalog.unfinished_index(schema, name) {
                     Some(table) => found.indexes.push((table, name.into())),
@@ -402,6 +421,9 @@ impl Binder<'_> {
                 Some(labels) => found.enums.push(labels),
                 None => match self.catalog.relation(schema, name) {
                     Some(Relation::Table(table)) if table.is_type => found.tables.push(table),
+                    _ if self.catalog.domain(schema, name).is_some() => {
+                        return unsupported("dropping a domain", self.begin);
+                    }
                     _ => return Ok(false),
                 },
             },
@@ -439,6 +461,12 @@ impl Binder<'_> {
                 "TRUNCATE ONLY on a table with partitions or child tables",
                 at,
             )?;
+            reject_if(
+                table.materialized.is_some(),
+                "TRUNCATE of a materialized view",
+                at,
+            )?;
+            self.depend_on_change(&table, super::depend::Change::Truncate);
             tables.push(table);
         }
         let ddl = Ddl::Truncate {

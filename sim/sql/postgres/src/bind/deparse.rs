@@ -126,6 +126,7 @@ impl Binder<'_> {
     /// literal has the type `target`.
     pub(super) fn deparse(&mut self, tree: &ast::Expr, target: Type, bound: &Expr) -> Deparsed {
         let columns = referenced_columns(bound);
+        let known = self.dependencies.borrow().len();
         let mut printer = Printer {
             binder: self,
             columns,
@@ -135,6 +136,8 @@ impl Binder<'_> {
             Type::Unknown => printer.coerce(node, target),
             _ => Some(node),
         });
+        // Printing an expression does not evaluate it.
+        self.dependencies.get_mut().truncate(known);
         Deparsed {
             is_call: node.as_ref().is_some_and(|node| node.shape == Shape::Call),
             pieces: node.map(|node| node.pieces.into()),

@@ -166,6 +166,9 @@ impl Binder<'_> {
         for (name, at) in shared {
             let a = take_column(&mut left, name, "left", *at)?;
             let b = take_column(&mut right, name, "right", *at)?;
+            for side in [&a, &b] {
+                self.depend_on_reference(self.levels.len() - 1, &side.expr);
+            }
             let typed = |c: &NamedColumn| Typed {
                 expr: c.expr.clone(),
                 ty: c.ty,
@@ -348,6 +351,10 @@ impl Binder<'_> {
             }
             Relation::Table(table) => {
                 self.lock(&table, TableLockMode::AccessShare);
+                if self.needs_rows && table.materialized.as_ref().is_some_and(|m| !m.is_populated) {
+                    let message = format!("materialized view \"{bare}\" has not been populated");
+                    return Err(DbError::postgres("55000", message));
+                }
                 match &table.view {
                     Some(view) => self.view_item(&table, view, &display_name, alias, at),
                     None => self.table_item(&table, &display_name, alias, at),

@@ -15,6 +15,7 @@ use crate::plan::catalog::{Index, IndexKey, IndexMethod, RelationId, Table};
 use crate::plan::ddl::Ddl;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::types::Type;
+use crate::plan::unmodeled::ObjectKind;
 use crate::plan::walk;
 
 impl Binder<'_> {
@@ -26,11 +27,11 @@ impl Binder<'_> {
             name,
             table_name,
             using,
-            columns,
+            columns: _,
             unique,
             concurrently,
             r#async,
-            if_not_exists,
+            if_not_exists: _,
             include,
             nulls_distinct,
             with,
@@ -39,7 +40,7 @@ impl Binder<'_> {
             alter_options,
         } = create;
         let at = name_offset(table_name, self.begin);
-        let method = index_method(using.as_ref(), with, at)?;
+        let mut method = index_method(using.as_ref(), with, at)?;
         reject_if(*r#async, "ASYNC", at)?;
         reject_if(
             matches!(nulls_distinct, Some(false)),
@@ -53,20 +54,14 @@ impl Binder<'_> {
             false => TableLockMode::Share,
         };
         let table = self.ddl_target(table_name, mode)?;
-        reject_if(
-            table.partitioned.is_some(),
-            "CREATE INDEX on a partitioned table",
-            at,
-        )?;
-        let mut keys = Vec::with_capacity(columns.len());
-        let mut parts = Vec::with_capacity(columns.len());
-        for column in columns {
-            let is_gin = matches!(method, IndexMethod::Gin { .. });
-            let (key, part) = self.new_index_key(&table, column, is_gin, at)?;
-            check_method(method, create, column, key.ty)?;
-            keys.push(key);
-            parts.push(part);
+        if *concurrently && table.partitioned.is_some() {
+            let message = format!(
+                "cannot create index on partitioned table \"{}\" concurrently",
+                table.name
+            );
+            return Err(DbError::postgres("0A000", message));
         }
+        let (keys, parts) = self.index_keys(&table, create, &mut method, at)?;
         let mut included = Vec::with_capacity(include.len());
         for name in include {
             match table.column(&ident(name)) {
@@ -132,13 +127,131 @@ impl Binder<'_> {
             predicate: filter,
             parent: None,
         };
-        let ddl = Ddl::CreateIndex {
+        let is_only = self
+            .text
+            .get(..at)
+            .and_then(|text| text.split_whitespace().next_back());
+        let is_only = is_only.is_some_and(|word| word.eq_ignore_ascii_case("ONLY"));
+        let ddl = self.index_plan(table, index, create, is_only)?;
+        Ok(bound_ddl(ddl, "CREATE INDEX"))
+    }
+
+    /// Returns the plan that creates an index and, unless `only` is set, those of the partitions.
+    fn index_plan(
+        &self,
+        table: Arc<Table>,
+        index: Index,
+        create: &ast::CreateIndex,
+        only: bool,
+    ) -> Result<Ddl, DbError> {
+        let mut steps = Vec::new();
+        let exists = self
+            .catalog
+            .relation(Some(&table.schema), &index.name)
+            .is_some();
+        if table.partitioned.is_some() && !exists {
+            let mut indexed = Table::clone(&table);
+            indexed.indexes.push(index.clone());
+            self.check_partitioned_keys(&indexed)?;
+            if !only {
+                self.index_partitions(&table, &index, &mut steps)?;
+            }
+        }
+        let own = Ddl::CreateIndex {
             table,
             index: Box::new(index),
-            if_not_exists: *if_not_exists,
-            concurrently: *concurrently,
+            if_not_exists: create.if_not_exists,
+            concurrently: create.concurrently,
         };
-        Ok(bound_ddl(ddl, "CREATE INDEX"))
+        Ok(match steps.is_empty() {
+            true => own,
+            false => Ddl::Group([vec![own], steps].concat()),
+        })
+    }
+
+    /// Binds the keys of an index, and returns their contributions to a generated name. Changes
+    /// `method` if the simulator cannot search such an index.
+    fn index_keys(
+        &mut self,
+        table: &Arc<Table>,
+        create: &ast::CreateIndex,
+        method: &mut IndexMethod,
+        at: usize,
+    ) -> Result<(Vec<IndexKey>, Vec<String>), DbError> {
+        let (mut keys, mut parts) = (Vec::new(), Vec::new());
+        let declared = *method;
+        for column in &create.columns {
+            check_method(declared, create, column)?;
+            let known = self.dependencies.borrow().len();
+            let (mut key, part) =
+                self.new_index_key(table, column, declared == IndexMethod::BTree, at)?;
+            let is_opaque = key
+                .column
+                .is_some_and(|c| table.columns[c].unmodeled.is_some());
+            // Only a statement that reads the column, and so is unsupported, can search by it.
+            if is_opaque && !create.unique && (keys.is_empty() || *method != IndexMethod::BTree) {
+                self.dependencies.get_mut().truncate(known);
+                *method = IndexMethod::Unsearched(declared.name());
+            } else if !self.operator_class(&mut key, declared, at)? {
+                *method = IndexMethod::Unsearched(declared.name());
+            }
+            keys.push(key);
+            parts.push(part);
+        }
+        if let (IndexMethod::Gin { .. }, 2..) = (*method, keys.len()) {
+            *method = IndexMethod::Unsearched("gin");
+        }
+        Ok((keys, parts))
+    }
+
+    /// Checks the operator class of a key, and removes it if it is the default. Returns whether
+    /// searches with that class are modeled.
+    fn operator_class(
+        &self,
+        key: &mut IndexKey,
+        method: IndexMethod,
+        at: usize,
+    ) -> Result<bool, DbError> {
+        let is_text = matches!(key.ty, Type::Text | Type::Varchar);
+        let own = format!("{}_ops", key.ty.internal_name());
+        key.class.take_if(|class| {
+            **class == *own
+                || (is_text && matches!(&**class, "text_ops" | "varchar_ops"))
+                || (matches!(key.ty, Type::Array(_)) && &**class == "array_ops")
+        });
+        let has_default = match (method.name(), key.ty) {
+            ("gin", Type::Array(_) | Type::Jsonb) | ("gist" | "spgist", Type::Range(_)) => true,
+            ("gin", _) => self.catalog.extension("btree_gin"),
+            ("gist", _) => self.catalog.extension("btree_gist"),
+            ("spgist", _) => is_text,
+            _ => true,
+        };
+        let mut objects = self.catalog.unmodeled().iter();
+        let is_extended = objects.any(|object| object.kind == ObjectKind::Extension);
+        match (method.name(), key.class.as_deref()) {
+            (name, None) if !has_default => {
+                let ty = key.ty.name();
+                let message = format!(
+                    "data type {ty} has no default operator class for access method \"{name}\""
+                );
+                Err(DbError::postgres("42704", message))
+            }
+            ("gin", None) => Ok(matches!(key.ty, Type::Array(_) | Type::Jsonb)),
+            (_, None) => Ok(true),
+            // The simulator never searches a jsonb index, whichever class it uses.
+            ("gin", Some("jsonb_path_ops")) if key.ty == Type::Jsonb => Ok(true),
+            ("btree" | "hash", Some("text_pattern_ops" | "varchar_pattern_ops")) if is_text => {
+                Ok(true)
+            }
+            ("btree" | "hash", Some("bpchar_pattern_ops")) if key.ty == Type::Char => Ok(true),
+            ("gin" | "gist", Some(_)) if is_extended => Ok(false),
+            ("brin" | "gist" | "spgist", Some(class))
+                if class.ends_with("_ops") && !class.contains("trgm") =>
+            {
+                Ok(false)
+            }
+            (_, Some(class)) => unsupported(format!("the operator class {class}"), at),
+        }
     }
 
     /// Binds an index key. Also returns its contribution to a generated index name.
@@ -146,16 +259,9 @@ impl Binder<'_> {
         &mut self,
         table: &Arc<Table>,
         column: &ast::IndexColumn,
-        is_gin: bool,
+        is_btree: bool,
         at: usize,
     ) -> Result<(IndexKey, String), DbError> {
-        let class = column.operator_class.as_ref().map(last_ident);
-        let is_supported = match &class {
-            None => true,
-            // The simulator never searches a jsonb index, whichever of these classes it uses.
-            Some(class) => matches!(class.as_str(), "jsonb_ops" | "jsonb_path_ops") && is_gin,
-        };
-        reject_if(!is_supported, "this operator class", at)?;
         let typed = self.row_expr(table, "index expressions", &column.column.expr)?;
         let part = super::column::column_name(&column.column.expr);
         let part = if part == "?column?" {
@@ -171,8 +277,8 @@ impl Binder<'_> {
             );
         }
         let options = &column.column.options;
-        // A GIN index orders its elements independently of the column type.
-        let order = if is_gin { Type::Text } else { typed.ty };
+        // Only a B-tree needs the ordering of the key's type.
+        let order = if is_btree { typed.ty } else { Type::Text };
         let sort = self.sort_options(options, 0, order, at)?;
         let plain = match &typed.expr {
             Expr::Column { column, .. } => Some(*column as usize),
@@ -185,6 +291,7 @@ impl Binder<'_> {
             ty: typed.ty,
             descending: sort.descending,
             nulls_first: sort.nulls_first,
+            class: column.operator_class.as_ref().map(|c| last_ident(c).into()),
         };
         Ok((key, part))
     }
@@ -200,6 +307,9 @@ fn index_method(
         None | Some(ast::IndexType::BTree) => IndexMethod::BTree,
         Some(ast::IndexType::Hash) => IndexMethod::Hash { buckets: 0 },
         Some(ast::IndexType::GIN) => IndexMethod::Gin { fast_update: true },
+        Some(ast::IndexType::GiST) => IndexMethod::Unsearched("gist"),
+        Some(ast::IndexType::SPGiST) => IndexMethod::Unsearched("spgist"),
+        Some(ast::IndexType::BRIN) => IndexMethod::Unsearched("brin"),
         Some(ast::IndexType::Custom(name)) => {
             let message = format!("access method \"{}\" does not exist", ident(name));
             return Err(DbError::postgres("42704", message));
@@ -220,6 +330,8 @@ fn index_method(
             // These parameters affect nothing that is modeled.
             (IndexMethod::BTree | IndexMethod::Hash { .. }, "fillfactor")
             | (IndexMethod::BTree, "deduplicate_items")
+            | (IndexMethod::Unsearched("gist" | "spgist"), "fillfactor" | "buffering")
+            | (IndexMethod::Unsearched("brin"), "pages_per_range" | "autosummarize")
             | (IndexMethod::Gin { .. }, "gin_pending_list_limit") => {}
             _ => {
                 let message = format!("unrecognized parameter \"{name}\"");
@@ -235,13 +347,11 @@ fn check_method(
     method: IndexMethod,
     create: &ast::CreateIndex,
     column: &ast::IndexColumn,
-    ty: Type,
 ) -> Result<(), DbError> {
-    let name = match method {
-        IndexMethod::BTree => return Ok(()),
-        IndexMethod::Hash { .. } => "hash",
-        IndexMethod::Gin { .. } => "gin",
-    };
+    let name = method.name();
+    if method == IndexMethod::BTree {
+        return Ok(());
+    }
     let lacks = |description: &str| {
         let message = format!("access method \"{name}\" does not support {description}");
         Err(DbError::postgres("0A000", message))
@@ -249,14 +359,11 @@ fn check_method(
     if create.unique {
         return lacks("unique indexes");
     }
-    if !create.include.is_empty() {
+    if !create.include.is_empty() && !name.ends_with("gist") {
         return lacks("included columns");
     }
-    if create.columns.len() > 1 {
-        return match method {
-            IndexMethod::Hash { .. } => lacks("multicolumn indexes"),
-            _ => Err(DbError::unsupported("multicolumn GIN indexes", None)),
-        };
+    if create.columns.len() > 1 && matches!(name, "hash" | "spgist") {
+        return lacks("multicolumn indexes");
     }
     let options = &column.column.options;
     if options.sort.is_some() {
@@ -265,18 +372,7 @@ fn check_method(
     if options.nulls_first.is_some() {
         return lacks("NULLS FIRST/LAST options");
     }
-    match (method, ty) {
-        (IndexMethod::Gin { .. }, Type::Array(_) | Type::Jsonb) | (IndexMethod::Hash { .. }, _) => {
-            Ok(())
-        }
-        (_, ty) => {
-            let ty = ty.name();
-            let message = format!(
-                "data type {ty} has no default operator class for access method \"{name}\""
-            );
-            Err(DbError::postgres("42704", message))
-        }
-    }
+    Ok(())
 }
 
 /// Returns whether a user-defined function is called with only constant arguments. The server

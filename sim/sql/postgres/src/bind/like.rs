@@ -7,6 +7,7 @@ use super::partition::remap_columns;
 use super::table::NewTable;
 use super::{Binder, reject_if};
 use crate::parse::like;
+use crate::plan::unmodeled::ObjectKind;
 
 impl Binder<'_> {
     /// Copies the columns of another table, and the properties that `INCLUDING` requests.
@@ -33,7 +34,7 @@ impl Binder<'_> {
             let own_sequence = column.identity.is_some() && includes("IDENTITY");
             reject_if(own_sequence, "LIKE .. INCLUDING IDENTITY", self.begin)?;
             if column.identity.take().is_some() || !includes("DEFAULTS") {
-                column.default = None;
+                column.default = column.domain.as_ref().and_then(|d| d.default.clone());
             }
             column.sequence = None;
             if !includes("GENERATED") {
@@ -47,6 +48,15 @@ impl Binder<'_> {
                 remap_columns(generated, &map);
             }
         }
+        let is_copied = |kind| match kind {
+            ObjectKind::Relation => true,
+            ObjectKind::Generated => includes("GENERATED"),
+            ObjectKind::Index => includes("INDEXES"),
+            ObjectKind::Constraint => includes("INDEXES") || includes("CONSTRAINTS"),
+            _ => false,
+        };
+        let copied = source.unmodeled.iter().filter(|o| is_copied(o.kind));
+        new.table.unmodeled.extend(copied.cloned());
         if includes("CONSTRAINTS") {
             for check in &source.checks {
                 let mut check = check.clone();

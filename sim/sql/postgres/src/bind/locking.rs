@@ -82,6 +82,11 @@ impl<'c> Binder<'c> {
                         ),
                     ));
                 }
+                super::reject_if(
+                    table.materialized.is_some(),
+                    "locking rows of a materialized view",
+                    self.begin,
+                )?;
                 self.lock(&table, TableLockMode::RowShare);
                 match found.iter_mut().find(|l| l.entry == entry) {
                     Some(lock) => {
@@ -158,6 +163,11 @@ impl<'c> Binder<'c> {
             match &mut entry.kind {
                 RangeKind::Table(table) => {
                     let table = table.clone();
+                    super::reject_if(
+                        table.materialized.is_some(),
+                        "locking rows of a materialized view",
+                        self.begin,
+                    )?;
                     self.lock(&table, TableLockMode::RowShare);
                     match query.locks.iter_mut().find(|l| l.entry == i) {
                         Some(lock) => {

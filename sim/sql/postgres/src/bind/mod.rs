@@ -6,6 +6,7 @@
 //! empty. No part of a statement is silently ignored, and a parser version that adds a field fails
 //! to compile.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, ErrorClass, Value};
@@ -34,10 +35,12 @@ mod cte;
 mod datatype;
 mod ddl;
 mod deparse;
+mod depend;
 mod exclude;
 mod expr;
 mod from;
 mod functions;
+mod hierarchy;
 mod index;
 mod inherit;
 mod json;
@@ -52,10 +55,12 @@ mod partition;
 mod predicate;
 mod pull_up;
 mod query;
+mod record;
 mod returning;
 mod retype;
 mod routine;
 mod row;
+mod schema;
 mod select;
 mod set_returning;
 mod table;
@@ -133,7 +138,8 @@ pub fn bind_with_values(
 /// Returns 42704 for an unknown type, or `unsupported`.
 pub fn variable_type(ty: &ast::DataType, catalog: &dyn Catalog) -> Result<DeclaredType, DbError> {
     let variables = Variables::default();
-    Binder::new("", 0, catalog, &[], &variables).data_type(ty, 0)
+    let binder = Binder::new("", 0, catalog, &[], &variables);
+    binder.settle(0, binder.data_type(ty, 0))
 }
 
 /// Returns the built-in type with this `typname`, if it is modeled.
@@ -175,8 +181,15 @@ fn bind_statement(
     );
     binder.values = values;
     binder.is_prepared = is_prepared;
-    let tree = match &statement.kind {
-        StatementKind::Data(tree) => tree,
+    binder.end = statement.end;
+    let result = match &statement.kind {
+        StatementKind::Data(tree) if binder.is_query_or_write(tree) => {
+            let result = binder.statement(tree);
+            binder.depend_on_tables();
+            binder.settle(0, result)
+        }
+        StatementKind::Data(tree) => binder.bind_or_record(|this| this.statement(tree)),
+        StatementKind::Schema(ddl) => binder.bind_or_record(|this| this.schema_statement(ddl)),
         StatementKind::Do(block) => {
             let (kind, columns, tag) = binder.do_block(block);
             return Ok(binder.finish(kind, columns, tag)?);
@@ -189,7 +202,7 @@ fn bind_statement(
             .into());
         }
     };
-    match binder.statement(tree) {
+    match result {
         Ok((kind, columns, tag)) => Ok(binder.finish(kind, columns, tag)?),
         Err(error) if error.class == ErrorClass::Unsupported => Err(error.into()),
         Err(error) => Err(PlanError {
@@ -286,6 +299,12 @@ struct Binder<'c> {
     defaults: Vec<Arc<str>>,
     /// The argument types of the function or operator that was resolved last.
     call_arg_types: Vec<Type>,
+    /// The byte offset after the end of the statement.
+    end: usize,
+    /// The descriptions of the unmodeled objects that the statement depends on.
+    dependencies: RefCell<Vec<String>>,
+    /// Whether the statement runs its query, as opposed to only defining a view.
+    needs_rows: bool,
 }
 
 /// Returns an `unsupported` error at byte offset `at`.
@@ -370,6 +389,9 @@ impl<'c> Binder<'c> {
             correlated_cte_reads: 0,
             defaults: Vec::new(),
             call_arg_types: Vec::new(),
+            end: text.len(),
+            dependencies: RefCell::default(),
+            needs_rows: true,
         }
     }
 }

@@ -214,6 +214,7 @@ impl Binder<'_> {
 
     /// Records the position of a column reference, for grouping errors.
     pub(super) fn record_column_ref(&mut self, index: usize, distance: usize, typed: &Typed) {
+        self.depend_on_reference(index + distance, &typed.expr);
         let level = &mut self.levels[index];
         if let Expr::Column {
             entry,

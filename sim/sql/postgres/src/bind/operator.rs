@@ -526,6 +526,7 @@ impl Binder<'_> {
     ) -> Result<Typed, DbError> {
         self.resolve_param_type(&mut left);
         self.resolve_param_type(&mut right);
+        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Operator, symbol);
         if let Some(special) = self.polymorphic_operator(symbol, &left, &right, at)? {
             return Ok(special);
         }

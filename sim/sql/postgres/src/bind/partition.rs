@@ -122,6 +122,8 @@ impl Binder<'_> {
                 } => Some(column as usize),
                 _ => None,
             };
+            let is_opaque = column.is_some_and(|c| table.columns[c].unmodeled.is_some());
+            reject_if(is_opaque, "a partition key of this type", at)?;
             if column.is_some_and(|c| table.columns[c].generated.is_some()) {
                 return error("42P17", "cannot use generated column in partition key", at);
             }
@@ -539,24 +541,10 @@ impl Binder<'_> {
         let mut taken: Vec<RelationId> = Vec::new();
         let mut indexes = Vec::new();
         for index in &parent.indexes {
-            let required: Vec<Option<usize>> = index
-                .keys
-                .iter()
-                .map(|k| k.column.map(|c| map[c]))
-                .collect();
             let same = table.indexes.iter().find(|candidate| {
                 candidate.parent.is_none()
                     && !taken.contains(&candidate.id)
-                    && candidate.unique == index.unique
-                    && candidate.constraint == index.constraint
-                    && candidate.primary == index.primary
-                    && candidate.predicate.is_none() == index.predicate.is_none()
-                    && candidate
-                        .keys
-                        .iter()
-                        .map(|k| k.column)
-                        .eq(required.iter().copied())
-                    && required.iter().all(Option::is_some)
+                    && super::hierarchy::is_equivalent(parent, index, &table, candidate)
             });
             match same {
                 Some(existing) => {

@@ -7,7 +7,7 @@ use sqlparser::ast;
 use super::ddl::bound_ddl;
 use super::from::name_offset;
 use super::{Binder, BoundStatement, Typed, reject_if, unsupported};
-use crate::plan::catalog::Table;
+use crate::plan::catalog::{EnumType, ForeignKey, Index, Table};
 use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::Expr;
 use crate::plan::types::coerce::Context;
@@ -15,10 +15,20 @@ use crate::plan::types::{DeclaredType, Modifier, Type};
 use crate::plan::walk;
 
 impl Binder<'_> {
-    /// Binds `ALTER TYPE .. ADD VALUE`.
+    /// Binds `ALTER TYPE .. ADD VALUE` and `ALTER TYPE .. RENAME TO` of an enum type.
     pub(super) fn alter_type(&mut self, alter: &ast::AlterType) -> Result<BoundStatement, DbError> {
         let at = name_offset(&alter.name, self.begin);
         let (schema, name) = self.split_name(&alter.name, at)?;
+        if let ast::AlterTypeOperation::Rename(rename) = &alter.operation
+            && let Some(old) = self.catalog.enum_type(schema.as_deref(), &name)
+        {
+            let name = super::ident(&rename.new_name).into();
+            let renamed = EnumType {
+                name,
+                ..EnumType::clone(&old)
+            };
+            return Ok(bound_ddl(Ddl::RenameEnum(renamed), "ALTER TYPE"));
+        }
         let ast::AlterTypeOperation::AddValue(new) = &alter.operation else {
             return unsupported("this form of ALTER TYPE", at);
         };
@@ -66,10 +76,10 @@ impl Binder<'_> {
             "changing the type of a generated column",
             at,
         )?;
-        let same_values = is_same_family(definition.declared.ty, declared.ty) && using.is_none();
+        self.depend_on_column(table, definition);
         reject_if(
-            !same_values && has_dependents(table, column) || self.catalog.is_referenced(table.id),
-            "changing the type of a column that an index or constraint uses",
+            definition.domain.is_some(),
+            "changing the type of a column of a domain",
             at,
         )?;
         let cannot_cast = |subject: &str, ty: &str| {
@@ -95,11 +105,26 @@ impl Binder<'_> {
                 Some(default.expr)
             }
         };
+        let rewrites = type_without_rewrite(&value.expr, column, definition.declared)
+            .is_none_or(|(ty, _)| !has_same_storage(ty, declared.ty));
+        let references =
+            |key: &ForeignKey| key.parent == table.id && key.parent_columns.contains(&column);
+        let tables = self.catalog.all_tables();
+        let is_constrained = has_dependents(table, column)
+            || tables.iter().any(|t| t.foreign_keys.iter().any(references));
+        let is_key = |index: &Index| index.keys.iter().any(|key| key.column == Some(column));
+        // A rewrite rebuilds the indexes, but expressions keep the types that they were bound with.
+        let is_stale = is_constrained || (!rewrites && table.indexes.iter().any(is_key));
+        reject_if(
+            is_stale && !is_same_family(definition.declared.ty, declared.ty),
+            "changing the type of a column that an index or constraint uses",
+            at,
+        )?;
         Ok(AlterTable::SetType {
             column,
             declared,
-            rewrites: type_without_rewrite(&value.expr, column, definition.declared)
-                .is_none_or(|(ty, _)| !has_same_storage(ty, declared.ty)),
+            rewrites,
+            is_constrained,
             value: value.expr,
             default,
         })
@@ -163,13 +188,14 @@ fn is_same_family(a: Type, b: Type) -> bool {
     a == b || (kind(a) != 0 && kind(a) == kind(b))
 }
 
-/// Returns whether an index, constraint, trigger or generated column may depend on a column.
+/// Returns whether a constraint, a trigger or a stored expression may depend on a column.
 fn has_dependents(table: &Table, column: usize) -> bool {
     let mut used = table
         .foreign_keys
         .iter()
         .any(|key| key.columns.contains(&column))
         || !table.exclusions.is_empty()
+        || !table.unmodeled.is_empty()
         || table
             .triggers
             .iter()
@@ -177,10 +203,8 @@ fn has_dependents(table: &Table, column: usize) -> bool {
     let mut exprs: Vec<&Expr> = table.checks.iter().map(|check| &check.expr).collect();
     exprs.extend(table.columns.iter().filter_map(|c| c.generated.as_ref()));
     for index in &table.indexes {
-        used |= index
-            .keys
-            .iter()
-            .any(|key| key.column.is_none_or(|c| c == column));
+        let computed = index.keys.iter().filter(|key| key.column.is_none());
+        exprs.extend(computed.map(|key| &key.expr));
         exprs.extend(&index.predicate);
     }
     for expr in exprs {

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, ErrorClass};
 use sqlparser::ast::{self, CreateFunctionBody, DataType};
 
 use super::ddl::bound_ddl;
@@ -71,10 +71,11 @@ impl Binder<'_> {
             at,
         )?;
         self.returns(&mut routine, create.return_type.as_ref(), at)?;
-        self.function_body(&mut routine, create, at)?;
+        let body_error = self.function_body(&mut routine, create, at)?;
         Ok(bound_ddl(
             Ddl::CreateRoutine {
                 routine: Box::new(routine),
+                body_error: body_error.map(Box::new),
                 replace: create.or_replace,
             },
             match is_procedure {
@@ -255,12 +256,14 @@ impl Binder<'_> {
         )
     }
 
+    /// Binds the body. Returns the error of an SQL body that names a missing object.
     fn function_body(
         &mut self,
         routine: &mut Routine,
         create: &ast::CreateFunction,
         at: usize,
-    ) -> Result<(), DbError> {
+    ) -> Result<Option<DbError>, DbError> {
+        let mut body_error = None;
         let text = match &create.function_body {
             Some(
                 CreateFunctionBody::AsBeforeOptions {
@@ -291,8 +294,14 @@ impl Binder<'_> {
             }
             "sql" => {
                 let statements = parse::parse(text).map_err(relocate)?;
-                self.check_sql_body(routine, &statements)
-                    .map_err(relocate)?;
+                match self.check_sql_body(routine, &statements).map_err(relocate) {
+                    Err(e) if matches!(&*e.code, "42P01" | "42883" | "42704" | "3F000") => {
+                        body_error = Some(e);
+                    }
+                    // The statements are planned again by each call, which then reports this.
+                    Err(e) if e.class == ErrorClass::Unsupported && self.catalog.is_loading() => {}
+                    checked => checked?,
+                }
                 Body::Sql(statements.into())
             }
             "c" | "internal" => return unsupported(format!("functions in {language}"), at),
@@ -300,7 +309,7 @@ impl Binder<'_> {
                 return error("42704", format!("language \"{other}\" does not exist"), at);
             }
         };
-        Ok(())
+        Ok(body_error)
     }
 
     /// Analyzes the statements of an SQL function, as the server does when it creates the function.
@@ -451,6 +460,7 @@ impl Binder<'_> {
         name: &str,
         arg_types: &[Type],
     ) -> Vec<Candidate> {
+        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, name);
         self.catalog
             .routines(schema, name)
             .iter()
@@ -553,6 +563,7 @@ impl Binder<'_> {
         args: &[(Option<String>, &ast::Expr)],
         at: usize,
     ) -> Result<Vec<Typed>, DbError> {
+        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, name);
         let routines = self.catalog.routines(schema, name);
         let [routine] = &routines[..] else {
             return unsupported("named arguments", at);

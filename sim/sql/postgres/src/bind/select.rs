@@ -283,6 +283,7 @@ impl Binder<'_> {
     }
 
     fn record_star_column(&mut self, typed: &Typed) {
+        self.depend_on_reference(self.levels.len() - 1, &typed.expr);
         if let Expr::Column {
             level: 0,
             entry,

@@ -9,17 +9,19 @@ use super::constraint::KeySpec;
 use super::ddl::bound_ddl;
 use super::from::name_offset;
 use super::names::{ExprContext, Level};
+use super::record::{make_opaque, record_generated};
 use super::{Binder, BoundStatement, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Column, Identity, OnCommit, RelationId, Sequence, TEMPORARY, Table};
 use crate::plan::ddl::{Ddl, NewForeignKey};
 use crate::plan::expr::{Expr, HostFunction, Volatility};
-use crate::plan::qualified::full_name;
+use crate::plan::qualified::{full_name, quote_identifier};
 use crate::plan::types::coerce::Context;
 use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
 
 /// A table definition that is being built.
+#[derive(Clone)]
 pub(super) struct NewTable {
     pub(super) table: Table,
     pub(super) foreign_keys: Vec<NewForeignKey>,
@@ -55,6 +57,28 @@ struct PendingConstraint<'a> {
     option: &'a ColumnOption,
 }
 
+impl PendingConstraint<'_> {
+    /// Returns the text of a table constraint with the same name, columns and referenced table.
+    fn as_table_constraint(&self, table: &Table) -> String {
+        let name = &table.columns[self.column].name;
+        let column = quote_identifier(name);
+        let (suffix, body) = match self.option {
+            ColumnOption::PrimaryKey(_) => ("pkey".to_owned(), format!("PRIMARY KEY ({column})")),
+            ColumnOption::Unique(_) => (format!("{name}_key"), format!("UNIQUE ({column})")),
+            ColumnOption::ForeignKey(key) => {
+                let body = format!("FOREIGN KEY ({column}) REFERENCES {}", key.foreign_table);
+                (format!("{name}_fkey"), body)
+            }
+            _ => (format!("{name}_check"), "CHECK (true)".to_owned()),
+        };
+        let name = self
+            .name
+            .clone()
+            .unwrap_or_else(|| format!("{}_{suffix}", table.name));
+        format!("CONSTRAINT {} {body}", quote_identifier(&name))
+    }
+}
+
 impl Binder<'_> {
     pub(super) fn create_table(
         &mut self,
@@ -87,8 +111,6 @@ impl Binder<'_> {
             self.inherit(&mut new, parents)?;
         }
         if let Some(parent) = &create.partition_of {
-            let plain = create.columns.is_empty() && create.constraints.is_empty();
-            reject_if(!plain, "columns and constraints with PARTITION OF", at)?;
             self.partition_of(&mut new, parent, create.for_values.as_ref())?;
         }
         if let Some(like) = &create.like {
@@ -96,7 +118,16 @@ impl Binder<'_> {
         }
         let mut pending = Vec::new();
         for def in &create.columns {
-            self.new_column(&mut new, def, &mut pending)?;
+            if create.partition_of.is_none() {
+                self.new_column(&mut new, def, &mut pending)?;
+                continue;
+            }
+            let name = ident(&def.name);
+            let Some(column) = new.table.column(&name) else {
+                let message = format!("column \"{name}\" does not exist");
+                return Err(DbError::postgres("42703", message));
+            };
+            self.column_options(&mut new, column, def, &mut pending)?;
         }
         // A foreign key may reference a key of the same table that is declared later.
         let is_foreign_key =
@@ -181,7 +212,7 @@ impl Binder<'_> {
         let ast::ColumnDef {
             name,
             data_type,
-            options,
+            options: _,
         } = def;
         let at = start_of(name.span);
         let folded = ident(name);
@@ -198,28 +229,74 @@ impl Binder<'_> {
             "smallserial" | "serial2" => Some(Type::Int2),
             _ => None,
         };
-        let declared = match serial {
-            Some(ty) => ty.into(),
-            None => self.data_type(data_type, at)?,
-        };
         let index = new.table.columns.len();
-        new.table.columns.push(bare_column(&folded, declared));
+        let column = match serial {
+            Some(ty) => bare_column(&folded, ty.into()),
+            None => self.typed_column(&folded, data_type, at)?,
+        };
+        new.table.columns.push(column);
         if let Some(ty) = serial {
             self.add_owned_sequence(new, index, ty, &[])?;
         }
+        self.column_options(new, index, def, pending)
+    }
+
+    /// Creates a column of the given type, which may be a domain or a type that is not modeled.
+    fn typed_column(
+        &mut self,
+        name: &str,
+        ty: &ast::DataType,
+        at: usize,
+    ) -> Result<Column, DbError> {
+        let mut column = bare_column(name, Type::Text.into());
+        if let ast::DataType::Custom(type_name, _) = ty
+            && let Ok((schema, type_name)) = self.split_name(type_name, at)
+            && let Some(domain) = self.catalog.domain(schema.as_deref(), &type_name)
+        {
+            column.declared = domain.base;
+            column.default.clone_from(&domain.default);
+            column.domain = Some(domain);
+            return Ok(column);
+        }
+        match self.attempt(|this| this.data_type(ty, at))? {
+            Ok(declared) => column.declared = declared,
+            Err(_) => make_opaque(
+                &mut column,
+                &format!("the type {}", ty.to_string().to_lowercase()),
+            ),
+        }
+        Ok(column)
+    }
+
+    /// Applies the options in the definition of the column at `index`.
+    fn column_options<'a>(
+        &mut self,
+        new: &mut NewTable,
+        index: usize,
+        def: &'a ast::ColumnDef,
+        pending: &mut Vec<PendingConstraint<'a>>,
+    ) -> Result<(), DbError> {
+        let (options, at) = (&def.options, start_of(def.name.span));
+        let declared = new.table.columns[index].declared;
         for ast::ColumnOptionDef { name, option } in options {
             let name = name.as_ref().map(ident);
             match option {
                 ColumnOption::Null => {}
                 ColumnOption::NotNull => new.table.columns[index].not_null = true,
                 ColumnOption::Default(tree) => {
-                    let default = self.default_expr(&new.table.columns[index], tree)?;
+                    let default =
+                        self.default_or_record(&new.table.name, &new.table.columns[index], tree)?;
                     new.table.columns[index].default = Some(default);
                     new.table.columns[index].deparsed = self.deparse_default(tree, declared.ty);
                 }
                 ColumnOption::Collation(collation) => {
-                    let plain = matches!(collation.to_string().trim_matches('"'), "C" | "POSIX");
-                    reject_if(!plain, "collations other than C", at)?;
+                    let name = last_ident(collation);
+                    if !matches!(name.as_str(), "C" | "POSIX" | "default" | "ucs_basic") {
+                        make_opaque(
+                            &mut new.table.columns[index],
+                            &format!("the collation {name}"),
+                        );
+                    }
                 }
                 ColumnOption::Generated {
                     generated_as,
@@ -256,17 +333,18 @@ impl Binder<'_> {
 
     /// Creates the sequence of a serial or identity column, and the default that calls `nextval` on
     /// it.
-    fn add_owned_sequence(
+    pub(super) fn add_owned_sequence(
         &mut self,
         new: &mut NewTable,
         column: usize,
         ty: Type,
         options: &[ast::SequenceOptions],
     ) -> Result<(), DbError> {
-        let name = self.choose_name(
-            new,
-            &format!("{}_{}_seq", new.table.name, new.table.columns[column].name),
-        );
+        let base = format!("{}_{}_seq", new.table.name, new.table.columns[column].name);
+        let name = match crate::parse::schema::sequence_name(self.statement_text()) {
+            Some(name) => name.to_string(),
+            None => self.choose_name(new, &base),
+        };
         let mut sequence = self.sequence(&new.table.schema, &name, ty, options)?;
         sequence.owner = Some((RelationId(0), column));
         let mut next = Expr::Host {
@@ -336,49 +414,76 @@ impl Binder<'_> {
         new: &mut NewTable,
         pending: Vec<PendingConstraint<'_>>,
     ) -> Result<(), DbError> {
-        for PendingConstraint {
-            name,
-            column,
-            option,
-        } in pending
-        {
-            match option {
-                ColumnOption::PrimaryKey(key) => {
-                    let spec = KeySpec::primary(key, self.begin)?;
-                    self.key_constraint(new, spec.for_column(name, column))?;
+        for each in pending {
+            if let ColumnOption::Generated {
+                generation_expr: Some(tree),
+                ..
+            } = each.option
+            {
+                let is_opaque = new.table.columns[each.column].unmodeled.clone();
+                let result = match is_opaque {
+                    Some(reason) => Err(reason.to_string()),
+                    None => self.attempt(|this| this.column_constraint(new, &each))?,
+                };
+                if let Err(reason) = result {
+                    record_generated(&mut new.table, each.column, tree, &reason);
                 }
-                ColumnOption::Unique(key) => {
-                    let spec = KeySpec::unique(key, self.begin)?;
-                    self.key_constraint(new, spec.for_column(name, column))?;
+                continue;
+            }
+            let definition = each.as_table_constraint(&new.table);
+            self.constraint_or_record(
+                new,
+                || definition,
+                |this, new| this.column_constraint(new, &each),
+            )?;
+        }
+        Ok(())
+    }
+
+    fn column_constraint(
+        &mut self,
+        new: &mut NewTable,
+        pending: &PendingConstraint<'_>,
+    ) -> Result<(), DbError> {
+        let (name, column) = (pending.name.clone(), pending.column);
+        match pending.option {
+            ColumnOption::PrimaryKey(key) => {
+                let spec = KeySpec::primary(key, self.begin)?;
+                self.key_constraint(new, spec.for_column(name, column))?;
+            }
+            ColumnOption::Unique(key) => {
+                let spec = KeySpec::unique(key, self.begin)?;
+                self.key_constraint(new, spec.for_column(name, column))?;
+            }
+            ColumnOption::ForeignKey(key) => {
+                self.foreign_key(new, key, name, Some(column))?;
+            }
+            ColumnOption::Check(check) => self.check_constraint(new, check, name)?,
+            ColumnOption::Generated {
+                generated_as: _,
+                sequence_options: None,
+                generation_expr: Some(tree),
+                generation_expr_mode: Some(ast::GeneratedExpressionMode::Stored),
+                generated_keyword: _,
+            } => {
+                let (tree, is_virtual) = self.generation_expr(tree)?;
+                new.table.columns[column].is_virtual = is_virtual;
+                let at = start_offset(tree, self.begin);
+                let typed = self.row_expr(&new.table, "column generation expressions", tree)?;
+                let target = new.table.columns[column].declared;
+                let Some(typed) = self.coerce(typed, target, Context::Assignment)? else {
+                    return unsupported("a generation expression of an incompatible type", at);
+                };
+                if walk::volatility(&typed.expr) != Volatility::Immutable {
+                    return error("42P17", "generation expression is not immutable", at);
                 }
-                ColumnOption::ForeignKey(key) => {
-                    self.foreign_key(new, key, name, Some(column))?;
-                }
-                ColumnOption::Check(check) => self.check_constraint(new, check, name)?,
-                ColumnOption::Generated {
-                    generated_as: _,
-                    sequence_options: None,
-                    generation_expr: Some(tree),
-                    generation_expr_mode: Some(ast::GeneratedExpressionMode::Stored),
-                    generated_keyword: _,
-                } => {
-                    let (tree, is_virtual) = self.generation_expr(tree)?;
-                    new.table.columns[column].is_virtual = is_virtual;
-                    let at = start_offset(tree, self.begin);
-                    let typed = self.row_expr(&new.table, "column generation expressions", tree)?;
-                    let target = new.table.columns[column].declared;
-                    let Some(typed) = self.coerce(typed, target, Context::Assignment)? else {
-                        return unsupported("a generation expression of an incompatible type", at);
-                    };
-                    if walk::volatility(&typed.expr) != Volatility::Immutable {
-                        return error("42P17", "generation expression is not immutable", at);
-                    }
+                if self.dependencies.borrow().is_empty() {
                     new.table.columns[column].deparsed =
                         self.deparse_over(&new.table, tree, target.ty, &typed.expr);
                     new.table.columns[column].generated = Some(typed.expr);
                 }
-                _ => return unsupported("this column option", self.begin),
             }
+            _ => return unsupported("this column option", self.begin),
         }
         Ok(())
     }
@@ -440,6 +545,8 @@ pub(super) fn bare_column(name: &str, declared: DeclaredType) -> Column {
         sequence: None,
         identity: None,
         dropped: false,
+        domain: None,
+        unmodeled: None,
     }
 }
 
@@ -475,8 +582,9 @@ pub(super) fn fill_factor(
     for option in list {
         match option {
             ast::SqlOption::KeyValue { key, value } => match last_ident(key).as_str() {
-                "fillfactor" => factor = value.to_string().parse().ok(),
-                name if name.starts_with("autovacuum") => {}
+                "fillfactor" => factor = value.to_string().trim_matches('\'').parse().ok(),
+                // Autovacuum is not modeled.
+                name if name.contains("vacuum") => {}
                 name => return unsupported(format!("the table option {name}"), at),
             },
             _ => return unsupported("this table option", at),

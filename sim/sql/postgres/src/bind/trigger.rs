@@ -16,6 +16,13 @@ use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::Expr;
 use crate::plan::routine::RoutineId;
 
+/// The built-in trigger functions (manual, 9.29 "Trigger Functions").
+const BUILTIN_TRIGGER_FUNCTIONS: [&str; 3] = [
+    "suppress_redundant_updates_trigger",
+    "tsvector_update_trigger",
+    "tsvector_update_trigger_column",
+];
+
 /// Binds the transition tables of `REFERENCING OLD TABLE AS .. NEW TABLE AS ..`.
 fn referencing(
     trigger: &mut Trigger,
@@ -163,7 +170,13 @@ impl Binder<'_> {
             return unsupported("this form of CREATE TRIGGER", at);
         };
         let (schema, function) = self.split_name(&body.func_desc.name, at)?;
+        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, &function);
         let routines = self.catalog.routines(schema.as_deref(), &function);
+        reject_if(
+            routines.is_empty() && BUILTIN_TRIGGER_FUNCTIONS.contains(&function.as_str()),
+            &format!("the function {function}"),
+            at,
+        )?;
         let Some(routine) = routines.iter().find(|r| r.args.is_empty()) else {
             return Err(DbError::postgres(
                 "42883",

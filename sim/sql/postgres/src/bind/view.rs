@@ -10,10 +10,9 @@ use super::ddl::bound_ddl;
 use super::from::{FromItem, name_offset};
 use super::variables::Variables;
 use super::{Binder, BoundStatement, client_columns, ident, reject_if, unsupported};
-use crate::plan::catalog::{Column, Table, View};
+use crate::plan::catalog::{Table, View};
 use crate::plan::ddl::Ddl;
 use crate::plan::query::{OutputColumn, Query, RangeKind};
-use crate::plan::types::DeclaredType;
 
 impl Binder<'_> {
     /// Binds `CREATE [OR REPLACE] VIEW`.
@@ -62,23 +61,13 @@ impl Binder<'_> {
             at,
         )?;
         let (schema, name) = self.new_name(name, at)?;
+        self.needs_rows = false;
         let bound_query = self.query(query, &[])?;
         let mut table = Table::named(&name);
         table.schema = schema;
         table.columns = client_columns(&bound_query.columns)
             .into_iter()
-            .map(|column| Column {
-                name: column.name,
-                declared: DeclaredType::from(column.ty),
-                not_null: false,
-                default: None,
-                generated: None,
-                deparsed: Default::default(),
-                is_virtual: false,
-                sequence: None,
-                identity: None,
-                dropped: false,
-            })
+            .map(|column| super::table::bare_column(&column.name, column.ty.into()))
             .collect();
         if names.len() > table.columns.len() {
             return Err(DbError::postgres(
@@ -130,14 +119,18 @@ impl Binder<'_> {
 
     /// Binds the query of a view. It cannot see the enclosing statement and shares only its locks
     /// and its subquery and CTE numbering.
-    fn view_query(&mut self, view: &View) -> Result<Query, DbError> {
+    pub(super) fn view_query(&mut self, view: &View) -> Result<Query, DbError> {
         let variables = Variables::default();
         let mut inner = Binder::new(&view.text, 0, self.catalog, &[], &variables);
         inner.locks = std::mem::take(&mut self.locks);
         inner.late_locks = std::mem::take(&mut self.late_locks);
         inner.subplans = self.subplans;
         inner.cte_count = self.cte_count;
+        inner.needs_rows = self.needs_rows;
         let query = inner.query(&view.query, &[]);
+        self.dependencies
+            .get_mut()
+            .extend(inner.dependencies.take());
         self.locks = inner.locks;
         self.late_locks = inner.late_locks;
         self.subplans = inner.subplans;

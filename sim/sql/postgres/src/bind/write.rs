@@ -32,7 +32,7 @@ impl Binder<'_> {
         tree: &ast::Statement,
         with: CteList,
     ) -> Result<BoundWrite, DbError> {
-        self.in_level(
+        let bound = self.in_level(
             Level::new(ExprContext::Clause("this place")),
             |this| match tree {
                 ast::Statement::Insert(insert) => this.insert(insert, with),
@@ -41,7 +41,9 @@ impl Binder<'_> {
                 ast::Statement::Merge(merge) => this.merge(merge, with),
                 _ => unsupported("this statement", this.begin),
             },
-        )
+        )?;
+        self.depend_on_write(&bound.0);
+        Ok(bound)
     }
 
     /// Resolves and locks the target table. `read` means that the statement also scans it.
@@ -55,6 +57,10 @@ impl Binder<'_> {
         match self.catalog.relation(schema.as_deref(), &bare) {
             Some(Relation::Table(table)) if table.view.is_some() => {
                 unsupported("writing to a view", at)
+            }
+            Some(Relation::Table(table)) if table.materialized.is_some() => {
+                let message = format!("cannot change materialized view \"{bare}\"");
+                Err(DbError::postgres("42809", message))
             }
             Some(Relation::Table(table)) => {
                 self.lock_target(&table, read);
@@ -353,6 +359,7 @@ impl Binder<'_> {
 
     /// Returns the default expression of a column, or NULL if it has none.
     pub(super) fn column_default(&self, column: &Column) -> Expr {
+        self.depend_on_default(column);
         column.default.clone().unwrap_or(Expr::Const(Value::Null))
     }
 

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, ErrorClass};
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::parser::{Parser, ParserError, ParserOptions};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -23,8 +23,10 @@ mod doubt;
 pub mod like;
 pub mod locks;
 pub mod newer;
+pub mod outline;
 pub mod plpgsql;
 pub mod procedure;
+pub mod schema;
 pub mod tokens;
 pub mod trigger;
 
@@ -53,6 +55,8 @@ pub enum StatementKind {
     Data(Box<sqlparser::ast::Statement>),
     /// `DO`.
     Do(DoBlock),
+    /// A DDL statement that has no syntax tree in `sqlparser`.
+    Schema(Box<schema::SchemaStatement>),
 }
 
 /// A `DO` statement with its body.
@@ -76,7 +80,7 @@ pub fn parse(text: &str) -> Result<Vec<Statement>, DbError> {
     let text: Arc<str> = text.into();
     let all = tokens::tokenize(&text)?;
     let mut statements = Vec::new();
-    for part in all.split(|t| t.token == Token::SemiColon) {
+    for (part, next) in schema::split(&all) {
         let significant = part
             .iter()
             .filter(|t| !matches!(t.token, Token::Whitespace(_)));
@@ -88,11 +92,16 @@ pub fn parse(text: &str) -> Result<Vec<Statement>, DbError> {
         let last = significant
             .last()
             .map_or(offset, |t| tokens::end_of(t.span));
-        // The semicolon that ends the statement, if any.
-        let next = all
-            .iter()
-            .find(|t| start_of(t.span) >= last && t.token == Token::SemiColon);
-        let kind = parse_one(&text, part, next).map_err(|e| doubt::classify(e, part))?;
+        let is_recordable = || {
+            let outline = outline::outline(&text[offset..last]);
+            outline.is_some_and(|outline| outline.verb != outline::Verb::Fill)
+        };
+        let kind = match parse_one(&text, part, next) {
+            Err(error) if error.class == ErrorClass::Unsupported && is_recordable() => {
+                StatementKind::Schema(Box::new(schema::SchemaStatement::Unparsed(error)))
+            }
+            kind => kind.map_err(|e| doubt::classify(e, part))?,
+        };
         statements.push(Statement {
             text: text.clone(),
             offset,
@@ -136,6 +145,11 @@ fn parse_one(
 ) -> Result<StatementKind, DbError> {
     let mut tokens = Tokens::new(text, part, next);
     let word = tokens.peek_word().unwrap_or_default();
+    if matches!(word.as_str(), "CREATE" | "ALTER" | "COMMENT" | "REFRESH")
+        && let Some(statement) = schema::parse(text, part, next)?
+    {
+        return Ok(StatementKind::Schema(Box::new(statement)));
+    }
     if let Some(control) = control::parse(&mut tokens, &word)? {
         tokens.expect_end()?;
         return Ok(StatementKind::Control(control));
@@ -171,6 +185,7 @@ fn parse_one(
     procedure::rewrite_as_function(&mut folded);
     trigger::drop_arguments(&mut folded);
     like::drop_options(&mut folded);
+    schema::rewrite_clauses(&mut folded);
     compat::drop_planner_hints(&mut folded);
     compat::quote_row_stars(&mut folded);
     let folded = compat::end_select_lists(folded);

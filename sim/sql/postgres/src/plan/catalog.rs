@@ -14,6 +14,7 @@ use crate::plan::qualified::PUBLIC;
 use crate::plan::routine::{Routine, RoutineId};
 use crate::plan::types::composite::RowType;
 use crate::plan::types::{DeclaredType, EnumId, Type};
+use crate::plan::unmodeled::{ObjectKind, Unmodeled};
 
 /// The alias by which a session refers to its own temporary schema.
 pub const TEMPORARY: &str = "pg_temp";
@@ -50,6 +51,28 @@ pub struct Column {
     /// Whether the column was dropped. It keeps its position, but its name and values are not
     /// visible.
     pub dropped: bool,
+    /// The domain that the column was declared with. `declared` is then its base type.
+    pub domain: Option<Arc<Domain>>,
+    /// The reason why the column's values are not modeled, such as its type. They are stored as
+    /// text, and a statement that reads or writes one is unsupported.
+    pub unmodeled: Option<Arc<str>>,
+}
+
+/// A domain: a type with constraints (manual, 8.18 "Domain Types").
+#[derive(Clone, Debug, PartialEq)]
+pub struct Domain {
+    /// The schema that contains the domain.
+    pub schema: Arc<str>,
+    /// The domain name.
+    pub name: Arc<str>,
+    /// The underlying type.
+    pub base: DeclaredType,
+    /// The default of columns that have none of their own.
+    pub default: Option<Expr>,
+    /// `NOT NULL`.
+    pub not_null: bool,
+    /// The `CHECK` constraints in name order, over a row whose only column is the value.
+    pub checks: Vec<Check>,
 }
 
 /// `GENERATED .. AS IDENTITY`.
@@ -118,6 +141,8 @@ pub struct IndexKey {
     pub descending: bool,
     /// `NULLS FIRST`.
     pub nulls_first: bool,
+    /// The operator class, unless it is the default one of the type.
+    pub class: Option<Arc<str>>,
 }
 
 /// The access method of an index (manual, 11.2 "Index Types").
@@ -136,6 +161,28 @@ pub enum IndexMethod {
         /// Whether new entries go to the pending list first (`fastupdate`).
         fast_update: bool,
     },
+    /// An index of the named access method that is maintained, but never used as an access path.
+    Unsearched(&'static str),
+}
+
+impl IndexMethod {
+    /// Returns the name in `pg_am`.
+    pub fn name(self) -> &'static str {
+        match self {
+            IndexMethod::BTree => "btree",
+            IndexMethod::Hash { .. } => "hash",
+            IndexMethod::Gin { .. } => "gin",
+            IndexMethod::Unsearched(name) => name,
+        }
+    }
+}
+
+impl Index {
+    /// Returns whether a scan returns rows in the order of `ORDER BY`. The pattern operator classes
+    /// have ordering operators of their own (manual, 11.10 "Operator Classes").
+    pub fn is_ordered(&self) -> bool {
+        self.method == IndexMethod::BTree && self.keys.iter().all(|key| key.class.is_none())
+    }
 }
 
 /// An index, unique or not.
@@ -289,6 +336,15 @@ impl fmt::Debug for View {
     }
 }
 
+/// The definition and state of a materialized view.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Materialized {
+    /// The query.
+    pub definition: View,
+    /// False after `WITH NO DATA`, until the next refresh.
+    pub is_populated: bool,
+}
+
 /// The `ON COMMIT` action of a temporary table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnCommit {
@@ -341,6 +397,10 @@ pub struct Table {
     pub on_commit: OnCommit,
     /// Whether this is a composite type, which defines a row type but cannot be used as a relation.
     pub is_type: bool,
+    /// The definition, if this is a materialized view.
+    pub materialized: Option<Materialized>,
+    /// The triggers, constraints and other objects of the table that are not modeled.
+    pub unmodeled: Vec<Arc<Unmodeled>>,
 }
 
 /// The size and contents of a table when its statistics were last updated.
@@ -384,7 +444,21 @@ impl Table {
             view: None,
             on_commit: OnCommit::PreserveRows,
             is_type: false,
+            materialized: None,
+            unmodeled: Vec::new(),
         }
+    }
+
+    /// Returns whether the relation as a whole is not modeled.
+    pub fn is_unmodeled(&self) -> bool {
+        let mut objects = self.unmodeled.iter();
+        objects.any(|object| object.kind == ObjectKind::Relation)
+    }
+
+    /// Returns the query of a view or materialized view.
+    pub fn definition(&self) -> Option<&View> {
+        let materialized = self.materialized.as_ref();
+        self.view.as_ref().or(materialized.map(|m| &m.definition))
     }
 
     /// Removes an unfinished index from the list, and returns whether it was present.
@@ -446,6 +520,8 @@ pub struct Sequence {
     pub max: i64,
     /// Whether the sequence wraps around after its last value.
     pub cycle: bool,
+    /// The number of values that a session allocates at once. Only 1 is modeled.
+    pub cache: i64,
     /// The owning serial or identity column. The sequence is dropped with it.
     pub owner: Option<(RelationId, usize)>,
 }
@@ -461,6 +537,8 @@ pub struct EnumType {
     pub name: Arc<str>,
     /// The labels, in the order that comparison uses.
     pub labels: Vec<Arc<str>>,
+    /// The labels that the current transaction has added, and cannot use until it commits.
+    pub uncommitted: Vec<Arc<str>>,
 }
 
 /// The relation that a name in `FROM` resolves to.
@@ -544,6 +622,28 @@ pub trait Catalog {
     /// Returns whether an extension with this name is installed in the database.
     fn extension(&self, name: &str) -> bool {
         let _ = name;
+        false
+    }
+
+    /// Returns all tables and views, in creation order.
+    fn all_tables(&self) -> Vec<Arc<Table>> {
+        Vec::new()
+    }
+
+    /// Returns the domain with this name.
+    fn domain(&self, schema: Option<&str>, name: &str) -> Option<Arc<Domain>> {
+        let _ = (schema, name);
+        None
+    }
+
+    /// Returns the unmodeled objects that do not belong to a table.
+    fn unmodeled(&self) -> &[Arc<Unmodeled>] {
+        &[]
+    }
+
+    /// Returns whether the statement is part of the setup, whose rows are assumed to satisfy the
+    /// unmodeled types and constraints.
+    fn is_loading(&self) -> bool {
         false
     }
 

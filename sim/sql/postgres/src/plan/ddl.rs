@@ -3,18 +3,23 @@
 
 use std::sync::Arc;
 
+use rowlock_model::DbError;
+
+use crate::parse::control::TableLockMode;
 use crate::plan::catalog::{
-    Check, Column, EnumType, Exclusion, Index, ReferentialAction, Sequence, Table, Trigger,
+    Check, Column, Domain, EnumType, Exclusion, Identity, Index, ReferentialAction, RelationId,
+    Sequence, Table, Trigger,
 };
 use crate::plan::expr::Expr;
 use crate::plan::partition::Bound;
 use crate::plan::query::Query;
 use crate::plan::routine::Routine;
 use crate::plan::types::DeclaredType;
+use crate::plan::unmodeled::Unmodeled;
 
 /// A bound DDL statement.
 ///
-/// The IDs in catalog entries ([`crate::plan::catalog::RelationId`]) are 0 in a plan. The engine
+/// The IDs in catalog entries ([`RelationId`]) are 0 in a plan. The engine
 /// assigns the real ones when it executes the statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ddl {
@@ -96,6 +101,8 @@ pub enum Ddl {
     CreateRoutine {
         /// The function.
         routine: Box<Routine>,
+        /// The error in the body, which is raised unless `check_function_bodies` is off.
+        body_error: Option<Box<DbError>>,
         /// `OR REPLACE`.
         replace: bool,
     },
@@ -154,6 +161,57 @@ pub enum Ddl {
         /// The names that do not exist.
         missing: Vec<Arc<str>>,
     },
+    /// Several steps, executed in order after all of their locks are acquired.
+    Group(Vec<Ddl>),
+    /// Locks a relation, for a change that is not observable otherwise.
+    Lock {
+        /// The table, view or sequence.
+        relation: RelationId,
+        /// The lock mode.
+        mode: TableLockMode,
+    },
+    /// `OWNER TO`.
+    SetOwner {
+        /// The new owner.
+        role: Arc<str>,
+        /// Whether the object runs statements with the privileges of its owner.
+        runs_as_owner: bool,
+    },
+    /// `ALTER TYPE .. RENAME TO`, with the new catalog entry.
+    RenameEnum(EnumType),
+    /// `CREATE DOMAIN`.
+    CreateDomain(Arc<Domain>),
+    /// `REFRESH MATERIALIZED VIEW`.
+    Refresh {
+        /// The view.
+        table: Arc<Table>,
+        /// Its query, or `None` for `WITH NO DATA`.
+        fill: Option<Box<Query>>,
+    },
+    /// `ALTER INDEX .. RENAME TO`.
+    RenameIndex {
+        /// The index's table.
+        table: Arc<Table>,
+        /// The current name.
+        from: Arc<str>,
+        /// The new name.
+        to: Arc<str>,
+    },
+    /// `ALTER INDEX .. ATTACH PARTITION`.
+    AttachIndex {
+        /// The partition.
+        table: Arc<Table>,
+        /// The name of the partition's index.
+        index: Arc<str>,
+        /// The name of the partitioned table's index.
+        parent: Arc<str>,
+    },
+    /// Replaces the catalog entry of a sequence, for `ALTER SEQUENCE .. OWNED BY`.
+    ReplaceSequence(Sequence),
+    /// Records an unmodeled object that does not belong to a table.
+    AddUnmodeled(Arc<Unmodeled>),
+    /// Drops such an object.
+    DropUnmodeled(Arc<Unmodeled>),
     /// `TRUNCATE`.
     Truncate {
         /// The tables.
@@ -198,7 +256,7 @@ pub enum AlterTable {
         /// The constraint name.
         name: Arc<str>,
         /// The referenced table, if the constraint is a foreign key.
-        parent: Option<crate::plan::catalog::RelationId>,
+        parent: Option<RelationId>,
     },
     /// `ATTACH PARTITION`.
     Attach {
@@ -264,9 +322,26 @@ pub enum AlterTable {
         value: Expr,
         /// Whether the change requires a table rewrite.
         rewrites: bool,
+        /// Whether a constraint uses the column, so that a change of a value is unsupported.
+        is_constrained: bool,
         /// The new default.
         default: Option<Expr>,
     },
+    /// `ALTER COLUMN .. ADD GENERATED .. AS IDENTITY`.
+    AddIdentity {
+        /// The column.
+        column: usize,
+        /// The kind of identity.
+        identity: Identity,
+        /// The column's new sequence.
+        sequence: Sequence,
+        /// The call of `nextval`.
+        default: Option<Expr>,
+    },
+    /// Records an unmodeled object of the table.
+    AddUnmodeled(Arc<Unmodeled>),
+    /// Drops such an object.
+    DropUnmodeled(Arc<Unmodeled>),
     /// `RENAME CONSTRAINT`.
     RenameConstraint {
         /// The current name.

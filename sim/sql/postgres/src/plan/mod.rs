@@ -29,6 +29,7 @@ pub mod routine;
 mod row_order;
 pub mod trigger;
 pub mod types;
+pub mod unmodeled;
 pub mod walk;
 pub mod write;
 

@@ -14,7 +14,7 @@ mod role;
 mod sequence;
 mod storage;
 
-pub(super) use parse::parse;
+pub(super) use parse::{parse, relation};
 pub(crate) use storage::boolean_parameter;
 
 /// The transaction characteristics that a statement specifies. `None` means unspecified.

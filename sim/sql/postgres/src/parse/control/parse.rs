@@ -357,7 +357,7 @@ fn value(tokens: &mut Tokens<'_>) -> Result<Arc<str>, DbError> {
     }
 }
 
-pub(super) fn relation(tokens: &mut Tokens<'_>) -> Result<RelationName, DbError> {
+pub(in crate::parse) fn relation(tokens: &mut Tokens<'_>) -> Result<RelationName, DbError> {
     let position = tokens.position();
     let mut name = tokens.name()?;
     let mut schema = None;

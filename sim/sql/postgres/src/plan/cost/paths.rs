@@ -160,7 +160,7 @@ fn build_index_path(
     fixed: &dyn Fn(&Expr) -> bool,
 ) -> IndexPath {
     let index = &subject.table.indexes[position];
-    let ordered = index.method == IndexMethod::BTree;
+    let ordered = index.is_ordered();
     let is_index_qual = |e: &Expr| {
         index.keys.iter().enumerate().any(|(i, key)| {
             let required = at_entry(&key.expr, subject.entry);

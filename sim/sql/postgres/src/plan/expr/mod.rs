@@ -475,6 +475,9 @@ pub enum HostFunction {
     CurrVal,
     /// `setval(name, value, is_called)`.
     SetVal,
+    /// An expression that is not modeled. Evaluating it is unsupported, for the reason in its
+    /// argument.
+    Unmodeled,
     /// `lastval()`.
     LastVal,
     /// `pg_[try_]advisory_[xact_]lock[_shared]`: one `bigint`, or two `int`s (another key space).

@@ -205,6 +205,10 @@ fn from_text(s: &Arc<str>, conversion: Conversion<'_>) -> Result<Value, DbError>
         );
     }
     if let Some(labels) = conversion.labels {
+        if labels.uncommitted.iter().any(|l| **l == **s) {
+            let feature = "using an enum label in the transaction that added it";
+            return Err(DbError::unsupported(feature, None));
+        }
         return if labels.labels.iter().any(|l| **l == **s) {
             Ok(Value::Text(s.clone()))
         } else {

@@ -1,0 +1,335 @@
+//! Translates a script written for `psql`, such as the output of `pg_dump`, into plain SQL.
+//!
+//! The simulator and the real servers run the same translation, so they start from the same
+//! database. A script without the constructs below is left as it is.
+//!
+//! * Meta-commands that do not affect the database (`\restrict`, `\echo`) are removed.
+//! * `COPY .. FROM stdin` and its data become an `INSERT`.
+//! * `\connect` and the statements that create its database are removed, because a setup always
+//!   runs in the database under test.
+//! * Statements that give ownership or privileges only to roles that the setup does not create are
+//!   removed. No session can assume such a role, and a real server would reject the name.
+//! * A dump's empty `search_path` is removed, so that statements appended to the dump can use
+//!   unqualified names. The dump itself qualifies every name.
+
+use std::ops::Range;
+
+use crate::sql_text::{first_statement, skip_quoted_or_comment};
+use crate::{DbError, Dialect};
+
+/// The SQL translation of a script.
+#[derive(Clone, Debug, Default)]
+pub struct Translation {
+    /// The SQL text.
+    pub sql: String,
+    /// An `unsupported` error for each construct that has no translation, with its position in the
+    /// script. The text must not be used as a setup unless this is empty.
+    pub problems: Vec<DbError>,
+    /// The ranges of `sql` whose length differs from that of their source, with the source range.
+    replaced: Vec<(Range<usize>, Range<usize>)>,
+}
+
+impl Translation {
+    /// Returns the translation of a script that needs none.
+    pub fn verbatim(script: &str) -> Translation {
+        Translation {
+            sql: script.to_owned(),
+            ..Translation::default()
+        }
+    }
+
+    /// Maps a byte offset in [`sql`](Self::sql) to the corresponding one in the script.
+    pub fn source_offset(&self, at: usize) -> usize {
+        match self.replaced.iter().rfind(|(new, _)| new.start <= at) {
+            Some((new, old)) if at < new.end => old.start,
+            Some((new, old)) => old.end + (at - new.end),
+            None => at,
+        }
+    }
+
+    fn blank(&mut self, length: usize) {
+        self.sql.extend(std::iter::repeat_n(' ', length));
+    }
+
+    fn reject(&mut self, feature: String, at: usize) {
+        self.problems.push(DbError::unsupported(feature, Some(at)));
+    }
+}
+
+/// Translates `script`, which is one of the scripts of `setup`.
+pub fn translate(script: &str, setup: &[String]) -> Translation {
+    let context = Context {
+        roles: created_roles(setup),
+        is_dump: script.contains("-- PostgreSQL database dump"),
+        connects: script.lines().any(|line| line.starts_with("\\connect ")),
+    };
+    let mut out = Translation::default();
+    let mut database = None;
+    let mut at = 0;
+    loop {
+        let start = skip_trivia(script, at);
+        out.sql.push_str(&script[at..start]);
+        let rest = &script[start..];
+        if rest.is_empty() {
+            return out;
+        }
+        if rest.starts_with('\\') {
+            let line = rest.lines().next().unwrap_or(rest);
+            if let Err(feature) = meta_command(line, &mut database) {
+                out.reject(feature, start);
+            }
+            out.blank(line.len());
+            at = start + line.len();
+            continue;
+        }
+        let statement = &rest[..first_statement(rest, Dialect::Postgres)];
+        at = start + statement.len();
+        let words = words(statement);
+        if starts_with(&words, &["copy"]) && after(&words, &["from", "stdin"]).is_some() {
+            let (rows, length) = copy_data(&script[at..]);
+            at += length;
+            let from = out.sql.len();
+            match copy_as_insert(statement, &words, &rows) {
+                Some(insert) => out.sql.push_str(&insert),
+                None => out.reject("COPY with options in a setup".to_owned(), start),
+            }
+            out.replaced.push((from..out.sql.len(), start..at));
+        } else if context.omits(statement, &words) {
+            out.blank(statement.len());
+        } else {
+            out.sql.push_str(statement);
+        }
+    }
+}
+
+/// The properties of a whole setup that determine which statements are removed.
+struct Context {
+    /// The roles that the setup creates, or `None` if it computes their names.
+    roles: Option<Vec<String>>,
+    is_dump: bool,
+    connects: bool,
+}
+
+impl Context {
+    fn omits(&self, statement: &str, words: &[Word]) -> bool {
+        // The second setting is the default, and does not exist before PostgreSQL 17.
+        const PREAMBLE: [&str; 2] = [
+            "SELECT pg_catalog.set_config('search_path', '', false);",
+            "SET transaction_timeout = 0;",
+        ];
+        let is = |prefix: &[&str]| starts_with(words, prefix);
+        let defines_database = is(&["create", "database"])
+            || is(&["drop", "database"])
+            || is(&["comment", "on", "database"])
+            || ((is(&["grant"]) || is(&["revoke"])) && after(words, &["on", "database"]).is_some());
+        if (self.is_dump && PREAMBLE.contains(&statement)) || (self.connects && defines_database) {
+            return true;
+        }
+        let are_absent = |list: Option<&[Word]>| list.is_some_and(|list| self.are_absent(list));
+        if is(&["alter", "default", "privileges"]) && are_absent(after(words, &["for", "role"])) {
+            return true;
+        }
+        if is(&["grant"]) || is(&["revoke"]) || is(&["alter", "default", "privileges"]) {
+            return are_absent(after(words, &["to"]).or_else(|| after(words, &["from"])));
+        }
+        if is(&["create", "policy"]) {
+            let mut clauses = words.split(|word| word.text == "(");
+            return are_absent(clauses.next().and_then(|head| after(head, &["to"])));
+        }
+        // `RENAME owner TO x` renames a column, and a comma separates further actions.
+        let is_sole_action = after(words, &["rename"]).is_none()
+            && (!is(&["alter", "table"]) || after(words, &[","]).is_none());
+        let owner = after(words, &["owner", "to"]).filter(|_| is(&["alter"]) && is_sole_action);
+        are_absent(owner)
+    }
+
+    /// Returns whether the setup creates none of the roles in the list that starts `words`.
+    fn are_absent(&self, words: &[Word]) -> bool {
+        const IMPLICIT: [&str; 5] = [
+            "public",
+            "current_user",
+            "current_role",
+            "session_user",
+            "group",
+        ];
+        let Some(created) = &self.roles else {
+            return false;
+        };
+        for pair in words.chunks(2) {
+            let name = &pair[0].text;
+            if created.contains(name) || IMPLICIT.contains(&name.as_str()) {
+                return false;
+            }
+            if pair.get(1).is_none_or(|next| next.text != ",") {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// Returns the roles that the scripts create, including inside `DO` blocks. Returns `None` if a
+/// name is computed.
+fn created_roles(setup: &[String]) -> Option<Vec<String>> {
+    let mut roles = Vec::new();
+    for script in setup {
+        let parts: Vec<&str> = script.split_whitespace().collect();
+        for window in parts.windows(3) {
+            let creates = window[0].to_ascii_lowercase().ends_with("create")
+                && ["role", "user", "group"]
+                    .iter()
+                    .any(|kind| window[1].eq_ignore_ascii_case(kind));
+            if !creates {
+                continue;
+            }
+            let name = window[2].split([';', '\'', '$']).next().unwrap_or_default();
+            roles.push(match name.strip_prefix('"') {
+                _ if name.is_empty() || name.contains('%') => return None,
+                Some(quoted) => quoted.strip_suffix('"')?.to_owned(),
+                None => name.to_ascii_lowercase(),
+            });
+        }
+    }
+    Some(roles)
+}
+
+/// Checks that a meta-command can be removed. `database` is the argument of the first `\connect`.
+fn meta_command<'s>(line: &'s str, database: &mut Option<&'s str>) -> Result<(), String> {
+    let (command, argument) = line.split_once(' ').unwrap_or((line, ""));
+    match command {
+        "\\restrict" | "\\unrestrict" | "\\echo" | "\\encoding" | "\\timing" => Ok(()),
+        "\\set" if argument.starts_with("ON_ERROR_STOP") => Ok(()),
+        "\\connect" | "\\c" if *database.get_or_insert(argument) == argument => Ok(()),
+        "\\connect" | "\\c" => Err("a setup that connects to several databases".to_owned()),
+        _ => Err(format!("the psql meta-command {command}")),
+    }
+}
+
+/// Returns the offset of the first token at or after `at`.
+fn skip_trivia(sql: &str, mut at: usize) -> usize {
+    loop {
+        let rest = sql[at..].trim_start();
+        at = sql.len() - rest.len();
+        let is_comment = rest.starts_with("--") || rest.starts_with("/*");
+        match skip_quoted_or_comment(sql, at, Dialect::Postgres) {
+            Some(end) if is_comment && end < sql.len() => at = end,
+            _ => return at,
+        }
+    }
+}
+
+/// A token of a statement.
+struct Word {
+    /// A word in lowercase, the content of a quoted identifier, or any other token as written.
+    text: String,
+    is_quoted: bool,
+    at: usize,
+}
+
+fn words(statement: &str) -> Vec<Word> {
+    let mut words = Vec::new();
+    let mut at = skip_trivia(statement, 0);
+    while let Some(first) = statement[at..].chars().next() {
+        let rest = &statement[at..];
+        let quoted = skip_quoted_or_comment(statement, at, Dialect::Postgres);
+        let word = rest.find(|c: char| !c.is_alphanumeric() && c != '_' && c != '$');
+        let word = word.unwrap_or(rest.len()).max(first.len_utf8());
+        let end = quoted.unwrap_or(at + word);
+        words.push(Word {
+            text: match quoted {
+                Some(_) => statement[at..end].trim_matches('"').to_owned(),
+                None => statement[at..end].to_ascii_lowercase(),
+            },
+            is_quoted: quoted.is_some(),
+            at,
+        });
+        at = skip_trivia(statement, end);
+    }
+    words
+}
+
+fn starts_with(words: &[Word], keywords: &[&str]) -> bool {
+    let is_same = |(word, keyword): (&Word, &&str)| !word.is_quoted && word.text == *keyword;
+    words.len() >= keywords.len() && words.iter().zip(keywords).all(is_same)
+}
+
+/// Returns the words after the first occurrence of a keyword sequence.
+fn after<'w>(words: &'w [Word], keywords: &[&str]) -> Option<&'w [Word]> {
+    let at = (0..words.len()).find(|at| starts_with(&words[*at..], keywords))?;
+    Some(&words[at + keywords.len()..])
+}
+
+/// Returns the data lines that follow a `COPY` statement, and their length with the end marker.
+fn copy_data(rest: &str) -> (Vec<&str>, usize) {
+    let mut lines = rest.split_inclusive('\n');
+    let mut length = lines.next().map_or(0, str::len);
+    let mut rows = Vec::new();
+    for line in lines {
+        length += line.len();
+        match line.trim_end_matches(['\r', '\n']) {
+            "\\." => break,
+            row => rows.push(row),
+        }
+    }
+    (rows, length)
+}
+
+/// Returns the `INSERT` that is equivalent to a `COPY` without options.
+fn copy_as_insert(statement: &str, words: &[Word], rows: &[&str]) -> Option<String> {
+    let options = after(words, &["from", "stdin"])?;
+    if options.iter().any(|word| word.text != ";") {
+        return None;
+    }
+    if rows.is_empty() {
+        return Some(String::new());
+    }
+    let target = &statement[words[1].at..words[words.len() - options.len() - 2].at];
+    let literal = |field: &str| match field {
+        "\\N" => "NULL".to_owned(),
+        field => format!("'{}'", unescape(field).replace('\'', "''")),
+    };
+    let row = |row: &&str| {
+        let fields: Vec<String> = row.split('\t').map(literal).collect();
+        format!("({})", fields.join(", "))
+    };
+    let rows: Vec<String> = rows.iter().map(row).collect();
+    let rows = rows.join(",\n");
+    Some(format!(
+        "INSERT INTO {target} OVERRIDING SYSTEM VALUE VALUES\n{rows};\n"
+    ))
+}
+
+/// Decodes the backslash sequences of a field (PostgreSQL manual, `COPY`, "Text Format").
+fn unescape(field: &str) -> String {
+    let mut bytes = field.bytes().peekable();
+    let mut out = Vec::with_capacity(field.len());
+    while let Some(byte) = bytes.next() {
+        let Some(escaped) = bytes.next_if(|_| byte == b'\\') else {
+            out.push(byte);
+            continue;
+        };
+        let is_hex = bytes.peek().is_some_and(u8::is_ascii_hexdigit);
+        let mut number = |mut value: u32, radix: u32| {
+            for _ in 0..2 {
+                let Some(digit) = bytes.peek().and_then(|b| char::from(*b).to_digit(radix)) else {
+                    break;
+                };
+                value = value * radix + digit;
+                bytes.next();
+            }
+            value as u8
+        };
+        out.push(match escaped {
+            b'b' => 0x08,
+            b'f' => 0x0c,
+            b'n' => b'\n',
+            b'r' => b'\r',
+            b't' => b'\t',
+            b'v' => 0x0b,
+            b'0'..=b'7' => number(u32::from(escaped - b'0'), 8),
+            b'x' if is_hex => number(0, 16),
+            other => other,
+        });
+    }
+    String::from_utf8_lossy(&out).into_owned()
+}

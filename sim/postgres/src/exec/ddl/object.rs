@@ -1,0 +1,215 @@
+//! Executes DDL on domains, materialized views, partitioned indexes and unmodeled objects.
+
+use std::sync::Arc;
+
+use rowlock_model::{DbError, Value};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Domain, EnumType, Table};
+use rowlock_sql_postgres::plan::query::Query;
+use rowlock_sql_postgres::plan::unmodeled::{ObjectKind, Unmodeled};
+use rowlock_sql_postgres::plan::{TableLock, descendants};
+
+use super::EMPTY_SCOPE;
+use crate::exec::run::ExecResult;
+use crate::exec::{Exec, Stop};
+use crate::storage::catalog::{Edit, NewName};
+use crate::{RelId, errors};
+
+impl Exec<'_> {
+    /// Executes `CREATE DOMAIN`.
+    pub(super) fn create_domain(&mut self, domain: &Arc<Domain>) -> Result<(), Stop> {
+        self.check_type_name_free(&domain.schema, &domain.name)?;
+        self.edit(Edit::Domain(Arc::clone(domain)));
+        Ok(())
+    }
+
+    /// Executes `REFRESH MATERIALIZED VIEW`. `fill` is `None` for `WITH NO DATA`.
+    pub(super) fn refresh(
+        &mut self,
+        view: RelId,
+        fill: Option<&Query>,
+    ) -> Result<ExecResult, Stop> {
+        let rows = match fill {
+            Some(query) => self.all_rows(query, EMPTY_SCOPE)?,
+            None => Vec::new(),
+        };
+        let mut view = Table::clone(&self.table(view));
+        if let Some(materialized) = &mut view.materialized {
+            materialized.is_populated = fill.is_some();
+        }
+        self.store.truncate(self.session, &self.snapshot, view.id);
+        for row in rows {
+            self.store_row(&view, &row, EMPTY_SCOPE)?;
+        }
+        self.edit(Edit::Table(Arc::new(view)));
+        Ok(ExecResult::default())
+    }
+
+    /// Rejects the use of a materialized view under a transaction snapshot. The server freezes the
+    /// rows of a refresh, so older snapshots see them, and SSI ignores them.
+    #[inline]
+    pub(in crate::exec) fn check_materialized(&self, lock: &TableLock) -> Result<(), Stop> {
+        if lock.table.materialized.is_some() && self.uses_transaction_snapshot() {
+            let feature = "a materialized view at REPEATABLE READ or SERIALIZABLE";
+            return Err(DbError::unsupported(feature, None).into());
+        }
+        Ok(())
+    }
+
+    /// Executes `ALTER INDEX .. RENAME TO`, which also renames the index's constraint.
+    pub(super) fn rename_index(
+        &mut self,
+        table: RelId,
+        from: &str,
+        to: &Arc<str>,
+    ) -> Result<(), Stop> {
+        let mut table = Table::clone(&self.table(table));
+        self.check_relation_exists(&table.schema, to, false)?;
+        self.reserve_name(NewName::Relation(&table.schema, to))?;
+        for index in table.indexes.iter_mut().filter(|i| *i.name == *from) {
+            index.name = Arc::clone(to);
+        }
+        self.edit(Edit::Table(Arc::new(table)));
+        Ok(())
+    }
+
+    /// Attaches an index of a partition to the index of its parent that is named `parent`.
+    pub(super) fn attach_index(&mut self, table: RelId, index: &str, parent: &str) {
+        let mut table = Table::clone(&self.table(table));
+        let owner = self.table(table.parents[0]);
+        let parent = owner.indexes.iter().find(|i| *i.name == *parent);
+        for index in table.indexes.iter_mut().filter(|i| *i.name == *index) {
+            index.parent = parent.map(|parent| parent.id);
+        }
+        self.edit(Edit::Table(Arc::new(table)));
+    }
+
+    /// Executes `OWNER TO`. Objects are modeled as belonging to a superuser, so any other owner is
+    /// recorded as an unmodeled privilege.
+    pub(super) fn set_owner(&mut self, role: &str, runs_as_owner: bool) -> Result<(), Stop> {
+        let is_current = matches!(role, "current_user" | "current_role" | "session_user");
+        if is_current || self.schema.is_superuser(role) {
+            return Ok(());
+        }
+        if !self.schema.has_role(role) {
+            return Err(errors::undefined_role(role).into());
+        }
+        if runs_as_owner {
+            let feature = "a view or SECURITY DEFINER function that a non-superuser owns";
+            return Err(DbError::unsupported(feature, None).into());
+        }
+        let description = format!("objects that {role} owns");
+        let object = Unmodeled::new(ObjectKind::Privileges, role, &description, "ownership");
+        self.edit(Edit::Unmodeled(Arc::new(object), true));
+        Ok(())
+    }
+
+    /// Raises the error in the body of a new function, unless `check_function_bodies` is off.
+    pub(super) fn check_body(&self, error: Option<&DbError>) -> Result<(), Stop> {
+        let Some(error) = error else {
+            return Ok(());
+        };
+        let settings = self.store.session(self.session).settings.get();
+        match &*settings.show("check_function_bodies")? {
+            "off" | "false" => Ok(()),
+            _ => Err(error.clone().into()),
+        }
+    }
+
+    /// Rejects a change for which the server may wait for another transaction's row in a system
+    /// catalog.
+    pub(super) fn check_sole_editor(&mut self, subject: &str) -> Result<(), Stop> {
+        if self.store.catalog().has_foreign_edits(self.session) {
+            let feature = format!("{subject} concurrently with other DDL");
+            return Err(DbError::unsupported(feature, None).into());
+        }
+        Ok(())
+    }
+
+    /// Executes `ALTER TYPE .. RENAME TO`.
+    pub(super) fn rename_enum(&mut self, renamed: &EnumType) -> Result<(), Stop> {
+        self.check_sole_editor("ALTER TYPE")?;
+        self.check_type_name_free(&renamed.schema, &renamed.name)?;
+        // A view is stored as text, which may name the type.
+        let old = &self.schema.enums[&renamed.id].name;
+        let mut views = self.schema.tables.values().filter_map(|t| t.definition());
+        if views.any(|view| {
+            view.query
+                .to_string()
+                .to_lowercase()
+                .contains(&old.to_lowercase())
+        }) {
+            return Err(DbError::unsupported("renaming a type that a view uses", None).into());
+        }
+        self.edit(Edit::Enum(Arc::new(renamed.clone())));
+        Ok(())
+    }
+
+    /// Adds or removes an unmodeled object that does not belong to a table.
+    pub(super) fn edit_unmodeled(
+        &mut self,
+        object: &Arc<Unmodeled>,
+        exists: bool,
+    ) -> Result<(), Stop> {
+        self.check_sole_editor(&object.description)?;
+        self.edit(Edit::Unmodeled(Arc::clone(object), exists));
+        Ok(())
+    }
+
+    /// Adds an unmodeled object to a table.
+    pub(super) fn add_unmodeled(
+        &mut self,
+        table: &mut Table,
+        object: &Arc<Unmodeled>,
+    ) -> Result<(), Stop> {
+        let examines_rows = object.kind.is_passive() && object.kind != ObjectKind::Policy;
+        if examines_rows && !self.schema.is_loading() {
+            for member in descendants(&*self.schema, &self.table(table.id)) {
+                if !self.live_rows(member.id).is_empty() {
+                    let feature = format!("{object}, added to a table that has rows");
+                    return Err(DbError::unsupported(feature, None).into());
+                }
+            }
+        }
+        if object.kind == ObjectKind::Trigger {
+            table.triggers.retain(|trigger| trigger.name != object.name);
+        }
+        table.unmodeled.push(Arc::clone(object));
+        Ok(())
+    }
+
+    /// Checks the values of a row against the domains of their columns. Generated columns are
+    /// skipped unless `is_complete` is set.
+    pub(in crate::exec) fn check_domains(
+        &mut self,
+        table: &Table,
+        row: &[Value],
+        is_complete: bool,
+    ) -> Result<(), Stop> {
+        for (column, value) in table.columns.iter().zip(row) {
+            let Some(domain) = &column.domain else {
+                continue;
+            };
+            if column.dropped || (column.generated.is_some() && !is_complete) {
+                continue;
+            }
+            let name = &domain.name;
+            if domain.not_null && value.is_null() {
+                let message = format!("domain {name} does not allow null values");
+                return Err(DbError::postgres("23502", message).into());
+            }
+            let row = [value.clone()].into();
+            for check in &domain.checks {
+                if self.eval_on_row(&check.expr, &row, EMPTY_SCOPE)? == Value::Bool(false) {
+                    let constraint = Arc::clone(&check.name);
+                    let message = format!(
+                        "value for domain {name} violates check constraint \"{constraint}\""
+                    );
+                    return Err(DbError::postgres("23514", message)
+                        .with_constraint(constraint)
+                        .into());
+                }
+            }
+        }
+        Ok(())
+    }
+}

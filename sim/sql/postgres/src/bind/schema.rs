@@ -1,0 +1,340 @@
+//! Binds the statements of [`crate::parse::schema`], and `CREATE EXTENSION`.
+
+use std::sync::Arc;
+
+use rowlock_model::DbError;
+use sqlparser::ast;
+
+use super::ddl::bound_ddl;
+use super::from::{name_offset, undefined_relation};
+use super::table::NewTable;
+use super::{Binder, BoundStatement, ident, reject_if, unsupported};
+use crate::parse::control::{RelationName, TableLockMode};
+use crate::parse::schema::{Annotation, SchemaStatement};
+use crate::plan::PlanKind;
+use crate::plan::catalog::{Domain, Index, Materialized, Relation, Sequence, Table, View};
+use crate::plan::ddl::Ddl;
+use crate::plan::unmodeled::{ObjectKind, Unmodeled};
+
+/// The extensions that add nothing that the simulator would mistake for a missing object.
+const MODELED_EXTENSIONS: [&str; 4] = ["plpgsql", "pgrowlocks", "btree_gist", "btree_gin"];
+
+/// Other extensions that are distributed with PostgreSQL (manual, appendix F) or widely installed.
+/// They have no effect until a statement uses one of their objects.
+const KNOWN_EXTENSIONS: &str = "amcheck bloom citext cube dblink earthdistance file_fdw \
+    fuzzystrmatch hstore intarray isn lo ltree moddatetime pg_buffercache pg_prewarm \
+    pg_stat_statements pg_trgm pgcrypto pgstattuple postgis postgres_fdw seg tablefunc \
+    tsm_system_rows unaccent uuid-ossp vector";
+
+fn not_a(name: &RelationName, kind: &str) -> DbError {
+    DbError::postgres("42809", format!("\"{}\" is not {kind}", name.name))
+}
+
+fn missing(name: &RelationName) -> DbError {
+    undefined_relation(name.schema.as_deref(), &name.name)
+}
+
+/// Returns the plan that only reports a relation that `IF EXISTS` did not find.
+fn skipped(name: &RelationName) -> Ddl {
+    Ddl::DropTables {
+        tables: Vec::new(),
+        missing: vec![format!("relation \"{}\"", name.name).into()],
+        cascade: false,
+    }
+}
+
+impl Binder<'_> {
+    pub(super) fn schema_statement(
+        &mut self,
+        statement: &SchemaStatement,
+    ) -> Result<BoundStatement, DbError> {
+        let (ddl, tag) = match statement {
+            SchemaStatement::CreateDomain(create) => (self.create_domain(create)?, "CREATE DOMAIN"),
+            SchemaStatement::CreateMaterializedView(create) => {
+                return self.create_materialized_view(create);
+            }
+            SchemaStatement::Refresh { name, populates } => {
+                (self.refresh(name, *populates)?, "REFRESH MATERIALIZED VIEW")
+            }
+            SchemaStatement::RenameIndex {
+                name,
+                if_exists,
+                to,
+            } => match self.find_index(name)? {
+                Some((table, at)) => {
+                    let (from, to) = (Arc::clone(&table.indexes[at].name), Arc::clone(to));
+                    (Ddl::RenameIndex { table, from, to }, "ALTER INDEX")
+                }
+                None if *if_exists => (skipped(name), "ALTER INDEX"),
+                None => return Err(missing(name)),
+            },
+            SchemaStatement::AttachIndex { parent, child } => {
+                (self.attach_index(parent, child)?, "ALTER INDEX")
+            }
+            SchemaStatement::OwnSequence { name, owner } => {
+                (self.own_sequence(name, owner.as_ref())?, "ALTER SEQUENCE")
+            }
+            SchemaStatement::Annotate(annotation) => (self.annotate(annotation)?, annotation.tag),
+            SchemaStatement::Unparsed(error) => return Err(error.clone()),
+        };
+        Ok(bound_ddl(ddl, tag))
+    }
+
+    /// Binds `CREATE EXTENSION`. The setup may name any extension, because it is known to run on
+    /// the user's server.
+    pub(super) fn create_extension(
+        &self,
+        create: &ast::CreateExtension,
+    ) -> Result<BoundStatement, DbError> {
+        let name = ident(&create.name);
+        if let Some(schema) = &create.schema {
+            self.require_schema(&ident(schema))?;
+        }
+        let is_modeled = MODELED_EXTENSIONS.contains(&name.as_str());
+        let is_known = KNOWN_EXTENSIONS.split(' ').any(|known| known == name);
+        let description = format!("the extension {name}");
+        let is_accepted = is_modeled || is_known || self.catalog.is_loading();
+        reject_if(!is_accepted, &description, self.begin)?;
+        let mut steps = vec![Ddl::CreateExtension {
+            name: name.as_str().into(),
+            if_not_exists: create.if_not_exists,
+        }];
+        if !is_modeled && !self.catalog.extension(&name) {
+            let object = Unmodeled::new(ObjectKind::Extension, &name, &description, "extensions");
+            steps.push(Ddl::AddUnmodeled(Arc::new(object)));
+        }
+        Ok(bound_ddl(Ddl::Group(steps), "CREATE EXTENSION"))
+    }
+
+    /// Returns whether an installed extension provides this modeled function, which can then be
+    /// qualified with the extension's schema.
+    pub(super) fn is_extension_function(&self, name: &str) -> bool {
+        match name {
+            "uuid_generate_v4" => self.catalog.extension("uuid-ossp"),
+            "gen_random_uuid" => self.catalog.extension("pgcrypto"),
+            _ => false,
+        }
+    }
+
+    fn create_domain(&mut self, create: &ast::CreateTable) -> Result<Ddl, DbError> {
+        let at = name_offset(&create.name, self.begin);
+        let (schema, name) = self.new_name(&create.name, at)?;
+        let [definition] = &create.columns[..] else {
+            return unsupported("this form of CREATE DOMAIN", at);
+        };
+        let mut new = NewTable::new(Table::named(&name));
+        self.added_column(&mut new, definition)?;
+        let Table {
+            mut columns,
+            mut checks,
+            indexes,
+            unmodeled,
+            ..
+        } = new.table;
+        let column = columns.remove(0);
+        if let Some(reason) = column
+            .unmodeled
+            .as_ref()
+            .or(unmodeled.first().map(|o| &o.reason))
+        {
+            return unsupported(reason, at);
+        }
+        let is_plain = indexes.is_empty()
+            && new.foreign_keys.is_empty()
+            && new.sequences.is_empty()
+            && column.generated.is_none()
+            && column.domain.is_none();
+        reject_if(!is_plain, "this form of CREATE DOMAIN", at)?;
+        for check in &mut checks {
+            if let Some(number) = check.name.strip_prefix(&format!("{name}_value_check")) {
+                check.name = format!("{name}_check{number}").into();
+            }
+        }
+        Ok(Ddl::CreateDomain(Arc::new(Domain {
+            schema,
+            name: name.into(),
+            base: column.declared,
+            default: column.default,
+            not_null: column.not_null,
+            checks,
+        })))
+    }
+
+    fn create_materialized_view(
+        &mut self,
+        create: &ast::CreateTable,
+    ) -> Result<BoundStatement, DbError> {
+        let is_populated = !matches!(create.with_data, Some(ast::WithData { data: false, .. }));
+        let create = ast::CreateTable {
+            with_data: None,
+            ..create.clone()
+        };
+        self.needs_rows = is_populated;
+        let (mut kind, columns, tag) = self.create_table(&create)?;
+        let (PlanKind::Ddl(ddl), Some(query)) = (&mut kind, create.query) else {
+            return unsupported("this form of CREATE MATERIALIZED VIEW", self.begin);
+        };
+        if let Ddl::CreateTable { table, fill, .. } = &mut **ddl {
+            let definition = View {
+                text: self.text.into(),
+                query,
+                uses: self.locks.iter().map(|lock| lock.table.id).collect(),
+            };
+            table.materialized = Some(Materialized {
+                definition,
+                is_populated,
+            });
+            fill.take_if(|_| !is_populated);
+        }
+        let tag = if is_populated {
+            tag
+        } else {
+            "CREATE MATERIALIZED VIEW"
+        };
+        Ok((kind, columns, tag))
+    }
+
+    fn refresh(&mut self, name: &RelationName, populates: bool) -> Result<Ddl, DbError> {
+        let table = self.find_relation(name).ok_or_else(|| missing(name))?;
+        self.lock(&table, TableLockMode::AccessExclusive);
+        let Some(materialized) = &table.materialized else {
+            let message = format!("\"{}\" is not a materialized view", name.name);
+            return Err(DbError::postgres("0A000", message));
+        };
+        self.depend_on_change(&table, super::depend::Change::Insert);
+        let fill = match populates {
+            true => Some(Box::new(self.view_query(&materialized.definition)?)),
+            false => None,
+        };
+        let width = fill
+            .as_ref()
+            .map_or(table.columns.len(), |query| query.columns.len());
+        let changed = "a view whose tables changed after it was created";
+        reject_if(width != table.columns.len(), changed, self.begin)?;
+        Ok(Ddl::Refresh { table, fill })
+    }
+
+    /// Returns the table of an index and the position of the index in it.
+    fn find_index(&self, name: &RelationName) -> Result<Option<(Arc<Table>, usize)>, DbError> {
+        let schema = name.schema.as_deref();
+        match self.catalog.relation(schema, &name.name) {
+            Some(Relation::Index(_)) => Ok(self.catalog.index(schema, &name.name)),
+            Some(_) => unsupported("ALTER INDEX on another kind of relation", name.position),
+            None => match self.unmodeled_index(name) {
+                Some(object) => unsupported(object, name.position),
+                None => Ok(None),
+            },
+        }
+    }
+
+    fn unmodeled_index(&self, name: &RelationName) -> Option<Arc<Unmodeled>> {
+        let tables = self.catalog.all_tables();
+        let mut objects = tables.iter().flat_map(|table| &table.unmodeled);
+        objects.find(|object| object.name == name.name).cloned()
+    }
+
+    fn attach_index(&self, parent: &RelationName, child: &RelationName) -> Result<Ddl, DbError> {
+        if self.unmodeled_index(parent).is_some() && self.unmodeled_index(child).is_some() {
+            return Ok(Ddl::Group(Vec::new()));
+        }
+        let (owner, parent_at) = self.find_index(parent)?.ok_or_else(|| missing(parent))?;
+        let (table, at) = self.find_index(child)?.ok_or_else(|| missing(child))?;
+        if owner.partitioned.is_none() {
+            return Err(not_a(parent, "a partitioned table or index"));
+        }
+        let (index, parent_index) = (&table.indexes[at], &owner.indexes[parent_at]);
+        let is_rival =
+            |other: &Index| other.parent == Some(parent_index.id) && other.id != index.id;
+        let (code, detail) = if index.parent.is_some_and(|id| id != parent_index.id) {
+            (
+                "55000",
+                format!(
+                    "Index \"{}\" is already attached to another index.",
+                    child.name
+                ),
+            )
+        } else if table.partition.is_none() || table.parents != [owner.id] {
+            (
+                "55000",
+                format!(
+                    "Index \"{}\" is not an index on any partition of table \"{}\".",
+                    child.name, owner.name
+                ),
+            )
+        } else if table.indexes.iter().any(is_rival) {
+            (
+                "55000",
+                format!(
+                    "Another index is already attached for partition \"{}\".",
+                    table.name
+                ),
+            )
+        } else if !super::hierarchy::is_equivalent(&owner, parent_index, &table, index) {
+            ("42P17", "The index definitions do not match.".to_owned())
+        } else {
+            return Ok(Ddl::AttachIndex {
+                index: Arc::clone(&index.name),
+                parent: Arc::clone(&parent_index.name),
+                table,
+            });
+        };
+        let message = format!(
+            "cannot attach index \"{}\" as a partition of index \"{}\"",
+            child.name, parent.name
+        );
+        Err(DbError::postgres(code, message).with_detail(detail))
+    }
+
+    fn own_sequence(
+        &mut self,
+        name: &RelationName,
+        owner: Option<&(RelationName, Arc<str>)>,
+    ) -> Result<Ddl, DbError> {
+        let sequence = match self.catalog.relation(name.schema.as_deref(), &name.name) {
+            Some(Relation::Sequence(sequence)) => sequence,
+            Some(_) => return Err(not_a(name, "a sequence")),
+            None => return Err(missing(name)),
+        };
+        let mut sequence = Sequence::clone(&sequence);
+        sequence.owner = None;
+        if let Some((table, column)) = owner {
+            let table = self.find_relation(table).ok_or_else(|| missing(table))?;
+            match table.column(column) {
+                Some(column) => sequence.owner = Some((table.id, column)),
+                None if table.is_unmodeled() => {}
+                None => return Err(super::alter::undefined_column(column, &table)),
+            }
+        }
+        Ok(Ddl::ReplaceSequence(sequence))
+    }
+
+    fn annotate(&self, annotation: &Annotation) -> Result<Ddl, DbError> {
+        let mut steps = Vec::new();
+        if let Some(name) = &annotation.relation {
+            let relation = match self.catalog.relation(name.schema.as_deref(), &name.name) {
+                Some(Relation::Table(table)) => table.id,
+                Some(Relation::Sequence(sequence)) => sequence.id,
+                Some(_) => {
+                    return unsupported("this statement on an index or system view", name.position);
+                }
+                None if annotation.if_exists => return Ok(skipped(name)),
+                None => return Err(missing(name)),
+            };
+            let mode = annotation.mode;
+            steps.push(Ddl::Lock { relation, mode });
+        }
+        if let Some(role) = &annotation.owner {
+            let mut relations = annotation.relation.iter();
+            let is_view =
+                relations.any(|name| self.find_relation(name).is_some_and(|t| t.view.is_some()));
+            let named = annotation.routine.iter();
+            let mut routines =
+                named.flat_map(|r| self.catalog.routines(r.schema.as_deref(), &r.name));
+            steps.push(Ddl::SetOwner {
+                role: Arc::clone(role),
+                runs_as_owner: is_view || routines.any(|routine| routine.security_definer),
+            });
+        }
+        Ok(Ddl::Group(steps))
+    }
+}

@@ -1,0 +1,328 @@
+//! Recognizes which object a DDL statement concerns, without parsing its definition.
+//!
+//! An outline is enough to record an object that is not modeled, and to determine the statements
+//! that depend on it. Where the tokens are ambiguous, it overestimates the object's effects.
+
+use std::sync::Arc;
+
+use sqlparser::tokenizer::Token;
+
+use super::control::{RelationName, relation};
+use super::tokens::{self, Tokens, is_keyword};
+use crate::plan::unmodeled::{Events, ObjectKind};
+
+/// What a statement does to its object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verb {
+    /// Creates it, or adds it to a table.
+    Create,
+    /// Changes it without affecting its name or any other object.
+    Alter,
+    /// Drops it, or removes it from a table.
+    Drop,
+    /// Inserts constant rows into it, or refreshes it.
+    Fill,
+}
+
+/// The outline of a statement.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Outline {
+    /// What the statement does.
+    pub verb: Verb,
+    /// The kind of object.
+    pub kind: ObjectKind,
+    /// The kind of object as messages name it.
+    pub noun: String,
+    /// The object's name, which is empty if the server chooses it.
+    pub name: RelationName,
+    /// The table that the object belongs to.
+    pub table: Option<RelationName>,
+    /// `IF EXISTS` or `IF NOT EXISTS`.
+    pub is_conditional: bool,
+    /// `OR REPLACE`.
+    pub replaces: bool,
+    /// The operations that the object reacts to.
+    pub events: Events,
+    /// All words of the definition, which include the columns that the object reads.
+    pub words: Vec<Arc<str>>,
+    /// The first word of an index's key list.
+    pub leading: Option<Arc<str>>,
+    /// The tables named after `REFERENCES`.
+    pub references: Vec<RelationName>,
+    /// The command tag.
+    pub tag: &'static str,
+}
+
+/// An object type's keywords, kind, and command tags for `CREATE`, `ALTER` and `DROP`.
+pub(super) type ObjectType = (&'static str, ObjectKind, [&'static str; 3]);
+
+macro_rules! object_types {
+    ($($words:literal => $kind:ident,)*) => {
+        &[$(($words, ObjectKind::$kind, [
+            concat!("CREATE ", $words),
+            concat!("ALTER ", $words),
+            concat!("DROP ", $words),
+        ]),)*]
+    };
+}
+
+/// A type precedes those whose keywords are a prefix of its own.
+const OBJECT_TYPES: &[ObjectType] = object_types! {
+    "TABLE" => Relation,
+    "FOREIGN TABLE" => Relation,
+    "VIEW" => Relation,
+    "MATERIALIZED VIEW" => Relation,
+    "INDEX" => Index,
+    "TRIGGER" => Trigger,
+    "RULE" => Rule,
+    "POLICY" => Policy,
+    "FUNCTION" => Function,
+    "PROCEDURE" => Function,
+    "AGGREGATE" => Function,
+    "TYPE" => Type,
+    "DOMAIN" => Type,
+    "OPERATOR CLASS" => Other,
+    "OPERATOR FAMILY" => Other,
+    "OPERATOR" => Operator,
+    "CAST" => Cast,
+    "EVENT TRIGGER" => EventTrigger,
+    "PUBLICATION" => Publication,
+    "COLLATION" => Other,
+    "STATISTICS" => Other,
+    "TEXT SEARCH CONFIGURATION" => Other,
+    "TEXT SEARCH DICTIONARY" => Other,
+    "FOREIGN DATA WRAPPER" => Other,
+    "SERVER" => Other,
+};
+
+/// Consumes the keywords of an object type.
+pub(super) fn object_type(tokens: &mut Tokens<'_>) -> Option<&'static ObjectType> {
+    let mut types = OBJECT_TYPES.iter();
+    types.find(|(words, ..)| tokens.eat_words(&words.split(' ').collect::<Vec<_>>()))
+}
+
+/// Returns the outline of the single statement in `text`, if it has one.
+pub fn outline(text: &str) -> Option<Outline> {
+    let all = tokens::tokenize(text).ok()?;
+    let tokens = &mut Tokens::new(text, &all, None);
+    let word = tokens.peek_word()?;
+    let mut outline = Outline {
+        verb: Verb::Create,
+        kind: ObjectKind::Privileges,
+        noun: "privileges".to_owned(),
+        name: RelationName {
+            schema: None,
+            name: "".into(),
+            position: 0,
+        },
+        table: None,
+        is_conditional: false,
+        replaces: false,
+        events: Events::default(),
+        words: Vec::new(),
+        leading: None,
+        references: Vec::new(),
+        tag: "",
+    };
+    tokens.advance();
+    match word.as_str() {
+        "GRANT" => outline.tag = "GRANT",
+        "REVOKE" => outline.tag = "REVOKE",
+        "ALTER" if tokens.eat_words(&["DEFAULT", "PRIVILEGES"]) => {
+            outline.tag = "ALTER DEFAULT PRIVILEGES";
+        }
+        "CREATE" => outline.create(tokens)?,
+        "ALTER" => outline.alter(tokens)?,
+        "DROP" => outline.drop(tokens)?,
+        "INSERT" if tokens.eat_word("INTO") && !contains(tokens, &["SELECT", "RETURNING"]) => {
+            outline.fill(tokens, "INSERT")?;
+        }
+        "REFRESH" if tokens.eat_words(&["MATERIALIZED", "VIEW"]) => {
+            outline.fill(tokens, "REFRESH MATERIALIZED VIEW")?;
+        }
+        _ => return None,
+    }
+    outline.definition(tokens)?;
+    Some(outline)
+}
+
+/// Returns whether one of the keywords occurs in the rest of the statement.
+fn contains(tokens: &Tokens<'_>, keywords: &[&str]) -> bool {
+    let mut rest = tokens.remaining();
+    rest.any(|token| keywords.iter().any(|word| is_keyword(token, word)))
+}
+
+/// Returns whether the rest of the statement has a comma outside parentheses.
+fn has_list(tokens: &Tokens<'_>) -> bool {
+    let mut depth = 0;
+    tokens.remaining().any(|token| {
+        depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+        depth == 0 && *token == Token::Comma
+    })
+}
+
+impl Outline {
+    fn object_type(&mut self, tokens: &mut Tokens<'_>, verb: Verb) -> Option<()> {
+        let (words, kind, [create, alter, drop]) = object_type(tokens)?;
+        self.verb = verb;
+        self.kind = *kind;
+        self.noun = words.to_ascii_lowercase();
+        self.tag = match verb {
+            Verb::Create => create,
+            Verb::Drop => drop,
+            Verb::Alter | Verb::Fill => alter,
+        };
+        self.is_conditional =
+            tokens.eat_words(&["IF", "EXISTS"]) || tokens.eat_words(&["IF", "NOT", "EXISTS"]);
+        Some(())
+    }
+
+    fn fill(&mut self, tokens: &mut Tokens<'_>, tag: &'static str) -> Option<()> {
+        (self.verb, self.kind, self.tag) = (Verb::Fill, ObjectKind::Relation, tag);
+        self.name = relation(tokens).ok()?;
+        Some(())
+    }
+
+    fn create(&mut self, tokens: &mut Tokens<'_>) -> Option<()> {
+        self.replaces = tokens.eat_words(&["OR", "REPLACE"]);
+        for modifier in ["UNLOGGED", "UNIQUE", "CONSTRAINT", "RECURSIVE"] {
+            tokens.eat_word(modifier);
+        }
+        self.object_type(tokens, Verb::Create)?;
+        match self.kind {
+            ObjectKind::Cast => return contains(tokens, &["INOUT"]).then_some(()),
+            ObjectKind::Operator => return self.operator_symbol(tokens),
+            ObjectKind::Index if tokens.eat_word("CONCURRENTLY") => return None,
+            ObjectKind::Index if tokens.peek_word().as_deref() == Some("ON") => {}
+            _ => self.name = relation(tokens).ok()?,
+        }
+        match self.kind {
+            // These forms change or read other tables.
+            ObjectKind::Relation if self.noun.ends_with("table") => {
+                let has_columns = tokens.peek() == Some(&Token::LParen);
+                return (has_columns && !contains(tokens, &["INHERITS", "SELECT"])).then_some(());
+            }
+            ObjectKind::Trigger => self.events_until(tokens, "ON")?,
+            ObjectKind::Rule if tokens.eat_words(&["AS", "ON", "SELECT"]) => return None,
+            ObjectKind::Rule => self.events_until(tokens, "TO")?,
+            ObjectKind::Index | ObjectKind::Policy => {
+                tokens.expect_word("ON").ok()?;
+                tokens.eat_word("ONLY");
+                self.events = Events::STORES;
+            }
+            _ => return Some(()),
+        }
+        self.table = Some(relation(tokens).ok()?);
+        Some(())
+    }
+
+    fn operator_symbol(&mut self, tokens: &mut Tokens<'_>) -> Option<()> {
+        if matches!(tokens.peek()?, Token::Word(_)) {
+            tokens.advance();
+            tokens.advance();
+        }
+        let start = tokens.position();
+        while *tokens.peek()? != Token::LParen {
+            tokens.advance();
+        }
+        self.name.name = tokens.slice(start, tokens.last_end()).into();
+        Some(())
+    }
+
+    /// Consumes the tokens through the keyword `end`, and records the events among them.
+    fn events_until(&mut self, tokens: &mut Tokens<'_>, end: &str) -> Option<()> {
+        while !tokens.eat_word(end) {
+            let token = tokens.peek()?;
+            self.events.insert |= is_keyword(token, "INSERT");
+            self.events.update |= is_keyword(token, "UPDATE");
+            self.events.delete |= is_keyword(token, "DELETE");
+            self.events.truncate |= is_keyword(token, "TRUNCATE");
+            tokens.advance();
+        }
+        Some(())
+    }
+
+    fn alter(&mut self, tokens: &mut Tokens<'_>) -> Option<()> {
+        self.object_type(tokens, Verb::Alter)?;
+        tokens.eat_word("ONLY");
+        self.name = relation(tokens).ok()?;
+        let moves = ["RENAME", "SCHEMA", "ATTACH", "DETACH", "INHERIT"];
+        if contains(tokens, &moves) {
+            return None;
+        }
+        if self.kind != ObjectKind::Relation || has_list(tokens) {
+            return Some(());
+        }
+        let constraints = [
+            "CONSTRAINT",
+            "PRIMARY",
+            "UNIQUE",
+            "CHECK",
+            "FOREIGN",
+            "EXCLUDE",
+        ];
+        let adds_constraint = constraints
+            .iter()
+            .any(|w| tokens.word_at(1).as_deref() == Some(*w));
+        let table = Some(self.name.clone());
+        if tokens.eat_words(&["ENABLE", "ROW"]) || tokens.eat_words(&["FORCE", "ROW"]) {
+            (self.verb, self.kind) = (Verb::Create, ObjectKind::Policy);
+            self.noun = "row security".to_owned();
+            self.name.name = "".into();
+        } else if adds_constraint && tokens.eat_word("ADD") {
+            (self.verb, self.kind) = (Verb::Create, ObjectKind::Constraint);
+            self.noun = "constraint".to_owned();
+            self.events = Events::STORES;
+            self.name.name = match tokens.eat_word("CONSTRAINT") {
+                true => tokens.name().ok()?.into(),
+                false => "".into(),
+            };
+        } else if tokens.eat_words(&["DROP", "CONSTRAINT"]) {
+            (self.verb, self.kind) = (Verb::Drop, ObjectKind::Constraint);
+            tokens.eat_words(&["IF", "EXISTS"]);
+            self.is_conditional = false;
+            self.name.name = tokens.name().ok()?.into();
+        } else {
+            return Some(());
+        }
+        self.table = table;
+        Some(())
+    }
+
+    fn drop(&mut self, tokens: &mut Tokens<'_>) -> Option<()> {
+        self.object_type(tokens, Verb::Drop)?;
+        self.name = relation(tokens).ok()?;
+        if tokens.eat_word("ON") {
+            self.table = Some(relation(tokens).ok()?);
+        }
+        (!has_list(tokens)).then_some(())
+    }
+
+    /// Collects the words and the referenced tables of the rest of the statement.
+    fn definition(&mut self, tokens: &mut Tokens<'_>) -> Option<()> {
+        let can_have_index = matches!(self.kind, ObjectKind::Index | ObjectKind::Constraint);
+        let is_on_table = can_have_index || self.kind == ObjectKind::Relation;
+        // The server evaluates a check constraint for every new row version, and the columns of an
+        // existing index are not in the statement.
+        let reads_any = contains(tokens, &["CHECK", "INDEX"]);
+        let mut has_index = can_have_index && !reads_any && !contains(tokens, &["FOREIGN"]);
+        while let Some(token) = tokens.peek() {
+            if is_on_table && tokens.eat_word("REFERENCES") {
+                self.references.push(relation(tokens).ok()?);
+            } else if let Token::Word(_) = token {
+                self.words.push(tokens.name().ok()?.into());
+            } else {
+                tokens.advance();
+                if has_index && *token == Token::LParen {
+                    has_index = false;
+                    self.leading = tokens.name().ok().map(Arc::from);
+                    self.words.extend(self.leading.clone());
+                }
+            }
+        }
+        if reads_any || !can_have_index {
+            self.words.clear();
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,373 @@
+//! Parsing of the DDL statements that `sqlparser` lacks or supports only in part.
+
+use std::sync::Arc;
+
+use rowlock_model::DbError;
+use sqlparser::ast;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::control::{RelationName, TableLockMode, relation};
+use super::outline::object_type;
+use super::tokens::{self, Tokens, is_keyword};
+use super::{StatementKind, parse_data};
+use crate::plan::unmodeled::ObjectKind;
+
+/// A DDL statement that has no syntax tree in `sqlparser`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum SchemaStatement {
+    /// `CREATE DOMAIN`, as a table whose only column is named `value`.
+    CreateDomain(Box<ast::CreateTable>),
+    /// `CREATE MATERIALIZED VIEW`, as `CREATE TABLE .. AS`.
+    CreateMaterializedView(Box<ast::CreateTable>),
+    /// `REFRESH MATERIALIZED VIEW`.
+    Refresh {
+        /// The view.
+        name: RelationName,
+        /// False for `WITH NO DATA`.
+        populates: bool,
+    },
+    /// `ALTER INDEX .. RENAME TO`.
+    RenameIndex {
+        /// The index.
+        name: RelationName,
+        /// `IF EXISTS`.
+        if_exists: bool,
+        /// The new name.
+        to: Arc<str>,
+    },
+    /// `ALTER INDEX .. ATTACH PARTITION`.
+    AttachIndex {
+        /// The index of the partitioned table.
+        parent: RelationName,
+        /// The index of the partition.
+        child: RelationName,
+    },
+    /// `ALTER SEQUENCE .. OWNED BY`.
+    OwnSequence {
+        /// The sequence.
+        name: RelationName,
+        /// The table and the column, or `None` for `OWNED BY NONE`.
+        owner: Option<(RelationName, Arc<str>)>,
+    },
+    /// A statement that changes only properties that affect no result or lock: comments, the
+    /// storage and statistics of columns, and ownership among superusers.
+    Annotate(Annotation),
+    /// A statement that failed to parse with this `unsupported` error, but has an
+    /// [outline](super::outline).
+    Unparsed(DbError),
+}
+
+/// See [`SchemaStatement::Annotate`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct Annotation {
+    /// The object, if it is a relation.
+    pub relation: Option<RelationName>,
+    /// `IF EXISTS`.
+    pub if_exists: bool,
+    /// The object, if it is a function or procedure.
+    pub routine: Option<RelationName>,
+    /// The lock on the relation.
+    pub mode: TableLockMode,
+    /// The role after `OWNER TO`.
+    pub owner: Option<Arc<str>>,
+    /// The command tag.
+    pub tag: &'static str,
+}
+
+/// Parses a statement of this module, or returns `None` for any other.
+///
+/// # Errors
+/// Returns a syntax error (42601) or an `unsupported` error.
+pub(super) fn parse(
+    text: &str,
+    part: &[TokenWithSpan],
+    next: Option<&TokenWithSpan>,
+) -> Result<Option<SchemaStatement>, DbError> {
+    let tokens = &mut Tokens::new(text, part, next);
+    let at = tokens.position();
+    let statement = if tokens.eat_words(&["CREATE", "DOMAIN"]) {
+        relation(tokens)?;
+        let name_end = tokens.last_end();
+        tokens.eat_word("AS");
+        let table = domain_as_table(part, name_end, tokens.position());
+        return Ok(Some(SchemaStatement::CreateDomain(create_table(
+            text, table, at,
+        )?)));
+    } else if tokens.eat_words(&["CREATE", "MATERIALIZED", "VIEW"]) {
+        let mut table = significant(part);
+        table.remove(1);
+        table[1].token = Token::make_keyword("TABLE");
+        let table = create_table(text, table, at)?;
+        return Ok(Some(SchemaStatement::CreateMaterializedView(table)));
+    } else if tokens.eat_words(&["REFRESH", "MATERIALIZED", "VIEW"]) {
+        if tokens.eat_word("CONCURRENTLY") {
+            let feature = "REFRESH MATERIALIZED VIEW CONCURRENTLY";
+            return Err(DbError::unsupported(feature, Some(at)));
+        }
+        let name = relation(tokens)?;
+        let populates =
+            tokens.eat_words(&["WITH", "DATA"]) || !tokens.eat_words(&["WITH", "NO", "DATA"]);
+        Some(SchemaStatement::Refresh { name, populates })
+    } else if tokens.eat_words(&["COMMENT", "ON"]) {
+        comment(tokens)?
+    } else if tokens.eat_word("ALTER") {
+        alter(tokens).ok().flatten()
+    } else {
+        None
+    };
+    // Anything that follows belongs to a form that another parser handles.
+    Ok(statement.filter(|_| tokens.is_end()))
+}
+
+fn significant(part: &[TokenWithSpan]) -> Vec<TokenWithSpan> {
+    let tokens = part.iter().cloned();
+    tokens
+        .filter(|t| !matches!(t.token, Token::Whitespace(_)))
+        .collect()
+}
+
+/// Rewrites `CREATE DOMAIN name AS definition` to `CREATE TABLE name (value definition)`.
+fn domain_as_table(
+    part: &[TokenWithSpan],
+    name_end: usize,
+    definition: usize,
+) -> Vec<TokenWithSpan> {
+    let mut all = significant(part);
+    all[1].token = Token::make_keyword("TABLE");
+    let span = all[2].span;
+    let new = |token| TokenWithSpan { token, span };
+    let index = |at: usize| all.partition_point(|t| tokens::start_of(t.span) < at);
+    let between = index(name_end)..index(definition);
+    all.splice(
+        between,
+        [Token::LParen, Token::make_word("value", Some('"'))].map(new),
+    );
+    all.push(new(Token::RParen));
+    all
+}
+
+fn create_table(
+    text: &str,
+    tokens: Vec<TokenWithSpan>,
+    at: usize,
+) -> Result<Box<ast::CreateTable>, DbError> {
+    if let Ok(StatementKind::Data(tree)) = parse_data(text, tokens, None)
+        && let ast::Statement::CreateTable(create) = *tree
+    {
+        return Ok(Box::new(create));
+    }
+    Err(DbError::unsupported("this DDL statement", Some(at)))
+}
+
+/// Parses the rest of `COMMENT ON`, except for tables and columns.
+fn comment(tokens: &mut Tokens<'_>) -> Result<Option<SchemaStatement>, DbError> {
+    if matches!(tokens.peek_word().as_deref(), Some("TABLE" | "COLUMN")) {
+        return Ok(None);
+    }
+    let is_relation = tokens.eat_word("SEQUENCE")
+        || matches!(object_type(tokens), Some((_, ObjectKind::Relation, _)));
+    let relation = is_relation.then(|| relation(tokens)).transpose()?;
+    while !tokens.eat_word("IS") {
+        if tokens.is_end() {
+            return Err(tokens.syntax_error());
+        }
+        tokens.advance();
+    }
+    tokens.advance();
+    Ok(Some(SchemaStatement::Annotate(Annotation {
+        relation,
+        if_exists: false,
+        routine: None,
+        mode: TableLockMode::ShareUpdateExclusive,
+        owner: None,
+        tag: "COMMENT",
+    })))
+}
+
+fn alter(tokens: &mut Tokens<'_>) -> Result<Option<SchemaStatement>, DbError> {
+    let (kind, tag) = if tokens.eat_word("SEQUENCE") {
+        (ObjectKind::Relation, "ALTER SEQUENCE")
+    } else if tokens.eat_word("SCHEMA") {
+        (ObjectKind::Other, "ALTER SCHEMA")
+    } else if let Some((_, kind, [_, tag, _])) = object_type(tokens) {
+        (*kind, *tag)
+    } else {
+        return Ok(None);
+    };
+    let if_exists = tokens.eat_words(&["IF", "EXISTS"]);
+    tokens.eat_word("ONLY");
+    let mut annotation = Annotation {
+        relation: None,
+        routine: None,
+        if_exists,
+        mode: TableLockMode::AccessExclusive,
+        owner: None,
+        tag,
+    };
+    if kind == ObjectKind::Index {
+        return alter_index(tokens, if_exists);
+    } else if kind == ObjectKind::Relation {
+        let name = relation(tokens)?;
+        if tokens.eat_words(&["OWNED", "BY"]) {
+            let owner = owning_column(tokens)?;
+            return Ok(Some(SchemaStatement::OwnSequence { name, owner }));
+        }
+        annotation.relation = Some(name);
+        if let Some(mode) = tuning(tokens) {
+            annotation.mode = mode;
+            return Ok(Some(SchemaStatement::Annotate(annotation)));
+        }
+    } else {
+        if kind == ObjectKind::Function {
+            annotation.routine = Some(relation(tokens)?);
+        }
+        // Skip the name and the argument list.
+        while !tokens.is_end() && tokens.word_at(1).as_deref() != Some("TO") {
+            tokens.advance();
+        }
+    }
+    if !tokens.eat_words(&["OWNER", "TO"]) {
+        return Ok(None);
+    }
+    annotation.owner = Some(tokens.name()?.into());
+    Ok(Some(SchemaStatement::Annotate(annotation)))
+}
+
+fn alter_index(
+    tokens: &mut Tokens<'_>,
+    if_exists: bool,
+) -> Result<Option<SchemaStatement>, DbError> {
+    let name = relation(tokens)?;
+    Ok(if tokens.eat_words(&["RENAME", "TO"]) {
+        let to = tokens.name()?.into();
+        Some(SchemaStatement::RenameIndex {
+            name,
+            if_exists,
+            to,
+        })
+    } else if tokens.eat_words(&["ATTACH", "PARTITION"]) {
+        let (parent, child) = (name, relation(tokens)?);
+        Some(SchemaStatement::AttachIndex { parent, child })
+    } else {
+        None
+    })
+}
+
+/// Parses `NONE` or `[schema.]table.column`.
+fn owning_column(tokens: &mut Tokens<'_>) -> Result<Option<(RelationName, Arc<str>)>, DbError> {
+    if tokens.eat_word("NONE") {
+        return Ok(None);
+    }
+    let mut table = relation(tokens)?;
+    if tokens.eat(&Token::Period) {
+        return Ok(Some((table, tokens.name()?.into())));
+    }
+    let name = table.schema.take().ok_or_else(|| tokens.syntax_error())?;
+    let column = std::mem::replace(&mut table.name, name);
+    Ok(Some((table, column)))
+}
+
+/// Consumes an action of `ALTER TABLE` that affects only storage, statistics or replication, and
+/// returns its lock mode.
+fn tuning(tokens: &mut Tokens<'_>) -> Option<TableLockMode> {
+    let mode = if tokens.eat_words(&["CLUSTER", "ON"]) {
+        TableLockMode::ShareUpdateExclusive
+    } else if tokens.eat_words(&["REPLICA", "IDENTITY"]) {
+        tokens.eat_words(&["USING", "INDEX"]);
+        TableLockMode::AccessExclusive
+    } else {
+        let is = |ahead: usize, word: &str| tokens.word_at(ahead).as_deref() == Some(word);
+        let set = if is(1, "COLUMN") { 3 } else { 2 };
+        let mode = match tokens
+            .word_at(set + 1)
+            .filter(|_| is(0, "ALTER") && is(set, "SET"))?
+            .as_str()
+        {
+            "STATISTICS" => TableLockMode::ShareUpdateExclusive,
+            "STORAGE" | "COMPRESSION" => TableLockMode::AccessExclusive,
+            _ => return None,
+        };
+        (0..set + 2).for_each(|_| tokens.advance());
+        tokens.eat(&Token::Minus);
+        mode
+    };
+    tokens.advance();
+    Some(mode)
+}
+
+/// Removes the clauses that `sqlparser` lacks. The binder reads `ON ONLY` and
+/// `SEQUENCE NAME` from the SQL text.
+pub(super) fn rewrite_clauses(tokens: &mut Vec<TokenWithSpan>) {
+    let find = |tokens: &[TokenWithSpan], words: &[&str]| {
+        let matches =
+            |run: &[TokenWithSpan]| run.iter().zip(words).all(|(t, w)| is_keyword(&t.token, w));
+        tokens.windows(words.len()).position(matches)
+    };
+    if !tokens
+        .first()
+        .is_some_and(|t| is_keyword(&t.token, "CREATE") || is_keyword(&t.token, "ALTER"))
+    {
+        return;
+    }
+    if find(tokens, &["UNLOGGED", "SEQUENCE"]) == Some(1) {
+        tokens.remove(1);
+    }
+    if matches!(find(tokens, &["INDEX"]), Some(1 | 2))
+        && let Some(on) = find(tokens, &["ON", "ONLY"])
+    {
+        tokens.remove(on + 1);
+    }
+    let name_length = |tokens: &[TokenWithSpan], at: usize| match tokens.get(at + 1) {
+        Some(t) if t.token == Token::Period => 3,
+        _ => 1,
+    };
+    if find(tokens, &["ADD", "GENERATED"]).is_some()
+        && let Some(at) = find(tokens, &["SEQUENCE", "NAME"])
+    {
+        let end = (at + 2 + name_length(tokens, at + 2)).min(tokens.len());
+        tokens.drain(at..end);
+        if let Some(at) = find(tokens, &["UNLOGGED"]).or(find(tokens, &["LOGGED"])) {
+            tokens.remove(at);
+        }
+    }
+}
+
+/// Returns the name after `SEQUENCE NAME` in a statement.
+pub fn sequence_name(text: &str) -> Option<Arc<str>> {
+    let all = tokens::tokenize(text).ok()?;
+    let mut tokens = Tokens::new(text, &all, None);
+    while !tokens.eat_words(&["SEQUENCE", "NAME"]) {
+        tokens.peek()?;
+        tokens.advance();
+    }
+    relation(&mut tokens).ok().map(|name| name.name)
+}
+
+/// Splits tokens at the semicolons that end a statement. Returns each statement with its
+/// semicolon. Those in a `BEGIN ATOMIC` body or in the actions of a rule do not count.
+pub(super) fn split(all: &[TokenWithSpan]) -> Vec<(&[TokenWithSpan], Option<&TokenWithSpan>)> {
+    let mut parts = Vec::new();
+    let (mut start, mut blocks, mut parentheses, mut is_rule) = (0, 0, 0, false);
+    let mut previous = &Token::EOF;
+    for (at, each) in all.iter().enumerate() {
+        let is = |word| is_keyword(&each.token, word);
+        match &each.token {
+            Token::Whitespace(_) => continue,
+            Token::SemiColon if blocks == 0 && (!is_rule || parentheses == 0) => {
+                parts.push((&all[start..at], Some(each)));
+                (start, parentheses, is_rule) = (at + 1, 0, false);
+            }
+            Token::LParen => parentheses += 1,
+            Token::RParen => parentheses -= 1,
+            _ if is("ATOMIC") && is_keyword(previous, "BEGIN") => blocks = 1,
+            _ if blocks > 0 => blocks += i32::from(is("CASE")) - i32::from(is("END")),
+            _ if is("RULE") => {
+                is_rule |= is_keyword(previous, "CREATE") || is_keyword(previous, "REPLACE");
+            }
+            _ => {}
+        }
+        previous = &each.token;
+    }
+    parts.push((&all[start..], None));
+    parts
+}

@@ -1,0 +1,108 @@
+//! Tests of loading real PostgreSQL schemas: dumps, and objects that are not modeled.
+
+use rowlock_engine::database::{BoxedEngine, Progress, Request, Response};
+use rowlock_engine::setup;
+use rowlock_model::{DbError, ErrorClass};
+use rowlock_postgres::Postgres;
+
+/// The unedited output of `pg_dump --create`, version 18, with data.
+const DUMP: &str = include_str!("schemas/dump.sql");
+
+fn load(script: &str) -> Result<BoxedEngine, DbError> {
+    let mut db: BoxedEngine = Box::new(Postgres::default());
+    setup::run(&mut db, script, &[script.to_owned()])?;
+    Ok(db)
+}
+
+/// Runs `sql` on a copy of the database. Returns the rows of its last statement as text.
+fn run(db: &BoxedEngine, sql: &str) -> Result<String, DbError> {
+    let mut db = db.clone();
+    let session = db.connect_client(None, "test");
+    let Progress::Done(Response::Batch(Ok(batch))) =
+        db.submit(session, &Request::Batch(sql.into()))
+    else {
+        panic!("{sql} did not complete");
+    };
+    if let Some(error) = batch.error {
+        return Err(error);
+    }
+    let rows = &batch.replies.last().expect("a statement").rows;
+    let values = rows.iter().flat_map(|row| row.iter());
+    let values: Vec<String> = values.map(ToString::to_string).collect();
+    Ok(values.join("|"))
+}
+
+/// Checks each line of `cases`: a statement, ` => `, and its rows or `unsupported: ` with the
+/// comma-separated objects that the error must name.
+fn check(db: &BoxedEngine, cases: &str) {
+    let mut failures = Vec::new();
+    for line in cases.lines().map(str::trim).filter(|l| !l.is_empty()) {
+        let (sql, expected) = line.rsplit_once(" =>").expect("an arrow");
+        let result = run(db, sql);
+        let is_met = match (expected.trim().strip_prefix("unsupported: "), &result) {
+            (Some(objects), Err(error)) => {
+                error.class == ErrorClass::Unsupported
+                    && objects.split(", ").all(|o| error.message.contains(o))
+            }
+            (None, Err(error)) => *error.code == *expected.trim(),
+            (None, Ok(rows)) => rows == expected.trim(),
+            (Some(_), Ok(_)) => false,
+        };
+        if !is_met {
+            failures.push(format!("{line}\n  got {result:?}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn a_dump_loads_with_its_data() {
+    let db = load(DUMP).unwrap_or_else(|error| panic!("{error}"));
+    check(&db, include_str!("schemas/modeled.txt"));
+}
+
+#[test]
+fn statements_that_depend_on_unmodeled_objects_are_unsupported() {
+    let db = load(DUMP).unwrap_or_else(|error| panic!("{error}"));
+    check(&db, include_str!("schemas/unmodeled.txt"));
+}
+
+#[test]
+fn one_error_lists_all_unsupported_statements_of_a_setup() {
+    let script = "CREATE TABLE t (id int PRIMARY KEY);\n\
+        COPY t (id) FROM stdin;\n1\n2\n\\.\n\
+        CLUSTER t USING t_pkey;\n\
+        \\i other.sql\n\
+        REINDEX TABLE t;";
+    let error = load(script).expect_err("the setup is unsupported");
+    assert_eq!(
+        &*error.message,
+        "not modeled: 3 statements\n  \
+         line 6 of the setup: the statement CLUSTER\n  \
+         line 7 of the setup: the psql meta-command \\i\n  \
+         line 8 of the setup: the statement REINDEX"
+    );
+    assert_eq!(error.position, script.find("CLUSTER"));
+}
+
+#[test]
+fn an_error_after_copy_data_has_its_position_in_the_script() {
+    let script = "CREATE TABLE t (a text);\nCOPY t (a) FROM stdin;\nit's\n\\.\nSELECT nope FROM t";
+    let error = load(script).expect_err("the column does not exist");
+    assert_eq!(
+        (&*error.code, error.position),
+        ("42703", script.find("nope"))
+    );
+}
+
+#[test]
+fn grants_to_roles_that_the_setup_creates_are_kept() {
+    let script = "CREATE TABLE t (id int); CREATE TABLE u (id int); CREATE ROLE reader;
+        GRANT SELECT ON t TO reader; GRANT SELECT ON u TO absent;";
+    let db = load(script).unwrap_or_else(|error| panic!("{error}"));
+    check(
+        &db,
+        "SET ROLE reader; SELECT count(*) FROM t => 0
+         SET ROLE reader; SELECT count(*) FROM u => 42501",
+    );
+}
