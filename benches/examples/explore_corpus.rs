@@ -29,7 +29,7 @@ fn main() {
             let label = format!("{name} [{}] {}", case.variant, case.isolation);
             let db = Postgres::new(1_764_500_000_000_000);
             let start = Instant::now();
-            let explorer = match explorer(case, Box::new(db), &|_, _, _| None) {
+            let explorer = match explorer(case, Box::new(db), &|_| None) {
                 Ok(explorer) => explorer.limits(Limits {
                     states: 300_000,
                     ..Limits::default()

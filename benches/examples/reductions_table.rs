@@ -69,7 +69,7 @@ fn collect_outcomes(case: &Case, reductions: Reductions) -> Option<OutcomeSet> {
 }
 
 fn collect_outcomes_on(case: &Case, db: impl Engine, reductions: Reductions) -> Option<OutcomeSet> {
-    let explorer = explorer(case, Box::new(db), &|_, _, _| None).ok()?;
+    let explorer = explorer(case, Box::new(db), &|_| None).ok()?;
     let limits = Limits {
         states: STATES_MAX,
         ..Limits::default()

@@ -57,6 +57,7 @@ pub(crate) enum Format {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    Run(Run),
     Check(Check),
     Replay(Replay),
     Mirror(Mirror),
@@ -74,7 +75,8 @@ impl Command {
     /// Returns whether the command's exit code is a pass or fail result for all its inputs.
     pub(crate) fn is_pass_fail(&self) -> bool {
         match self {
-            Command::Check(_)
+            Command::Run(_)
+ | Command::Check(_)
             | Command::Replay(_)
             | Command::Mirror(_)
             | Command::Spec(_)
@@ -148,6 +150,61 @@ pub(crate) struct Check {
     /// Scenario files, PostgreSQL isolation specs (`*.spec`), or directories
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) options: CheckOptions,
+}
+
+/// Explore all interleavings of the statements of an unmodified program
+///
+/// Several instances of the program connect to a simulated PostgreSQL through DATABASE_URL, or
+/// through PGHOST and PGPORT. The program must exit when its work is done. It is run many times,
+/// and so are its effects outside the database.
+///
+/// Without --never or --at-end, it is checked for deadlocks, serializability and leaked locks.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  rowlock run --setup schema.sql --never 'SELECT id FROM job WHERE runs > 1' -- python worker.py
+  rowlock run --setup-command 'python manage.py migrate' --setup jobs.sql --count 3 -- ./worker
+  rowlock run --setup schema.sql --confirm -- node transfer.js")]
+pub(crate) struct Run {
+    /// SQL file that creates the initial state (repeatable)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) setup: Vec<PathBuf>,
+    /// Shell command that runs once before --setup, such as the application's migrations
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) setup_command: Option<String>,
+    /// Query that must never return a row (repeatable)
+    #[arg(long, value_name = "SQL", alias = "always")]
+    pub(crate) never: Vec<String>,
+    /// Query that must return no row once all instances have ended (repeatable)
+    #[arg(long, value_name = "SQL")]
+    pub(crate) at_end: Vec<String>,
+    /// Number of concurrent instances of the program
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=16))]
+    pub(crate) count: u8,
+    /// Maximum number of instances that crash in one run
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) crashes: u8,
+    /// Maximum number of connections that are dropped in one run
+    #[arg(long, value_name = "N", default_value_t = 0, alias = "losses")]
+    pub(crate) drops: u8,
+    /// Maximum number of times that the server's clock jumps to a stored deadline in one run
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) clock: u8,
+    /// Do not report an unsuccessful exit of the program as a violation
+    #[arg(long)]
+    pub(crate) may_fail: bool,
+    /// The program and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<String>,
+    #[command(flatten, next_help_heading = "Search")]
+    pub(crate) options: CheckOptions,
+}
+
+/// The options of `check` and `run`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CheckOptions {
     #[command(flatten)]
     pub(crate) filter: CaseFilter,
     /// Check only this simulated database: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite,
@@ -251,6 +308,12 @@ pub(crate) struct Limits {
     /// Maximum number of events on one path
     #[arg(long, value_name = "N", env = "ROWLOCK_MAX_DEPTH")]
     pub(crate) max_depth: Option<u32>,
+    /// Maximum time that one run of a program may sleep or hang
+    #[arg(long, value_name = "DURATION", default_value = "10s")]
+    pub(crate) program_timeout: String,
+    /// Maximum number of times in a row that a program may repeat the same requests and replies
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..))]
+    pub(crate) program_repeats: u32,
 }
 
 /// Options that control how results are reported.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rowlock::internals::scenarios::versions;
 use rowlock::live::Target as LiveTarget;
-use rowlock::run::{Checkpoint, ScheduleFile};
+use rowlock::run::{Checkpoint, ProgramLimits, ScheduleFile};
 use rowlock::{
     DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, Limits, PlanMode, Reductions,
     ServerVersion, Strategy,
@@ -15,12 +15,12 @@ use rowlock::{
 use crate::args;
 use crate::exit::Failure;
 
-/// The configuration of `rowlock check`.
+/// The configuration of `rowlock check` and `rowlock run`.
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
-    pub(crate) paths: Vec<PathBuf>,
     pub(crate) filter: CaseFilter,
     pub(crate) limits: Limits,
+    pub(crate) programs: ProgramLimits,
     pub(crate) reductions: Reductions,
     pub(crate) seed: u64,
     /// The number of seeds to run each case with. If set, each result is labeled with its seed.
@@ -54,9 +54,24 @@ fn parse_checkpoint(file: Option<PathBuf>, every: &str) -> Result<Option<Checkpo
     }))
 }
 
+fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
+    let timeout = &args.program_timeout;
+    let Some(timeout_ms) = parse_milliseconds(timeout) else {
+        return Err(Failure::Usage(format!(
+            "--program-timeout {timeout}: expected a duration such as 500ms, 30s or 5min"
+        )));
+    };
+    Ok(ProgramLimits {
+        timeout: Duration::from_millis(timeout_ms),
+        repeats: args.program_repeats,
+        is_interrupted: crate::interrupt::is_requested,
+        ..ProgramLimits::default()
+    })
+}
+
 impl Check {
     /// Validates and converts the parsed arguments.
-    pub(crate) fn from_args(args: args::Check) -> Result<Check, Failure> {
+    pub(crate) fn from_args(args: args::CheckOptions) -> Result<Check, Failure> {
         let mut filter = CaseFilter::from_args(&args.filter)?;
         filter.databases = args
             .on
@@ -64,9 +79,9 @@ impl Check {
             .map(|on| parse_simulated(on))
             .collect::<Result<Vec<_>, _>>()?;
         Ok(Check {
-            paths: args.paths,
             filter,
             limits: parse_limits(&args.limits)?,
+ programs: parse_program_limits(&args.limits)?,
             reductions: parse_reductions(&args.reduce)?,
             seed: args.seed,
             seeds: args.seeds,

@@ -65,7 +65,7 @@ pub(crate) fn load_scenarios(
 
 /// Parses a scenario, and repeats each case that names no version for every version in `requested`.
 /// The file is parsed once per version, because its expectations can depend on the version.
-fn on_versions(
+pub(crate) fn on_versions(
     requested: &[DatabaseName],
     defaults: DefaultVersions,
     parse: impl Fn(DefaultVersions) -> Result<Scenario, FileError>,

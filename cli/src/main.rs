@@ -32,7 +32,8 @@ fn main() -> ExitCode {
 /// Runs one subcommand.
 fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, exit::Failure> {
     match args.command {
-        args::Command::Check(args) => command::check::run(config::Check::from_args(args)?, output),
+        args::Command::Run(args) => command::run::run(args, output),
+ args::Command::Check(args) => command::check::run(args, output),
         args::Command::Serve(args) => command::serve::run(&args, output),
         args::Command::Servers(args) => command::servers::run(args.start, output),
         args::Command::Show(args) => command::show::run(&args, output),

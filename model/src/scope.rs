@@ -29,6 +29,9 @@ pub struct Scope {
     pub detects_crashes_immediately: bool,
     /// Whether a process was allowed to stay blocked forever.
     pub allows_blocked_forever: bool,
+    /// Whether some processes are external programs, whose timers and threads are not explored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_programs: bool,
     /// The number of random schedules that were run, or `None` if the search was systematic.
     pub random_runs: Option<u64>,
 }
@@ -83,6 +86,7 @@ impl fmt::Display for Scope {
             write!(f, "; {advances}")?;
         }
         match bounds.sleeps {
+            _ if self.has_programs => f.write_str("; timers and threads of programs not explored")?,
             0 => f.write_str("; no sleeps")?,
             sleeps => write!(f, "; {} per process", counted(sleeps, "sleep", "sleeps"))?,
         }

@@ -89,6 +89,9 @@ pub struct Violation {
     /// counted, or those that wrote an offending row. Reports highlight them. Empty if unknown.
     #[serde(default, rename = "matters")]
     pub relevant_events: Vec<usize>,
+    /// The label of each external program that printed something in this run, with its output.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub output: Vec<(String, String)>,
 }
 
 /// Statistics of an exploration. They are exact and identical on every run.
@@ -104,6 +107,9 @@ pub struct Counts {
     pub terminal_states: u64,
     /// The number of times that an actor's future was actually polled, once per distinct history.
     pub polls: u64,
+    /// The number of times that an external program was started.
+    #[serde(default)]
+    pub program_runs: u64,
     /// The number of schedules run in random mode.
     pub executions: u64,
     /// The number of transitions in which a statement blocked on another session.

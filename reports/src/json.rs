@@ -2,6 +2,8 @@
 //! Within a schema version, keys are only ever added. The output contains no timings, so equal
 //! results produce identical bytes.
 
+use std::collections::BTreeMap;
+
 use rowlock_model::schedule::{Choice, Event, Statement};
 use rowlock_model::verdict::{Bounds, Interleavings, Verdict};
 use rowlock_model::{Outcome, ServerVersion, Value};
@@ -52,6 +54,11 @@ struct CaseObject<'a> {
     scope: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     counts: Option<CountsObject>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    program_runs: Option<u64>,
+    /// What each external program printed in the counterexample.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    output: BTreeMap<&'a str, &'a str>,
 }
 
 /// The keys that identify a case.
@@ -135,6 +142,10 @@ pub fn case(result: &CaseResult) -> String {
         plan_coverage: exploration.and_then(|e| CoverageKeys::new(&e.plans, &result.warning_files)),
         bounds: exploration.map(|e| &e.bounds),
         scope: exploration.map(|e| e.scope.to_string()),
+        program_runs: (exploration.map(|e| e.counts.program_runs)).filter(|runs| *runs > 0),
+        output: (violation.iter().flat_map(|v| &v.output))
+            .map(|(process, text)| (process.as_str(), text.as_str()))
+            .collect(),
         counts: exploration.map(|e| CountsObject {
             states: e.counts.states,
             transitions: e.counts.transitions,
@@ -467,6 +478,7 @@ mod tests {
                 ..Schedule::default()
             },
             relevant_events: vec![0],
+output: Vec::new(),
         };
         let text = [
             case(&case_of(Some(Verdict::Violated(Box::new(violation))))),

@@ -186,7 +186,11 @@ fn statistics(exploration: &Exploration, elapsed: Duration) -> String {
         let n = violation.schedule.events.len() as u64;
         parts.push(format!("schedule of {}", pluralize(n, "event")));
     }
-    parts.push(format!("{:.2} s", elapsed.as_secs_f64()));
+    // The number of runs measures the cost of external programs, and keeps the output reproducible.
+    parts.push(match counts.program_runs {
+        0 => format!("{:.2} s", elapsed.as_secs_f64()),
+        runs => pluralize(runs, "program run"),
+    });
     parts.join(", ")
 }
 
@@ -245,6 +249,14 @@ pub fn violation(
     if !marked.is_empty() {
         out.push_str(&format!("\n{} {legend}\n", paint(palette.bad, "●")));
     }
+    for (process, text) in &violation.output {
+        let heading = format!("output of {process}:");
+        out.push_str(&format!("\n{}\n", paint(palette.strong, &heading)));
+        for line in text.lines() {
+            out.push_str(format!("  {line}").trim_end());
+            out.push('\n');
+        }
+    }
     if !replay.is_empty() {
         out.push_str(&format!("\nreplay it: {}\n", paint(palette.strong, replay)));
     }
@@ -302,7 +314,7 @@ pub struct Tally {
 }
 
 /// Renders the final summary line of a run.
-pub fn summary(tally: &Tally, elapsed: Duration, options: &RenderOptions) -> String {
+pub fn summary(tally: &Tally, elapsed: Option<Duration>, options: &RenderOptions) -> String {
     let palette = &options.palette;
     let all_as_expected = tally.cases == tally.as_expected && tally.pinned == tally.pinned_same;
     let style: Style = if all_as_expected {
@@ -331,7 +343,9 @@ pub fn summary(tally: &Tally, elapsed: Duration, options: &RenderOptions) -> Str
             tally.pinned_same
         ));
     }
-    line.push_str(&format!("; {:.1} s", elapsed.as_secs_f64()));
+    if let Some(elapsed) = elapsed {
+ line.push_str(&format!("; {:.1} s", elapsed.as_secs_f64()));
+}
     line
 }
 
@@ -416,6 +430,7 @@ mod tests {
                 ..Schedule::default()
             },
             relevant_events: vec![0, 1],
+output: Vec::new(),
         }
     }
 

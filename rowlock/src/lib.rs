@@ -1,10 +1,14 @@
 #![doc = include_str!("../../README.md")]
 
+#[cfg(feature = "postgres")]
+mod client;
 mod database;
 mod plans;
 pub mod run;
 mod verify;
 
+#[cfg(feature = "postgres")]
+pub use client::Clients;
 #[cfg(feature = "sqlite")]
 pub use database::sqlite;
 #[cfg(feature = "mysql")]

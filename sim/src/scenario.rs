@@ -1,6 +1,5 @@
 //! Converts a case of a scenario file into an explorer.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_engine::database::{BoxedEngine, Response};
@@ -10,7 +9,7 @@ use rowlock_explorer::{
     ObservationKind, ProcessSpec, StepResult, Worker,
 };
 use rowlock_model::schedule::Choice;
-use rowlock_model::{ErrorClass, Host as _, Row, Value};
+use rowlock_model::{ErrorClass, Host as _, Row};
 use rowlock_scenarios::actor::{EVENT_NOTE, Progress, step};
 use rowlock_scenarios::expr::EvalError;
 use rowlock_scenarios::monitor::{self, EventMonitor, EventState};
@@ -19,11 +18,10 @@ use rowlock_scenarios::script::{self, PropertyEvent, Script, ScriptState};
 
 use crate::actor;
 
-/// Resolves Rust actors that scenarios refer to with `actor = "..."`. Returns the process
+/// Builds the processes that are not scripts: Rust actors and external programs. Returns the process
 /// specification, or an error about its parameters, or `None` to fall back to the built-in actors
 /// in [`crate::actor`].
-pub type Actors<'a> =
-    dyn Fn(&Process, &str, &BTreeMap<Arc<str>, Value>) -> Option<Result<ProcessSpec, String>> + 'a;
+pub type Actors<'a> = dyn Fn(&Process) -> Option<Result<ProcessSpec, String>> + 'a;
 
 /// An error in a case that prevents its exploration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,7 +76,7 @@ pub fn explorer(
         explorer,
         bodies.filter_map(|body| match body {
             Body::Actor { name, params } => Some((&*name.text, params)),
-            Body::Steps(_) => None,
+            Body::Steps(_) | Body::External(_) => None,
         }),
     );
     for guarantee in &case.guarantees {
@@ -88,12 +86,12 @@ pub fn explorer(
 }
 
 /// Returns the number of leading processes that differ only in their number, which is a group of
-/// scripts declared together.
+/// scripts or programs declared together.
 fn identical_count(processes: &[Process]) -> usize {
     let group = &processes[0].group;
     let is_next = |(at, process): (usize, &Process)| {
-        let is_script = matches!(process.body, Body::Steps(_));
-        is_script && process.group == *group && *process.label == *format!("{group}-{}", at + 1)
+        let is_actor = matches!(process.body, Body::Actor { .. });
+        !is_actor && process.group == *group && *process.label == *format!("{group}-{}", at + 1)
     };
     let count = (processes.iter().enumerate())
         .take_while(|found| is_next(*found))
@@ -121,11 +119,14 @@ fn process_spec(
                 process,
             )
         }
-        Body::Actor { name, params } => match actors(process, &name.text, params) {
+        Body::Actor { name, params } => match actors(process) {
             Some(spec) => spec.map_err(failed)?,
             None => actor::process(&name.text, &process.label, params)
                 .map_err(|error| failed(error.message))?,
         },
+        Body::External(_) => actors(process)
+            .unwrap_or_else(|| Err("external programs cannot be run here".to_owned()))
+            .map_err(failed)?,
     };
     spec.name = match count {
         1 => process.label.to_string(),
@@ -241,7 +242,7 @@ impl ActorEvents {
         ActorEvents {
             label: process.label.clone(),
             events: match process.body {
-                Body::Steps(_) => None,
+                Body::Steps(_) | Body::External(_) => None,
                 Body::Actor { .. } => Some(Arc::clone(&process.events)),
             },
         }

@@ -19,7 +19,7 @@ fn explore(flavor: Flavor, toml: &str) -> Exploration {
     let explorer = explorer(
         &scenario.cases[0],
         Box::new(MySql::new(flavor)),
-        &|_, _, _| None,
+        &|_| None,
     );
     let explorer = explorer.expect("there is no actor");
     explorer.run().unwrap_or_else(|error| panic!("{error}"))

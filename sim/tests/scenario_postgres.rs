@@ -27,7 +27,7 @@ fn explore(toml: &str) -> Exploration {
     let explorer = explorer(
         &scenario.cases[0],
         Box::new(Postgres::new(0)),
-        &|_, _, _| None,
+        &|_| None,
     );
     let explorer = explorer.expect("there is no actor");
     explorer.run().unwrap_or_else(|error| panic!("{error}"))
@@ -155,7 +155,7 @@ sql = 'SELECT n FROM job WHERE n <> 3'
         explorer(
             &scenario.cases[0],
             Box::new(Postgres::new(0)),
-            &|_, _, _| None,
+            &|_| None,
         )
         .unwrap()
     };

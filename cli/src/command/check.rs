@@ -18,7 +18,7 @@ use rowlock::run::{
 };
 use rowlock::{Exploration, PlanMode, Random, Verdict, Violation};
 
-use crate::args::Format;
+use crate::args::{self, Format};
 use crate::command::replay::report_replay_error;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, ProgressLine};
@@ -26,9 +26,19 @@ use crate::scripts::{ReplayItem, pinned_items, report_case};
 use crate::{config, harnesses, input, interrupt};
 
 /// Checks every selected case.
-pub(crate) fn run(config: config::Check, output: &Output) -> Result<Exit, Failure> {
-    let scenarios = input::load_scenarios(&config.paths, &config.filter)?;
-    let cases = with_seeds(select_cases(&scenarios, &config.filter), &config);
+pub(crate) fn run(args: args::Check, output: &Output) -> Result<Exit, Failure> {
+    let config = config::Check::from_args(args.options)?;
+    let scenarios = input::load_scenarios(&args.paths, &config.filter)?;
+    check_scenarios(&scenarios, &config, output)
+}
+
+/// Checks the selected cases of `scenarios` and prints the results.
+pub(crate) fn check_scenarios(
+    scenarios: &[Scenario],
+    config: &config::Check,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let cases = with_seeds(select_cases(scenarios, &config.filter), config);
     if cases.is_empty() {
         return Err(Failure::Usage(
             "no case matches the given filters; run `rowlock list` to see the available cases"
@@ -45,9 +55,17 @@ pub(crate) fn run(config: config::Check, output: &Output) -> Result<Exit, Failur
                 .to_owned(),
         ));
     }
+    let has_programs = cases.iter().any(|selected| selected.case.has_programs());
+    if has_programs && (config.checkpoint.is_some() || config.write_schedules.is_some()) {
+        return Err(Failure::Usage(
+            "--checkpoint and --write-schedules do not apply to external programs; use --confirm \
+             to replay a counterexample"
+                .to_owned(),
+        ));
+    }
     let columns = Columns::fitting(cases.iter().map(|selected| &selected.named));
     let mut check = Check {
-        config: &config,
+        config,
         output,
         columns,
         tally: Tally::default(),
@@ -68,7 +86,8 @@ pub(crate) fn run(config: config::Check, output: &Output) -> Result<Exit, Failur
         ));
         check.exit = check.exit.combine(Exit::Inconclusive);
     }
-    check.finish(start.elapsed())
+    // Results for programs contain no timing, so that a command always prints the same bytes.
+    check.finish((!has_programs).then(|| start.elapsed()))
 }
 
 /// A selected case and its scenario.
@@ -129,6 +148,7 @@ fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
         granularity: config.granularity,
         checkpoint: config.checkpoint.clone(),
         plans: config.plans,
+ programs: config.programs.clone(),
     }
 }
 
@@ -516,6 +536,9 @@ impl Check<'_> {
         violation: &Violation,
         result: &CaseResult,
     ) -> String {
+        if selected.case.has_programs() {
+            return "add --confirm to run the programs on a real server".to_owned();
+        }
         let file = match &result.schedule_file {
             Some(file) => file.clone(),
             None => {
@@ -547,7 +570,7 @@ impl Check<'_> {
         Ok(path)
     }
 
-    fn finish(self, elapsed: Duration) -> Result<Exit, Failure> {
+    fn finish(self, elapsed: Option<Duration>) -> Result<Exit, Failure> {
         if self.json() {
             let summary = json::summary(&self.tally, self.exit.number());
             self.output.line(&summary)?;

@@ -6,6 +6,7 @@ pub(crate) mod list;
 pub(crate) mod mirror;
 pub(crate) mod mysqltest;
 pub(crate) mod replay;
+pub(crate) mod run;
 pub(crate) mod serve;
 pub(crate) mod servers;
 pub(crate) mod show;

@@ -4,7 +4,7 @@ use rowlock::Violation;
 use rowlock::internals::reports::pinned;
 use rowlock::internals::reports::style::paint;
 use rowlock::internals::scenarios::pinned::Pinned;
-use rowlock::internals::scenarios::scenario::{Body, Process, StepAction, Test, When};
+use rowlock::internals::scenarios::scenario::{Body, Launch, Process, StepAction, Test, When};
 use rowlock::report::{Timeline, terminal};
 use rowlock::run::{Case, Scenario, ScheduleFile};
 
@@ -51,6 +51,7 @@ fn print_schedule(path: &str, file: &ScheduleFile, output: &Output) -> Result<()
         detail: file.detail.to_string(),
         schedule: file.schedule.clone(),
         relevant_events: file.relevant_events.clone(),
+output: Vec::new(),
     };
     let replay = format!("rowlock replay {path} --on {}", file.database);
     output.write(&terminal::violation(
@@ -110,8 +111,13 @@ fn print_case(case: &Case, pinned: &[String], output: &Output) -> Result<(), Fai
 /// Formats the steps of a process, one per line.
 fn format_steps(process: &Process) -> String {
     let mut out = format!("  {}\n", process.label);
-    if let Body::Actor { name, .. } = &process.body {
-        out.push_str(&format!("    actor {}\n", name.text));
+    match &process.body {
+        Body::Steps(_) => {}
+        Body::Actor { name, .. } => out.push_str(&format!("    actor {}\n", name.text)),
+        Body::External(external) => out.push_str(&match &external.launch {
+            Launch::Command(command) => format!("    runs {command}\n"),
+            Launch::Fork { function, .. } => format!("    calls {function}\n"),
+        }),
     }
     for step in process.steps() {
         let description = match &step.action {

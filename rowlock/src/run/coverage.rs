@@ -78,7 +78,7 @@ impl Coverage {
 pub(crate) fn vacuous_hint(case: &Case, reason: &str) -> Option<String> {
     let is_endless = |process: &&Process| match &process.body {
         Body::Steps(program) => program.repeat && program.until.is_none() && program.rounds == 0,
-        Body::Actor { .. } => false,
+        Body::Actor { .. } | Body::External(_) => false,
     };
     if reason.starts_with(NO_END) {
         let process = case.processes.iter().find(is_endless)?;

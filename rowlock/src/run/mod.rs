@@ -31,6 +31,8 @@
 mod checkpoint;
 mod coverage;
 mod hints;
+#[cfg(feature = "postgres")]
+mod programs;
 mod schedule;
 
 use std::cell::RefCell;
@@ -48,13 +50,16 @@ use rowlock_scenarios::scenario::{Process, Step, StepAction, Test};
 use crate::database;
 
 pub use checkpoint::Checkpoint;
-use rowlock_engine::database::Response;
+use rowlock_engine::database::{BoxedEngine, Response};
+use rowlock_sim::scenario::Actors;
 use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
     OnProgress, Random, Reductions, Strategy,
 };
 pub use rowlock_scenarios::schedule::ScheduleFile;
 pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
+#[cfg(feature = "postgres")]
+pub use rowlock_wire::explore::ProgramLimits;
 pub use schedule::{schedule_file, schedule_file_name};
 
 use crate::run::coverage::{Coverage, CoverageMonitor};
@@ -87,6 +92,9 @@ pub struct ExploreOptions {
     /// The treatment of alternative query plans. If `None`, the case's `plans` key applies, then
     /// the environment variable `ROWLOCK_PLANS`, and finally [`PlanMode::Warn`].
     pub plans: Option<PlanMode>,
+    /// When to stop following an external program.
+    #[cfg(feature = "postgres")]
+    pub programs: ProgramLimits,
 }
 
 /// The outcome of exploring a case.
@@ -122,7 +130,23 @@ pub fn check_case(
         );
         return CaseOutcome::Unsupported(Diagnostic::file(&*scenario.source.path, message));
     };
-    let explorer = match rowlock_sim::scenario::explorer(case, db, &|_, _, _| None) {
+    #[cfg(feature = "postgres")]
+    if case.has_programs() {
+        return programs::check_case(scenario, case, options, db, on_progress);
+    }
+    check_on(scenario, case, options, db, &|_| None, on_progress)
+}
+
+/// Checks a case on `db`, with `actors` providing the processes that are not scripts.
+fn check_on(
+    scenario: &Scenario,
+    case: &Case,
+    options: &ExploreOptions,
+    db: BoxedEngine,
+    actors: &Actors<'_>,
+    on_progress: &mut OnProgress<'_>,
+) -> CaseOutcome {
+    let explorer = match rowlock_sim::scenario::explorer(case, db, actors) {
         Ok(explorer) => explorer,
         Err(error) => {
             return CaseOutcome::Invalid(Diagnostic::file(
@@ -293,6 +317,14 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
         diagnostic.source = scenario.source.text.to_string();
         diagnostic.span = span;
         diagnostic.label = "not supported by the simulator".to_owned();
+    } else if let Some(sql) = description.sql.as_ref().filter(|_| case.has_programs()) {
+        diagnostic.path = "a statement of the program".to_owned();
+        diagnostic.source = sql.to_string();
+        diagnostic.span = Some(description.position.map_or(0..sql.len(), |at| at..at + 1));
+        diagnostic.label = "not supported by the simulator".to_owned();
+    }
+    if case.has_programs() {
+        diagnostic.help = Some("`--on postgres` checks the programs on a real server".to_owned());
     }
     diagnostic
 }

@@ -1,5 +1,6 @@
 //! The validated, resolved form of a scenario file. The format is described in `docs/scenario.md`.
 
+mod external;
 mod levels;
 mod parse;
 mod pinned;
@@ -26,6 +27,7 @@ use crate::pinned::Pinned;
 use crate::source::{FileError, Problem, Source, Text};
 use crate::versions::default_versions;
 
+pub use external::{CommandLine, External, Launch};
 pub(crate) use process::unknown_name;
 pub use reader::parse_duration;
 
@@ -103,6 +105,8 @@ pub struct Case {
     pub isolation: Isolation,
     /// The script that creates the initial state, sent as a single batch.
     pub setup: Option<Text>,
+    /// A program that runs once before `setup`, such as an application's migrations.
+    pub setup_command: Option<CommandLine>,
     /// The faults that an exploration may inject.
     pub bounds: Bounds,
     /// The points at which statements can be preempted. Applies to the exploration and is the
@@ -130,6 +134,12 @@ pub struct Case {
 }
 
 impl Case {
+    /// Returns whether the case runs external programs.
+    pub fn has_programs(&self) -> bool {
+        let is_external = |process: &Process| matches!(process.body, Body::External(_));
+        self.setup_command.is_some() || self.processes.iter().any(is_external)
+    }
+
     /// Returns the database as it was named, with or without a version.
     pub fn database_name(&self) -> DatabaseName {
         DatabaseName::new(self.database, self.names_version.then_some(self.version))
@@ -173,11 +183,11 @@ pub struct Process {
 }
 
 impl Process {
-    /// Returns the steps of the process, which are empty for an actor.
+    /// Returns the steps of the process, which are empty for an actor or an external program.
     pub fn steps(&self) -> &[Step] {
         match &self.body {
             Body::Steps(program) => &program.steps,
-            Body::Actor { .. } => &[],
+            Body::Actor { .. } | Body::External(_) => &[],
         }
     }
 }
@@ -194,6 +204,8 @@ pub enum Body {
         /// The parameters passed to the actor.
         params: BTreeMap<Arc<str>, Value>,
     },
+    /// An unmodified program that connects over the wire protocol.
+    External(External),
 }
 
 /// The steps of a process, compiled for one database.

@@ -11,6 +11,7 @@ use rowlock_model::verdict::Bounds;
 use rowlock_model::{DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, ServerVersion};
 use toml::de::DeTable;
 
+use super::external::command_line;
 use super::levels::{databases, overlap};
 use super::process::{Context, processes};
 use super::property::{Groups, property};
@@ -19,10 +20,11 @@ use super::{Body, Case, Expectation, Process, Program, Property, Scenario, When,
 use crate::source::{FileError, Problem, Source};
 
 /// The keys that a variant may override.
-const VARIANT_KEYS: [&str; 18] = [
+const VARIANT_KEYS: [&str; 19] = [
     "databases",
     "isolation",
     "setup",
+    "setup_command",
     "bounds",
     "granularity",
     "pooler",
@@ -161,6 +163,7 @@ fn case(
     let database = name.dialect();
     table.ignore(&["databases", "isolation"]);
     let setup = table.text_for_database(reader, "setup", database);
+    let setup_command = command_line(&mut table, "setup_command", database, reader);
     let bounds = bounds(&mut table, reader);
     let granularity = granularity(&mut table, reader).unwrap_or_default();
     let pooler = table.integer(reader, "pooler", 0..=8).unwrap_or(0) as u8;
@@ -199,6 +202,7 @@ fn case(
         table.ignore(&["never", "always", "sometimes", "at_end"]);
         Vec::new()
     };
+    check_external(&table, &processes, setup_command.is_some(), reader);
     let pinned = if processes_are_valid {
         pinned_schedules(&mut table, context, declared, &processes, reader)
     } else {
@@ -217,6 +221,7 @@ fn case(
         names_version: name.version().is_some(),
         isolation,
         setup,
+        setup_command,
         bounds,
         granularity,
         pooler,
@@ -290,6 +295,28 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> Bounds {
     bounds
 }
 
+/// Rejects what cannot work with external programs, whose steps have no names.
+fn check_external(
+    table: &Table<'_>,
+    processes: &[Process],
+    has_setup_command: bool,
+    reader: &mut Reader,
+) {
+    if has_setup_command && table.has("pinned") {
+        let message = "a pinned schedule cannot be combined with `setup_command`";
+        reader.problem(table.key_span("pinned"), message);
+    }
+    let has_events = |p: &&Process| matches!(p.body, Body::External(_)) && !p.events.is_empty();
+    if let Some(process) = processes.iter().find(has_events) {
+        let message = format!(
+            "a property counts events of `{}`, but an external program has none; use a query, or \
+             name the processes that it applies to",
+            process.group
+        );
+        reader.problem(table.span.clone(), message);
+    }
+}
+
 fn check_labels(processes: &[Process], table: &mut Table<'_>, reader: &mut Reader) {
     let mut labels = BTreeSet::new();
     for process in processes {
@@ -321,6 +348,10 @@ fn check_pooled(
              an arbitrary server connection"
             );
             reader.problem(connect.span.clone(), message);
+        }
+        if matches!(process.body, Body::External(_)) {
+            let message = format!("`{label}` is an external program, which cannot use a pooler");
+            reader.problem(table.span.clone(), message);
         }
         if process.isolation != isolation {
             let message = format!("`{label}` cannot have its own isolation level with a pooler");

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::{Dialect, ErrorClass, Isolation, ServerVersion, Value};
 
+use super::external::external;
 use super::reader::{Reader, Table, nearest, parse_duration};
 use super::{Body, Process, Program, Step, StepAction};
 use crate::binding::{bind, find_bindings};
@@ -137,8 +138,20 @@ fn body(
     let until_span = table.key_span("until");
     let until = table.text(reader, "until");
     let steps = table.tables(reader, "step", "a step");
+    let has_steps = !steps.is_empty() || vars.is_some() || repeat || until.is_some();
+    if let Some(external) = external(table, context.database, reader) {
+        if has_steps || actor.is_some() || params.is_some() {
+            let message = "a process cannot have both a `command` and steps or an `actor`";
+            reader.problem(span.clone(), message);
+        }
+        if sessions != 1 {
+            let message = "`sessions` does not apply to a program, which opens its own connections";
+            reader.problem(span, message);
+        }
+        return Some(Body::External(external));
+    }
     if let Some(name) = actor {
-        if !steps.is_empty() || vars.is_some() || repeat || until.is_some() {
+        if has_steps {
             let message = "a process cannot have both an `actor` and steps";
             reader.problem(name.span.clone(), message);
         }
@@ -149,7 +162,7 @@ fn body(
         reader.problem(params.span, "`params` requires an `actor`");
     }
     if steps.is_empty() {
-        reader.problem(span, "a process must have steps or an `actor`");
+        reader.problem(span, "a process must have steps, a `command` or an `actor`");
         return None;
     }
     if until.is_some() && !repeat {

@@ -32,7 +32,7 @@ impl Groups {
                     name: process.group.clone(),
                     program: match &process.body {
                         Body::Steps(program) => Some((**program).clone()),
-                        Body::Actor { .. } => None,
+                        Body::Actor { .. } | Body::External(_) => None,
                     },
                     events: Vec::new(),
                 });

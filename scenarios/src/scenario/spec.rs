@@ -141,6 +141,7 @@ fn case(
         setup: join_setups(&spec.setups, &reader.source),
         // Allow one clock advance so that a timeout set by the spec can expire. It has no effect
         // otherwise.
+        setup_command: None,
         bounds: Bounds {
             clock: 1,
             ..Bounds::default()

@@ -16,7 +16,7 @@ use rowlock_model::{Dialect, Guarantee, Isolation};
 
 use crate::error::ExploreError;
 use crate::memo::Memoized;
-use crate::program::{ProcessResult, ProcessSpec, StepResult, Worker};
+use crate::program::{ExternalProgram, ProcessResult, ProcessSpec, StepResult, Worker};
 use crate::property::check::PropertyChecker;
 use crate::property::dependency_graph::History;
 use crate::property::monitor::{
@@ -475,6 +475,7 @@ impl Explorer {
                         detail,
                         schedule: Schedule::default(),
                         relevant_events: Vec::new(),
+ output: Vec::new(),
                     }))
                 }
             };
@@ -541,6 +542,12 @@ impl Explorer {
         &*self.db
     }
 
+    /// Returns the database, before the setup has run.
+    #[doc(hidden)]
+    pub fn database_mut(&mut self) -> &mut BoxedEngine {
+        &mut self.db
+    }
+
     /// Returns the setup scripts.
     pub fn setup_scripts(&self) -> &[String] {
         &self.setup
@@ -572,6 +579,7 @@ impl Explorer {
             pool_size: self.db.pool_size(),
             detects_crashes_immediately: self.detect_crashes_immediately,
             allows_blocked_forever: self.allow_blocked_forever,
+            has_programs: self.specs.iter().any(|spec| spec.external.is_some()),
             random_runs: None,
         }
     }
@@ -618,13 +626,36 @@ impl ActiveExploration {
             statements: self.global.statements,
             waits: self.global.waits,
             polls: self.global.tries.iter().map(|trie: &Trie| trie.polls).sum(),
+            program_runs: self.program_runs(),
             ..Counts::default()
         }
     }
 
-    pub(crate) fn exploration(&self, verdict: Verdict, counts: Counts) -> Exploration {
+    fn programs(&self) -> impl Iterator<Item = &dyn ExternalProgram> {
+        self.specs.iter().filter_map(|spec| spec.external.as_deref())
+    }
+
+    pub(crate) fn program_runs(&self) -> u64 {
+        self.programs().map(ExternalProgram::runs).sum()
+    }
+
+    pub(crate) fn exploration(&self, mut verdict: Verdict, counts: Counts) -> Exploration {
+        // A process that was cut off never finishes, which is no evidence against liveness.
+        let is_conclusive = match &verdict {
+            Verdict::Violated(violation) => violation.property != Guarantee::CanFinish.name(),
+            Verdict::Unsupported(_) => true,
+            _ => false,
+        };
+        let notes = match self.programs().find_map(ExternalProgram::cutoff) {
+            Some(cutoff) if !is_conclusive => {
+                let mut lines = cutoff.lines().map(str::to_owned);
+                verdict = Verdict::Incomplete(lines.next().unwrap_or_default());
+                lines.collect()
+            }
+            _ => self.notes(&verdict),
+        };
         Exploration {
-            notes: self.notes(&verdict),
+            notes,
             verdict,
             bounds: self.bounds.clone(),
             counts,
@@ -786,6 +817,7 @@ impl ActiveExploration {
             detail,
             schedule: replayed.schedule,
             relevant_events: replayed.relevant_events,
+ output: replayed.output,
         })
     }
 

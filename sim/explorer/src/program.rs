@@ -102,6 +102,19 @@ impl<L, E: Debug> StepResult<L> for Result<Control<L>, E> {
     }
 }
 
+/// What the explorer needs to know about an unmodified program that a process stands for.
+pub trait ExternalProgram {
+    /// Returns the number of times that the program has been started.
+    fn runs(&self) -> u64;
+
+    /// Returns the reason why some histories of the program were not followed to their end, if any.
+    /// Its first line goes into the `incomplete` verdict, and the other lines become notes.
+    fn cutoff(&self) -> Option<String>;
+
+    /// Returns the assumptions to state beside a verdict without a violation, one sentence each.
+    fn notes(&self) -> Vec<String>;
+}
+
 /// The specification of one process, or of several identical ones.
 #[derive(Clone)]
 pub struct ProcessSpec {
@@ -126,6 +139,7 @@ pub struct ProcessSpec {
     /// [`allow_invalid_sql`](Self::allow_invalid_sql).
     pub allows_invalid_sql: bool,
     pub(crate) steps: Vec<DeclaredStep>,
+    pub(crate) external: Option<Rc<dyn ExternalProgram>>,
     pub(crate) program: Program,
 }
 
@@ -152,6 +166,7 @@ impl ProcessSpec {
             reconnects: true,
             allows_invalid_sql: false,
             steps: Vec::new(),
+            external: None,
             program: Program { start, repeats },
         }
     }
@@ -271,6 +286,15 @@ impl ProcessSpec {
             continues_on_error: true,
             ..DeclaredStep::default()
         }))
+    }
+
+    /// Declares that the process stands for an external program. It may send only wire protocol
+    /// requests, and its connections are closed when it finishes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn external(mut self, program: Rc<dyn ExternalProgram>) -> ProcessSpec {
+        self.external = Some(program);
+        self
     }
 
     /// Like [`expect_steps`](Self::expect_steps), for the steps of a scenario file.

@@ -87,7 +87,8 @@ impl<'a> Coverage<'a> {
             coverage.closes_session |= !node.closed.is_empty();
             for (at, pending) in node.pending.iter().enumerate() {
                 match node.host_request(at) {
-                    HostRequest::Exec(_, sql, _) | HostRequest::Batch(_, sql) => {
+                    request @ (HostRequest::Exec(..) | HostRequest::Batch(..) | HostRequest::Client(..)) => {
+                        let sql = request.sql().expect("the request sends SQL");
                         let statement = coverage.statement(pending.label.as_ref(), sql);
                         for (id, response, child) in trie.responses(node) {
                             if id == pending.id {
@@ -150,15 +151,13 @@ impl<'a> Coverage<'a> {
 
 impl StatementCoverage {
     fn record(&mut self, response: &HostResponse, gives_up: impl FnOnce() -> bool) {
-        let error = match response {
-            HostResponse::Exec(result) => result.as_ref().err(),
-            HostResponse::Batch(Ok(batch)) => batch.error.as_ref(),
-            HostResponse::Batch(Err(error)) => Some(error),
-            HostResponse::Connected(_) | HostResponse::Slept | HostResponse::Discarded => return,
-        };
-        let Some(error) = error else {
-            self.succeeded = true;
-            return;
+        let error = match response.sql_outcome() {
+            None => return,
+            Some(Ok(())) => {
+                self.succeeded = true;
+                return;
+            }
+            Some(Err(error)) => error,
         };
         let is_lost = |error: &DbError| error.class == ErrorClass::ConnectionLost;
         if (self.error.as_ref()).is_none_or(|first| is_lost(first) && !is_lost(error)) {
@@ -180,14 +179,8 @@ impl StatementCoverage {
 fn gives_up(trie: &Trie, node: &Node) -> bool {
     let is_done = |node: &Node| node.finish == Some(Completion::Done);
     let rolls_back = node.pending.len() == 1
-        && matches!(node.host_request(0), HostRequest::Exec(_, sql, _) | HostRequest::Batch(_, sql)
-            if sql.trim().eq_ignore_ascii_case("ROLLBACK"));
-    let succeeded = |response: &HostResponse| {
-        matches!(
-            response,
-            HostResponse::Exec(Ok(_)) | HostResponse::Batch(Ok(_))
-        )
-    };
+        && (node.host_request(0).sql()).is_some_and(|sql| sql.trim().eq_ignore_ascii_case("ROLLBACK"));
+    let succeeded = |response: &HostResponse| response.sql_outcome() == Some(Ok(()));
     is_done(node)
         || (rolls_back
             && (trie.responses(node))

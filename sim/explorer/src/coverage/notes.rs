@@ -61,7 +61,10 @@ impl ActiveExploration {
             notes.extend(coverage.error_notes());
             notes.extend(coverage.skipped_step_notes());
             notes.extend(coverage.deadlock_note());
-            notes.extend(coverage.uncommitted_note(dialect));
+            match &coverage.spec.external {
+                Some(program) => notes.extend(program.notes()),
+                None => notes.extend(coverage.uncommitted_note(dialect)),
+            }
             notes.extend(coverage.canceled_timer_notes(bounds));
             if *left_asleep && coverage.endless_sleep(bounds).is_none() {
                 notes.push(format!(

@@ -35,7 +35,12 @@ impl GlobalState {
             if !is_owned || self.db.is_terminated(server) {
                 continue;
             }
-            let held = self.db.held_resources(server);
+            let mut held = self.db.held_resources(server);
+            // Many drivers begin a transaction implicitly, and a program that has only read has no
+            // reason to end it before exiting.
+            if self.actors[process].is_external && self.db.has_transaction(server) {
+                held.remove(0);
+            }
             if !held.is_empty() {
                 return Err(PathAbort::Violation {
                     property: Guarantee::NoLeak.name().to_owned(),

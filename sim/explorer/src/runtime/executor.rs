@@ -88,6 +88,10 @@ pub(crate) struct PollResult {
     pub(crate) emitted: Vec<EmittedEvent>,
     /// The inputs that the process read during this poll.
     pub(crate) observed: Observed,
+    /// The number of microseconds by which the process advanced the clock during this poll.
+    pub(crate) ticks: u32,
+    /// What an external program printed during this poll.
+    pub(crate) output: String,
     /// How the process ended, if it has.
     pub(crate) finish: Option<Completion>,
 }
@@ -404,6 +408,8 @@ impl RunningProcess {
             session_slots: mailbox.session_slots.clone(),
             emitted: std::mem::take(&mut mailbox.emitted),
             observed: mailbox.observed,
+            ticks: std::mem::take(&mut mailbox.ticks),
+            output: std::mem::take(&mut mailbox.output),
             finish: self.finish.clone(),
         }
     }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_engine::splitmix;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, Session, Task, Value,
@@ -132,6 +133,42 @@ impl SimSession {
     /// Returns whether the harness keeps the session open and passes it to the next round.
     pub fn is_harness_owned(&self) -> bool {
         self.harness_owned
+    }
+}
+
+/// The operations of a process that stands for an external program. See
+/// [`ProcessSpec::external`](crate::ProcessSpec::external).
+#[doc(hidden)]
+impl SimSession {
+    /// Sends a wire protocol request and waits for the reply.
+    pub async fn send(&mut self, request: ClientRequest) -> Arc<ClientReply> {
+        match RequestFuture::new(HostRequest::Client(self.local, Arc::new(request))).await {
+            HostResponse::Client(reply) => reply,
+            other => unreachable!("unexpected response to a protocol request: {other:?}"),
+        }
+    }
+
+    /// Gives up the handle without closing the session.
+    pub fn leave_open(mut self) {
+        self.harness_owned = true;
+    }
+}
+
+#[doc(hidden)]
+impl SimHost {
+    /// Reads the clock and advances it by a microsecond, so that every later reading by any process
+    /// or by the server is greater.
+    pub fn tick(&self) -> i64 {
+        mailbox::with_current(|mailbox| {
+            mailbox.observed.clock = true;
+            mailbox.ticks += 1;
+            mailbox.now_micros + i64::from(mailbox.ticks) - 1
+        })
+    }
+
+    /// Records output of an external program, which a counterexample shows.
+    pub fn print(&self, text: &str) {
+        mailbox::with_current(|mailbox| mailbox.output.push_str(text));
     }
 }
 

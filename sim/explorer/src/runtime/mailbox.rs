@@ -8,6 +8,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Waker;
 
+use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
+use rowlock_model::schedule::Statement;
 use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, Value};
 
 /// The name of a step.
@@ -20,6 +22,8 @@ pub(crate) enum HostRequest {
     Exec(u16, Arc<str>, Arc<[Value]>),
     /// Runs a script on a session of the process.
     Batch(u16, Arc<str>),
+    /// Sends a wire protocol request on a session of the process.
+    Client(u16, Arc<ClientRequest>),
     /// Opens a new session.
     Connect,
     /// Sleeps on the host clock.
@@ -40,7 +44,40 @@ impl HostRequest {
     /// Returns the session that the request occupies, if any.
     pub(crate) fn session(&self) -> Option<u16> {
         match self {
-            HostRequest::Exec(session, ..) | HostRequest::Batch(session, _) => Some(*session),
+            HostRequest::Exec(session, ..)
+            | HostRequest::Batch(session, _)
+            | HostRequest::Client(session, _) => Some(*session),
+            HostRequest::Connect | HostRequest::Sleep(_) => None,
+        }
+    }
+
+    /// Returns the SQL that the request sends, as it appears in a schedule. A protocol step that
+    /// executes nothing is a comment.
+    pub(crate) fn statement(&self) -> Option<Statement> {
+        let (sql, args, batch) = match self {
+            HostRequest::Exec(_, sql, args) => (Arc::clone(sql), args.to_vec(), false),
+            HostRequest::Batch(_, sql) => (Arc::clone(sql), Vec::new(), true),
+            HostRequest::Client(_, request) => match &**request {
+                ClientRequest::Query(sql) => (Arc::clone(sql), Vec::new(), true),
+                ClientRequest::Extended(step, args) => match step.action {
+                    ExtendedAction::Execute => (Arc::clone(&step.sql), args.to_vec(), false),
+                    ExtendedAction::Describe => ("/* Parse */".into(), Vec::new(), true),
+                    ExtendedAction::Sync => ("/* Sync */".into(), Vec::new(), true),
+                },
+            },
+            HostRequest::Connect | HostRequest::Sleep(_) => return None,
+        };
+        Some(Statement { sql, args, batch })
+    }
+
+    /// Returns the SQL text that the server parses, to which the positions in its errors refer.
+    pub(crate) fn sql(&self) -> Option<&Arc<str>> {
+        match self {
+            HostRequest::Exec(_, sql, _) | HostRequest::Batch(_, sql) => Some(sql),
+            HostRequest::Client(_, request) => match &**request {
+                ClientRequest::Query(sql) => Some(sql),
+                ClientRequest::Extended(step, _) => Some(&step.sql),
+            },
             HostRequest::Connect | HostRequest::Sleep(_) => None,
         }
     }
@@ -53,6 +90,8 @@ pub(crate) enum HostResponse {
     Exec(Result<QueryResult, DbError>),
     /// The response to [`HostRequest::Batch`].
     Batch(Result<BatchResult, DbError>),
+    /// The response to [`HostRequest::Client`].
+    Client(Arc<ClientReply>),
     /// The response to [`HostRequest::Connect`]. The new session takes the process's next free
     /// index.
     Connected(Result<(), DbError>),
@@ -60,6 +99,22 @@ pub(crate) enum HostResponse {
     Slept,
     /// The response to a request whose future was dropped. Only its completion is observable.
     Discarded,
+}
+
+impl HostResponse {
+    /// Returns the outcome of a request that sent SQL, or `None` for any other response.
+    pub(crate) fn sql_outcome(&self) -> Option<Result<(), &DbError>> {
+        let error = match self {
+            HostResponse::Exec(result) => result.as_ref().err(),
+            HostResponse::Batch(Ok(batch)) => batch.error.as_ref(),
+            HostResponse::Batch(Err(error)) => Some(error),
+            HostResponse::Client(reply) => reply.response.error(),
+            HostResponse::Connected(_) | HostResponse::Slept | HostResponse::Discarded => {
+                return None;
+            }
+        };
+        Some(error.map_or(Ok(()), Err))
+    }
 }
 
 /// An event that a process emitted for monitors.
@@ -126,6 +181,8 @@ pub(crate) struct Mailbox {
     pub(super) current_task: usize,
     pub(super) label: Option<(usize, Label)>,
     pub(super) draws: u64,
+    pub(super) ticks: u32,
+    pub(super) output: String,
 }
 
 impl Mailbox {
@@ -148,6 +205,8 @@ impl Mailbox {
             current_task: 0,
             label: None,
             draws: 0,
+            ticks: 0,
+            output: String::new(),
         }
     }
 

@@ -143,6 +143,7 @@ impl ActiveExploration {
             exploration.verdict =
                 Verdict::Incomplete(format!("{reason}, with the plan `{}`", plan.name));
         }
+        exploration.counts.program_runs = self.program_runs();
         Ok(exploration)
     }
 

@@ -1,13 +1,13 @@
 //! Replays a sequence of choices and records the effect of each.
 
 use rowlock_engine::database::Response;
-use rowlock_model::schedule::{Choice, Event, Schedule, Statement};
+use rowlock_model::schedule::{Choice, Event, Schedule};
 use rowlock_model::{Outcome, QueryResult};
 
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
-use crate::runtime::HostRequest;
 use crate::state::global::{GlobalState, PathAbort};
+use crate::state::trie::NodeId;
 
 /// The result of replaying a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub struct ReplayResult {
     pub violation: Option<(String, String)>,
     /// The indexes of the events that are relevant to the violation.
     pub relevant_events: Vec<usize>,
+    /// The label of each external program that printed something, with its output.
+    pub output: Vec<(String, String)>,
     /// Whether all processes had finished at the end.
     pub finished: bool,
 }
@@ -78,6 +80,7 @@ impl GlobalState {
         let mut replayed = ReplayResult::default();
         let mut histories = vec![self.monitor_states.clone()];
         let mut enabled = Vec::new();
+        let mut visited: Vec<_> = (0..).zip(self.initial_nodes.iter().copied()).collect();
         let mut abort = checks.check_state(self).err();
         for (at, (choice, point)) in choices.iter().enumerate() {
             if abort.is_some() {
@@ -101,10 +104,12 @@ impl GlobalState {
                 .events
                 .push(self.last_event(choice.uninterrupted()));
             histories.push(self.monitor_states.clone());
+            visited.extend(&self.effects.entered);
             if abort.is_none() {
                 abort = checks.check_after_step(self, Some(committed)).err();
             }
         }
+        replayed.output = self.program_output(&visited);
         let was_aborted = abort.is_some();
         if abort.is_none() {
             enabled.clear();
@@ -125,6 +130,16 @@ impl GlobalState {
             Some(abort) => return Err(abort),
         }
         Ok(replayed)
+    }
+
+    /// Collects the output of each external program from the trie nodes that the processes visited.
+    fn program_output(&self, visited: &[(u8, NodeId)]) -> Vec<(String, String)> {
+        let outputs = self.actors.iter().zip(0..).map(|(actor, process)| {
+            let nodes = visited.iter().filter(|(owner, _)| *owner == process);
+            let parts = nodes.map(|(_, node)| self.tries[actor.trie].node(*node).output());
+            (actor.name.to_string(), parts.collect::<String>())
+        });
+        outputs.filter(|(_, text)| !text.is_empty()).collect()
     }
 
     /// Returns the events that changed the state of the monitor of `property`, plus the last event
@@ -170,19 +185,7 @@ impl GlobalState {
             let trie = &self.tries[self.actors[process].trie];
             Some(trie.node(node).host_request(at).clone())
         });
-        let statement = match request.filter(|_| sent) {
-            Some(HostRequest::Exec(_, sql, args)) => Some(Statement {
-                sql,
-                args: args.to_vec(),
-                batch: false,
-            }),
-            Some(HostRequest::Batch(_, sql)) => Some(Statement {
-                sql,
-                args: Vec::new(),
-                batch: true,
-            }),
-            Some(HostRequest::Connect | HostRequest::Sleep(_)) | None => None,
-        };
+        let statement = request.filter(|_| sent).and_then(|r| r.statement());
         Event {
             choice,
             actor,

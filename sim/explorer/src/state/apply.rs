@@ -1,5 +1,8 @@
 //! Applies a choice to the global state: the transition function of the model checker.
 
+use std::sync::Arc;
+
+use rowlock_engine::protocol::{ClientReply, SessionReport};
 use rowlock_engine::database::{Footprint, Progress, Request, Response, ServerEvent, SubmitResult};
 use rowlock_engine::trace::{TraceLevel, Tracer};
 use rowlock_model::ErrorClass;
@@ -447,10 +450,23 @@ impl GlobalState {
             .is_none_or(|(_, pending)| pending.orphan);
         let host_response = match response {
             _ if orphan => HostResponse::Discarded,
+            _ if self.actors[process].is_external => self.client_reply(conn, response),
             Response::Exec(result) => HostResponse::Exec(result),
             Response::Batch(result) => HostResponse::Batch(result),
         };
         self.deliver(process, ProcessInput::Response(request, host_response))
+    }
+
+    /// Adds the protocol-level information to a response, unless the connection is gone.
+    fn client_reply(&mut self, conn: usize, response: Response) -> HostResponse {
+        let session = self.server_id(conn);
+        let report = match self.db.protocol() {
+            Some(server) if self.connections[conn].client == ClientState::Open => {
+                server.take_report(session)
+            }
+            _ => SessionReport::default(),
+        };
+        HostResponse::Client(Arc::new(ClientReply { response, report }))
     }
 
     fn describe_unsupported(
@@ -460,13 +476,7 @@ impl GlobalState {
         error: &rowlock_model::DbError,
     ) -> Unsupported {
         let node = self.node(process);
-        let sql = match node.find(request).map(|(at, _)| node.host_request(at)) {
-            Some(
-                crate::runtime::HostRequest::Exec(_, sql, _)
-                | crate::runtime::HostRequest::Batch(_, sql),
-            ) => Some(sql.clone()),
-            _ => None,
-        };
+        let sql = (node.find(request)).and_then(|(at, _)| node.host_request(at).sql().cloned());
         Unsupported {
             what: error.message.to_string(),
             sql,

@@ -189,7 +189,8 @@ impl GlobalState {
             return;
         }
         let now = self.db.now_micros();
-        let mut times: Vec<i64> = self.timers.iter().map(|timer| timer.due).collect();
+        let due = self.timers.iter().map(|timer| timer.due);
+ let mut times: Vec<i64> = due.filter(|due| *due != i64::MAX).collect();
         let mut deadlines = Vec::new();
         self.db.deadlines(&mut deadlines);
         for deadline in deadlines {

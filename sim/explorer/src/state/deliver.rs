@@ -32,23 +32,27 @@ impl GlobalState {
             now_micros,
         };
         let node = processes[process].node;
-        let prepare = &mut |sql: &str| db.prepare(sql);
         let trie = actor.trie;
-        let next = tries[trie].advance(node, event, viewer, prepare)?;
+        let next = tries[trie].advance(node, event, viewer, &mut **db)?;
         self.record_observations(trie, next);
         self.enter(process, next)
     }
 
-    /// Records whether the process read its clock or its name on the way to `node`.
-    fn record_observations(&mut self, trie: usize, node: NodeId) {
+    /// Records whether the process read its clock or its name on the way to `node`, and applies
+    /// its clock ticks.
+    pub(super) fn record_observations(&mut self, trie: usize, node: NodeId) {
         let node = self.tries[trie].node(node);
-        let (clock, name) = (node.reads_clock(), node.reads_identity());
+        let (clock, name, ticks) = (node.reads_clock(), node.reads_identity(), node.ticks());
         self.identity_observed |= name;
         if clock {
             if !std::mem::replace(&mut self.clock_observed, true) {
                 self.db.mark_clock_observed();
             }
             self.touch(ExplorerObject::Time);
+        }
+        if ticks > 0 {
+            let now = self.db.now_micros();
+            self.db.set_now_micros(now + ticks);
         }
     }
 
@@ -111,7 +115,7 @@ impl GlobalState {
             let viewer = self.poll_context(process);
             let db = &mut self.db;
             let trie = &mut self.tries[self.actors[process].trie];
-            node = trie.root(local, &viewer, &mut |sql| db.prepare(sql))?;
+            node = trie.root(local, &viewer, &mut **db)?;
             let trie = self.actors[process].trie;
             self.record_observations(trie, node);
         }
@@ -183,6 +187,9 @@ impl GlobalState {
                 if self.node(process).pending.is_empty() {
                     self.end_process(process, Phase::Done);
                     self.check_leaks(process)?;
+                    if self.actors[process].is_external {
+                        self.close_connections(process);
+                    }
                 }
                 Ok(None)
             }
@@ -200,6 +207,17 @@ impl GlobalState {
                 process: self.actors[process].name.to_string(),
                 detail: detail.clone(),
             })),
+        }
+    }
+
+    /// Closes the connections of a program that has exited, as the operating system does.
+    fn close_connections(&mut self, process: usize) {
+        for conn in self.connection_range(process) {
+            let state = self.connections[conn];
+            if usize::from(state.process) == process && state.client == ClientState::Open {
+                let client = ClientState::Closed;
+                self.set_connection(conn, Connection { client, ..state });
+            }
         }
     }
 

@@ -196,6 +196,7 @@ pub(crate) struct Actor {
     pub(crate) cancellable: bool,
     pub(crate) connect: Option<Arc<str>>,
     pub(crate) reconnects: bool,
+    pub(crate) is_external: bool,
 }
 
 /// Options that affect which choices are enabled.
@@ -217,6 +218,8 @@ pub(crate) struct GlobalState {
     pub(crate) actors: Vec<Actor>,
     pub(crate) tries: Vec<Trie>,
     pub(crate) processes: Vec<ProcessState>,
+    /// The node at which each process started.
+    pub(crate) initial_nodes: Vec<NodeId>,
     pub(crate) connections: Vec<Connection>,
     pub(crate) timers: Vec<Timer>,
     pub(crate) budget: Budget,
@@ -324,6 +327,7 @@ impl GlobalState {
                     cancellable: spec.cancellable,
                     connect: spec.connect.clone(),
                     reconnects: spec.reconnects,
+ is_external: spec.external.is_some(),
                 });
             }
             tries.push(Trie::new(spec.program.clone(), db.dialect(), spec.sessions));
@@ -360,6 +364,7 @@ impl GlobalState {
             actors,
             tries,
             processes,
+ initial_nodes: Vec::new(),
             connections,
             timers: Vec::new(),
             budget: Budget {
@@ -419,13 +424,10 @@ impl GlobalState {
     pub(crate) fn start(&mut self) -> Result<(), PathAbort> {
         for process in 0..self.actors.len() {
             let context = self.poll_context(process);
-            let db = &mut self.db;
-            let trie = &mut self.tries[self.actors[process].trie];
-            let root = trie.root(0, &context, &mut |sql| db.prepare(sql))?;
-            self.identity_observed |= trie.node(root).reads_identity();
-            if trie.node(root).reads_clock() && !std::mem::replace(&mut self.clock_observed, true) {
-                db.mark_clock_observed();
-            }
+            let trie = self.actors[process].trie;
+            let root = self.tries[trie].root(0, &context, &mut *self.db)?;
+            self.record_observations(trie, root);
+            self.initial_nodes.push(root);
             self.enter(process, root)?;
         }
         Ok(())
@@ -849,6 +851,13 @@ pub(crate) fn open_session(
         0 => db.connect_client(actor.isolation, &actor.name),
         _ => db.connect_client(actor.isolation, &format!("{}/{}", actor.name, local + 1)),
     };
+    if actor.is_external {
+        let Some(server) = db.protocol() else {
+            let feature = "external programs need PostgreSQL without a pooler".to_owned();
+            return Err(PathAbort::unsupported(feature));
+        };
+        server.attach(session);
+    }
     let Some(script) = &actor.connect else {
         return Ok(session);
     };

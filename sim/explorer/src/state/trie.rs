@@ -18,7 +18,7 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use rowlock_engine::database::{Request, StatementId};
+use rowlock_engine::database::{Engine, Request};
 use rowlock_model::Dialect;
 use rustc_hash::FxHashMap;
 
@@ -27,6 +27,7 @@ use crate::runtime::{
     Completion, EmittedEvent, HostRequest, HostResponse, Label, Observed, PollResult, ProcessInput,
     Program, RunningProcess,
 };
+use crate::search::replay::response_outcome;
 
 /// The id of a trie node, which identifies one history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -213,9 +214,6 @@ pub(crate) struct Trie {
     pub(crate) rebuild_polls: u64,
 }
 
-/// A callback that prepares a statement.
-pub(crate) type Prepare<'a> = &'a mut dyn FnMut(&str) -> StatementId;
-
 impl Trie {
     pub(crate) fn new(program: Program, dialect: Dialect, sessions: usize) -> Trie {
         Trie {
@@ -287,7 +285,7 @@ impl Trie {
         &mut self,
         local: u32,
         context: &PollContext,
-        prepare: Prepare<'_>,
+        db: &mut dyn Engine,
     ) -> Result<NodeId, ExploreError> {
         if let Some(node) = self.roots.get(&local).and_then(|edge| edge.to(context)) {
             return Ok(node);
@@ -298,7 +296,7 @@ impl Trie {
             parent: Parent::Start(local),
             context: context.clone(),
         };
-        self.add(origin, poll_result, running, prepare)
+        self.add(origin, poll_result, running, db)
     }
 
     /// Returns the root node for the local state `local`, if it exists and does not depend on the
@@ -341,7 +339,7 @@ impl Trie {
         node: NodeId,
         event: ProcessInput,
         context: impl FnOnce() -> PollContext,
-        prepare: Prepare<'_>,
+        db: &mut dyn Engine,
     ) -> Result<NodeId, ExploreError> {
         let edge = self.node(node).edges.get(&event);
         if let Some(Edge::To(child)) = edge {
@@ -361,7 +359,7 @@ impl Trie {
             parent: Parent::After(node, event),
             context,
         };
-        self.add(origin, poll_result, running, prepare)
+        self.add(origin, poll_result, running, db)
     }
 
     fn add(
@@ -369,14 +367,14 @@ impl Trie {
         origin: Origin,
         poll_result: PollResult,
         running: RunningProcess,
-        prepare: Prepare<'_>,
+        db: &mut dyn Engine,
     ) -> Result<NodeId, ExploreError> {
         let id = NodeId(self.nodes.len() as u32);
         self.polls += 1;
         self.link(&origin, poll_result.observed, id)?;
         let pending = poll_result.pending.iter().map(|request| Pending {
             id: request.id,
-            action: action(&request.request, prepare),
+            action: action(&request.request, db),
             label: request.label.clone(),
             orphan: request.orphan,
             main: request.main,
@@ -537,12 +535,16 @@ fn should_check_determinism(n: usize) -> bool {
     n <= 8 || n.is_power_of_two() || n.is_multiple_of(256)
 }
 
-fn action(request: &HostRequest, prepare: Prepare<'_>) -> Action {
+fn action(request: &HostRequest, db: &mut dyn Engine) -> Action {
     match request {
         HostRequest::Exec(session, sql, args) => {
-            Action::Run(*session, Request::Exec(prepare(sql), Arc::clone(args)))
+            Action::Run(*session, Request::Exec(db.prepare(sql), Arc::clone(args)))
         }
         HostRequest::Batch(session, sql) => Action::Run(*session, Request::Batch(Arc::clone(sql))),
+        HostRequest::Client(session, request) => {
+            let server = db.protocol().expect("checked when the session was opened");
+            Action::Run(*session, request.prepare(server))
+        }
         HostRequest::Connect => Action::Connect,
         HostRequest::Sleep(sleep) => Action::Sleep(sleep.micros),
     }
@@ -560,6 +562,17 @@ impl Node {
         self.poll_result.observed.clock
     }
 
+    /// Returns the number of microseconds by which the code advanced the clock on the way to this
+    /// node.
+    pub(crate) fn ticks(&self) -> i64 {
+        i64::from(self.poll_result.ticks)
+    }
+
+    /// Returns what an external program printed on the way to this node.
+    pub(crate) fn output(&self) -> &str {
+        &self.poll_result.output
+    }
+
     /// Returns whether the code read its name or drew a random number on the way to this node.
     pub(crate) fn reads_identity(&self) -> bool {
         self.poll_result.observed.identity
@@ -573,12 +586,14 @@ impl Node {
 
 pub(crate) fn describe_request(request: &HostRequest) -> String {
     match request {
-        HostRequest::Exec(_, sql, args) if args.is_empty() => sql.to_string(),
-        HostRequest::Exec(_, sql, args) => {
-            let args: Vec<String> = args.iter().map(ToString::to_string).collect();
-            format!("{sql} [{}]", args.join(", "))
+        HostRequest::Exec(..) | HostRequest::Batch(..) | HostRequest::Client(..) => {
+            let statement = request.statement().expect("the request sends SQL");
+            let args: Vec<String> = statement.args.iter().map(ToString::to_string).collect();
+            match args.is_empty() {
+                true => statement.sql.to_string(),
+                false => format!("{} [{}]", statement.sql, args.join(", ")),
+            }
         }
-        HostRequest::Batch(_, sql) => sql.to_string(),
         HostRequest::Connect => "connect".to_owned(),
         HostRequest::Sleep(sleep) => format!("sleep {} us", sleep.micros),
     }
@@ -608,6 +623,7 @@ fn describe_response(response: &HostResponse) -> String {
             None => "ok".to_owned(),
         },
         HostResponse::Batch(Err(error)) | HostResponse::Connected(Err(error)) => error.to_string(),
+        HostResponse::Client(reply) => response_outcome(&reply.response).to_string(),
         HostResponse::Connected(Ok(())) | HostResponse::Slept => "ok".to_owned(),
         HostResponse::Discarded => "completed after its future was dropped".to_owned(),
     }

@@ -1,0 +1,59 @@
+//! Checks ordinary asynchronous code that connects with a PostgreSQL driver.
+
+use std::future::Future;
+
+use rowlock_explorer::{Explorer, ProcessResult};
+use rowlock_program::Program;
+use rowlock_wire::explore::{Client, ProgramLimits, StartTime};
+
+/// Adds processes that reach the database through their own driver, such as sqlx or tokio-postgres.
+pub trait Clients: Sized {
+    /// Adds a process that calls `main` with the URL of the simulated PostgreSQL server.
+    ///
+    /// `main` runs on a thread of its own, in a current-thread Tokio runtime, and may open any
+    /// number of connections. It is called twice for each distinct sequence of replies, so its side
+    /// effects outside the database happen many times. An error or a panic violates the property
+    /// `failed`. The code must be deterministic, except that it may generate UUIDs and read the
+    /// clock.
+    ///
+    /// # Panics
+    /// Panics if the database is not a simulated PostgreSQL server without a pooler.
+    #[must_use]
+    #[track_caller]
+    fn client<F, Fut>(self, name: impl Into<String>, main: F) -> Self
+    where
+        F: Fn(String) -> Fut + Send + Sync + 'static,
+        Fut: Future + 'static,
+        Fut::Output: ProcessResult;
+}
+
+impl Clients for Explorer {
+    fn client<F, Fut>(self, name: impl Into<String>, main: F) -> Explorer
+    where
+        F: Fn(String) -> Fut + Send + Sync + 'static,
+        Fut: Future + 'static,
+        Fut::Output: ProcessResult,
+    {
+        let program = Program::task(move |url| {
+            let main = main(url);
+            async move { main.await.failure().map_or(Ok(()), Err) }
+        });
+        add_client(self, name.into(), program)
+    }
+}
+
+#[track_caller]
+fn add_client(mut explorer: Explorer, name: String, program: Program) -> Explorer {
+    let Some(server) = explorer.database_mut().protocol() else {
+        panic!("`client` needs a simulated PostgreSQL server without a pooler");
+    };
+    server.start_clock(StartTime::now().micros());
+    let client = Client {
+        name,
+        program,
+        may_fail: false,
+        limits: ProgramLimits::default(),
+    };
+    let process = client.into_process(server);
+    explorer.add(process)
+}

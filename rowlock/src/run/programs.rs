@@ -1,0 +1,126 @@
+//! Connects the external programs of a case to the simulated server.
+
+use std::io::{Read, Seek};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rowlock_engine::database::BoxedEngine;
+use rowlock_explorer::OnProgress;
+use rowlock_model::verdict::Verdict;
+use rowlock_program::Program;
+use rowlock_reports::Diagnostic;
+use rowlock_scenarios::scenario::{Body, CommandLine, Launch, Process};
+use rowlock_scenarios::{Case, Scenario};
+use rowlock_wire::explore::{Client, StartTime};
+use rowlock_wire::serve_command;
+
+use super::{CaseOutcome, ExploreOptions, check_on};
+
+/// The number of lines of a failed setup command's output that are shown.
+const OUTPUT_LINES_SHOWN: usize = 20;
+
+/// Checks a case that has external programs on `db`, which is empty.
+pub(super) fn check_case(
+    scenario: &Scenario,
+    case: &Case,
+    options: &ExploreOptions,
+    mut db: BoxedEngine,
+    on_progress: &mut OnProgress<'_>,
+) -> CaseOutcome {
+    let path = &*scenario.source.path;
+    let mut start = StartTime::now();
+    if let Some(command) = &case.setup_command {
+        if let Err(outcome) = run_setup_command(path, command, &mut db) {
+            return *outcome;
+        }
+        start = start.after_setup();
+    }
+    let Some(server) = db.protocol() else {
+        let message = "external programs need PostgreSQL without a pooler".to_owned();
+        return CaseOutcome::Unsupported(Diagnostic::file(path, message));
+    };
+    server.start_clock(start.micros());
+    let specs: Vec<_> = (clients(case, options).map(|client| client.into_process(server))).collect();
+    let actors = |process: &Process| {
+        let spec = specs.iter().find(|spec| *spec.name == *process.group);
+        spec.cloned().map(Ok)
+    };
+    let mut outcome = check_on(scenario, case, options, db, &actors, on_progress);
+    if let CaseOutcome::Done(exploration, _) = &mut outcome {
+        if let Verdict::Violated(violation) = &mut exploration.verdict {
+            start.make_relative(violation);
+        }
+        for warning in &mut exploration.plans.warnings {
+            start.make_relative(warning);
+        }
+    }
+    outcome
+}
+
+/// Returns one client for each group of identical programs.
+fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client> {
+    let mut limits = options.programs.clone();
+    if options.limits.time_ms > 0 {
+        limits.deadline = Some(Instant::now() + Duration::from_millis(options.limits.time_ms));
+    }
+    let groups = case.processes.chunk_by(|a, b| a.group == b.group);
+    groups.filter_map(move |group| match &group[0].body {
+        Body::External(external) => Some(Client {
+            name: group[0].group.to_string(),
+            program: program(&external.launch),
+            may_fail: external.may_fail,
+            limits: limits.clone(),
+        }),
+        Body::Steps(_) | Body::Actor { .. } => None,
+    })
+}
+
+fn program(launch: &Launch) -> Program {
+    match launch {
+        Launch::Command(line) => Program::command(line.argv.clone(), line.directory.clone()),
+        Launch::Fork { socket, function } => Program::forked(socket.clone(), function.clone()),
+    }
+}
+
+fn run_setup_command(
+    path: &str,
+    line: &CommandLine,
+    db: &mut BoxedEngine,
+) -> Result<(), Box<CaseOutcome>> {
+    let invalid = |message: String| {
+        let message = format!("the setup command `{line}` {message}");
+        Box::new(CaseOutcome::Invalid(Diagnostic::file(path, message)))
+    };
+    let not_run = |error: &dyn std::fmt::Display| invalid(format!("could not be run: {error}"));
+    let mut log = tempfile::tempfile().map_err(|error| not_run(&error))?;
+    let output = || log.try_clone().map_err(|error| not_run(&error));
+    let mut command = Command::new(&line.argv[0]);
+    command.args(&line.argv[1..]).stdin(Stdio::null());
+    command.stdout(output()?).stderr(output()?);
+    if let Some(directory) = &line.directory {
+        command.current_dir(directory);
+    }
+    let served = serve_command(db, &mut command).map_err(|error| not_run(&error))?;
+    // A command may catch the error and succeed, but it would have done more on a real server.
+    if !served.unsupported.is_empty() {
+        let statements = served.unsupported.iter();
+        let list = statements.map(|(sql, error)| format!("\n  {}, in: {sql}", error.message));
+        let message = format!(
+            "the setup command `{line}` uses unsupported SQL; `--on postgres` runs it on a real \
+             server{}",
+            list.collect::<String>()
+        );
+        let diagnostic = Diagnostic::file(path, message);
+        return Err(Box::new(CaseOutcome::Unsupported(diagnostic)));
+    }
+    if served.status.success() {
+        return Ok(());
+    }
+    let mut bytes = Vec::new();
+    (log.rewind().and_then(|()| log.read_to_end(&mut bytes))).map_err(|error| not_run(&error))?;
+    let text = String::from_utf8_lossy(&bytes);
+    let skipped = text.lines().count().saturating_sub(OUTPUT_LINES_SHOWN);
+    let tail = text.lines().skip(skipped).flat_map(|line| ["\n  ", line]);
+    let tail: String = tail.collect();
+    Err(invalid(format!("failed ({}){tail}", served.status)))
+}

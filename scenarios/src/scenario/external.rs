@@ -1,0 +1,110 @@
+//! Parses the keys that name external programs: `command`, `fork` and `setup_command`.
+
+use std::fmt;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use rowlock_model::Dialect;
+
+use super::reader::{Reader, Table};
+
+/// An unmodified program that runs as a process of a scenario.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct External {
+    /// How to start it.
+    pub launch: Launch,
+    /// Whether an unsuccessful exit is an ordinary end of the process, and not a violation.
+    pub may_fail: bool,
+}
+
+/// A way to start an external program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Launch {
+    /// Executes a command.
+    Command(CommandLine),
+    /// Asks a fork server, such as the pytest fixture, to call a function in a child process.
+    Fork {
+        /// The server's Unix socket.
+        socket: PathBuf,
+        /// The name under which the server knows the function.
+        function: String,
+    },
+}
+
+/// A command with its arguments. No shell interprets them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommandLine {
+    /// The program, followed by its arguments. Never empty.
+    pub argv: Vec<String>,
+    /// The working directory, which is that of the scenario file. `None` for the current directory.
+    pub directory: Option<PathBuf>,
+}
+
+impl fmt::Display for CommandLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.argv.join(" "))
+    }
+}
+
+/// Parses the keys of a process that make it an external program, if it has any.
+pub(super) fn external(
+    table: &mut Table<'_>,
+    database: Dialect,
+    reader: &mut Reader,
+) -> Option<External> {
+    let command = command_line(table, "command", database, reader);
+    let fork_span = table.key_span("fork");
+    let fork = table.table(reader, "fork", "fork").and_then(|mut fork| {
+        let socket = fork.required_text(reader, "socket");
+        let function = fork.required_text(reader, "function");
+        fork.finish(reader);
+        check_database(database, fork_span.clone(), reader);
+        Some(Launch::Fork {
+            socket: PathBuf::from(&*socket?.text),
+            function: function?.text.to_string(),
+        })
+    });
+    if command.is_some() && fork.is_some() {
+        reader.problem(fork_span, "a process cannot have both `command` and `fork`");
+    }
+    let launch = command.map(Launch::Command).or(fork);
+    let may_fail_span = table.key_span("may_fail");
+    let may_fail = table.boolean(reader, "may_fail");
+    if may_fail.is_some() && launch.is_none() {
+        reader.problem(may_fail_span, "`may_fail` requires a `command`");
+    }
+    Some(External {
+        launch: launch?,
+        may_fail: may_fail.unwrap_or(false),
+    })
+}
+
+/// Parses a key whose value is a program with its arguments.
+pub(super) fn command_line(
+    table: &mut Table<'_>,
+    key: &'static str,
+    database: Dialect,
+    reader: &mut Reader,
+) -> Option<CommandLine> {
+    let span = table.key_span(key);
+    let argv = table.texts(reader, key)?;
+    if argv.is_empty() {
+        reader.problem(span, format!("`{key}` must name a program"));
+        return None;
+    }
+    check_database(database, span, reader);
+    let directory = Path::new(&*reader.source.path).parent();
+    Some(CommandLine {
+        argv: argv.iter().map(|word| word.text.to_string()).collect(),
+        directory: directory
+            .filter(|path| !path.as_os_str().is_empty())
+            .map(Path::to_path_buf),
+    })
+}
+
+fn check_database(database: Dialect, span: Range<usize>, reader: &mut Reader) {
+    if database != Dialect::Postgres {
+        let message = format!("external programs can connect only to postgres, not to {database}");
+        reader.problem(span, message);
+    }
+}

@@ -1,0 +1,114 @@
+//! Starts the simulated clock at the time that the programs see, and keeps reports independent of
+//! that time.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use rowlock_model::value::civil;
+use rowlock_model::verdict::Violation;
+use rowlock_model::{Outcome, Value};
+
+use super::tokens::{SECOND, Token, rewrite_text, uuid_version};
+
+/// The fraction of a second at which the clock starts, in microseconds. The clock ticks in
+/// microseconds and programs add round offsets, so the fraction marks a timestamp as derived from
+/// the clock.
+const START_FRACTION: i64 = 17_000;
+
+/// The distance from a multiple of 50 ms up to which a timestamp counts as derived from the clock.
+const TICKS_MAX: i64 = 10_000;
+
+/// Returns the system time in microseconds since 1970-01-01 UTC.
+pub(super) fn real_time_micros() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.map_or(0, |since| since.as_micros() as i64)
+}
+
+/// The time at which an exploration of programs starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StartTime {
+    /// When the setup command started.
+    setup_micros: i64,
+    micros: i64,
+}
+
+impl StartTime {
+    /// Returns a time that is at most one second in the past.
+    pub fn now() -> StartTime {
+        let micros = (real_time_micros() - START_FRACTION) / SECOND * SECOND + START_FRACTION;
+        StartTime { setup_micros: micros, micros }
+    }
+
+    /// Returns the start time to use once a setup command has run on the real clock. It is later
+    /// than all readings of that command, and at most one second in the future.
+    #[must_use]
+    pub fn after_setup(self) -> StartTime {
+        StartTime { micros: StartTime::now().micros + SECOND, ..self }
+    }
+
+    /// Returns the time in microseconds since 1970-01-01 UTC.
+    pub fn micros(self) -> i64 {
+        self.micros
+    }
+
+    /// Rewrites the timestamps of a counterexample relative to this time, as in `start+00:00:30`,
+    /// so that equal counterexamples are displayed identically. The result cannot be replayed.
+    pub fn make_relative(self, violation: &mut Violation) {
+        violation.detail = self.in_text(&violation.detail);
+        for (_, output) in &mut violation.output {
+            *output = self.in_text(output);
+        }
+        for event in &mut violation.schedule.events {
+            if let Some(statement) = &mut event.statement {
+                statement.sql = self.in_text(&statement.sql).into();
+                statement.args = statement.args.iter().map(|arg| self.in_value(arg)).collect();
+            }
+            match &mut event.outcome {
+                Some(Outcome::Done(result)) => {
+                    let row = |row: &Arc<[Value]>| row.iter().map(|v| self.in_value(v)).collect();
+                    result.rows = result.rows.iter().map(row).collect();
+                }
+                Some(Outcome::Failed(error)) => {
+                    for text in std::iter::once(&mut error.message).chain(&mut error.detail) {
+                        *text = self.in_text(text).into();
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn relative(self, micros: i64) -> Option<String> {
+        if (self.setup_micros..self.micros).contains(&micros) {
+            return Some("setup time".to_owned());
+        }
+        let offset = micros.checked_sub(self.micros)?;
+        let is_derived = offset.rem_euclid(SECOND / 20) < TICKS_MAX
+            && offset.unsigned_abs() < 3_660 * civil::DAY_MICROS.unsigned_abs();
+        let sign = if offset < 0 { '-' } else { '+' };
+        is_derived.then(|| format!("start{sign}{}", civil::time(offset.abs())))
+    }
+
+    fn in_text(self, text: &str) -> String {
+        rewrite_text(text, &|token| match token {
+            Token::Timestamp(micros) => self.relative(micros),
+            Token::Uuid(uuid) => {
+                let (high, low) = ((uuid >> 64) as i64, uuid as u64);
+                let micros = (high >> 16) * 1_000 + (high & 0xfff);
+                let is_generated = uuid_version(uuid) == Some(7) && low == 1 << 63;
+                Some(format!("uuidv7({})", self.relative(micros).filter(|_| is_generated)?))
+            }
+        })
+    }
+
+    fn in_value(self, value: &Value) -> Value {
+        match value {
+            Value::Timestamp(micros) | Value::TimestampTz(micros) => {
+                self.relative(*micros).map_or_else(|| value.clone(), Value::text)
+            }
+            Value::Text(text) => Value::text(self.in_text(text)),
+            Value::Array(items) => Value::Array(items.iter().map(|v| self.in_value(v)).collect()),
+            _ => value.clone(),
+        }
+    }
+}

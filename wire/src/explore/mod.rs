@@ -1,0 +1,208 @@
+//! Explores unmodified programs that connect over the wire protocol.
+//!
+//! A deterministic program's next request depends only on the replies that it has received. It is
+//! therefore run once for each distinct history of replies, and not once for each interleaving.
+//!
+//! * `run` advances one run of the program from reply to reply.
+//! * `recording` stores the histories in a trie, which all instances of the program share.
+//! * `tokens` and `symbols` abstract from the UUIDs and timestamps that the program generates.
+//! * `process` presents the recording to the explorer as an ordinary process.
+//! * `clock` aligns the simulated clock with the programs' clock.
+
+mod clock;
+mod process;
+mod recording;
+mod run;
+mod symbols;
+mod tokens;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use rowlock_engine::protocol::{ClientRequest, Protocol};
+use rowlock_explorer::{ExternalProgram, ProcessSpec};
+use rowlock_program::Program;
+
+pub use self::clock::StartTime;
+use self::recording::Recording;
+use self::symbols::Symbol;
+use crate::Greeting;
+
+/// When to stop following a program. Reaching a limit makes the verdict `incomplete`, unless a
+/// violation is found.
+#[derive(Clone, Debug)]
+pub struct ProgramLimits {
+    /// How long one run may be idle in total without waiting for the database. A program may
+    /// compute for six times as long between two requests.
+    pub timeout: Duration,
+    /// How often in a row a run may repeat the same requests with the same replies.
+    pub repeats: u32,
+    /// The time from which no program runs anymore.
+    pub deadline: Option<Instant>,
+    /// Returns whether the user has asked to stop.
+    pub is_interrupted: fn() -> bool,
+}
+
+impl Default for ProgramLimits {
+    fn default() -> ProgramLimits {
+        ProgramLimits {
+            timeout: Duration::from_secs(10),
+            repeats: 10,
+            deadline: None,
+            is_interrupted: || false,
+        }
+    }
+}
+
+impl ProgramLimits {
+    fn check(&self) -> Result<(), Stop> {
+        if (self.is_interrupted)() {
+            return Err(Stop::Limit("interrupted"));
+        }
+        match self.deadline {
+            Some(deadline) if Instant::now() >= deadline => Err(Stop::Limit("time limit")),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The reason why a history is not followed any further.
+#[derive(Debug)]
+enum Stop {
+    /// The program neither sends a request nor exits.
+    Hangs,
+    /// It has repeated a cycle of requests and replies this many times.
+    Polls(usize),
+    /// It has sent this many requests.
+    TooLong(usize),
+    /// It sent a `CancelRequest`.
+    Cancels,
+    /// Two runs with the same history behaved differently, as described.
+    Differs(String, String),
+    /// It could not be started or observed.
+    Failed(String),
+    /// A limit of the whole exploration was reached.
+    Limit(&'static str),
+}
+
+impl Stop {
+    /// Returns a line for the verdict, followed by notes.
+    fn describe(&self, name: &str, limits: &ProgramLimits) -> String {
+        const MUST_EXIT: &str = "a program must exit when its work is done; for a worker, look for \
+            a mode that stops once the queue is empty";
+        match self {
+            Stop::Hangs => format!(
+                "`{name}` hangs or keeps sleeping (program timeout of {:?})\n{MUST_EXIT}",
+                limits.timeout
+            ),
+            Stop::Polls(count) => format!(
+                "`{name}` keeps polling: it repeated the same requests {count} times\n{MUST_EXIT}"
+            ),
+            Stop::TooLong(count) => format!("`{name}` sent {count} requests\n{MUST_EXIT}"),
+            Stop::Cancels => format!(
+                "`{name}` canceled a statement, and the timers of programs are not explored\n\
+                 raise or disable the client's query timeout"
+            ),
+            Stop::Differs(first, second) => format!(
+                "`{name}` is nondeterministic: two runs that got the same replies behaved \
+                 differently\none run {first}\nanother run {second}\n\
+                 only UUIDs and timestamps may differ; seed random numbers, and do not send \
+                 process IDs or measured durations"
+            ),
+            Stop::Failed(error) => format!("`{name}` could not be run: {error}"),
+            Stop::Limit(limit) => (*limit).to_owned(),
+        }
+    }
+}
+
+/// An unmodified program to explore.
+#[derive(Clone, Debug)]
+pub struct Client {
+    /// The name of the process.
+    pub name: String,
+    /// How to start the program.
+    pub program: Program,
+    /// Whether an unsuccessful exit is an ordinary end of the process. Otherwise it violates the
+    /// property `failed`, unless the program has lost a connection.
+    pub may_fail: bool,
+    /// When to stop following the program.
+    pub limits: ProgramLimits,
+}
+
+impl Client {
+    /// Returns a process that behaves like the program does on `server`, whose clock must have been
+    /// started at a [`StartTime`]. The program is first run when the exploration starts.
+    pub fn into_process(self, server: &dyn Protocol) -> ProcessSpec {
+        // All connections get the same key, so that it does not distinguish histories.
+        let greeting = Greeting {
+            settings: server.startup_settings(),
+            pid: 1,
+            secret: 0,
+        };
+        let recording = Recording::new(&self.name, self.program, greeting, self.limits);
+        let shared = Rc::new(SharedRecording {
+            name: self.name.clone(),
+            recording: RefCell::new(recording),
+        });
+        let program = Rc::clone(&shared);
+        let main = move |worker| {
+            let shared = Rc::clone(&shared);
+            async move { process::act(&shared.recording, worker, self.may_fail).await }
+        };
+        ProcessSpec::new(self.name, main).external(program)
+    }
+}
+
+struct SharedRecording {
+    name: String,
+    recording: RefCell<Recording>,
+}
+
+impl ExternalProgram for SharedRecording {
+    fn runs(&self) -> u64 {
+        self.recording.borrow().runs
+    }
+
+    fn cutoff(&self) -> Option<String> {
+        self.recording.borrow().cutoff.clone()
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let (name, recording) = (&self.name, self.recording.borrow());
+        let symbols = || recording.steps().flat_map(|step| &step.symbols);
+        let mut requests = recording.steps().flat_map(|step| &step.behavior.requests);
+        let is_random = |symbol: &Symbol| *symbol == Symbol::Uuid { is_time_ordered: false };
+        let assumptions = [
+            (
+                symbols().any(is_random),
+                "generates random UUIDs; only one sort order of them was explored",
+            ),
+            (
+                symbols().any(|symbol| matches!(symbol, Symbol::Timestamp { .. })),
+                "reads its clock; each reading was taken to be made just before the request that \
+                 first contains it",
+            ),
+            (
+                requests.any(|(_, request)| listens(request)),
+                "listens for notifications; it got them only together with the next reply on the \
+                 listening connection",
+            ),
+            (
+                !rowlock_program::has_exact_idle_detection(),
+                "was taken to be idle after a pause, because this system offers no exact test",
+            ),
+        ];
+        let applicable = assumptions.into_iter().filter(|(applies, _)| *applies);
+        applicable.map(|(_, text)| format!("`{name}` {text}")).collect()
+    }
+}
+
+fn listens(request: &ClientRequest) -> bool {
+    let sql = match request {
+        ClientRequest::Query(sql) => sql,
+        ClientRequest::Extended(statement, _) => &statement.sql,
+    };
+    let mut first_words = sql.split(';').filter_map(|s| s.split_whitespace().next());
+    first_words.any(|word| word.eq_ignore_ascii_case("LISTEN"))
+}

@@ -1,0 +1,277 @@
+//! One run of a program, advanced from one reply to the next.
+//!
+//! Bytes are sent only while the program is idle, and to one connection at a time. Its behavior
+//! then does not depend on how fast Rowlock or the program runs.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+use regex::{Captures, Regex};
+use rowlock_engine::protocol::{ClientReply, ClientRequest};
+use rowlock_program::{Activity, ConnectionId, Exit, Instance, Program, ProgramError};
+
+use super::clock::real_time_micros;
+use super::symbols::Bindings;
+use super::tokens::Tokens;
+use super::{ProgramLimits, Stop};
+use crate::{Connection, Demand, Greeting};
+
+/// The shortest and the longest pause between two checks for idleness.
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(5));
+
+/// How much longer than its timeout a program may compute, for example to start on a busy machine.
+const BUSY_FACTOR: u32 = 6;
+
+/// What a program did between two replies.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Behavior {
+    /// The new requests, in ascending order of session. Sessions are numbered by their first
+    /// request, so a connection that a pool opens but never uses is not part of the model.
+    pub(super) requests: Vec<(usize, ClientRequest)>,
+    /// The sessions that were closed, other than by exiting.
+    pub(super) closed: Vec<usize>,
+    /// How the program ended, once all its requests have been answered.
+    pub(super) exit: Option<Exit>,
+    pub(super) output: String,
+    /// How long the program was idle without waiting for the database.
+    pub(super) slept: Duration,
+}
+
+/// One connection of the program.
+struct Link {
+    connection: Connection,
+    session: Option<usize>,
+    /// A request that has not been reported in a [`Behavior`] yet.
+    new_request: Option<ClientRequest>,
+    awaits_reply: bool,
+    /// Whether the connection ends once the messages received so far have been processed.
+    is_ending: bool,
+}
+
+/// A running program with its connections.
+pub(super) struct Run {
+    instance: Instance,
+    greeting: Greeting,
+    links: BTreeMap<ConnectionId, Link>,
+    sessions: usize,
+    closed: Vec<usize>,
+    exit: Option<Exit>,
+    /// The number of bytes of output that have been reported.
+    printed: usize,
+    /// The generated savepoint and cursor names seen so far.
+    names: Vec<String>,
+    active_since: i64,
+    /// The periods in which the program could run, in microseconds since 1970.
+    pub(super) active: Vec<RangeInclusive<i64>>,
+    pub(super) bindings: Bindings,
+}
+
+impl From<ProgramError> for Stop {
+    fn from(error: ProgramError) -> Stop {
+        Stop::Failed(error.to_string())
+    }
+}
+
+impl Run {
+    pub(super) fn start(program: &Program, greeting: &Greeting) -> Result<Run, Stop> {
+        let active_since = real_time_micros();
+        Ok(Run {
+            instance: program.start()?,
+            greeting: greeting.clone(),
+            links: BTreeMap::new(),
+            sessions: 0,
+            closed: Vec::new(),
+            exit: None,
+            printed: 0,
+            names: Vec::new(),
+            active_since,
+            active: Vec::new(),
+            bindings: Bindings::default(),
+        })
+    }
+
+    /// Returns whether the program has acted on its own since it became idle, as it does when a
+    /// timeout expires.
+    pub(super) fn has_moved_on(&mut self) -> bool {
+        !matches!(self.receive(Duration::ZERO), Ok(false))
+    }
+
+    /// Queues the reply to the outstanding request of a session.
+    pub(super) fn reply(&mut self, session: usize, reply: &ClientReply) {
+        self.active_since = real_time_micros();
+        let mut links = self.links.values_mut();
+        let link = links.find(|link| link.session == Some(session));
+        let link = link.expect("a session that awaits a reply is open");
+        link.awaits_reply = false;
+        link.connection.complete(reply);
+    }
+
+    /// Lets the program run until it waits for the database or has exited.
+    pub(super) fn settle(&mut self, limits: &ProgramLimits) -> Result<Behavior, Stop> {
+        let start = Instant::now();
+        let mut slept = Duration::ZERO;
+        let mut interval = POLL_INTERVALS.0;
+        loop {
+            limits.check()?;
+            if slept > limits.timeout || start.elapsed() > limits.timeout * BUSY_FACTOR {
+                return Err(Stop::Hangs);
+            }
+            let is_idle = self.exit.is_some() || self.instance.is_idle()?;
+            if self.receive(Duration::ZERO)? || (is_idle && self.answer_one()?) {
+                interval = POLL_INTERVALS.0;
+                continue;
+            }
+            // An idle program that has no request outstanding may be starting, or sleeping.
+            if is_idle && (self.exit.is_some() || self.awaits_reply()) {
+                self.active.push(self.active_since..=real_time_micros());
+                return Ok(self.take_behavior(slept));
+            }
+            let before = Instant::now();
+            self.receive(interval)?;
+            interval = (interval * 2).min(POLL_INTERVALS.1);
+            if is_idle {
+                slept += before.elapsed();
+            }
+        }
+    }
+
+    fn awaits_reply(&self) -> bool {
+        self.links.values().any(|link| link.awaits_reply)
+    }
+
+    /// Buffers what the program has sent. Returns whether anything happened within `timeout`.
+    fn receive(&mut self, timeout: Duration) -> Result<bool, Stop> {
+        if self.exit.is_some() {
+            return Ok(false);
+        }
+        let activities = self.instance.poll(timeout)?;
+        let has_activity = !activities.is_empty();
+        for activity in activities {
+            match activity {
+                Activity::Connected(id) => {
+                    let link = Link {
+                        connection: Connection::new(self.greeting.clone()),
+                        session: None,
+                        new_request: None,
+                        awaits_reply: false,
+                        is_ending: false,
+                    };
+                    self.links.insert(id, link);
+                }
+                Activity::Data(id, bytes) => {
+                    if let Some(link) = self.links.get_mut(&id) {
+                        link.connection.receive(&bytes);
+                    }
+                }
+                Activity::Closed(id) => {
+                    if let Some(link) = self.links.get_mut(&id) {
+                        link.is_ending = true;
+                    }
+                }
+                Activity::Exited(exit) => self.exit = Some(exit),
+            }
+        }
+        Ok(has_activity)
+    }
+
+    /// Processes buffered messages, up to the first connection on which the program must be told
+    /// something. Returns whether there was one.
+    fn answer_one(&mut self) -> Result<bool, Stop> {
+        for (&id, link) in &mut self.links {
+            let mut ends = link.is_ending;
+            match link.connection.poll() {
+                Some(Demand::Request(request)) => {
+                    link.new_request = Some(request);
+                    link.awaits_reply = true;
+                }
+                Some(Demand::Cancel { .. }) => return Err(Stop::Cancels),
+                Some(Demand::Close) => ends = true,
+                None => {}
+            }
+            let output = link.connection.take_output();
+            if !output.is_empty() {
+                self.instance.send(id, &output);
+            }
+            if ends && !link.awaits_reply {
+                self.closed.extend(link.session);
+                self.instance.close(id);
+                self.links.remove(&id);
+                return Ok(true);
+            }
+            if !output.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn take_behavior(&mut self, slept: Duration) -> Behavior {
+        let exit = self.exit.clone().filter(|_| !self.awaits_reply());
+        let links = self.links.values_mut();
+        let mut new: Vec<_> = links
+            .filter_map(|link| Some((link.new_request.take()?, &mut link.session)))
+            .collect();
+        // Threads open their connections in any order, so new sessions are ordered by content.
+        new.sort_by_cached_key(|(request, session)| match **session {
+            Some(session) => (session, String::new()),
+            None => (usize::MAX, format!("{:?}", request.masked())),
+        });
+        let mut requests = Vec::new();
+        for (request, session) in new {
+            let session = *session.get_or_insert(self.sessions);
+            self.sessions = self.sessions.max(session + 1);
+            requests.push((session, rename_local_object(request, &mut self.names)));
+        }
+        let mut closed = std::mem::take(&mut self.closed);
+        closed.retain(|_| exit.is_none());
+        closed.sort_unstable();
+        let all_output = self.instance.output();
+        let output = all_output.get(self.printed..).unwrap_or_default();
+        self.printed = all_output.len();
+        Behavior {
+            requests,
+            closed,
+            exit,
+            output: hide_port(output, self.instance.endpoint().port),
+            slept,
+        }
+    }
+}
+
+/// Removes the port from the error messages of drivers, because it differs between runs.
+fn hide_port(text: &str, port: u16) -> String {
+    [":", "port ", "port="].iter().fold(text.to_owned(), |text, before| {
+        text.replace(&format!("{before}{port}"), &format!("{before}PORT"))
+    })
+}
+
+/// A statement that names a savepoint or a cursor, and the name.
+static LOCAL_OBJECT: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r#"(?xi)^(\s*(?:
+          (?:RELEASE|ROLLBACK\s+TO)(?:\s+SAVEPOINT)? | SAVEPOINT | DECLARE | CLOSE
+        | (?:FETCH|MOVE)\s+(?:\w+\s+){0,2}(?:FROM|IN)
+        )\s+)("[^"]*[[:xdigit:]]{6}[^"]*"|\w*[[:xdigit:]]{6}\w*)"#;
+    Regex::new(pattern).expect("the pattern is valid")
+});
+
+/// Numbers the savepoints and cursors whose names look generated. Frameworks put thread IDs and
+/// random numbers into these names, which no other session can observe.
+fn rename_local_object(mut request: ClientRequest, names: &mut Vec<String>) -> ClientRequest {
+    let sql = match &mut request {
+        ClientRequest::Query(sql) => sql,
+        ClientRequest::Extended(statement, _) => &mut statement.sql,
+    };
+    let renamed = LOCAL_OBJECT.replace(sql, |found: &Captures<'_>| {
+        let name = found[2].trim_matches('"');
+        let known = names.iter().position(|known| known == name);
+        let index = known.unwrap_or_else(|| {
+            names.push(name.to_owned());
+            names.len() - 1
+        });
+        format!("{}generated_{}", &found[1], index + 1)
+    });
+    *sql = Arc::from(renamed.as_ref());
+    request
+}

@@ -1,0 +1,280 @@
+//! Replaces the values that a program generates by symbols, so that its runs can be compared.
+//!
+//! A token that is equal in two runs with the same history is a constant. A UUID that differs was
+//! generated. A timestamp that differs is a reading of the clock plus a fixed offset, which is
+//! inferred from the periods in which the program was running. Any other difference means that the
+//! program is not deterministic.
+
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+
+use super::tokens::{SECOND, Token, uuid_version};
+
+/// A value that the program generated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Symbol {
+    /// A new UUID. Those of version 7 ascend with time.
+    Uuid { is_time_ordered: bool },
+    /// A reading of the clock, numbered by its first use, plus an offset.
+    Timestamp { reading: usize, offset_micros: i64 },
+}
+
+/// Placeholders are tokens that no program uses, so that a request with symbols is still a request.
+const UUID_PLACEHOLDERS: u128 = 0xffff_ffff_ffff_4fff_bfff_ffff_0000_0000;
+/// A time in the year 7770.
+const TIMESTAMP_PLACEHOLDERS: i64 = 183_040_000_001 * SECOND + 777_777;
+
+impl Symbol {
+    /// Returns the token that stands for this symbol if it has the number `index`.
+    pub(super) fn placeholder(self, index: usize) -> Token {
+        match self {
+            Symbol::Uuid { .. } => Token::Uuid(UUID_PLACEHOLDERS + index as u128),
+            Symbol::Timestamp { .. } => {
+                Token::Timestamp(TIMESTAMP_PLACEHOLDERS + index as i64 * SECOND)
+            }
+        }
+    }
+}
+
+/// Returns the number of the symbol that a token stands for, if it is a placeholder.
+fn symbol_index(token: Token) -> Option<usize> {
+    let index = match token {
+        Token::Uuid(uuid) => u32::try_from(uuid.checked_sub(UUID_PLACEHOLDERS)?).ok()?,
+        Token::Timestamp(micros) => {
+            let distance = micros.checked_sub(TIMESTAMP_PLACEHOLDERS)?;
+            u32::try_from(distance / SECOND)
+                .ok()
+                .filter(|_| distance % SECOND == 0)?
+        }
+    };
+    Some(index as usize)
+}
+
+/// The values of the symbols in one run of a program, or in one simulated process.
+#[derive(Debug, Default)]
+pub(super) struct Bindings {
+    /// Each symbol with its value, by number.
+    symbols: Vec<(Symbol, Token)>,
+    /// The symbol of each value. Several timestamps may share a symbol.
+    numbers: HashMap<Token, usize>,
+    /// The time of each reading of the clock, in microseconds since 1970.
+    readings: Vec<i64>,
+}
+
+impl Bindings {
+    pub(super) fn len(&self) -> usize {
+        self.symbols.len()
+    }
+
+    /// Returns the symbols from number `start` on.
+    pub(super) fn symbols_from(&self, start: usize) -> Vec<Symbol> {
+        self.symbols[start..].iter().map(|(s, _)| *s).collect()
+    }
+
+    pub(super) fn readings(&self) -> &[i64] {
+        &self.readings
+    }
+
+    /// Adds the next symbol.
+    pub(super) fn push(&mut self, symbol: Symbol, value: Token) {
+        if let (Symbol::Timestamp { reading, offset_micros }, Token::Timestamp(micros)) = (symbol, value)
+            && reading == self.readings.len()
+        {
+            self.readings.push(micros - offset_micros);
+        }
+        self.numbers.insert(value, self.symbols.len());
+        self.symbols.push((symbol, value));
+    }
+
+    /// Replaces a placeholder by its value. Other tokens are unchanged.
+    pub(super) fn value_of(&self, token: Token) -> Token {
+        let bound = symbol_index(token).and_then(|index| self.symbols.get(index));
+        bound.map_or(token, |(_, value)| *value)
+    }
+
+    /// Replaces the value of a symbol by its placeholder. Other tokens are unchanged.
+    pub(super) fn placeholder_of(&self, token: Token) -> Token {
+        (self.numbers.get(&token)).map_or(token, |index| self.symbols[*index].0.placeholder(*index))
+    }
+
+    /// Matches a token of a repeated run with the recorded one, and binds the symbol if it is new.
+    /// `upcoming` yields the symbols that the recording introduces next.
+    pub(super) fn match_recorded(
+        &mut self,
+        actual: Token,
+        recorded: Token,
+        upcoming: &mut dyn Iterator<Item = Symbol>,
+    ) -> bool {
+        let Some(index) = symbol_index(recorded) else {
+            return actual == recorded;
+        };
+        match (self.symbols.get(index), actual) {
+            (Some((_, value)), Token::Uuid(_)) => *value == actual,
+            // Whether two readings of a coarse clock are equal is a matter of chance.
+            (Some(_), Token::Timestamp(_)) => {
+                self.numbers.insert(actual, index);
+                true
+            }
+            (None, _) => upcoming.next().map(|new| self.push(new, actual)).is_some(),
+        }
+    }
+}
+
+/// One of the two runs whose tokens are compared.
+pub(super) struct Side<'a> {
+    pub(super) bindings: &'a mut Bindings,
+    /// The periods in which the program could run, oldest first, in microseconds since 1970. Both
+    /// sides have the same number.
+    pub(super) active: &'a [RangeInclusive<i64>],
+}
+
+/// The granularities of the offsets that are recognized, in the order in which they are tried.
+const OFFSET_UNITS: [i64; 2] = [SECOND, SECOND / 20];
+
+/// Returns the token to record where two runs sent `tokens`, or `None` if the difference between
+/// them cannot be explained.
+pub(super) fn unify(sides: &mut [Side<'_>; 2], tokens: [Token; 2]) -> Option<Token> {
+    let known = [0, 1].map(|side| sides[side].bindings.numbers.get(&tokens[side]).copied());
+    if let [Some(index), Some(other)] = known
+        && index == other
+    {
+        return Some(sides[0].bindings.symbols[index].0.placeholder(index));
+    }
+    let symbol = match tokens {
+        [Token::Uuid(a), Token::Uuid(b)] if a == b => return Some(tokens[0]),
+        [Token::Uuid(a), Token::Uuid(b)] => {
+            let version = uuid_version(a).filter(|v| Some(*v) == uuid_version(b))?;
+            let is_new = known == [None, None] && matches!(version, 1 | 4 | 6 | 7);
+            is_new.then_some(Symbol::Uuid {
+                is_time_ordered: version >= 6,
+            })?
+        }
+        [Token::Timestamp(a), Token::Timestamp(b)] => match timestamp_symbol(sides, [a, b]) {
+            Some(symbol) => symbol,
+            None => return (a == b).then_some(tokens[0]),
+        },
+        _ => return None,
+    };
+    let symbols = &sides[0].bindings.symbols;
+    let is_same = |(known, _): &(Symbol, Token)| *known == symbol && matches!(symbol, Symbol::Timestamp { .. });
+    let index = symbols.iter().position(is_same).unwrap_or(symbols.len());
+    for (side, token) in sides.iter_mut().zip(tokens) {
+        match index == side.bindings.len() {
+            true => side.bindings.push(symbol, token),
+            false => drop(side.bindings.numbers.insert(token, index)),
+        }
+    }
+    Some(symbol.placeholder(index))
+}
+
+/// Explains a timestamp of both runs as a reading of the clock plus an offset.
+fn timestamp_symbol(sides: &[Side<'_>; 2], times: [i64; 2]) -> Option<Symbol> {
+    let precision = [SECOND, 1_000]
+        .into_iter()
+        .find(|unit| times.iter().all(|time| time % unit == 0))
+        .unwrap_or(1);
+    // The runs are at least a millisecond apart, so only readings in whole seconds can be equal.
+    let is_equal = times[0] == times[1];
+    if is_equal && precision != SECOND {
+        return None;
+    }
+    let [first, second] = [0, 1].map(|side| &sides[side].bindings.readings);
+    let derived = first.iter().zip(second).enumerate().rev().find_map(|(reading, (a, b))| {
+        let offset_micros = times[0].checked_sub(*a)?;
+        let fits = Some(offset_micros) == times[1].checked_sub(*b) && offset_micros % (SECOND / 10) == 0;
+        (fits && precision != SECOND).then_some(Symbol::Timestamp { reading, offset_micros })
+    });
+    if derived.is_some() {
+        return derived;
+    }
+    let periods = || (0..sides[0].active.len()).rev();
+    let (period, offset_micros) = OFFSET_UNITS.iter().find_map(|unit| {
+        periods().find_map(|period| {
+            // The offsets for which the reading lies within the period, in both runs.
+            let bounds = [0, 1].map(|side| {
+                let active = &sides[side].active[period];
+                let (earliest, latest) = (active.start() - precision + 1, active.end());
+                (times[side].saturating_sub(*latest), times[side].saturating_sub(earliest))
+            });
+            let offsets = bounds[0].0.max(bounds[1].0)..=bounds[0].1.min(bounds[1].1);
+            Some((period, roundest(&offsets, *unit)?))
+        })
+    })?;
+    if is_equal && offset_micros != 0 {
+        return None;
+    }
+    // A coarse clock gives equal readings by chance, so those of one period count as one.
+    let active = &sides[0].active[period];
+    let is_in_period = |time: &i64| time % precision == 0 && (active.start() - precision + 1..=*active.end()).contains(time);
+    let reading = first.iter().rposition(is_in_period).filter(|_| precision > 1);
+    Some(Symbol::Timestamp {
+        reading: reading.unwrap_or(first.len()),
+        offset_micros,
+    })
+}
+
+/// Returns the multiple of `unit` in `range` that a programmer most likely wrote.
+fn roundest(range: &RangeInclusive<i64>, unit: i64) -> Option<i64> {
+    if range.contains(&0) {
+        return Some(0);
+    }
+    [60 * unit, 10 * unit, 5 * unit, unit].into_iter().find_map(|step| {
+        let multiple = range.start().checked_add(range.start().checked_neg()?.rem_euclid(step))?;
+        range.contains(&multiple).then_some(multiple)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: i64 = 1_800_000_000 * SECOND;
+
+    /// Unifies timestamps, given relative to `START`, for two runs that were active for 3 ms, at 0
+    /// and 10 ms and again at 20 and 30 ms.
+    fn symbols_of(pairs: &[[i64; 2]]) -> Option<Vec<(usize, i64)>> {
+        let periods = |at: i64| [at, at + 20_000].map(|at| START + at..=START + at + 3_000);
+        let active = [periods(0), periods(10_000)];
+        let (mut first, mut second) = (Bindings::default(), Bindings::default());
+        let mut sides = [
+            Side { bindings: &mut first, active: &active[0] },
+            Side { bindings: &mut second, active: &active[1] },
+        ];
+        for pair in pairs {
+            unify(&mut sides, pair.map(|time| Token::Timestamp(START + time)))?;
+        }
+        let symbols = first.symbols_from(0).into_iter().map(|symbol| match symbol {
+            Symbol::Timestamp { reading, offset_micros } => (reading, offset_micros),
+            Symbol::Uuid { .. } => unreachable!(),
+        });
+        Some(symbols.collect())
+    }
+
+    #[test]
+    fn a_timestamp_is_a_reading_plus_an_offset() {
+        let lease = 30 * SECOND;
+        let pairs = [
+            [101, 10_207],
+            [101 + lease, 10_207 + lease],
+            [20_555 - lease, 31_001 - lease],
+            [101, 10_207],
+        ];
+        assert_eq!(symbols_of(&pairs), Some(vec![(0, 0), (0, lease), (1, -lease)]));
+    }
+
+    #[test]
+    fn equal_timestamps_are_constants() {
+        assert_eq!(symbols_of(&[[5 * SECOND; 2], [1_500; 2]]), Some(vec![]));
+    }
+
+    #[test]
+    fn readings_of_a_millisecond_clock_in_one_period_are_merged() {
+        let pairs = [[1_000, 11_000], [2_000, 11_000], [21_000, 32_000]];
+        assert_eq!(symbols_of(&pairs), Some(vec![(0, 0), (1, 0)]));
+    }
+
+    #[test]
+    fn a_random_offset_is_not_explained() {
+        assert_eq!(symbols_of(&[[3 * SECOND + 7, 4 * SECOND + 600_001]]), None);
+    }
+}
