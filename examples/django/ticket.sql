@@ -1,0 +1,1 @@
+INSERT INTO shop_product (name, stock) VALUES ('ticket', 1);
