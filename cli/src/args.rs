@@ -76,7 +76,7 @@ impl Command {
     pub(crate) fn is_pass_fail(&self) -> bool {
         match self {
             Command::Run(_)
- | Command::Check(_)
+            | Command::Check(_)
             | Command::Replay(_)
             | Command::Mirror(_)
             | Command::Spec(_)

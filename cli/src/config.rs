@@ -81,7 +81,7 @@ impl Check {
         Ok(Check {
             filter,
             limits: parse_limits(&args.limits)?,
- programs: parse_program_limits(&args.limits)?,
+            programs: parse_program_limits(&args.limits)?,
             reductions: parse_reductions(&args.reduce)?,
             seed: args.seed,
             seeds: args.seeds,

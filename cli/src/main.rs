@@ -33,7 +33,7 @@ fn main() -> ExitCode {
 fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, exit::Failure> {
     match args.command {
         args::Command::Run(args) => command::run::run(args, output),
- args::Command::Check(args) => command::check::run(args, output),
+        args::Command::Check(args) => command::check::run(args, output),
         args::Command::Serve(args) => command::serve::run(&args, output),
         args::Command::Servers(args) => command::servers::run(args.start, output),
         args::Command::Show(args) => command::show::run(&args, output),

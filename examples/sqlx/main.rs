@@ -32,7 +32,10 @@ fn two_workers(next_job: &'static str) -> Explorer {
             drain(&PgPool::connect(&url).await?, next_job).await
         })
         .count(2)
-        .never("one delivery per job", "SELECT job_id FROM delivery GROUP BY 1 HAVING count(*) > 1")
+        .never(
+            "one delivery per job",
+            "SELECT job_id FROM delivery GROUP BY 1 HAVING count(*) > 1",
+        )
 }
 
 #[test]
@@ -43,6 +46,9 @@ fn unlocked_workers_deliver_a_job_twice() {
 #[test]
 fn skip_locked_delivers_each_job_once() {
     two_workers(LOCKED)
-        .at_end("all jobs are done", "SELECT id FROM job WHERE done_at IS NULL")
+        .at_end(
+            "all jobs are done",
+            "SELECT id FROM job WHERE done_at IS NULL",
+        )
         .assert_holds();
 }

@@ -86,7 +86,9 @@ impl fmt::Display for Scope {
             write!(f, "; {advances}")?;
         }
         match bounds.sleeps {
-            _ if self.has_programs => f.write_str("; timers and threads of programs not explored")?,
+            _ if self.has_programs => {
+                f.write_str("; timers and threads of programs not explored")?
+            }
             0 => f.write_str("; no sleeps")?,
             sleeps => write!(f, "; {} per process", counted(sleeps, "sleep", "sleeps"))?,
         }

@@ -478,7 +478,7 @@ mod tests {
                 ..Schedule::default()
             },
             relevant_events: vec![0],
-output: Vec::new(),
+            output: Vec::new(),
         };
         let text = [
             case(&case_of(Some(Verdict::Violated(Box::new(violation))))),

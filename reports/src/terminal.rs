@@ -344,8 +344,8 @@ pub fn summary(tally: &Tally, elapsed: Option<Duration>, options: &RenderOptions
         ));
     }
     if let Some(elapsed) = elapsed {
- line.push_str(&format!("; {:.1} s", elapsed.as_secs_f64()));
-}
+        line.push_str(&format!("; {:.1} s", elapsed.as_secs_f64()));
+    }
     line
 }
 
@@ -430,7 +430,7 @@ mod tests {
                 ..Schedule::default()
             },
             relevant_events: vec![0, 1],
-output: Vec::new(),
+            output: Vec::new(),
         }
     }
 

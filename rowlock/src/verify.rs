@@ -276,7 +276,7 @@ fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
         detail,
         schedule: replayed.schedule,
         relevant_events: replayed.relevant_events,
- output: replayed.output,
+        output: replayed.output,
     };
     let text = terminal::violation(
         &file.title,

@@ -16,11 +16,7 @@ fn explore(flavor: Flavor, toml: &str) -> Exploration {
     let text = format!("title = 't'\ndatabases = ['{database}']\n{toml}");
     let scenario = Scenario::parse(Source::new("test.toml", text));
     let scenario = scenario.unwrap_or_else(|error| panic!("{error}"));
-    let explorer = explorer(
-        &scenario.cases[0],
-        Box::new(MySql::new(flavor)),
-        &|_| None,
-    );
+    let explorer = explorer(&scenario.cases[0], Box::new(MySql::new(flavor)), &|_| None);
     let explorer = explorer.expect("there is no actor");
     explorer.run().unwrap_or_else(|error| panic!("{error}"))
 }

@@ -24,11 +24,7 @@ fn scenario(toml: &str) -> Scenario {
 
 fn explore(toml: &str) -> Exploration {
     let scenario = scenario(toml);
-    let explorer = explorer(
-        &scenario.cases[0],
-        Box::new(Postgres::new(0)),
-        &|_| None,
-    );
+    let explorer = explorer(&scenario.cases[0], Box::new(Postgres::new(0)), &|_| None);
     let explorer = explorer.expect("there is no actor");
     explorer.run().unwrap_or_else(|error| panic!("{error}"))
 }
@@ -151,14 +147,7 @@ name = 'no update is lost'
 sql = 'SELECT n FROM job WHERE n <> 3'
 ";
     let scenario = scenario(toml);
-    let new = || {
-        explorer(
-            &scenario.cases[0],
-            Box::new(Postgres::new(0)),
-            &|_| None,
-        )
-        .unwrap()
-    };
+    let new = || explorer(&scenario.cases[0], Box::new(Postgres::new(0)), &|_| None).unwrap();
     let searched = violation(new().run().unwrap());
     let random = Random {
         seed: 3,

@@ -6,6 +6,7 @@
 
 mod codec;
 mod connection;
+pub mod explore;
 pub mod serve;
 
 pub use self::connection::{Connection, Demand, Greeting};

@@ -148,7 +148,7 @@ fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
         granularity: config.granularity,
         checkpoint: config.checkpoint.clone(),
         plans: config.plans,
- programs: config.programs.clone(),
+        programs: config.programs.clone(),
     }
 }
 

@@ -21,8 +21,9 @@ pub(crate) fn run(args: args::Run, output: &Output) -> Result<Exit, Failure> {
     let setup = read_setup(&args)?;
     let config = config::Check::from_args(args.options)?;
     let parse = |defaults| Scenario::parse_with(source.clone(), defaults);
-    let mut scenario = input::on_versions(&config.filter.databases, config::default_versions()?, parse)
-        .map_err(|error| Failure::Files(input::diagnostics(&error)))?;
+    let mut scenario =
+        input::on_versions(&config.filter.databases, config::default_versions()?, parse)
+            .map_err(|error| Failure::Files(input::diagnostics(&error)))?;
     attach_setup(&mut scenario, setup);
     check_scenarios(&[scenario], &config, output)
 }

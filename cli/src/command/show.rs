@@ -51,7 +51,7 @@ fn print_schedule(path: &str, file: &ScheduleFile, output: &Output) -> Result<()
         detail: file.detail.to_string(),
         schedule: file.schedule.clone(),
         relevant_events: file.relevant_events.clone(),
-output: Vec::new(),
+        output: Vec::new(),
     };
     let replay = format!("rowlock replay {path} --on {}", file.database);
     output.write(&terminal::violation(

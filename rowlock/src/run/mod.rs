@@ -51,13 +51,13 @@ use crate::database;
 
 pub use checkpoint::Checkpoint;
 use rowlock_engine::database::{BoxedEngine, Response};
-use rowlock_sim::scenario::Actors;
 use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
     OnProgress, Random, Reductions, Strategy,
 };
 pub use rowlock_scenarios::schedule::ScheduleFile;
 pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
+use rowlock_sim::scenario::Actors;
 #[cfg(feature = "postgres")]
 pub use rowlock_wire::explore::ProgramLimits;
 pub use schedule::{schedule_file, schedule_file_name};

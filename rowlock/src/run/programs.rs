@@ -40,7 +40,8 @@ pub(super) fn check_case(
         return CaseOutcome::Unsupported(Diagnostic::file(path, message));
     };
     server.start_clock(start.micros());
-    let specs: Vec<_> = (clients(case, options).map(|client| client.into_process(server))).collect();
+    let specs: Vec<_> =
+        (clients(case, options).map(|client| client.into_process(server))).collect();
     let actors = |process: &Process| {
         let spec = specs.iter().find(|spec| *spec.name == *process.group);
         spec.cloned().map(Ok)

@@ -53,12 +53,12 @@ pub(super) fn pinned(
     let mut own_processes = Vec::new();
     if has_steps {
         own_processes = processes_from_steps(steps, connect, levels, context, reader);
-    } else if processes
-        .iter()
-        .any(|p| !matches!(p.body, Body::Steps(_)))
-    {
+    } else if processes.iter().any(|p| !matches!(p.body, Body::Steps(_))) {
         let span = schedule.as_ref().map_or(0..0, |s| s.span.clone());
-        reader.problem(span, "a pinned schedule cannot refer to Rust actors or external programs");
+        reader.problem(
+            span,
+            "a pinned schedule cannot refer to Rust actors or external programs",
+        );
         return None;
     }
     let processes = if has_steps { &own_processes } else { processes };

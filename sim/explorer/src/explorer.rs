@@ -475,7 +475,7 @@ impl Explorer {
                         detail,
                         schedule: Schedule::default(),
                         relevant_events: Vec::new(),
- output: Vec::new(),
+                        output: Vec::new(),
                     }))
                 }
             };
@@ -632,7 +632,9 @@ impl ActiveExploration {
     }
 
     fn programs(&self) -> impl Iterator<Item = &dyn ExternalProgram> {
-        self.specs.iter().filter_map(|spec| spec.external.as_deref())
+        self.specs
+            .iter()
+            .filter_map(|spec| spec.external.as_deref())
     }
 
     pub(crate) fn program_runs(&self) -> u64 {
@@ -817,7 +819,7 @@ impl ActiveExploration {
             detail,
             schedule: replayed.schedule,
             relevant_events: replayed.relevant_events,
- output: replayed.output,
+            output: replayed.output,
         })
     }
 

@@ -49,7 +49,9 @@ pub mod toy;
 pub use coverage::DeclaredStep;
 pub use error::ExploreError;
 pub use explorer::{DetailedExploration, Explorer, NO_CONTENTION, NO_END};
-pub use program::{Control, ExternalProgram, Failure, ProcessResult, ProcessSpec, StepResult, Worker};
+pub use program::{
+    Control, ExternalProgram, Failure, ProcessResult, ProcessSpec, StepResult, Worker,
+};
 pub use property::monitor::{
     CommittedState, FnMonitor, Monitor, MonitorResult, NoDeadlock, Observation, ObservationKind,
 };

@@ -36,14 +36,20 @@ impl StartTime {
     /// Returns a time that is at most one second in the past.
     pub fn now() -> StartTime {
         let micros = (real_time_micros() - START_FRACTION) / SECOND * SECOND + START_FRACTION;
-        StartTime { setup_micros: micros, micros }
+        StartTime {
+            setup_micros: micros,
+            micros,
+        }
     }
 
     /// Returns the start time to use once a setup command has run on the real clock. It is later
     /// than all readings of that command, and at most one second in the future.
     #[must_use]
     pub fn after_setup(self) -> StartTime {
-        StartTime { micros: StartTime::now().micros + SECOND, ..self }
+        StartTime {
+            micros: StartTime::now().micros + SECOND,
+            ..self
+        }
     }
 
     /// Returns the time in microseconds since 1970-01-01 UTC.
@@ -61,7 +67,11 @@ impl StartTime {
         for event in &mut violation.schedule.events {
             if let Some(statement) = &mut event.statement {
                 statement.sql = self.in_text(&statement.sql).into();
-                statement.args = statement.args.iter().map(|arg| self.in_value(arg)).collect();
+                statement.args = statement
+                    .args
+                    .iter()
+                    .map(|arg| self.in_value(arg))
+                    .collect();
             }
             match &mut event.outcome {
                 Some(Outcome::Done(result)) => {
@@ -96,16 +106,19 @@ impl StartTime {
                 let (high, low) = ((uuid >> 64) as i64, uuid as u64);
                 let micros = (high >> 16) * 1_000 + (high & 0xfff);
                 let is_generated = uuid_version(uuid) == Some(7) && low == 1 << 63;
-                Some(format!("uuidv7({})", self.relative(micros).filter(|_| is_generated)?))
+                Some(format!(
+                    "uuidv7({})",
+                    self.relative(micros).filter(|_| is_generated)?
+                ))
             }
         })
     }
 
     fn in_value(self, value: &Value) -> Value {
         match value {
-            Value::Timestamp(micros) | Value::TimestampTz(micros) => {
-                self.relative(*micros).map_or_else(|| value.clone(), Value::text)
-            }
+            Value::Timestamp(micros) | Value::TimestampTz(micros) => self
+                .relative(*micros)
+                .map_or_else(|| value.clone(), Value::text),
             Value::Text(text) => Value::text(self.in_text(text)),
             Value::Array(items) => Value::Array(items.iter().map(|v| self.in_value(v)).collect()),
             _ => value.clone(),

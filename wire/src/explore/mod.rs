@@ -172,7 +172,12 @@ impl ExternalProgram for SharedRecording {
         let (name, recording) = (&self.name, self.recording.borrow());
         let symbols = || recording.steps().flat_map(|step| &step.symbols);
         let mut requests = recording.steps().flat_map(|step| &step.behavior.requests);
-        let is_random = |symbol: &Symbol| *symbol == Symbol::Uuid { is_time_ordered: false };
+        let is_random = |symbol: &Symbol| {
+            *symbol
+                == Symbol::Uuid {
+                    is_time_ordered: false,
+                }
+        };
         let assumptions = [
             (
                 symbols().any(is_random),
@@ -194,7 +199,9 @@ impl ExternalProgram for SharedRecording {
             ),
         ];
         let applicable = assumptions.into_iter().filter(|(applies, _)| *applies);
-        applicable.map(|(_, text)| format!("`{name}` {text}")).collect()
+        applicable
+            .map(|(_, text)| format!("`{name}` {text}"))
+            .collect()
     }
 }
 

@@ -85,7 +85,10 @@ async fn send(
 ) -> (usize, SimSession, Arc<ClientReply>) {
     let mut session = match session {
         Some(session) => session,
-        None => host.connect().await.expect("the simulator accepts every connection"),
+        None => host
+            .connect()
+            .await
+            .expect("the simulator accepts every connection"),
     };
     let reply = session.send(request).await;
     (at, session, reply)
@@ -93,16 +96,24 @@ async fn send(
 
 /// Chooses the values of the symbols that a step introduces.
 fn bind_symbols(step: &Step, bindings: &mut Bindings, host: &SimHost) {
-    let new_readings: BTreeMap<usize, i64> =
-        (step.readings.iter()).map(|reading| (*reading, host.tick())).collect();
+    let new_readings: BTreeMap<usize, i64> = (step.readings.iter())
+        .map(|reading| (*reading, host.tick()))
+        .collect();
     for symbol in &step.symbols {
         let value = match *symbol {
-            Symbol::Timestamp { reading, offset_micros } => {
+            Symbol::Timestamp {
+                reading,
+                offset_micros,
+            } => {
                 let known = bindings.readings().get(reading).copied();
                 Token::Timestamp(known.unwrap_or_else(|| new_readings[&reading]) + offset_micros)
             }
-            Symbol::Uuid { is_time_ordered: false } => uuid(4, host.random(), host.random()),
-            Symbol::Uuid { is_time_ordered: true } => {
+            Symbol::Uuid {
+                is_time_ordered: false,
+            } => uuid(4, host.random(), host.random()),
+            Symbol::Uuid {
+                is_time_ordered: true,
+            } => {
                 // The time orders the UUIDs of all processes. A report does not show it.
                 let micros = host.tick() as u64;
                 uuid(7, ((micros / 1_000) << 16) | (micros % 1_000), 0)

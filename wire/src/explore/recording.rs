@@ -70,7 +70,12 @@ pub(super) struct Recording {
 }
 
 impl Recording {
-    pub(super) fn new(name: &str, program: Program, greeting: Greeting, limits: ProgramLimits) -> Recording {
+    pub(super) fn new(
+        name: &str,
+        program: Program,
+        greeting: Greeting,
+        limits: ProgramLimits,
+    ) -> Recording {
         Recording {
             name: name.to_owned(),
             program,
@@ -132,7 +137,11 @@ impl Recording {
                 None
             }
         };
-        self.nodes.push(Node { parent, step, children: HashMap::new() });
+        self.nodes.push(Node {
+            parent,
+            step,
+            children: HashMap::new(),
+        });
         id
     }
 
@@ -142,7 +151,9 @@ impl Recording {
         if self.cutoff.is_none() {
             self.cutoff = Some(stop.describe(&self.name, &self.limits));
             let grace = match stop {
-                Stop::Hangs | Stop::Polls(_) | Stop::TooLong(_) | Stop::Cancels => self.limits.timeout,
+                Stop::Hangs | Stop::Polls(_) | Stop::TooLong(_) | Stop::Cancels => {
+                    self.limits.timeout
+                }
                 Stop::Limit(_) | Stop::Failed(_) | Stop::Differs(..) => Duration::ZERO,
             };
             let end = Instant::now() + grace;
@@ -169,9 +180,8 @@ impl Recording {
         // A pair whose timeout expired while it was suspended is replaced. That depends on the
         // speed of the machine, so it is left out of the count.
         self.runs += if suspended.is_none() { 2 } else { 0 };
-        let usable = suspended.and_then(|(_, mut pair)| {
-            (!pair.iter_mut().any(Run::has_moved_on)).then_some(pair)
-        });
+        let usable = suspended
+            .and_then(|(_, mut pair)| (!pair.iter_mut().any(Run::has_moved_on)).then_some(pair));
         let mut pair = match usable {
             Some(pair) => pair,
             None => self.repeat(&path)?,
@@ -260,9 +270,16 @@ fn deliver(run: &mut Run, (session, reply): &Input) {
 /// Returns whether two behaviors are equal apart from their tokens and their output.
 fn have_same_form(a: &Behavior, b: &Behavior) -> bool {
     let form = |behavior: &Behavior| {
-        let requests = behavior.requests.iter().map(|(session, r)| (*session, r.masked()));
+        let requests = behavior
+            .requests
+            .iter()
+            .map(|(session, r)| (*session, r.masked()));
         let succeeded = behavior.exit.as_ref().map(|exit| *exit == Exit::Success);
-        (requests.collect::<Vec<_>>(), behavior.closed.clone(), succeeded)
+        (
+            requests.collect::<Vec<_>>(),
+            behavior.closed.clone(),
+            succeeded,
+        )
     };
     form(a) == form(b)
 }
@@ -288,7 +305,9 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
     }
     let bindings = &pair[0].bindings;
     let output = Arc::<str>::from(behavior.output.as_str());
-    behavior.output = output.map_tokens(&mut |token| bindings.placeholder_of(token)).to_string();
+    behavior.output = output
+        .map_tokens(&mut |token| bindings.placeholder_of(token))
+        .to_string();
     let mut readings: Vec<usize> = (known_readings..bindings.readings().len()).collect();
     readings.sort_by_key(|at| pair.each_ref().map(|run| run.bindings.readings()[*at]));
     Ok(Step {
@@ -301,7 +320,11 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
 /// Checks that a repeated run behaved as recorded, and binds the symbols of the step.
 fn check_repetition(run: &mut Run, actual: &Behavior, step: &Step) -> Result<(), Stop> {
     let tokens = |behavior: &Behavior| -> Vec<_> {
-        behavior.requests.iter().flat_map(|(_, r)| r.tokens()).collect()
+        behavior
+            .requests
+            .iter()
+            .flat_map(|(_, r)| r.tokens())
+            .collect()
     };
     let mut upcoming = step.symbols.iter().copied();
     let mut pairs = tokens(actual).into_iter().zip(tokens(&step.behavior));
@@ -319,11 +342,19 @@ fn check_repetition(run: &mut Run, actual: &Behavior, step: &Step) -> Result<(),
 
 /// Describes a behavior on one line.
 fn describe(behavior: &Behavior) -> String {
-    let sent = behavior.requests.iter().map(|(session, request)| match session {
-        0 => format!("sent {}", describe_request(request)),
-        _ => format!("sent on connection {}: {}", session + 1, describe_request(request)),
-    });
-    let closed = (behavior.closed.iter()).map(|session| format!("closed connection {}", session + 1));
+    let sent = behavior
+        .requests
+        .iter()
+        .map(|(session, request)| match session {
+            0 => format!("sent {}", describe_request(request)),
+            _ => format!(
+                "sent on connection {}: {}",
+                session + 1,
+                describe_request(request)
+            ),
+        });
+    let closed =
+        (behavior.closed.iter()).map(|session| format!("closed connection {}", session + 1));
     let exit = behavior.exit.iter().map(|exit| match exit {
         Exit::Success => "exited".to_owned(),
         Exit::Failure(reason) => format!("failed ({reason})"),
@@ -331,7 +362,11 @@ fn describe(behavior: &Behavior) -> String {
     let parts: Vec<String> = sent.chain(closed).chain(exit).collect();
     match parts.is_empty() {
         true => "kept waiting".to_owned(),
-        false => parts.join("; ").split_whitespace().collect::<Vec<_>>().join(" "),
+        false => parts
+            .join("; ")
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" "),
     }
 }
 

@@ -242,9 +242,11 @@ impl Run {
 
 /// Removes the port from the error messages of drivers, because it differs between runs.
 fn hide_port(text: &str, port: u16) -> String {
-    [":", "port ", "port="].iter().fold(text.to_owned(), |text, before| {
-        text.replace(&format!("{before}{port}"), &format!("{before}PORT"))
-    })
+    [":", "port ", "port="]
+        .iter()
+        .fold(text.to_owned(), |text, before| {
+            text.replace(&format!("{before}{port}"), &format!("{before}PORT"))
+        })
 }
 
 /// A statement that names a savepoint or a cursor, and the name.

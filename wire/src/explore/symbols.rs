@@ -77,7 +77,13 @@ impl Bindings {
 
     /// Adds the next symbol.
     pub(super) fn push(&mut self, symbol: Symbol, value: Token) {
-        if let (Symbol::Timestamp { reading, offset_micros }, Token::Timestamp(micros)) = (symbol, value)
+        if let (
+            Symbol::Timestamp {
+                reading,
+                offset_micros,
+            },
+            Token::Timestamp(micros),
+        ) = (symbol, value)
             && reading == self.readings.len()
         {
             self.readings.push(micros - offset_micros);
@@ -156,7 +162,9 @@ pub(super) fn unify(sides: &mut [Side<'_>; 2], tokens: [Token; 2]) -> Option<Tok
         _ => return None,
     };
     let symbols = &sides[0].bindings.symbols;
-    let is_same = |(known, _): &(Symbol, Token)| *known == symbol && matches!(symbol, Symbol::Timestamp { .. });
+    let is_same = |(known, _): &(Symbol, Token)| {
+        *known == symbol && matches!(symbol, Symbol::Timestamp { .. })
+    };
     let index = symbols.iter().position(is_same).unwrap_or(symbols.len());
     for (side, token) in sides.iter_mut().zip(tokens) {
         match index == side.bindings.len() {
@@ -179,11 +187,20 @@ fn timestamp_symbol(sides: &[Side<'_>; 2], times: [i64; 2]) -> Option<Symbol> {
         return None;
     }
     let [first, second] = [0, 1].map(|side| &sides[side].bindings.readings);
-    let derived = first.iter().zip(second).enumerate().rev().find_map(|(reading, (a, b))| {
-        let offset_micros = times[0].checked_sub(*a)?;
-        let fits = Some(offset_micros) == times[1].checked_sub(*b) && offset_micros % (SECOND / 10) == 0;
-        (fits && precision != SECOND).then_some(Symbol::Timestamp { reading, offset_micros })
-    });
+    let derived = first
+        .iter()
+        .zip(second)
+        .enumerate()
+        .rev()
+        .find_map(|(reading, (a, b))| {
+            let offset_micros = times[0].checked_sub(*a)?;
+            let fits = Some(offset_micros) == times[1].checked_sub(*b)
+                && offset_micros % (SECOND / 10) == 0;
+            (fits && precision != SECOND).then_some(Symbol::Timestamp {
+                reading,
+                offset_micros,
+            })
+        });
     if derived.is_some() {
         return derived;
     }
@@ -194,7 +211,10 @@ fn timestamp_symbol(sides: &[Side<'_>; 2], times: [i64; 2]) -> Option<Symbol> {
             let bounds = [0, 1].map(|side| {
                 let active = &sides[side].active[period];
                 let (earliest, latest) = (active.start() - precision + 1, active.end());
-                (times[side].saturating_sub(*latest), times[side].saturating_sub(earliest))
+                (
+                    times[side].saturating_sub(*latest),
+                    times[side].saturating_sub(earliest),
+                )
             });
             let offsets = bounds[0].0.max(bounds[1].0)..=bounds[0].1.min(bounds[1].1);
             Some((period, roundest(&offsets, *unit)?))
@@ -205,8 +225,13 @@ fn timestamp_symbol(sides: &[Side<'_>; 2], times: [i64; 2]) -> Option<Symbol> {
     }
     // A coarse clock gives equal readings by chance, so those of one period count as one.
     let active = &sides[0].active[period];
-    let is_in_period = |time: &i64| time % precision == 0 && (active.start() - precision + 1..=*active.end()).contains(time);
-    let reading = first.iter().rposition(is_in_period).filter(|_| precision > 1);
+    let is_in_period = |time: &i64| {
+        time % precision == 0 && (active.start() - precision + 1..=*active.end()).contains(time)
+    };
+    let reading = first
+        .iter()
+        .rposition(is_in_period)
+        .filter(|_| precision > 1);
     Some(Symbol::Timestamp {
         reading: reading.unwrap_or(first.len()),
         offset_micros,
@@ -218,10 +243,14 @@ fn roundest(range: &RangeInclusive<i64>, unit: i64) -> Option<i64> {
     if range.contains(&0) {
         return Some(0);
     }
-    [60 * unit, 10 * unit, 5 * unit, unit].into_iter().find_map(|step| {
-        let multiple = range.start().checked_add(range.start().checked_neg()?.rem_euclid(step))?;
-        range.contains(&multiple).then_some(multiple)
-    })
+    [60 * unit, 10 * unit, 5 * unit, unit]
+        .into_iter()
+        .find_map(|step| {
+            let multiple = range
+                .start()
+                .checked_add(range.start().checked_neg()?.rem_euclid(step))?;
+            range.contains(&multiple).then_some(multiple)
+        })
 }
 
 #[cfg(test)]
@@ -237,16 +266,28 @@ mod tests {
         let active = [periods(0), periods(10_000)];
         let (mut first, mut second) = (Bindings::default(), Bindings::default());
         let mut sides = [
-            Side { bindings: &mut first, active: &active[0] },
-            Side { bindings: &mut second, active: &active[1] },
+            Side {
+                bindings: &mut first,
+                active: &active[0],
+            },
+            Side {
+                bindings: &mut second,
+                active: &active[1],
+            },
         ];
         for pair in pairs {
             unify(&mut sides, pair.map(|time| Token::Timestamp(START + time)))?;
         }
-        let symbols = first.symbols_from(0).into_iter().map(|symbol| match symbol {
-            Symbol::Timestamp { reading, offset_micros } => (reading, offset_micros),
-            Symbol::Uuid { .. } => unreachable!(),
-        });
+        let symbols = first
+            .symbols_from(0)
+            .into_iter()
+            .map(|symbol| match symbol {
+                Symbol::Timestamp {
+                    reading,
+                    offset_micros,
+                } => (reading, offset_micros),
+                Symbol::Uuid { .. } => unreachable!(),
+            });
         Some(symbols.collect())
     }
 
@@ -259,7 +300,10 @@ mod tests {
             [20_555 - lease, 31_001 - lease],
             [101, 10_207],
         ];
-        assert_eq!(symbols_of(&pairs), Some(vec![(0, 0), (0, lease), (1, -lease)]));
+        assert_eq!(
+            symbols_of(&pairs),
+            Some(vec![(0, 0), (0, lease), (1, -lease)])
+        );
     }
 
     #[test]

@@ -69,7 +69,11 @@ fn zone_offset(found: &Captures<'_>) -> i64 {
     let digits: String = zone.chars().filter(char::is_ascii_digit).collect();
     let number: i64 = format!("{digits:0<4}").parse().unwrap_or(0);
     let offset = (number / 100 * 60 + number % 100) * 60 * SECOND;
-    if zone.starts_with('-') { -offset } else { offset }
+    if zone.starts_with('-') {
+        -offset
+    } else {
+        offset
+    }
 }
 
 /// Writes `token` in the notation of the text that it replaces.
@@ -89,7 +93,10 @@ fn format_token(token: Token, original: &Captures<'_>) -> String {
         }
         Token::Timestamp(utc) => {
             let local = utc + zone_offset(original);
-            let (micros, of_day) = (local.rem_euclid(SECOND), local.rem_euclid(civil::DAY_MICROS));
+            let (micros, of_day) = (
+                local.rem_euclid(SECOND),
+                local.rem_euclid(civil::DAY_MICROS),
+            );
             format!(
                 "{}{}{}.{micros:06}{}",
                 civil::date(local.div_euclid(civil::DAY_MICROS)),
@@ -136,7 +143,8 @@ pub(super) trait Tokens: Sized {
 impl Tokens for Arc<str> {
     fn map_tokens(&self, replace: Replace<'_>) -> Arc<str> {
         let replaced = PATTERN.replace_all(self, |found: &Captures<'_>| {
-            let changed = parse_token(found).and_then(|old| Some(replace(old)).filter(|new| *new != old));
+            let changed =
+                parse_token(found).and_then(|old| Some(replace(old)).filter(|new| *new != old));
             changed.map_or_else(|| found[0].to_owned(), |new| format_token(new, found))
         });
         match *replaced == **self {

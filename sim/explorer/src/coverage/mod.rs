@@ -87,7 +87,9 @@ impl<'a> Coverage<'a> {
             coverage.closes_session |= !node.closed.is_empty();
             for (at, pending) in node.pending.iter().enumerate() {
                 match node.host_request(at) {
-                    request @ (HostRequest::Exec(..) | HostRequest::Batch(..) | HostRequest::Client(..)) => {
+                    request @ (HostRequest::Exec(..)
+                    | HostRequest::Batch(..)
+                    | HostRequest::Client(..)) => {
                         let sql = request.sql().expect("the request sends SQL");
                         let statement = coverage.statement(pending.label.as_ref(), sql);
                         for (id, response, child) in trie.responses(node) {
@@ -179,7 +181,8 @@ impl StatementCoverage {
 fn gives_up(trie: &Trie, node: &Node) -> bool {
     let is_done = |node: &Node| node.finish == Some(Completion::Done);
     let rolls_back = node.pending.len() == 1
-        && (node.host_request(0).sql()).is_some_and(|sql| sql.trim().eq_ignore_ascii_case("ROLLBACK"));
+        && (node.host_request(0).sql())
+            .is_some_and(|sql| sql.trim().eq_ignore_ascii_case("ROLLBACK"));
     let succeeded = |response: &HostResponse| response.sql_outcome() == Some(Ok(()));
     is_done(node)
         || (rolls_back

@@ -332,7 +332,7 @@ impl ActiveExploration {
             LivenessResult::Violated(guarantee, detail, path, relevant_events) => {
                 let replayed = self.global.replay(&mut self.checks, &path)?;
                 Some(Verdict::Violated(Box::new(Violation {
-output: Vec::new(),
+                    output: Vec::new(),
                     property: guarantee.name().to_owned(),
                     detail,
                     schedule: replayed.schedule,

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::protocol::{ClientReply, SessionReport};
 use rowlock_engine::database::{Footprint, Progress, Request, Response, ServerEvent, SubmitResult};
+use rowlock_engine::protocol::{ClientReply, SessionReport};
 use rowlock_engine::trace::{TraceLevel, Tracer};
 use rowlock_model::ErrorClass;
 use rowlock_model::preemption::PauseAt;

@@ -190,7 +190,7 @@ impl GlobalState {
         }
         let now = self.db.now_micros();
         let due = self.timers.iter().map(|timer| timer.due);
- let mut times: Vec<i64> = due.filter(|due| *due != i64::MAX).collect();
+        let mut times: Vec<i64> = due.filter(|due| *due != i64::MAX).collect();
         let mut deadlines = Vec::new();
         self.db.deadlines(&mut deadlines);
         for deadline in deadlines {

@@ -327,7 +327,7 @@ impl GlobalState {
                     cancellable: spec.cancellable,
                     connect: spec.connect.clone(),
                     reconnects: spec.reconnects,
- is_external: spec.external.is_some(),
+                    is_external: spec.external.is_some(),
                 });
             }
             tries.push(Trie::new(spec.program.clone(), db.dialect(), spec.sessions));
@@ -364,7 +364,7 @@ impl GlobalState {
             actors,
             tries,
             processes,
- initial_nodes: Vec::new(),
+            initial_nodes: Vec::new(),
             connections,
             timers: Vec::new(),
             budget: Budget {

@@ -19,13 +19,17 @@ fn jobs() -> Explorer {
 async fn send_all(url: String, statements: Vec<String>) -> sqlx::Result<()> {
     let mut connection = PgConnection::connect(&url).await?;
     for statement in statements {
-        sqlx::raw_sql(AssertSqlSafe(statement)).execute(&mut connection).await?;
+        sqlx::raw_sql(AssertSqlSafe(statement))
+            .execute(&mut connection)
+            .await?;
     }
     Ok(())
 }
 
 fn script(explorer: Explorer, name: &str, statements: &'static [&str]) -> Explorer {
-    explorer.client(name, |url| send_all(url, statements.iter().map(|s| s.to_string()).collect()))
+    explorer.client(name, |url| {
+        send_all(url, statements.iter().map(|s| s.to_string()).collect())
+    })
 }
 
 /// Returns a number that differs in every call.
@@ -40,7 +44,9 @@ fn new_uuid() -> String {
 
 /// Returns the real time plus an offset, as a timestamp literal.
 fn timestamp(offset: Duration) -> String {
-    let since = (SystemTime::now() + offset).duration_since(UNIX_EPOCH).unwrap();
+    let since = (SystemTime::now() + offset)
+        .duration_since(UNIX_EPOCH)
+        .unwrap();
     format!("{}+00", civil::timestamp(since.as_micros() as i64))
 }
 
@@ -60,7 +66,11 @@ fn a_program_runs_once_per_history() {
             let claim = "UPDATE job SET runs = runs + 1 WHERE id = (
                 SELECT id FROM job WHERE runs = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED
                 ) RETURNING id";
-            while !sqlx::raw_sql(claim).fetch_all(&mut connection).await?.is_empty() {}
+            while !sqlx::raw_sql(claim)
+                .fetch_all(&mut connection)
+                .await?
+                .is_empty()
+            {}
             sqlx::Result::Ok(())
         })
         .count(3)
@@ -84,7 +94,9 @@ async fn lease(url: String, condition: &str) -> sqlx::Result<()> {
     if let Some(owner) = taken.fetch_optional(&mut connection).await? {
         assert_eq!(owner, token, "the program should get its own value back");
         let run = format!("UPDATE job SET runs = runs + 1 WHERE owner = '{token}'");
-        sqlx::raw_sql(AssertSqlSafe(run)).execute(&mut connection).await?;
+        sqlx::raw_sql(AssertSqlSafe(run))
+            .execute(&mut connection)
+            .await?;
     }
     Ok(())
 }
@@ -103,14 +115,21 @@ fn instances_get_distinct_uuids() {
 fn timestamps_keep_their_offsets() {
     let leases = |clock| {
         jobs()
-            .client("worker", |url| lease(url, "(until IS NULL OR until < now())"))
+            .client("worker", |url| {
+                lease(url, "(until IS NULL OR until < now())")
+            })
             .count(2)
-            .bounds(Bounds { clock, ..Bounds::default() })
+            .bounds(Bounds {
+                clock,
+                ..Bounds::default()
+            })
             .never("a job runs once", "SELECT id FROM job WHERE runs > 1")
     };
     let wrong_length = "SELECT id FROM job
         WHERE until NOT BETWEEN now() + interval '29.9 s' AND now() + interval '30 s'";
-    leases(0).never("a lease lasts 30 seconds", wrong_length).assert_holds();
+    leases(0)
+        .never("a lease lasts 30 seconds", wrong_length)
+        .assert_holds();
     leases(1).assert_violated("a job runs once");
 }
 
@@ -124,13 +143,18 @@ fn timestamps_keep_their_order() {
                 let stamp = format!("UPDATE job SET until = '{now}' WHERE id = 1");
                 let check = "UPDATE job SET runs = 1 WHERE until >= now()".to_owned();
                 for sql in [stamp, check] {
-                    sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut connection).await?;
+                    sqlx::raw_sql(AssertSqlSafe(sql))
+                        .execute(&mut connection)
+                        .await?;
                 }
             }
             sqlx::Result::Ok(())
         })
         .allow_no_contention()
-        .never("a stored reading is in the past", "SELECT id FROM job WHERE runs = 1")
+        .never(
+            "a stored reading is in the past",
+            "SELECT id FROM job WHERE runs = 1",
+        )
         .assert_holds();
 }
 
@@ -138,13 +162,19 @@ fn timestamps_keep_their_order() {
 fn a_random_token_is_nondeterminism() {
     let exploration = jobs()
         .client("worker", |url| {
-            send_all(url, vec![format!("UPDATE job SET runs = {}", unique_number())])
+            send_all(
+                url,
+                vec![format!("UPDATE job SET runs = {}", unique_number())],
+            )
         })
         .count(2)
         .run()
         .unwrap();
     assert_incomplete(&exploration, "`worker` is nondeterministic");
-    let shown = exploration.notes.iter().filter(|note| note.contains("UPDATE job SET runs = "));
+    let shown = exploration
+        .notes
+        .iter()
+        .filter(|note| note.contains("UPDATE job SET runs = "));
     assert_eq!(shown.count(), 2, "{exploration}");
 }
 
@@ -155,7 +185,16 @@ fn generated_savepoint_names_are_not_nondeterminism() {
             let name = format!("\"s{}_x1\"", 140_000_000 + unique_number());
             let undo = format!("ROLLBACK TO SAVEPOINT {name}");
             let update = "UPDATE job SET runs = 1".to_owned();
-            send_all(url, vec!["BEGIN".into(), format!("SAVEPOINT {name}"), update, undo, "COMMIT".into()])
+            send_all(
+                url,
+                vec![
+                    "BEGIN".into(),
+                    format!("SAVEPOINT {name}"),
+                    update,
+                    undo,
+                    "COMMIT".into(),
+                ],
+            )
         })
         .count(2)
         .never("the update is undone", "SELECT id FROM job WHERE runs > 0")
@@ -165,12 +204,18 @@ fn generated_savepoint_names_are_not_nondeterminism() {
 #[test]
 fn endless_polling_is_incomplete_but_hides_no_violation() {
     let poller = || {
-        jobs().client("poller", |url| send_all(url, vec!["SELECT runs FROM job WHERE id = 1".into(); 500]))
+        jobs().client("poller", |url| {
+            send_all(url, vec!["SELECT runs FROM job WHERE id = 1".into(); 500])
+        })
     };
     assert_incomplete(&poller().run().unwrap(), "`poller` keeps polling");
-    script(poller(), "writer", &["UPDATE job SET runs = 2 WHERE id = 1"])
-        .never("a job runs once", "SELECT id FROM job WHERE runs > 1")
-        .assert_violated("a job runs once");
+    script(
+        poller(),
+        "writer",
+        &["UPDATE job SET runs = 2 WHERE id = 1"],
+    )
+    .never("a job runs once", "SELECT id FROM job WHERE runs > 1")
+    .assert_violated("a job runs once");
 }
 
 #[test]
@@ -180,18 +225,26 @@ fn a_pool_of_32_connections_works() {
             let options = PgPoolOptions::new().min_connections(32).max_connections(32);
             let pool = options.connect(&url).await?;
             for _ in 0..2 {
-                sqlx::raw_sql("UPDATE job SET runs = runs + 1 WHERE id = 1").execute(&pool).await?;
+                sqlx::raw_sql("UPDATE job SET runs = runs + 1 WHERE id = 1")
+                    .execute(&pool)
+                    .await?;
             }
             sqlx::Result::Ok(())
         })
         .count(2)
-        .at_end("no update is lost", "SELECT id FROM job WHERE id = 1 AND runs <> 4")
+        .at_end(
+            "no update is lost",
+            "SELECT id FROM job WHERE id = 1 AND runs <> 4",
+        )
         .assert_holds();
 }
 
 #[test]
 fn faults_apply_to_programs() {
-    const STEPS: &[&str] = &["UPDATE job SET runs = 1 WHERE id = 1", "UPDATE job SET runs = 1 WHERE id = 2"];
+    const STEPS: &[&str] = &[
+        "UPDATE job SET runs = 1 WHERE id = 1",
+        "UPDATE job SET runs = 1 WHERE id = 2",
+    ];
     let with = |bounds| {
         let both = "SELECT sum(runs) FROM job HAVING sum(runs) = 1";
         let explorer = script(jobs(), "worker", STEPS).allow_no_contention();
@@ -199,7 +252,11 @@ fn faults_apply_to_programs() {
     };
     let none = Bounds::default();
     with(none.clone()).assert_holds();
-    with(Bounds { crashes: 1, ..none.clone() }).assert_violated("both or neither");
+    with(Bounds {
+        crashes: 1,
+        ..none.clone()
+    })
+    .assert_violated("both or neither");
     with(Bounds { losses: 1, ..none }).assert_violated("both or neither");
 }
 
@@ -213,7 +270,10 @@ fn a_lost_reply_makes_a_retry_apply_twice() {
                 Err(_) => add().await,
             }
         })
-        .bounds(Bounds { losses: 1, ..Bounds::default() })
+        .bounds(Bounds {
+            losses: 1,
+            ..Bounds::default()
+        })
         .never("a job runs once", "SELECT id FROM job WHERE runs > 1")
         .assert_violated("a job runs once");
 }
@@ -222,7 +282,9 @@ fn a_lost_reply_makes_a_retry_apply_twice() {
 fn exiting_releases_locks_but_counts_as_a_leak() {
     let lockers = || script(jobs(), "worker", &["SELECT pg_advisory_lock(7)"]).count(2);
     lockers().assert_holds();
-    lockers().guarantee(Guarantee::NoLeak).assert_violated("no leak");
+    lockers()
+        .guarantee(Guarantee::NoLeak)
+        .assert_violated("no leak");
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Tests the library as a user would use it: the README example, its failure message, the replay
 //! of the schedule that the failure writes, and the reports of code that never ran.
 
+mod clients;
+
 use std::ops::ControlFlow;
 use std::panic::catch_unwind;
 use std::path::Path;
@@ -9,7 +11,7 @@ use std::time::Duration;
 use rowlock::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock::{Bounds, DbError, Explorer, Host, Session, Verify};
 
-const README: &str = include_str!("../../README.md");
+const README: &str = include_str!("../../../README.md");
 
 /// The example from the README.
 async fn claim(session: &mut impl Session) -> Result<(), DbError> {
