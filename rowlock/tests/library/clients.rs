@@ -71,7 +71,7 @@ fn a_program_runs_once_per_history() {
                 .await?
                 .is_empty()
             {}
-            sqlx::Result::Ok(())
+            Ok::<_, sqlx::Error>(())
         })
         .count(3)
         .never("a job runs once", "SELECT id FROM job WHERE runs > 1")
@@ -148,7 +148,7 @@ fn timestamps_keep_their_order() {
                         .await?;
                 }
             }
-            sqlx::Result::Ok(())
+            Ok::<_, sqlx::Error>(())
         })
         .allow_no_contention()
         .never(
@@ -229,7 +229,7 @@ fn a_pool_of_32_connections_works() {
                     .execute(&pool)
                     .await?;
             }
-            sqlx::Result::Ok(())
+            Ok::<_, sqlx::Error>(())
         })
         .count(2)
         .at_end(

@@ -18,10 +18,12 @@ mod tokens;
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::protocol::{ClientRequest, Protocol};
 use rowlock_explorer::{ExternalProgram, ProcessSpec};
+use rowlock_model::DbError;
 use rowlock_program::Program;
 
 pub use self::clock::StartTime;
@@ -78,6 +80,8 @@ enum Stop {
     TooLong(usize),
     /// It sent a `CancelRequest`.
     Cancels,
+    /// It used a feature of the protocol that is not modeled, with this statement.
+    Unsupported(Arc<str>, DbError),
     /// Two runs with the same history behaved differently, as described.
     Differs(String, String),
     /// It could not be started or observed.
@@ -109,6 +113,11 @@ impl Stop {
                  differently\none run {first}\nanother run {second}\n\
                  only UUIDs and timestamps may differ; seed random numbers, and do not send \
                  process IDs or measured durations"
+            ),
+            Stop::Unsupported(sql, error) => format!(
+                "`{name}` uses the protocol in a way that is {}\nthe statement is: {}",
+                error.message,
+                sql.replace('\n', " ")
             ),
             Stop::Failed(error) => format!("`{name}` could not be run: {error}"),
             Stop::Limit(limit) => (*limit).to_owned(),

@@ -151,9 +151,11 @@ impl Recording {
         if self.cutoff.is_none() {
             self.cutoff = Some(stop.describe(&self.name, &self.limits));
             let grace = match stop {
-                Stop::Hangs | Stop::Polls(_) | Stop::TooLong(_) | Stop::Cancels => {
-                    self.limits.timeout
-                }
+                Stop::Hangs
+                | Stop::Polls(_)
+                | Stop::TooLong(_)
+                | Stop::Cancels
+                | Stop::Unsupported(..) => self.limits.timeout,
                 Stop::Limit(_) | Stop::Failed(_) | Stop::Differs(..) => Duration::ZERO,
             };
             let end = Instant::now() + grace;

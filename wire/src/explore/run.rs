@@ -187,6 +187,7 @@ impl Run {
                     link.awaits_reply = true;
                 }
                 Some(Demand::Cancel { .. }) => return Err(Stop::Cancels),
+                Some(Demand::Unsupported(sql, error)) => return Err(Stop::Unsupported(sql, error)),
                 Some(Demand::Close) => ends = true,
                 None => {}
             }
