@@ -39,7 +39,7 @@ fn workers(n: usize, m: usize, crashes: usize) -> Explorer {
          INSERT INTO job VALUES {}",
         rows.join(", ")
     );
-    Explorer::new(Postgres::new(1_764_500_000_000_000))
+    rowlock_benches::baseline(Explorer::new(Postgres::new(1_764_500_000_000_000)))
         .setup(setup)
         .steps("worker", (), worker)
         .count(n)

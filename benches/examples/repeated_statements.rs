@@ -87,7 +87,7 @@ fn explore(db: impl Engine, case: Case<'_>) {
         .map(|id| format!("({id}, 'ready')"))
         .collect();
     let claim = claim(case.database, case.locks);
-    let explorer = Explorer::new(db)
+    let explorer = rowlock_benches::baseline(Explorer::new(db))
         .setup(format!(
             "CREATE TABLE job (id int PRIMARY KEY, state varchar(10) NOT NULL); \
              INSERT INTO job VALUES {}",

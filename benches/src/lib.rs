@@ -1,6 +1,14 @@
 //! Workloads shared by the benchmarks.
 
-use rowlock::{Control, DbError, Explorer, Session, Worker};
+use rowlock::{Control, DbError, Explorer, Granularity, PlanMode, Session, Worker};
+
+/// Restricts a search to atomic statements and default plans, which is what the other model
+/// checkers explore and what the figures in `docs/speed.md` measure.
+pub fn baseline(explorer: Explorer) -> Explorer {
+    explorer
+        .granularity(Granularity::Statement)
+        .plans(PlanMode::Default)
+}
 
 /// Claims the first job that is ready and not locked.
 const CLAIM: &str = "UPDATE job SET state = 'running' WHERE id = (SELECT id FROM job WHERE state = \
@@ -21,7 +29,7 @@ fn job_table(rows: usize) -> String {
 /// Builds a workload in which `workers` identical workers drain a table of `rows` jobs. Each worker
 /// claims a job, finishes it and commits, until none is left.
 pub fn queue(workers: usize, rows: usize) -> Explorer {
-    Explorer::new(rowlock::postgres())
+    baseline(Explorer::new(rowlock::postgres()))
         .setup(job_table(rows))
         .steps("worker", (), work_once)
         .count(workers)
@@ -47,7 +55,7 @@ async fn work_once(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
 /// Builds the workload of [`rowlock::internals::explorer::toy`] with real SQL: lock a job, mark it
 /// as running, commit, and finish it in a separate transaction.
 pub fn queue_sql(workers: usize, rows: usize) -> Explorer {
-    Explorer::new(rowlock::postgres())
+    baseline(Explorer::new(rowlock::postgres()))
         .setup(job_table(rows))
         .steps("worker", (), four_statements)
         .count(workers)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anstyle::Style;
 use rowlock_model::schedule::{Event, Schedule};
-use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
+use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
 
 use crate::frame::Frame;
@@ -192,31 +192,6 @@ fn statistics(exploration: &Exploration, elapsed: Duration) -> String {
         runs => pluralize(runs, "program run"),
     });
     parts.join(", ")
-}
-
-/// Formats the nonzero bounds, such as `1 crash, 3 clock advances`, or `no faults` if all are zero.
-pub fn bounds(bounds: &Bounds) -> String {
-    let plural = |n: u32, one: &str, many: &str| match n {
-        0 => None,
-        1 => Some(format!("1 {one}")),
-        n => Some(format!("{n} {many}")),
-    };
-    let parts: Vec<String> = [
-        plural(bounds.crashes, "crash", "crashes"),
-        plural(bounds.kills, "terminated session", "terminated sessions"),
-        plural(bounds.losses, "lost connection", "lost connections"),
-        plural(bounds.clock, "clock advance", "clock advances"),
-        plural(bounds.cancels, "canceled task", "canceled tasks"),
-        plural(bounds.rounds, "round per process", "rounds per process"),
-    ]
-    .into_iter()
-    .flatten()
-    .collect();
-    if parts.is_empty() {
-        "no faults".to_owned()
-    } else {
-        parts.join(", ")
-    }
 }
 
 /// Renders a violation in full: the case, the property, its details, the counterexample's timeline
@@ -481,14 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn formats_bounds_and_tallies() {
-        assert_eq!(bounds(&Bounds::default()), "no faults");
-        let some = Bounds {
-            crashes: 1,
-            clock: 3,
-            ..Bounds::default()
-        };
-        assert_eq!(bounds(&some), "1 crash, 3 clock advances");
+    fn formats_tallies() {
         let tally = Tally {
             cases: 3,
             as_expected: 2,

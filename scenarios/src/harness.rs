@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::preemption::PauseAt;
+use rowlock_model::preemption::{PauseAt, PreemptionPoint};
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult};
@@ -252,6 +252,12 @@ pub trait Harness {
     fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
         let _ = sessions;
         Ok(())
+    }
+
+    /// Returns the points at which a live harness has arranged an exact pause in the current run.
+    /// It holds a statement only near any other point.
+    fn exact_pauses(&self) -> &[PreemptionPoint] {
+        &[]
     }
 
     /// Returns whether [`hold`](Self::hold) has an effect in the current run.

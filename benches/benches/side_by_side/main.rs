@@ -20,7 +20,7 @@ use rowlock::internals::engine::database::Database;
 use rowlock::internals::explorer::Random;
 use rowlock::internals::explorer::toy::{self, Toy};
 use rowlock::{Bounds, Explorer, Reductions, Verdict};
-use rowlock_benches::queue_sql;
+use rowlock_benches::{baseline, queue_sql};
 use rustix::time::{ClockId, clock_gettime};
 
 use model::Size;
@@ -73,7 +73,7 @@ fn bounds(size: Size) -> Bounds {
 }
 
 fn toy_workers(size: Size) -> Explorer {
-    Explorer::new(Toy::new(size.rows as u8))
+    baseline(Explorer::new(Toy::new(size.rows as u8)))
         .steps("worker", (), toy::worker)
         .count(size.workers)
         .bounds(bounds(size))

@@ -78,6 +78,8 @@ pub struct LiveHarness {
     gates: Option<Gates>,
     /// The point at which each session pauses in its next step.
     pauses: Vec<(SessionId, PreemptionPoint)>,
+    /// See [`Harness::exact_pauses`].
+    exact_pauses: Vec<PreemptionPoint>,
     /// Whether a statement in flight may terminate other sessions.
     may_terminate: bool,
     /// The backends that are known to have exited.
@@ -259,6 +261,7 @@ impl LiveHarness {
             sessions: Vec::new(),
             gates: None,
             pauses: Vec::new(),
+            exact_pauses: Vec::new(),
             may_terminate: false,
             exited_backends: Vec::new(),
             plans: plans::ForcedPlans::default(),
@@ -516,6 +519,7 @@ impl Harness for LiveHarness {
         self.sessions.clear();
         self.gates = None;
         self.pauses.clear();
+        self.exact_pauses.clear();
         self.may_terminate = false;
         self.exited_backends.clear();
         let setup = &self.plans.begin_run(setup);
@@ -700,6 +704,10 @@ impl Harness for LiveHarness {
             }
             Server::MySql(_) => Ok(()),
         }
+    }
+
+    fn exact_pauses(&self) -> &[PreemptionPoint] {
+        &self.exact_pauses
     }
 
     fn holds_waiters(&self) -> bool {

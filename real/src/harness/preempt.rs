@@ -74,6 +74,8 @@ impl LiveHarness {
         let Some((_, point)) = self.pauses.iter().find(splits) else {
             return self.start(session, statement);
         };
+        let point = point.clone();
+        let statement = &self.force_plans(session, statement)?;
         let slot = &mut self.sessions[usize::from(session.0)];
         // Neither statement takes a snapshot.
         let probe = match slot.session.dialect() {
@@ -85,9 +87,13 @@ impl LiveHarness {
             .map_err(with_context("cannot pause a statement"))?
             .status;
         let in_transaction = status != TransactionStatus::Idle;
-        slot.split = SplitStatement::new(statement, point, slot.session.dialect(), in_transaction);
-        if slot.split.is_none() {
-            return self.start(session, statement);
+        slot.split = SplitStatement::new(statement, &point, slot.session.dialect(), in_transaction);
+        let Some(split) = &slot.split else {
+            slot.start(statement);
+            return Ok(());
+        };
+        if split.is_exact(slot.session.dialect()) {
+            self.exact_pauses.push(point);
         }
         self.advance_split(session, None);
         Ok(())

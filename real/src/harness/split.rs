@@ -124,6 +124,19 @@ impl SplitStatement {
         })
     }
 
+    /// Returns whether the pause is exactly at the point. The point of a script or a procedure may
+    /// be inside one of its statements instead.
+    pub(super) fn is_exact(&self, dialect: Dialect) -> bool {
+        let sql = &self.statement.sql;
+        let statements = sql_text::statements(sql, dialect);
+        let [only] = &statements[..] else {
+            return false;
+        };
+        let mut words = sql[only.clone()].split(|c: char| !c.is_ascii_alphabetic());
+        let keyword = words.next().unwrap_or_default().to_ascii_uppercase();
+        self.point.kind != PointKind::Statement && !matches!(&*keyword, "CALL" | "DO")
+    }
+
     /// Returns the point if the statement is paused.
     pub(super) fn paused_at(&self) -> Option<&PreemptionPoint> {
         (self.current == Some(Part::Pause)).then_some(&self.point)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rowlock_model::Outcome;
 use rowlock_model::preemption::PauseAt;
-use rowlock_model::schedule::{Choice, Event, Granularity, Statement};
+use rowlock_model::schedule::{Choice, Event, Statement};
 
 use super::compare::{describe, outcomes_match};
 use super::execute::{
@@ -15,22 +15,10 @@ use super::execute::{
 };
 use super::server_ids::IdMap;
 use super::session_table::{InFlight, Response, SessionConfig, SessionTable};
-use super::{FinalQuery, Replay, ReplayError, Step, StepVerdict};
+use super::{FinalQuery, Replay, ReplayError, ReplaySource, Step, StepVerdict};
 use crate::harness::Harness;
 use crate::scenario::default_isolation;
 use crate::schedule::ScheduleFile;
-
-/// Returns the preemption points of a schedule file.
-fn file_pauses(file: &ScheduleFile) -> Vec<PauseAt> {
-    let events = file.schedule.events.iter();
-    let points = events.filter_map(|event| match &event.outcome {
-        Some(Outcome::Pauses(point)) if file.granularity == Granularity::Row => {
-            PauseAt::parse(point)
-        }
-        _ => None,
-    });
-    points.collect()
-}
 
 /// Runs a schedule file.
 pub(super) fn run_file(
@@ -57,7 +45,8 @@ pub(super) fn run_file(
         .filter(|event| matches!(event.choice, Choice::Deadlock(_)))
         .filter_map(|event| labels.iter().position(|label| *label == *event.actor))
         .collect();
-    let pauses = file_pauses(file);
+    let pauses = ReplaySource::File(file).pauses().into_iter();
+    let pauses: Vec<PauseAt> = pauses.map(|(_, at)| at).collect();
     let setup = file.setup.as_deref();
     let clients = (file.pooler, file.found_rows);
     let session_table = SessionTable::open(harness, setup, parts, &victims, &pauses, clients)?;

@@ -5,36 +5,20 @@ use std::sync::Arc;
 
 use rowlock_model::Outcome;
 use rowlock_model::preemption::PauseAt;
-use rowlock_model::schedule::{Choice, Granularity, ProcessId, RequestId, SessionId, Statement};
+use rowlock_model::schedule::{Choice, ProcessId, RequestId, SessionId, Statement};
 
 use super::execute::{
     Operation, StepEnd, WakeReason, build_events, check_idle, format_outcome, next_pause, ok,
     perform,
 };
 use super::session_table::{InFlight, Response, ResponseKind, SessionConfig, SessionTable};
-use super::{FinalQuery, Replay, ReplayError, Step, StepVerdict};
+use super::{FinalQuery, Replay, ReplayError, ReplaySource, Step, StepVerdict};
 use crate::harness::{self, Harness};
 use crate::pinned::{
     Expected, Pinned, PinnedAction, PinnedEvent, SessionRef, session_label, sessions,
 };
 use crate::scenario::Case;
 use crate::script::{Action, ActionResult, Script, ScriptState};
-
-/// Returns the preemption points of a pinned schedule.
-fn pinned_pauses(case: &Case, pinned: &Pinned) -> Vec<PauseAt> {
-    let outcomes = pinned.events.iter().flat_map(|event| {
-        let resumed = event.expected.resumed.iter().map(|(.., outcome)| outcome);
-        resumed.chain([&event.expected.own_outcome])
-    });
-    let points = outcomes.filter_map(|outcome| match outcome {
-        Expected::Pauses(Some(point)) => PauseAt::parse(point),
-        // With a pooler, the session may just be waiting for a server connection.
-        Expected::Pauses(None) if case.pooler == 0 => Some(PauseAt::NextRow),
-        _ => None,
-    });
-    let is_preempted = pinned.granularity == Granularity::Row;
-    points.filter(|_| is_preempted).collect()
-}
 
 /// Returns how a session's step ends in an event, or `None` if the session does not run in it.
 fn step_end<'a>(
@@ -102,7 +86,8 @@ pub(super) fn run_pinned(
         .iter()
         .filter_map(|process| Script::for_process(process, case.database))
         .collect();
-    let pauses = pinned_pauses(case, pinned);
+    let pauses = ReplaySource::Pinned(case, pinned).pauses().into_iter();
+    let pauses: Vec<PauseAt> = pauses.map(|(_, at)| at).collect();
     let parts = parts.collect();
     let clients = (case.pooler, case.found_rows);
     let session_table = SessionTable::open(harness, setup, parts, &victims, &pauses, clients)?;

@@ -38,7 +38,9 @@ pub fn check_forced(
             "the server chose another waiter or deadlock victim at step {}",
             at + 1
         )
-    } else if let Some(at) = first_preemption(script).filter(|at| step.is_none_or(|s| *at <= s)) {
+    } else if let Some(at) =
+        first_inexact_pause(live, script).filter(|at| step.is_none_or(|s| *at <= s))
+    {
         // A gate holds a statement only near the point, so a later mismatch proves nothing.
         format!(
             "the statement of step {} cannot be paused at exactly that point",
@@ -89,22 +91,47 @@ pub fn mirror_forced(
     Ok(mirrored)
 }
 
-/// Returns the index of the first step at which the schedule preempts a statement.
-fn first_preemption(script: ReplaySource<'_>) -> Option<usize> {
-    let is_point = |point: &str| PauseAt::parse(point).is_some();
-    match script {
-        ReplaySource::File(file) if file.granularity == Granularity::Row => {
-            let mut outcomes = file.schedule.events.iter().map(|event| &event.outcome);
-            outcomes.position(|o| matches!(o, Some(Outcome::Pauses(point)) if is_point(point)))
+/// Returns the index of the first step whose pause `live` could only approximate.
+fn first_inexact_pause(live: &dyn Harness, script: ReplaySource<'_>) -> Option<usize> {
+    let mut exact = live.exact_pauses().to_vec();
+    script.pauses().into_iter().find_map(|(step, at)| {
+        let is_same = |point: &_| matches!(&at, PauseAt::Point(wanted) if wanted == point);
+        let Some(found) = exact.iter().position(is_same) else {
+            return Some(step);
+        };
+        exact.remove(found);
+        None
+    })
+}
+
+impl ReplaySource<'_> {
+    /// Returns the points at which the schedule preempts statements, each with the index of its step.
+    pub(super) fn pauses(self) -> Vec<(usize, PauseAt)> {
+        let mut pauses = Vec::new();
+        match self {
+            ReplaySource::File(file) if file.granularity == Granularity::Row => {
+                for (step, event) in file.schedule.events.iter().enumerate() {
+                    if let Some(Outcome::Pauses(point)) = &event.outcome {
+                        pauses.extend(PauseAt::parse(point).map(|at| (step, at)));
+                    }
+                }
+            }
+            ReplaySource::Pinned(case, pinned) if pinned.granularity == Granularity::Row => {
+                for (step, event) in pinned.events.iter().enumerate() {
+                    let resumed = event.expected.resumed.iter().map(|(.., outcome)| outcome);
+                    for outcome in resumed.chain([&event.expected.own_outcome]) {
+                        let at = match outcome {
+                            Expected::Pauses(Some(point)) => PauseAt::parse(point),
+                            // With a pooler, the session may be waiting for a server connection.
+                            Expected::Pauses(None) if case.pooler == 0 => Some(PauseAt::NextRow),
+                            _ => None,
+                        };
+                        pauses.extend(at.map(|at| (step, at)));
+                    }
+                }
+            }
+            _ => {}
         }
-        ReplaySource::Pinned(_, pinned) if pinned.granularity == Granularity::Row => {
-            pinned.events.iter().position(|event| {
-                let resumed = event.expected.resumed.iter().map(|(.., outcome)| outcome);
-                resumed.chain([&event.expected.own_outcome]).any(
-                    |outcome| matches!(outcome, Expected::Pauses(Some(point)) if is_point(point)),
-                )
-            })
-        }
-        _ => None,
+        pauses
     }
 }

@@ -383,12 +383,9 @@ impl Explorer {
     ) -> Result<DetailedExploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
-            Ok(mut run) => {
-                let mut found =
-                    run.in_passes(0, &mut |run| run.search(&limits, progress, detailed))?;
-                found.exploration = run.explore_plans(found.exploration, &limits, progress)?;
-                Ok(found)
-            }
+            Ok(mut run) => run.in_passes_and_plans(0, &limits, progress, |run, progress| {
+                run.search(&limits, progress, detailed)
+            }),
             Err(exploration) => Ok(without_details(exploration)),
         }
     }

@@ -14,19 +14,23 @@ use super::{
     Subject, check, check_reductions, fingerprint, independence, long_test_rng, quick, rng,
 };
 
+/// A program whose statements can be preempted. It is skipped if it has more than `STATES` states,
+/// because a few programs have a hundred times the states of the others.
 #[derive(Debug)]
-struct Preempted<S>(S);
+struct Preempted<S, const STATES: u64>(S);
 
-impl<S: Subject> Subject for Preempted<S> {
+const QUICK_STATES: u64 = 2_000;
+const LONG_STATES: u64 = 50_000;
+
+impl<S: Subject, const STATES: u64> Subject for Preempted<S, STATES> {
     /// Sleep sets also prune preemptions.
     const COUNTS_STATES: bool = false;
     const IS_EXACTLY_INDEPENDENT: bool = S::COUNTS_STATES;
     const ENUMERATION_MAX: u64 = S::ENUMERATION_MAX;
 
     fn explorer(&self) -> Explorer {
-        // A few programs have a hundred times the states of the others, and would take all the time.
         let limits = Limits {
-            states: 2_000,
+            states: STATES,
             ..Limits::default()
         };
         self.0
@@ -92,7 +96,7 @@ fn random_sql_programs_that_pause_keep_all_outcomes() {
     check_all(
         quick(100),
         rng(),
-        &programs::sql_with_scans().prop_map(Preempted),
+        &programs::sql_with_scans().prop_map(Preempted::<_, QUICK_STATES>),
     );
 }
 
@@ -102,7 +106,7 @@ fn many_random_sql_programs_that_pause_keep_all_outcomes() {
     check_all(
         2_000,
         long_test_rng(),
-        &programs::sql_with_scans().prop_map(Preempted),
+        &programs::sql_with_scans().prop_map(Preempted::<_, LONG_STATES>),
     );
 }
 
@@ -111,7 +115,7 @@ fn random_innodb_programs_that_pause_keep_all_outcomes() {
     check_all(
         quick(100),
         rng(),
-        &programs::innodb::programs().prop_map(Preempted),
+        &programs::innodb::programs().prop_map(Preempted::<_, QUICK_STATES>),
     );
 }
 
@@ -121,7 +125,7 @@ fn many_random_innodb_programs_that_pause_keep_all_outcomes() {
     check_all(
         2_000,
         long_test_rng(),
-        &programs::innodb::programs().prop_map(Preempted),
+        &programs::innodb::programs().prop_map(Preempted::<_, LONG_STATES>),
     );
 }
 

@@ -32,11 +32,9 @@ impl Explorer {
     ) -> Result<Exploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
-            Ok(mut run) => {
-                let found =
-                    run.in_passes(0, &mut |run| run.delay_bounded_pass(&limits, progress))?;
-                run.explore_plans(found, &limits, progress)
-            }
+            Ok(mut run) => run.in_passes_and_plans(0, &limits, progress, |run, progress| {
+                run.delay_bounded_pass(&limits, progress)
+            }),
             Err(exploration) => Ok(exploration),
         }
     }
@@ -69,15 +67,14 @@ impl Explorer {
                 return Err(ExploreError::Checkpoint(reason.to_owned()));
             }
         };
-        let found = run.in_passes(first, &mut |run| {
+        run.in_passes_and_plans(first, &limits, progress, |run, progress| {
             let bound = run.global.budget.preemptions.to_le_bytes();
             let mut checkpoints = Checkpoints {
                 due: &mut *checkpoints.due,
                 save: &mut |bytes| (checkpoints.save)(&[&bound, bytes].concat()),
             };
             run.checkpointed_pass(&limits, from.take(), &mut checkpoints, progress)
-        })?;
-        run.explore_plans(found, &limits, progress)
+        })
     }
 
     /// Like [`run_with`](Self::run_with), but uses stateless DPOR: one execution per ordering of
@@ -89,10 +86,9 @@ impl Explorer {
     pub fn run_dpor(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
-            Ok(mut run) => {
-                let found = run.in_passes(0, &mut |run| run.dpor_pass(&limits, progress))?;
-                run.explore_plans(found, &limits, progress)
-            }
+            Ok(mut run) => run.in_passes_and_plans(0, &limits, progress, |run, progress| {
+                run.dpor_pass(&limits, progress)
+            }),
             Err(exploration) => Ok(exploration),
         }
     }

@@ -2,8 +2,9 @@
 //! first, and then with one more preemption per run in each pass. A bug therefore gets a schedule
 //! with as few preemptions as possible.
 
-use rowlock_model::verdict::{Exploration, Verdict};
+use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
+use super::dfs::OnProgress;
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
 use crate::state::global::{Budget, GlobalState};
@@ -19,9 +20,23 @@ impl GlobalState {
 }
 
 impl ActiveExploration {
+    /// Runs `search` [in passes](Self::in_passes) with the default plans, and then explores the
+    /// alternative plans.
+    pub(crate) fn in_passes_and_plans<T: AsMut<Exploration>>(
+        &mut self,
+        first: u32,
+        limits: &Limits,
+        progress: &mut OnProgress<'_>,
+        mut search: impl FnMut(&mut Self, &mut OnProgress<'_>) -> Result<T, ExploreError>,
+    ) -> Result<T, ExploreError> {
+        let mut found = self.in_passes(first, &mut |run| search(run, progress))?;
+        self.explore_plans(found.as_mut(), limits, progress)?;
+        Ok(found)
+    }
+
     /// Calls `search` once for each preemption bound from `first` on, until a pass finds a violation
     /// or cannot finish. Returns the result of the last pass, which covers the earlier ones.
-    pub(crate) fn in_passes<T: AsMut<Exploration>>(
+    pub(super) fn in_passes<T: AsMut<Exploration>>(
         &mut self,
         first: u32,
         search: &mut dyn FnMut(&mut Self) -> Result<T, ExploreError>,

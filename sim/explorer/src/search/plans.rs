@@ -52,17 +52,17 @@ impl GlobalState {
 impl ActiveExploration {
     /// Extends `exploration`, the result for the default plans, to the alternative plans. The
     /// limits apply to each search separately.
-    pub(crate) fn explore_plans(
+    pub(super) fn explore_plans(
         &mut self,
-        mut exploration: Exploration,
+        exploration: &mut Exploration,
         limits: &Limits,
         progress: &mut OnProgress<'_>,
-    ) -> Result<Exploration, ExploreError> {
+    ) -> Result<(), ExploreError> {
         let mode = self.plan_mode;
         // Processes that never conflict under the default plans may do so under another.
         let passed = matches!(exploration.verdict, Verdict::Holds | Verdict::Vacuous(_));
         if mode == PlanMode::Default || !passed {
-            return Ok(exploration);
+            return Ok(());
         }
         let mut alternatives = self.global.db.alternative_plans();
         // Prefer a counterexample that can be confirmed on a real server.
@@ -107,7 +107,7 @@ impl ActiveExploration {
                     Verdict::Unsupported(_) => {}
                 }
                 exploration.verdict = verdict;
-                return Ok(exploration);
+                return Ok(());
             }
             let reason = match found.map(|found| found.verdict) {
                 Ok(Verdict::Holds | Verdict::Vacuous(_)) => {
@@ -120,7 +120,7 @@ impl ActiveExploration {
                     if mode == PlanMode::All {
                         exploration.verdict = Verdict::Violated(violation);
                         exploration.notes.clear();
-                        return Ok(exploration);
+                        return Ok(());
                     }
                     coverage.warnings.push(*violation);
                     continue;
@@ -144,7 +144,7 @@ impl ActiveExploration {
                 Verdict::Incomplete(format!("{reason}, with the plan `{}`", plan.name));
         }
         exploration.counts.program_runs = self.program_runs();
-        Ok(exploration)
+        Ok(())
     }
 
     /// Runs the exhaustive search with one alternative plan.
