@@ -12,6 +12,8 @@ pub enum PointKind {
     Row,
     /// Inserting a row.
     Insert,
+    /// Updating or deleting a row that is already locked, if that needs further locks (InnoDB only).
+    Change,
     /// Calling a function that other sessions can observe, such as `nextval`.
     Call,
     /// The next statement of a trigger, a function or a script.
@@ -28,6 +30,7 @@ pub enum PointKind {
 /// | `Read` | `its first read` |
 /// | `Row` | `job (0,2)` in PostgreSQL, `job.PRIMARY (2)` in InnoDB |
 /// | `Insert` | `inserting into job` |
+/// | `Change` | `changing job` |
 /// | `Call` | `calling nextval` |
 /// | `Statement` | `its next statement` |
 /// | `Commit` | `its commit` |
@@ -45,6 +48,7 @@ pub struct PreemptionPoint {
 
 const READ: &str = "its first read";
 const INSERT: &str = "inserting into ";
+const CHANGE: &str = "changing ";
 const CALL: &str = "calling ";
 const STATEMENT: &str = "its next statement";
 const COMMIT: &str = "its commit";
@@ -60,10 +64,13 @@ impl PreemptionPoint {
             STATEMENT => (PointKind::Statement, ""),
             COMMIT => (PointKind::Commit, ""),
             _ if text.ends_with(')') => (PointKind::Row, text),
-            _ => match text.strip_prefix(INSERT) {
-                Some(table) => (PointKind::Insert, table),
-                None => (PointKind::Call, text.strip_prefix(CALL)?),
-            },
+            _ => [
+                (PointKind::Insert, INSERT),
+                (PointKind::Change, CHANGE),
+                (PointKind::Call, CALL),
+            ]
+            .into_iter()
+            .find_map(|(kind, prefix)| Some((kind, text.strip_prefix(prefix)?)))?,
         };
         Some(PreemptionPoint {
             kind,
@@ -79,6 +86,7 @@ impl fmt::Display for PreemptionPoint {
             PointKind::Read => READ,
             PointKind::Row => "",
             PointKind::Insert => INSERT,
+            PointKind::Change => CHANGE,
             PointKind::Call => CALL,
             PointKind::Statement => STATEMENT,
             PointKind::Commit => COMMIT,
@@ -126,6 +134,7 @@ mod tests {
             ("job (0,2)", PointKind::Row),
             ("job.by_name ('a #2')", PointKind::Row),
             ("inserting into job #2", PointKind::Insert),
+            ("changing job", PointKind::Change),
             ("calling nextval", PointKind::Call),
             ("its next statement #3", PointKind::Statement),
             ("its commit", PointKind::Commit),

@@ -8,6 +8,7 @@
 //! | --- | --- | --- |
 //! | Before a row lock | A view that filters the table's rows through the gate | A trigger after the first row that is updated or deleted |
 //! | Before an insert | A `BEFORE INSERT` trigger | A `BEFORE INSERT` trigger |
+//! | Before changing a locked row | | `BEFORE UPDATE` and `BEFORE DELETE` triggers |
 //!
 //! A gate may hold a statement earlier or later than the simulator did, or miss it, for example
 //! when a plan sorts rows before it locks them. That cannot confirm a false finding, because the
@@ -92,7 +93,10 @@ pub(super) struct Gates {
 
 /// Returns whether a gate implements the point.
 pub(super) fn has_gate(point: &PreemptionPoint) -> bool {
-    matches!(point.kind, PointKind::Row | PointKind::Insert)
+    matches!(
+        point.kind,
+        PointKind::Row | PointKind::Insert | PointKind::Change
+    )
 }
 
 /// Returns the table of a point that has a gate.
@@ -302,6 +306,7 @@ enum LockFunction {
 fn innodb_triggers(dialect: Dialect, point: &PreemptionPoint, number: usize) -> String {
     let events: &[&str] = match point.kind {
         PointKind::Insert => &["BEFORE INSERT"],
+        PointKind::Change => &["BEFORE UPDATE", "BEFORE DELETE"],
         _ => &["AFTER UPDATE", "AFTER DELETE"],
     };
     let table = table(dialect, point).replace('`', "``");

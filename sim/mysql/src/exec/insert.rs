@@ -16,6 +16,7 @@ use super::handler::Handler;
 use crate::errors;
 use crate::lock::{LockError, LockKind, LockWaitPolicy, Mode};
 use crate::session::sql_mode::SqlMode;
+use crate::session::state::WaitReason;
 use crate::storage::journal::JournalEntry;
 use crate::storage::key::{Key, Pos};
 use crate::storage::layout::TableLayout;
@@ -101,6 +102,8 @@ impl Handler<'_> {
                 return Err(self.lock_error_to_stop(LockError::Wait));
             }
         }
+        // Another session can draw a later value and still insert its row first.
+        self.store.preemptor.record_progress();
         let first = self.store.next_auto_increment(layout.table.id);
         self.store
             .set_next_auto_increment(layout.table.id, first + count);
@@ -226,6 +229,7 @@ impl Handler<'_> {
         };
         loop {
             let mut progress = std::mem::take(&mut self.journal.progress);
+            let is_resumed = progress.duplicate.is_some();
             // Locking or changing the conflicting row can block too.
             let result = if let Some((at, key)) = progress.duplicate.take() {
                 Err(WriteError::Duplicate(at, key))
@@ -252,6 +256,9 @@ impl Handler<'_> {
                     ));
                 }
                 Err(WriteError::Duplicate(at, key)) if replaces => {
+                    if !is_resumed && self.store.preemptor.is_armed() {
+                        self.pause_before_replacing(layout, at, &key)?;
+                    }
                     if self.replaces_in_place(layout, at) {
                         return self.replace_in_place(layout, (at, key), row, progress);
                     }
@@ -276,6 +283,23 @@ impl Handler<'_> {
                 Err(other) => return self.skip_or_fail(other, layout, row, or),
             }
         }
+    }
+
+    /// Marks the preemption point at which `REPLACE` has locked the row that conflicts in index `at`.
+    fn pause_before_replacing(
+        &mut self,
+        layout: &TableLayout,
+        at: usize,
+        key: &Key,
+    ) -> Result<(), Stop> {
+        self.lock_conflicting_row(layout, at, key)?;
+        let preemptor = &mut self.store.preemptor;
+        let Some(point) = preemptor.reach(PointKind::Change, &layout.table.name) else {
+            return Ok(());
+        };
+        self.journal.progress.duplicate = Some((at, key.clone()));
+        self.waiting = Some(WaitReason::Pause(point));
+        Err(Stop::Wait)
     }
 
     /// Skips a row without a parent under `IGNORE`. Stops the statement for any other error.

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use rowlock_model::Row;
+use rowlock_model::preemption::PointKind;
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, StoredRow};
 use rowlock_sql_mysql_sqlite::exec::time_zone::shift_row;
@@ -49,6 +50,10 @@ impl Handler<'_> {
         shift_row(&layout.table, &mut values, -self.utc_offset_micros());
         values.extend(old[values.len()..].iter().cloned());
         let values: Row = values.into();
+        let mut columns = layout.indexes.iter().flat_map(|index| &index.columns);
+        if columns.any(|column| old[*column] != values[*column]) {
+            self.preemption_point(PointKind::Change, &layout.table.name)?;
+        }
         let result = self
             .store
             .update_row(self.session, layout, &old, &values, &mut progress);
@@ -90,6 +95,10 @@ impl Handler<'_> {
         let Some(old) = old.map(|record| record.newest.row.clone()) else {
             return Ok(JournalEntry::Flag(false));
         };
+        let name = &layout.table.name;
+        if layout.indexes.len() > 1 || !self.store.schema().child_tables(name).is_empty() {
+            self.preemption_point(PointKind::Change, name)?;
+        }
         let result = self
             .store
             .delete_row(self.session, layout, &old, None, &mut progress);

@@ -9,13 +9,15 @@
 //!   rows that others inserted during the pause),
 //! * between a secondary index record and its row in the clustered index,
 //! * before each position of a READ UNCOMMITTED scan, which has no read view,
-//! * before each row that it inserts, and before `GET_LOCK`,
+//! * before each row that it inserts, once the row has its `AUTO_INCREMENT` value,
+//! * between locking a row and changing it, if the change affects index records or child rows,
+//! * before `GET_LOCK`,
 //! * before the next statement of a trigger, a routine or a multi-statement request,
 //! * before it commits in autocommit mode.
 //!
 //! A paused scan is positioned *after* the last record that it visited, so a record inserted
-//! between there and the pause position comes next. The work that follows a row's lock (waiting for
-//! it, other index records, duplicate and foreign key checks) is not subdivided.
+//! between there and the pause position comes next. The write of one row (its index records,
+//! duplicate and foreign key checks) is not subdivided.
 
 use rowlock_model::Isolation;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
@@ -173,7 +175,7 @@ impl Store {
 }
 
 impl Handler<'_> {
-    /// Marks the preemption point before an insert or a call, which the journal records next.
+    /// Marks the preemption point before a write or a call, which the journal records next.
     ///
     /// # Errors
     /// Returns [`Stop::Wait`] if the statement pauses. The next pass continues from here.

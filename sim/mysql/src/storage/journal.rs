@@ -134,7 +134,7 @@ pub struct StatementJournal {
     pub interrupted: bool,
     /// Whether the statement failed with a user lock deadlock, which rolls back nothing.
     pub user_deadlock: bool,
-    /// Whether the statement has passed the preemption point before the current insert or call.
+    /// Whether the statement has passed the preemption point before the current write or call.
     pub is_past_point: bool,
     /// The result of a statement that has finished and is paused before its commit.
     pub uncommitted: Option<rowlock_model::QueryResult>,
