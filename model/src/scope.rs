@@ -9,7 +9,7 @@ use crate::verdict::Bounds;
 /// What an exploration covered. A verdict says nothing about runs outside its scope.
 ///
 /// It is displayed on one line, such as `PostgreSQL 18; 2 worker, 1 reaper; no faults; 2 sleeps per
-/// process; 1 preemption; 3 alternative plans`.
+/// process; 2 preemptions; 3 alternative plans`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
     /// The simulated server and its version.

@@ -46,7 +46,7 @@ impl Default for Bounds {
             cancels: 0,
             rounds: 0,
             sleeps: 2,
-            preemptions: 1,
+            preemptions: 2,
         }
     }
 }

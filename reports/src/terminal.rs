@@ -421,7 +421,7 @@ mod tests {
         );
         expect![[r#"
             ok      scenarios/bugs/one.toml (fixed)  postgres/read committed  holds  1,234 states, 5,678 statements, 1.23 s
-                    scope: PostgreSQL 18; 2 worker, 1 reaper; no faults; 2 sleeps per process; 1 preemption; 3 alternative plans
+                    scope: PostgreSQL 18; 2 worker, 1 reaper; no faults; 2 sleeps per process; 2 preemptions; 3 alternative plans
             FAILED  scenarios/bugs/one.toml (fixed)  postgres/read committed  violated: one owner (expected: holds)  1,234 states, 5,678 statements, schedule of 2 events, 1.23 s
         "#]].assert_eq(&lines);
     }

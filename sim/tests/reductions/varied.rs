@@ -33,8 +33,13 @@ impl<S: Subject, const STATES: u64> Subject for Preempted<S, STATES> {
             states: STATES,
             ..Limits::default()
         };
-        self.0
-            .explorer()
+        let explorer = self.0.explorer();
+        let bounds = Bounds {
+            preemptions: if STATES == QUICK_STATES { 1 } else { 2 },
+            ..explorer.fault_bounds().clone()
+        };
+        explorer
+            .bounds(bounds)
             .granularity(Granularity::Row)
             .limits(limits)
     }
