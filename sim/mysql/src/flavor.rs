@@ -245,9 +245,11 @@ impl Flavor {
     }
 
     /// Returns whether `UPDATE` uses semi-consistent reads: at READ COMMITTED it checks the
-    /// committed version of a locked row before waiting.
+    /// committed version of a locked row before waiting. Snapshot isolation limits this to READ
+    /// UNCOMMITTED, and checks the newest version instead.
     pub fn reads_semi_consistently(self, level: Isolation) -> bool {
-        level <= Isolation::ReadCommitted && !self.snapshot_isolation
+        level == Isolation::ReadUncommitted
+            || (level == Isolation::ReadCommitted && !self.snapshot_isolation)
     }
 
     /// Returns whether locking a record that is newer than the read view raises error 1020. Below

@@ -16,13 +16,17 @@ impl Store {
     /// Performs a semi-consistent read of a record that another transaction has locked.
     pub(crate) fn read_semi_consistent(
         &mut self,
+        session: SessionId,
         plan: &ScanPlan,
         range: &KeyRange,
         key: &Key,
     ) -> VisitOutcome {
         let record = self.records(plan.index_layout().id).get(key);
-        let committed = record.and_then(Record::committed);
-        let Some(version) = committed.filter(|v| !v.deleted) else {
+        let version = match self.session_flavor(session).checks_snapshot() {
+            true => record.map(|record| &record.newest),
+            false => record.and_then(Record::committed),
+        };
+        let Some(version) = version.filter(|v| !v.deleted) else {
             return VisitOutcome::Next;
         };
         if range.is_past(key, plan.is_reverse(range)) {

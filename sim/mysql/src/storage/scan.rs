@@ -499,7 +499,9 @@ impl Store {
                 mode,
                 span: kind,
             }),
-            Err(LockError::Busy) if semi => return Ok(self.read_semi_consistent(plan, range, key)),
+            Err(LockError::Busy) if semi => {
+                return Ok(self.read_semi_consistent(session, plan, range, key));
+            }
             Err(LockError::Busy) if plan.wait_policy == LockWaitPolicy::Skip => {
                 self.trace_skipped(session, plan, index.id, key);
                 return Ok(VisitOutcome::Next);
