@@ -93,6 +93,8 @@ impl Catalog for Schema {
             return Some(Relation::Virtual(Arc::new(VirtualTable {
                 name: name.into(),
                 is_partial: false,
+                unused: 0,
+                filter: Vec::new(),
                 columns: vec![
                     ("locktype".into(), Type::Text),
                     ("pid".into(), Type::Int4),

@@ -152,17 +152,15 @@ impl Exec<'_> {
                 Some(name) => Value::Text(name),
                 None => Value::Null,
             }),
+            F::Catalog(function) => self.catalog_function(function, args),
             F::IsInRecovery => Ok(Value::Bool(false)),
             F::Notify => self.pg_notify(args),
             F::NotificationQueueUsage => self
                 .run
                 .once_value(|| Ok(Value::Float(self.store.notification_queue_usage()))),
-            F::RelationByName => self
-                .regclass(text(args, 0))
-                .ok_or_else(|| errors::undefined_table(text(args, 0)).into()),
-            F::ToRegclass => Ok(self.regclass(text(args, 0)).unwrap_or(Value::Null)),
-            F::RelationName => Ok(self.regclass_of_oid(int(args, 0))),
-            F::RelationOid => self.relation_oid(text(args, 0)),
+            F::RelationByName | F::ToRegclass | F::RelationName | F::RelationOid => {
+                self.regclass_function(function, &args[0])
+            }
         }
     }
 
@@ -180,36 +178,6 @@ impl Exec<'_> {
             self.store.notify(self.session, part(0), part(1));
             Ok(void())
         })
-    }
-
-    /// Looks up a relation by its possibly qualified name, and returns its `regclass` value.
-    fn regclass(&self, written: &str) -> Option<Value> {
-        let (schema, name) = qualified::split(written);
-        self.schema.relation(schema.as_deref(), &name)?;
-        let display_name = qualified::regclass_name(&*self.schema, schema.as_deref(), &name);
-        Some(Value::text(display_name))
-    }
-
-    /// Returns the name of the relation with the given OID, or the OID as text if there is none.
-    fn regclass_of_oid(&self, id: i64) -> Value {
-        let name = u32::try_from(id).ok().and_then(|id| {
-            self.schema
-                .regclass_name(rowlock_sql_postgres::plan::catalog::RelationId(id))
-        });
-        match name {
-            Some(name) => Value::Text(name),
-            None => Value::text(id.to_string()),
-        }
-    }
-
-    /// Returns the OID of a relation or system view.
-    fn relation_oid(&self, written: &str) -> Result<Value, Stop> {
-        let (schema, name) = qualified::split(written);
-        let found = self.schema.id(schema.as_deref(), &name);
-        match found.or_else(|| super::view::view_id(&name)) {
-            Some(id) => Ok(Value::Int(i64::from(id.0))),
-            None => Err(errors::undefined_table(written).into()),
-        }
     }
 
     /// Records that the statement reads its own or its transaction's start time.
@@ -251,7 +219,7 @@ impl Exec<'_> {
     }
 
     /// Returns the session's current role.
-    fn role(&self) -> Arc<str> {
+    pub(super) fn role(&self) -> Arc<str> {
         let settings = self.store.session(self.session).settings.get();
         settings.role().unwrap_or_else(|| SUPERUSER.into())
     }

@@ -120,6 +120,8 @@ pub(super) struct Exec<'e> {
     /// The properties of the statement that were computed at plan time.
     pub(super) info: Rc<PlanInfo>,
     ctes: Vec<CteState>,
+    /// The system catalogs that the statement has generated.
+    catalogs: Vec<view::CachedCatalog>,
     /// The cached results of uncorrelated subqueries.
     init_plan_results: Vec<Option<Arc<[Row]>>>,
     /// The row versions of the current rows, if the statement reads system columns.
@@ -188,6 +190,7 @@ impl<'e> Exec<'e> {
             init_plan_results: Vec::new(),
             info,
             ctes: Vec::new(),
+            catalogs: Vec::new(),
             addresses: Vec::new(),
             notices: Vec::new(),
             events: Vec::new(),

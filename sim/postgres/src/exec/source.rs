@@ -500,7 +500,7 @@ impl Exec<'_> {
         match &entry.kind {
             RangeKind::Table(_) => unreachable!("stored tables are scanned elsewhere"),
             RangeKind::Virtual(view) => {
-                for row in self.view_rows(view)? {
+                for row in self.view_rows(view, outer)? {
                     if sink(self, row)? == Flow::Done {
                         return Ok(Flow::Done);
                     }

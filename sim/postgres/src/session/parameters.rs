@@ -27,7 +27,7 @@ const FLOATS: &str = "every positive value selects the shortest exact format";
 const KEEPALIVE: &str = "the explorer lets the server detect a lost connection at any time";
 const LOCALE: &str = "these locales are the C locale";
 const LOG: &str = "it affects only the server's log and process title";
-const MONITORING: &str = "the cumulative statistics views are unsupported";
+const MONITORING: &str = "the simulator collects no cumulative statistics";
 const PASSWORDS: &str = "passwords are unsupported";
 const PLAN: &str = "it only shifts the choice among plans that the explorer considers anyway";
 const POLICIES: &str = "statements on tables with row-level security are unsupported";
@@ -151,19 +151,13 @@ const NOT_MODELED: &[&str] = &[
     "archive_mode",
     "archive_timeout",
     "authentication_timeout",
-    "autovacuum",
-    "autovacuum_analyze_scale_factor",
-    "autovacuum_analyze_threshold",
     "autovacuum_freeze_max_age",
     "autovacuum_max_workers",
     "autovacuum_multixact_freeze_max_age",
-    "autovacuum_naptime",
     "autovacuum_vacuum_cost_delay",
     "autovacuum_vacuum_cost_limit",
     "autovacuum_vacuum_insert_scale_factor",
     "autovacuum_vacuum_insert_threshold",
-    "autovacuum_vacuum_scale_factor",
-    "autovacuum_vacuum_threshold",
     "autovacuum_work_mem",
     "backend_flush_after",
     "backslash_quote",
@@ -224,7 +218,6 @@ const NOT_MODELED: &[&str] = &[
     "ignore_invalid_pages",
     "ignore_system_indexes",
     "in_hot_standby",
-    "integer_datetimes",
     "jit_debugging_support",
     "jit_dump_bitcode",
     "jit_expressions",
@@ -264,8 +257,6 @@ const NOT_MODELED: &[&str] = &[
     "max_connections",
     "max_files_per_process",
     "max_function_args",
-    "max_identifier_length",
-    "max_index_keys",
     "max_locks_per_transaction",
     "max_logical_replication_workers",
     "max_pred_locks_per_page",

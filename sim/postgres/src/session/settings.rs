@@ -90,7 +90,7 @@ const PLANNER_SWITCHES: [&str; 16] = [
 
 /// Settings that can only be set to their current value. Each entry has the name, the value as
 /// `SHOW` prints it, and the accepted spellings.
-const FIXED: [(&str, &str, &[&str]); 10] = [
+const FIXED: [(&str, &str, &[&str]); 19] = [
     (
         "timezone",
         "UTC",
@@ -107,6 +107,16 @@ const FIXED: [(&str, &str, &[&str]); 10] = [
     ("server_version", "", &[]),
     ("server_version_num", "", &[]),
     ("server_encoding", "UTF8", &[]),
+    ("integer_datetimes", "on", &[]),
+    ("max_identifier_length", "63", &[]),
+    ("max_index_keys", "32", &[]),
+    // The simulator never vacuums on its own. The thresholds are the server's defaults.
+    ("autovacuum", "off", &[]),
+    ("autovacuum_naptime", "1min", &[]),
+    ("autovacuum_analyze_threshold", "50", &[]),
+    ("autovacuum_analyze_scale_factor", "0.1", &[]),
+    ("autovacuum_vacuum_threshold", "50", &[]),
+    ("autovacuum_vacuum_scale_factor", "0.2", &[]),
 ];
 
 /// The settings that take effect but have no field of their own, with their defaults.

@@ -640,6 +640,7 @@ impl Postgres {
             None if keeps => {
                 let snapshot = self.store.take_snapshot(session);
                 self.store.record_long_lived_snapshot();
+                self.store.record_snapshot_schema(session);
                 self.store.preemptor.record_progress();
                 Some(snapshot)
             }

@@ -5,6 +5,7 @@
 //! private list of edits, each of which replaces or removes a whole entry. A commit applies the
 //! edits and a rollback discards them.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
 use std::rc::Rc;
@@ -108,6 +109,8 @@ pub struct Catalog {
     committed: Rc<Schema>,
     /// Identifies the content of `committed`. Equal stamps imply equal content, even across undo.
     stamp: u64,
+    /// The hash of `committed`, computed on demand.
+    content: Rc<OnceCell<u64>>,
     overlays: BTreeMap<SessionId, Overlay>,
     /// The next OID to assign, relative to [`FIRST_ID`].
     next: u32,
@@ -283,20 +286,6 @@ impl Schema {
         catalog::Catalog::relation(self, schema.as_deref(), &name)
     }
 
-    /// Returns the name of a relation as `regclass` prints it.
-    pub(crate) fn regclass_name(&self, id: RelId) -> Option<Arc<str>> {
-        let name = self.name(id)?;
-        let sequences = self.sequences.values().map(|s| (s.id, &s.schema));
-        let tables = self.tables.values().map(|t| (t.id, &t.schema));
-        let indexes = self.tables.values();
-        let indexes = indexes.flat_map(|t| t.indexes.iter().map(|index| (index.id, &t.schema)));
-        let mut all = tables.chain(sequences).chain(indexes);
-        let schema = all
-            .find(|(candidate, _)| *candidate == id)
-            .map(|(_, s)| &**s);
-        Some(rowlock_sql_postgres::plan::qualified::regclass_name(self, schema, &name).into())
-    }
-
     /// Returns a copy of the schema that resolves names with the search path `path`.
     pub(crate) fn with_search_path(&self, path: Arc<[Arc<str>]>) -> Schema {
         Schema {
@@ -409,6 +398,10 @@ impl catalog::Catalog for Schema {
         self.tables.values().map(Arc::clone).collect()
     }
 
+    fn domains(&self) -> &[Arc<Domain>] {
+        &self.domains
+    }
+
     fn domain(&self, schema: Option<&str>, name: &str) -> Option<Arc<Domain>> {
         self.search_schemas(schema, |schema| {
             let mut domains = self.domains.iter();
@@ -431,12 +424,13 @@ impl catalog::Catalog for Schema {
 
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
         if matches!(schema, None | Some("pg_catalog"))
-            && let Some(view) = crate::exec::view(name)
+            && let Some(view) = crate::exec::view(name, self.server_version)
         {
             return Some(Relation::Virtual(view));
         }
         if schema == Some("information_schema") {
-            let view = crate::exec::view(&format!("information_schema.{name}"))?;
+            let view =
+                crate::exec::view(&format!("information_schema.{name}"), self.server_version)?;
             return Some(Relation::Virtual(view));
         }
         self.user_relation(schema, name)
@@ -603,7 +597,18 @@ impl Catalog {
         self.committed_changed();
     }
 
+    /// Returns a hash of the committed schema. Unlike the stamp, it is the same for equal content
+    /// and can be part of a fingerprint.
+    pub(crate) fn content_hash(&self) -> u64 {
+        *self.content.get_or_init(|| {
+            let mut digest = Digest::new(0);
+            format!("{:?}", self.committed).hash(&mut digest);
+            digest.finish128() as u64
+        })
+    }
+
     fn committed_changed(&mut self) {
+        self.content = Rc::default();
         self.stamp = stamp::fresh();
         let committed = Rc::clone(&self.committed);
         for other in self.overlays.values_mut() {

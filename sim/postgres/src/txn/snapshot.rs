@@ -87,6 +87,7 @@ impl Store {
     pub(crate) fn release_snapshots(&mut self, session: SessionId) -> bool {
         let xact = self.xact_mut(session);
         xact.xmin = None;
+        xact.snapshot_schema = None;
         let forgotten = xact.snapshots.len();
         xact.snapshots.clear();
         if forgotten > 0 {
@@ -101,6 +102,18 @@ impl Store {
         self.world
             .footprint
             .read(crate::storage::object::name::COMMITS);
+    }
+
+    /// Records the schema that the session's transaction snapshot sees.
+    pub(crate) fn record_snapshot_schema(&mut self, session: SessionId) {
+        let schema = self.catalog().content_hash();
+        self.xact_mut(session).snapshot_schema = Some(schema);
+    }
+
+    /// Returns whether the schema may have changed since the session took its transaction snapshot.
+    /// Old versions of the schema are not kept, so the system catalogs cannot be read then.
+    pub(crate) fn has_stale_catalog(&mut self, session: SessionId) -> bool {
+        Some(self.catalog().content_hash()) != self.xact(session).snapshot_schema
     }
 
     /// Returns the commit sequence number of the oldest registered snapshot, or `None` if no

@@ -99,6 +99,8 @@ pub struct Xact {
     /// The oldest transaction in progress when the first registered snapshot was taken. Used only
     /// by system views.
     pub xmin: Option<Xid>,
+    /// The hash of the committed schema when the transaction took its transaction snapshot.
+    pub snapshot_schema: Option<u64>,
 }
 
 impl Xact {
@@ -112,6 +114,7 @@ impl Xact {
             wait: None,
             main_table_locks: Vec::new(),
             xmin: None,
+            snapshot_schema: None,
         }
     }
 
@@ -152,6 +155,9 @@ impl Xact {
             digest.wide(lock_set(world, &self.main_table_locks));
         }
         digest.word(self.snapshots.len() as u64);
+        if let Some(schema) = self.snapshot_schema {
+            digest.word(schema);
+        }
         digest.wide(lock_set(world, &self.session_locks));
         match &self.wait {
             None => digest.word(0),

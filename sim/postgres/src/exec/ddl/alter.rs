@@ -178,7 +178,13 @@ impl Exec<'_> {
                 }
                 table.checks.sort_by(|a, b| a.name.cmp(&b.name));
             }
-            AlterTable::SetFillFactor(factor) => table.fillfactor = Some(*factor),
+            AlterTable::SetOptions {
+                fillfactor,
+                options,
+            } => {
+                table.fillfactor = Some(*fillfactor);
+                set_options(&mut table.options, options);
+            }
             AlterTable::RenameColumn { column, name } => rename_column(&mut table, *column, name),
             AlterTable::AddIdentity {
                 column,
@@ -504,4 +510,11 @@ impl Exec<'_> {
         }
         Ok(())
     }
+}
+
+/// Adds storage parameters of the form `name=value`, replacing those with the same names.
+fn set_options(options: &mut Vec<Arc<str>>, new: &[Arc<str>]) {
+    let is_same = |a: &str, b: &str| a.split('=').next() == b.split('=').next();
+    options.retain(|old| !new.iter().any(|option| is_same(old, option)));
+    options.extend_from_slice(new);
 }

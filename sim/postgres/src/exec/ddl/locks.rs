@@ -67,7 +67,7 @@ pub(in crate::exec) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode
             let old = old.map(|id| (id, LockMode::AccessExclusive));
             old.into_iter().collect()
         }
-        Ddl::Comment { table } => vec![(table.id, LockMode::ShareUpdateExclusive)],
+        Ddl::Comment { table, .. } => vec![(table.id, LockMode::ShareUpdateExclusive)],
         Ddl::DropSchemas { names, .. } => super::schema::locks(names, schema),
         Ddl::Group(steps) => steps.iter().flat_map(|step| locks(step, schema)).collect(),
         Ddl::Lock { relation, mode } => vec![(*relation, lock_mode(*mode))],
@@ -106,7 +106,7 @@ fn alter_table_locks(
 ) -> Vec<(RelId, LockMode)> {
     // Take the strongest mode that any of the actions needs (manual, `ALTER TABLE`).
     let needs = |action: &AlterTable| match action {
-        AlterTable::Validate { .. } | AlterTable::Attach { .. } | AlterTable::SetFillFactor(_) => {
+        AlterTable::Validate { .. } | AlterTable::Attach { .. } | AlterTable::SetOptions { .. } => {
             LockMode::ShareUpdateExclusive
         }
         AlterTable::AddForeignKey(_)

@@ -93,7 +93,12 @@ impl Exec<'_> {
                     self.create_sequence(sequence, sequence.owner);
                 }
             }
-            Ddl::Comment { .. } | Ddl::Lock { .. } => {}
+            Ddl::Comment {
+                table,
+                number,
+                text,
+            } => self.comment(table.id, *number, text.as_ref()),
+            Ddl::Lock { .. } => {}
             Ddl::CreateSchema {
                 name,
                 if_not_exists,

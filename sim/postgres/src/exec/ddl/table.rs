@@ -88,6 +88,16 @@ impl Exec<'_> {
         })
     }
 
+    /// Sets or removes the comment on the column with this attribute number, or on the table.
+    pub(super) fn comment(&mut self, table: RelId, number: usize, text: Option<&Arc<str>>) {
+        let mut table = Table::clone(&self.table(table));
+        table.comments.remove(&number);
+        table
+            .comments
+            .extend(text.map(|text| (number, Arc::clone(text))));
+        self.edit(Edit::Table(Arc::new(table)));
+    }
+
     pub(super) fn create_view(&mut self, new: &Table, replace: bool) -> Result<(), Stop> {
         let mut tables = self.schema.tables.values();
         let old = tables.find(|t| t.name == new.name && t.schema == new.schema);

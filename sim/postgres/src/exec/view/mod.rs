@@ -1,22 +1,24 @@
-//! The simulated system views: `pg_locks`, `pg_prepared_xacts`, `pg_stat_activity`, the catalogs
-//! that list objects, and `pgrowlocks`.
+//! The simulated system views: `pg_locks`, `pg_prepared_xacts`, `pg_stat_activity`, the system
+//! catalogs, and `pgrowlocks`.
 //!
 //! Reads of these views are volatile and therefore journaled: a statement that blocks and resumes
 //! sees the same rows again.
 
 mod activity;
+mod catalog;
 mod locks;
-mod objects;
 mod row_locks;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::uncommitted;
-use rowlock_model::{Row, Value};
+use rowlock_model::{PostgresVersion, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{RelationId, VirtualTable};
 use rowlock_sql_postgres::plan::types::Type;
 
+pub(super) use self::catalog::CachedCatalog;
+use super::bound::OuterScope;
 use super::{Exec, Stop};
 use crate::lock::SHARED_RELATIONS;
 use crate::{LockMode, Prepared, RelId, Tag};
@@ -92,14 +94,14 @@ const VIEWS: [Definition; 3] = [
 const DATABASE_OID: i64 = 5;
 
 /// Looks up a system view or catalog by name.
-pub(crate) fn view(name: &str) -> Option<Arc<VirtualTable>> {
+pub(crate) fn view(name: &str, version: PostgresVersion) -> Option<Arc<VirtualTable>> {
     let Some((name, _, columns)) = VIEWS.iter().find(|(n, ..)| *n == name) else {
-        return objects::catalog(name).map(Arc::new);
+        return catalog::lookup(name, version).map(Arc::new);
     };
     Some(Arc::new(VirtualTable {
         name: (*name).into(),
         columns: columns.iter().map(|(n, ty)| ((*n).into(), *ty)).collect(),
-        is_partial: false,
+        ..VirtualTable::default()
     }))
 }
 
@@ -119,10 +121,14 @@ pub(crate) fn view_name(id: RelId) -> Option<Arc<str>> {
 
 impl Exec<'_> {
     /// Returns the current rows of a view.
-    pub(super) fn view_rows(&mut self, view: &VirtualTable) -> Result<Vec<Row>, Stop> {
+    pub(super) fn view_rows(
+        &mut self,
+        view: &VirtualTable,
+        outer: OuterScope<'_>,
+    ) -> Result<Vec<Row>, Stop> {
         uncommitted::mark_observed();
-        if view.is_partial {
-            return self.catalog_rows(&view.name).map(decode_rows);
+        if let Some(rows) = self.catalog_rows(view, outer)? {
+            return Ok(decode_rows(rows));
         }
         self.store.record_view_read();
         let Exec {

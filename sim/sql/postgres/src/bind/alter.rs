@@ -285,7 +285,10 @@ impl Binder<'_> {
                 let options = ast::CreateTableOptions::With(options.clone());
                 let factor = super::table::fill_factor(&options, at)?;
                 let factor = factor.or(new.table.fillfactor);
-                actions.push(AlterTable::SetFillFactor(factor.unwrap_or(100)));
+                actions.push(AlterTable::SetOptions {
+                    fillfactor: factor.unwrap_or(100),
+                    options: super::table::storage_parameters(&options),
+                });
             }
             AlterTableOperation::RenameTable {
                 table_name: ast::RenameTableNameKind::To(name),

@@ -5,7 +5,6 @@ use sqlparser::ast;
 
 use super::expr::strip_parens;
 use super::{Binder, Typed, error, ident, reject_if, unsupported};
-use crate::plan::expr::function::Arithmetic;
 use crate::plan::expr::{Expr, Function};
 use crate::plan::query::{SubPlan, SubqueryKind};
 use crate::plan::types::Type;
@@ -61,7 +60,20 @@ impl Binder<'_> {
         {
             return self.qualified_column(&[name.clone(), field.clone()]);
         }
-        let mut whole = self.expr(root)?;
+        // In `t.column[i]`, the parser treats the column name as a field of `t`.
+        let (mut whole, chain) = match (root, chain) {
+            (
+                ast::Expr::Identifier(table),
+                [
+                    ast::AccessExpr::Dot(ast::Expr::Identifier(column)),
+                    rest @ ..,
+                ],
+            ) if self.find_table(&ident(table)).is_some() => (
+                self.qualified_column(&[table.clone(), column.clone()])?,
+                rest,
+            ),
+            _ => (self.expr(root)?, chain),
+        };
         // `TG_ARGV` is indexed from 0, unlike all other arrays.
         let from_zero =
             matches!(strip_parens(root), ast::Expr::Identifier(name) if ident(name) == "tg_argv");
@@ -100,6 +112,8 @@ impl Binder<'_> {
             };
             return Ok(Typed::new(expr, Type::Jsonb, at));
         }
+        let (array, is_vector) = super::system::as_array(array);
+        let from_zero = from_zero || is_vector;
         let Type::Array(element) = array.ty else {
             return error(
                 "42804",
@@ -123,8 +137,11 @@ impl Binder<'_> {
                         None => Expr::Const(Value::Int(open.into())),
                         Some(bound) => {
                             let bound = self.expr(bound)?;
-                            self.require_type(bound, Type::Int4, "array subscript")?
-                                .expr
+                            let bound = self.require_type(bound, Type::Int4, "array subscript")?;
+                            match from_zero {
+                                true => super::system::offset(bound.expr, 1),
+                                false => bound.expr,
+                            }
                         }
                     });
                 }
@@ -137,10 +154,7 @@ impl Binder<'_> {
         let index = self.require_type(index, Type::Int4, "array subscript")?;
         let index = match from_zero {
             false => index.expr,
-            true => Expr::Call {
-                function: Function::Arithmetic(Arithmetic::Add, Type::Int4),
-                args: vec![index.expr, Expr::Const(Value::Int(1))],
-            },
+            true => super::system::offset(index.expr, 1),
         };
         let expr = Expr::Call {
             function: Function::ArrayElement,

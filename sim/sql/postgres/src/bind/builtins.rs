@@ -60,8 +60,13 @@ pub(super) fn has_operator(symbol: &str, types: [Type; 2]) -> bool {
 }
 
 /// Returns whether the server has a built-in type of this name.
-pub(super) fn has_type(schema: Option<&str>, name: &str) -> bool {
+pub(crate) fn has_type(schema: Option<&str>, name: &str) -> bool {
     signatures(TYPES, schema.unwrap_or("pg_catalog")).any(|line| line == name)
+}
+
+/// Returns whether the server has any function with this name.
+pub(crate) fn has_function_named(name: &str) -> bool {
+    signatures(FUNCTIONS, name).next().is_some()
 }
 
 /// Returns the remainder of each line of `list` that starts with `name`.

@@ -16,8 +16,8 @@ use super::{
 use crate::parse::tokens::start_of;
 use crate::plan::expr::{Compare, Expr, Function, HostFunction};
 use crate::plan::query::SubqueryKind;
-use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
+use crate::plan::types::{RegKind, Type};
 
 /// A destructured function call.
 pub(super) struct Call<'a> {
@@ -274,6 +274,9 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<Typed, DbError> {
         let is_plain = schema.is_none();
+        if is_plain && let Some(typed) = self.catalog_call(name, &args, at)? {
+            return Ok(typed);
+        }
         if is_plain && let Some(typed) = self.polymorphic_call(name, &args, at)? {
             return Ok(typed);
         }
@@ -418,7 +421,11 @@ impl Binder<'_> {
         };
         let typed = self.expr(arg)?;
         let name = self.type_name(typed.ty);
-        Ok(constant(Value::text(name), Type::Text, call.at))
+        Ok(constant(
+            Value::text(name),
+            Type::Reg(RegKind::Type),
+            call.at,
+        ))
     }
 
     /// Binds `make_interval` with named arguments, such as `make_interval(mins => 5)`.
@@ -486,7 +493,7 @@ impl Binder<'_> {
     }
 
     /// Resolves a polymorphic function, whose types follow from its arguments.
-    fn polymorphic_call(
+    pub(super) fn polymorphic_call(
         &mut self,
         name: &str,
         args: &[Typed],

@@ -147,6 +147,13 @@ impl Binder<'_> {
         use Type::{Char, Name, Oid, RegClass, Text, Unknown, Varchar};
         let function = match (typed.ty, target) {
             (Text | Varchar | Char | Name | Unknown, RegClass) => {
+                if let Expr::Const(Value::Text(name)) = &typed.expr
+                    && let Ok(oid) = name.parse::<u32>()
+                {
+                    let function = HostFunction::RelationName;
+                    let args = vec![Expr::Const(Value::Int(oid.into()))];
+                    return Ok(Some(Expr::Host { function, args }));
+                }
                 if let Expr::Const(Value::Text(name)) = &typed.expr {
                     return self.relation_constant(name, typed.at).map(Some);
                 }
@@ -154,7 +161,7 @@ impl Binder<'_> {
             }
             (Oid | Type::Int2 | Type::Int4 | Type::Int8, RegClass) => HostFunction::RelationName,
             (RegClass, Oid | Type::Int4 | Type::Int8) => HostFunction::RelationOid,
-            _ => return Ok(None),
+            _ => return self.catalog_cast(typed, target),
         };
         Ok(Some(Expr::Host {
             function,
@@ -173,7 +180,7 @@ impl Binder<'_> {
             || self.catalog.sequence(schema, &folded).is_some()
             || self.catalog.index(schema, &folded).is_some();
         if !found {
-            return error("42P01", format!("relation \"{name}\" does not exist"), at);
+            return Err(super::undefined_relation(schema, &folded).at(at));
         }
         let display_name = qualified::regclass_name(self.catalog, schema, &folded);
         Ok(Expr::Const(Value::text(display_name)))

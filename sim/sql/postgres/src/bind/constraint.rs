@@ -110,6 +110,7 @@ impl Binder<'_> {
             None => self.choose_name(new, &base),
         };
         new.table.indexes.push(Index {
+            options: Vec::new(),
             id: RelationId(0),
             name: name.into(),
             method: IndexMethod::BTree,

@@ -7,7 +7,7 @@ use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInf
 
 use super::{Binder, error, ident, unsupported};
 use crate::plan::catalog::Relation;
-use crate::plan::types::{DeclaredType, Modifier, Type, range};
+use crate::plan::types::{DeclaredType, Modifier, RegKind, Type, range};
 
 /// The modeled array types. An array's element type must have a `'static` lifetime.
 const ARRAY_TYPES: [(&Type, Type); 21] = [
@@ -193,13 +193,18 @@ impl Binder<'_> {
             "interval" => Type::Interval,
             "bit" => Type::Bit,
             "char" => Type::InternalChar,
+            "regtype" => Type::Reg(RegKind::Type),
+            "regnamespace" => Type::Reg(RegKind::Namespace),
+            "regproc" => Type::Reg(RegKind::Proc),
+            "regprocedure" => Type::Reg(RegKind::Procedure),
+            "regrole" => Type::Reg(RegKind::Role),
             "int2vector" => Type::Vector(&Type::Int2),
             "oidvector" => Type::Vector(&Type::Oid),
             "serial" | "bigserial" | "smallserial" | "serial4" | "serial8" | "serial2" => {
                 return error("42704", format!("type \"{name}\" does not exist"), at);
             }
-            "money" | "inet" | "cidr" | "macaddr" | "varbit" | "timetz" | "xml" | "regproc"
-            | "regtype" | "numrange" | "tsvector" | "point" => {
+            "money" | "inet" | "cidr" | "macaddr" | "varbit" | "timetz" | "xml" | "numrange"
+            | "tsvector" | "point" => {
                 return unsupported(format!("the type {name}"), at);
             }
             _ if let Some((_, element)) = range::ELEMENTS.iter().find(|(of, _)| *of == name) => {

@@ -126,8 +126,8 @@ impl Binder<'_> {
                 object_type,
                 object_name,
                 if_exists: false,
-                ..
-            } => self.comment(*object_type, object_name),
+                comment,
+            } => self.comment(*object_type, object_name, comment.as_deref()),
             ast::Statement::Truncate(truncate) => self.truncate(truncate),
             other => {
                 let text = other.to_string();
@@ -142,6 +142,7 @@ impl Binder<'_> {
         &mut self,
         kind: ast::CommentObject,
         name: &ast::ObjectName,
+        text: Option<&str>,
     ) -> Result<BoundStatement, DbError> {
         let at = self.begin;
         let mut name = name.clone();
@@ -156,17 +157,31 @@ impl Binder<'_> {
             _ => self.existing_table(&name)?,
         };
         self.lock_definition(&table, TableLockMode::ShareUpdateExclusive);
-        if let Some(column) = column.as_ref().and_then(|c| c.as_ident()).map(ident)
-            && !table.is_unmodeled()
-            && table.column(&column).is_none()
-        {
+        let column = column.as_ref().and_then(|c| c.as_ident()).map(ident);
+        let number = column
+            .as_ref()
+            .map_or(Some(0), |c| Some(table.column(c)? + 1));
+        let Some(number) = number else {
+            if table.is_unmodeled() {
+                let (relation, mode) = (table.id, TableLockMode::ShareUpdateExclusive);
+                return Ok(bound_ddl(Ddl::Lock { relation, mode }, "COMMENT"));
+            }
+            let column = column.unwrap_or_default();
             let message = format!(
                 "column \"{column}\" of relation \"{}\" does not exist",
                 table.name
             );
             return Err(DbError::postgres("42703", message));
-        }
-        Ok(bound_ddl(Ddl::Comment { table }, "COMMENT"))
+        };
+        let text = text.filter(|text| !text.is_empty()).map(Into::into);
+        Ok(bound_ddl(
+            Ddl::Comment {
+                table,
+                number,
+                text,
+            },
+            "COMMENT",
+        ))
     }
 
     /// Builds a sequence from its options.

@@ -10,11 +10,11 @@ use super::expr::{strip_parens, symbol};
 use super::names::{ExprContext, Level};
 use super::{Binder, Typed};
 use crate::plan::catalog::Table;
-use crate::plan::deparsed::{Deparsed, Piece, referenced_columns};
+use crate::plan::deparsed::{Deparsed, Piece, constant_text, referenced_columns};
 use crate::plan::expr::Expr;
 use crate::plan::qualified::{PUBLIC, full_name, quote_identifier};
 use crate::plan::types::coerce::{Category, Context, category, common_type};
-use crate::plan::types::{DeclaredType, Type, output};
+use crate::plan::types::{DeclaredType, Type};
 
 /// The kind of a node, which determines where pretty printing needs parentheses (`isSimpleNode`).
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -94,23 +94,11 @@ impl Node {
 
 /// Formats a constant (`get_const_expr`).
 fn constant(value: &Value, declared: DeclaredType) -> Vec<Piece> {
-    let label = [text("::"), Piece::Type(declared)];
-    if value.is_null() {
-        return [&[text("NULL")], &label[..]].concat();
-    }
-    let printed = output::text(value, declared.ty);
-    let is_unsigned = printed.starts_with(|c: char| c.is_ascii_digit());
-    match (declared.ty, value) {
-        (_, Value::Bool(b)) => vec![text(b.to_string())],
-        (Type::Int4, _) if is_unsigned => vec![text(printed)],
-        (Type::Numeric, _) if is_unsigned && printed.contains('.') => match declared.modifier {
-            None => vec![text(printed)],
-            Some(_) => [&[text(printed)], &label[..]].concat(),
-        },
-        _ => {
-            let quoted = format!("'{}'", printed.replace('\'', "''"));
-            [&[text(quoted)], &label[..]].concat()
-        }
+    let printed = constant_text(value, declared.ty);
+    let is_typed = printed.starts_with('\'') || value.is_null() || declared.modifier.is_some();
+    match is_typed {
+        true => vec![text(printed), text("::"), Piece::Type(declared)],
+        false => vec![text(printed)],
     }
 }
 

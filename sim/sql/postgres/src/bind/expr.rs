@@ -205,8 +205,10 @@ impl Binder<'_> {
         negated: bool,
         at: usize,
     ) -> Result<Typed, DbError> {
-        let plan = self.subplan(subquery, SubqueryKind::Exists)?;
-        let exists = Expr::Exists(Box::new(plan));
+        let outer = std::mem::replace(&mut self.exists_depth, self.levels.len() + 1);
+        let plan = self.subplan(subquery, SubqueryKind::Exists);
+        self.exists_depth = outer;
+        let exists = Expr::Exists(Box::new(plan?));
         let expr = if negated {
             Expr::Not(Box::new(exists))
         } else {
@@ -222,11 +224,9 @@ impl Binder<'_> {
         collation: &ast::ObjectName,
         at: usize,
     ) -> Result<Typed, DbError> {
-        let name = collation.to_string();
-        let plain = matches!(
-            name.trim_matches('"'),
-            "C" | "POSIX" | "default" | "pg_catalog.\"C\""
-        );
+        let (schema, name) = self.split_name(collation, at)?;
+        let plain = matches!(schema.as_deref(), None | Some("pg_catalog"))
+            && matches!(&*name, "C" | "POSIX" | "default");
         reject_if(!plain, "collations other than C", at)?;
         self.expr(expr)
     }
@@ -375,6 +375,14 @@ impl Binder<'_> {
             let error_at = self.operator_offset(&[symbol], left, right);
             let (left, right) = (self.expr(left)?, self.expr(right)?);
             return self.operator(symbol, left, right, error_at);
+        }
+        if let BinaryOperator::PGCustomBinaryOperator(name) = op
+            && let [schema @ .., symbol] = &name[..]
+            && schema.iter().all(|s| s.eq_ignore_ascii_case("pg_catalog"))
+        {
+            let symbol = if symbol == "!=" { "<>" } else { symbol };
+            let (left, right) = (self.expr(left)?, self.expr(right)?);
+            return self.operator(symbol, left, right, at);
         }
         let Some(symbol) = symbol(op) else {
             return unsupported(format!("the operator {op}"), at);

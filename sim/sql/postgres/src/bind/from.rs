@@ -38,7 +38,7 @@ const SYSTEM_CATALOGS: &str = include_str!("system_catalogs.txt");
 
 /// Returns the error for a relation that was not found. A system catalog is reported as unsupported
 /// rather than missing.
-pub(super) fn undefined_relation(schema: Option<&str>, name: &str) -> DbError {
+pub fn undefined_relation(schema: Option<&str>, name: &str) -> DbError {
     let full = display_name(schema, name);
     // Unqualified names are also looked up in `pg_catalog`.
     let schema = schema.unwrap_or("pg_catalog");

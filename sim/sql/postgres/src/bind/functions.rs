@@ -17,6 +17,7 @@ const TEXT_ARRAY: Type = Type::Array(&Type::Text);
 pub(super) fn candidates(name: &str) -> Vec<Candidate> {
     let mut list = text_functions(name);
     list.extend(range_functions(name));
+    list.extend(super::system::candidates(name));
     if !list.is_empty() {
         return list;
     }

@@ -109,6 +109,7 @@ impl Binder<'_> {
             }
         };
         let index = Index {
+            options: with.iter().map(super::table::storage_parameter).collect(),
             id: RelationId(0),
             name: name.into(),
             method,

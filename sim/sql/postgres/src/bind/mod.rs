@@ -25,7 +25,7 @@ pub(crate) mod access;
 mod aggregate;
 mod alter;
 mod array;
-mod builtins;
+pub(crate) mod builtins;
 mod call;
 mod coerce;
 mod column;
@@ -63,6 +63,7 @@ mod row;
 mod schema;
 mod select;
 mod set_returning;
+mod system;
 mod table;
 mod table_function;
 mod trigger;
@@ -72,6 +73,7 @@ mod view;
 mod write;
 
 pub(crate) use datatype::array_of;
+pub use from::undefined_relation;
 pub use inherit::{column_map, descendants};
 use names::Level;
 pub use parameters::{
@@ -305,6 +307,8 @@ struct Binder<'c> {
     dependencies: RefCell<Vec<String>>,
     /// Whether the statement runs its query, as opposed to only defining a view.
     needs_rows: bool,
+    /// The nesting depth of the innermost `EXISTS` subquery, whose select list is never read.
+    exists_depth: usize,
 }
 
 /// Returns an `unsupported` error at byte offset `at`.
@@ -392,6 +396,7 @@ impl<'c> Binder<'c> {
             end: text.len(),
             dependencies: RefCell::default(),
             needs_rows: true,
+            exists_depth: 0,
         }
     }
 }
@@ -436,6 +441,9 @@ impl Binder<'_> {
             }
         }
         self.check_untyped_references()?;
+        if columns.iter().any(|column| column.ty == Type::NodeTree) {
+            return unsupported("the text of a pg_node_tree", self.begin);
+        }
         let mut params = self.params;
         for (i, ty) in params.iter_mut().enumerate() {
             if *ty == Type::Unknown {

@@ -169,7 +169,12 @@ impl Binder<'_> {
         if let Ok(common) = crate::plan::types::coerce::common_type(&types) {
             let mut items = Vec::with_capacity(list.len());
             for item in list {
-                items.push(self.require_type(item, common, "IN")?);
+                let item = self.require_type(item, common, "IN")?;
+                // Object identifiers are represented by name but compared by OID.
+                items.push(match common {
+                    Type::RegClass | Type::Reg(_) => self.require_type(item, Type::Oid, "IN")?,
+                    _ => item,
+                });
             }
             let array_at = items.first().map_or(at, |t| t.at);
             let probe = items.first().cloned().unwrap_or(left.clone());
@@ -265,7 +270,7 @@ impl Binder<'_> {
         }
         let error_at = self.operator_offset(&spellings(compare.symbol()), left, right);
         let left = self.expr(left)?;
-        let mut right = self.expr(right)?;
+        let mut right = super::system::as_array(self.expr(right)?).0;
         self.resolve_param_type(&mut right);
         if right.is_untyped() {
             // An untyped array becomes an array of the left operand's type.
@@ -361,6 +366,10 @@ impl Binder<'_> {
                 e if e == marker => {}
                 Expr::Cast { to, .. } => {
                     super::query::convert_column(&mut plan.query, i, to.into(), error_at, self)?;
+                }
+                Expr::Host { .. } if matches!(ty, Type::RegClass | Type::Reg(_)) => {
+                    let oid = Type::Oid.into();
+                    super::query::convert_column(&mut plan.query, i, oid, error_at, self)?;
                 }
                 _ => return unsupported("this comparison with a subquery", error_at),
             }

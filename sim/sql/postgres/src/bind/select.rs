@@ -13,9 +13,10 @@ use super::{
 use crate::parse::locks;
 use crate::parse::tokens::start_of;
 use crate::plan::cost::OrderKey;
-use crate::plan::expr::Expr;
+use crate::plan::expr::{Expr, SetFunction};
 use crate::plan::query::{
-    Body, Conjunct, Distinct, From, Grouping, OutputColumn, Query, Select, SortKey, Source,
+    Body, Conjunct, Distinct, From, Grouping, OutputColumn, Query, RangeKind, Select, SortKey,
+    Source,
 };
 use crate::plan::routine::{Returns, Routine};
 use crate::plan::types::coerce::Context;
@@ -126,7 +127,7 @@ impl Binder<'_> {
                 ty: t.ty,
             })
             .collect();
-        Ok(Query {
+        let mut query = Query {
             with: Vec::new(),
             body: Body::Select(Box::new(Select {
                 source,
@@ -142,7 +143,9 @@ impl Binder<'_> {
             with_ties: false,
             offset: None,
             locks,
-        })
+        };
+        super::system::restrict_catalogs(&mut query, &nullable);
+        Ok(query)
     }
 
     /// Binds a `WHERE` clause and splits it into conjuncts.
@@ -217,22 +220,47 @@ impl Binder<'_> {
             return self.expr(tree);
         }
         let at = start_offset(tree, self.begin);
-        if self.level().context != ExprContext::Targets || self.level().target_srf.is_some() {
+        if self.level().context != ExprContext::Targets {
             return unsupported("this set-returning function in a select list", at);
         }
         let ast::FunctionArguments::List(list) = &f.args else {
             return unsupported("this call", at);
         };
-        let index = self.level().range.len();
+        // The entry of an earlier set-returning function is the last one.
+        let level = self.level();
+        let earlier = level.target_srf.and_then(|_| level.range.pop());
+        level.declared.truncate(level.range.len());
+        let index = level.range.len();
         self.function_item(&f.name, &list.args, false, None, at)?;
         self.level().target_srf = Some(index);
-        let ty = self.level().range[index].columns[0].ty;
+        let entry = &mut self.level().range[index];
+        if let Some(earlier) = earlier {
+            // Several sets advance in lockstep, like the arguments of one `unnest`.
+            let (
+                RangeKind::Function {
+                    function: SetFunction::Unnest,
+                    args: first,
+                    ..
+                },
+                RangeKind::Function {
+                    function: SetFunction::Unnest,
+                    args,
+                    ..
+                },
+            ) = (earlier.kind, &mut entry.kind)
+            else {
+                return unsupported("these set-returning functions in one select list", at);
+            };
+            args.splice(..0, first);
+            entry.columns.splice(..0, earlier.columns);
+        }
+        let column = entry.columns.len() - 1;
         let expr = Expr::Column {
             level: 0,
             entry: index as u32,
-            column: 0,
+            column: column as u32,
         };
-        Ok(Typed::new(expr, ty, at))
+        Ok(Typed::new(expr, entry.columns[column].ty, at))
     }
 
     /// Binds `RETURNING`, which is a select list without aggregates.
@@ -253,6 +281,7 @@ impl Binder<'_> {
     }
 
     fn star(&mut self, targets: &mut Targets, at: usize) -> Result<(), DbError> {
+        let is_read = self.exists_depth != self.levels.len();
         let level = self.level();
         if level.names.tables.is_empty() {
             return error(
@@ -265,7 +294,7 @@ impl Binder<'_> {
             .range
             .iter()
             .filter_map(super::names::partial_catalog_name)
-            .next()
+            .find(|_| is_read)
         {
             return unsupported(format!("all columns of {catalog}"), at);
         }
@@ -320,9 +349,12 @@ impl Binder<'_> {
         };
         let level = &self.levels[index];
         let found = level.range[entry].clone();
+        if let Some(catalog) = super::names::partial_catalog_name(&found) {
+            return unsupported(format!("all columns of {catalog}"), at);
+        }
         let declared = level.declared[entry].clone();
         let dropped = |i: usize| match &found.kind {
-            crate::plan::query::RangeKind::Table(t) => t.columns[i].dropped,
+            RangeKind::Table(t) => t.columns[i].dropped,
             _ => false,
         };
         for (i, column) in found
@@ -359,6 +391,9 @@ impl Binder<'_> {
                 self.check_consistent(typed, expected.get(i).map_or(Type::Text, |d| d.ty))?;
             }
             self.resolve_param_type(typed);
+            if super::system::is_converted_vector(&typed.expr) {
+                return unsupported("an array whose subscripts start at 0", typed.at);
+            }
             if !typed.is_untyped() {
                 continue;
             }

@@ -14,6 +14,8 @@ pub(super) fn returns_scalar_set(name: &str) -> bool {
     matches!(
         name,
         "generate_series"
+            | "generate_subscripts"
+            | "pg_partition_ancestors"
             | "unnest"
             | "jsonb_array_elements"
             | "jsonb_array_elements_text"
@@ -29,7 +31,7 @@ pub(super) fn returns_set(name: &str) -> bool {
     returns_scalar_set(name)
         || matches!(
             name,
-            "generate_subscripts"
+            "pg_options_to_table"
                 | "regexp_split_to_table"
                 | "regexp_matches"
                 | "string_to_table"

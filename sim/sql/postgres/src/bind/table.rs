@@ -98,6 +98,8 @@ impl Binder<'_> {
                 Some(ast::OnCommit::Drop) => OnCommit::Drop,
             },
             fillfactor: fill_factor(&create.table_options, at)?,
+            options: storage_parameters(&create.table_options),
+            is_unlogged: create.unlogged,
             ..Table::named(&name)
         });
         // Each session would see only its own temporary children, which is not modeled.
@@ -291,6 +293,7 @@ impl Binder<'_> {
                 }
                 ColumnOption::Collation(collation) => {
                     let name = last_ident(collation);
+                    new.table.columns[index].collation = Some(name.as_str().into());
                     if !matches!(name.as_str(), "C" | "POSIX" | "default" | "ucs_basic") {
                         make_opaque(
                             &mut new.table.columns[index],
@@ -540,6 +543,7 @@ pub(super) fn bare_column(name: &str, declared: DeclaredType) -> Column {
         not_null: false,
         default: None,
         generated: None,
+        collation: None,
         deparsed: Default::default(),
         is_virtual: false,
         sequence: None,
@@ -591,6 +595,22 @@ pub(super) fn fill_factor(
         }
     }
     Ok(factor)
+}
+
+/// Formats storage parameters as `pg_class.reloptions` lists them.
+pub(super) fn storage_parameters(options: &ast::CreateTableOptions) -> Vec<Arc<str>> {
+    let ast::CreateTableOptions::With(list) = options else {
+        return Vec::new();
+    };
+    let own = list.iter().map(storage_parameter);
+    own.filter(|text| !text.starts_with("toast.")).collect()
+}
+
+/// Formats one storage parameter as `name=value`.
+pub(super) fn storage_parameter(parameter: &impl ToString) -> Arc<str> {
+    let text = parameter.to_string().to_ascii_lowercase();
+    let (name, value) = text.split_once('=').unwrap_or((&text, "true"));
+    format!("{}={}", name.trim(), value.trim().trim_matches('\'')).into()
 }
 
 pub(super) fn last_ident(name: &ast::ObjectName) -> String {

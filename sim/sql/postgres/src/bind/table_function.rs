@@ -65,6 +65,9 @@ impl Binder<'_> {
         } else {
             ""
         };
+        if let Some(item) = self.catalog_rows(builtin_name, &bound, ordinality, alias, at)? {
+            return Ok(item);
+        }
         match builtin_name {
             "generate_series" => self.series(bound, ordinality, alias, at),
             "pgrowlocks" if self.catalog.extension("pgrowlocks") && bound.len() == 1 => {
@@ -198,7 +201,8 @@ impl Binder<'_> {
     ) -> Result<FromItem, DbError> {
         let mut args = Vec::with_capacity(arrays.len());
         let mut elements = Vec::with_capacity(arrays.len());
-        for mut array in arrays {
+        for array in arrays {
+            let mut array = super::system::as_array(array).0;
             self.resolve_param_type(&mut array);
             let Type::Array(element) = array.ty else {
                 return error(
@@ -369,7 +373,7 @@ impl Binder<'_> {
         clippy::too_many_arguments,
         reason = "these are the parts of a function call in FROM"
     )]
-    fn set_item(
+    pub(super) fn set_item(
         &mut self,
         name: &str,
         function: SetFunction,

@@ -3,6 +3,7 @@
 //! An unqualified name is resolved using the session's search path.
 
 use rowlock_model::PostgresVersion;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -39,6 +40,8 @@ pub struct Column {
     /// `GENERATED ALWAYS AS (..) STORED`: computed from the new row at range-table index 0, after
     /// defaults and before checks.
     pub generated: Option<Expr>,
+    /// The collation that the column was declared with.
+    pub collation: Option<Arc<str>>,
     /// The text of `default` or `generated`.
     pub deparsed: Deparsed,
     /// Whether the generated column is `VIRTUAL`. The server computes it on reading. The simulator
@@ -215,6 +218,8 @@ pub struct Index {
     /// The number of entries when the index was built, if any. The planner derives the tuple
     /// density from it.
     pub entries_at_build: Option<usize>,
+    /// The storage parameters, as `name=value`.
+    pub options: Vec<Arc<str>>,
     /// The text of `predicate`.
     pub deparsed: Deparsed,
 }
@@ -380,6 +385,12 @@ pub struct Table {
     pub foreign_keys: Vec<ForeignKey>,
     /// `fillfactor`, if given.
     pub fillfactor: Option<u32>,
+    /// All storage parameters, as `name=value`.
+    pub options: Vec<Arc<str>>,
+    /// `UNLOGGED`, which matters only to the system catalogs, because the server never crashes.
+    pub is_unlogged: bool,
+    /// The comments, by attribute number. Number 0 is the table itself.
+    pub comments: BTreeMap<usize, Arc<str>>,
     /// The statistics known to the planner. They are set by `ANALYZE` and `VACUUM`, and when an
     /// index is built on a non-empty table.
     pub stats: Option<TableStats>,
@@ -436,6 +447,9 @@ impl Table {
             exclusions: Vec::new(),
             foreign_keys: Vec::new(),
             fillfactor: None,
+            options: Vec::new(),
+            is_unlogged: false,
+            comments: BTreeMap::new(),
             stats: None,
             triggers: Vec::new(),
             parents: Vec::new(),
@@ -489,7 +503,7 @@ impl Table {
 }
 
 /// The columns of a system view that the engine computes, such as `pg_locks`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct VirtualTable {
     /// The view name.
     pub name: Arc<str>,
@@ -497,6 +511,11 @@ pub struct VirtualTable {
     pub columns: Vec<(Arc<str>, Type)>,
     /// Whether the server has further columns that are not modeled.
     pub is_partial: bool,
+    /// The columns that the query does not read, as a bit set. They need not be computed.
+    pub unused: u64,
+    /// Conditions over the row at range-table index 0, each with the set of columns that it reads.
+    /// The query discards the rows that fail one, so they need not be produced.
+    pub filter: Vec<(Expr, u64)>,
 }
 
 /// A sequence.
@@ -628,6 +647,11 @@ pub trait Catalog {
     /// Returns all tables and views, in creation order.
     fn all_tables(&self) -> Vec<Arc<Table>> {
         Vec::new()
+    }
+
+    /// Returns all domains, in creation order.
+    fn domains(&self) -> &[Arc<Domain>] {
+        &[]
     }
 
     /// Returns the domain with this name.

@@ -77,8 +77,12 @@ pub enum Ddl {
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
     },
-    /// `COMMENT ON` a table or one of its columns. The comment cannot be read back.
+    /// `COMMENT ON` a table or one of its columns.
     Comment {
+        /// The attribute number of the column, or 0 for the table.
+        number: usize,
+        /// The comment, or `None` to remove it.
+        text: Option<Arc<str>>,
         /// The table.
         table: Arc<Table>,
     },
@@ -350,7 +354,12 @@ pub enum AlterTable {
         to: Arc<str>,
     },
     /// `SET (..)` on a table, with the resulting fill factor.
-    SetFillFactor(u32),
+    SetOptions {
+        /// The new `fillfactor`.
+        fillfactor: u32,
+        /// The parameters that are set, as `name=value`.
+        options: Vec<Arc<str>>,
+    },
     /// `RENAME COLUMN`.
     RenameColumn {
         /// The column's position.

@@ -8,9 +8,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use rowlock_model::Value;
+
 use super::catalog::Catalog;
 use super::expr::Expr;
-use super::types::DeclaredType;
+use super::types::{DeclaredType, Type, output};
 use super::{oid, walk};
 
 /// A piece of the text of an expression.
@@ -83,6 +85,21 @@ impl fmt::Debug for Deparsed {
             }
         }
         Ok(())
+    }
+}
+
+/// Formats a constant without its type, as a partition bound shows it.
+pub fn constant_text(value: &Value, ty: Type) -> String {
+    if value.is_null() {
+        return "NULL".to_owned();
+    }
+    let printed = output::text(value, ty);
+    let is_unsigned = printed.starts_with(|c: char| c.is_ascii_digit());
+    match (ty, value) {
+        (_, Value::Bool(b)) => b.to_string(),
+        (Type::Int4, _) if is_unsigned => printed,
+        (Type::Numeric, _) if is_unsigned && printed.contains('.') => printed,
+        _ => format!("'{}'", printed.replace('\'', "''")),
     }
 }
 

@@ -34,6 +34,7 @@ pub mod walk;
 pub mod write;
 
 pub(crate) use crate::bind::STAR;
+pub use crate::bind::undefined_relation;
 pub use crate::bind::variables;
 pub use crate::bind::{
     argument_type, bind_argument, bind_prepared, convert_argument, repeat_values,

@@ -6,15 +6,19 @@
 
 use std::sync::LazyLock;
 
-use super::catalog::{Catalog, Relation, RelationId};
+use super::catalog::{Catalog, Domain, Relation, RelationId};
 use super::qualified::{self, full_name, quote_identifier};
 use super::types::{DeclaredType, EnumId, Modifier, Type};
+use super::unmodeled::ObjectKind;
 
 /// The first OID of user-defined objects (`FirstNormalObjectId`).
 pub const FIRST_NORMAL: u32 = 16_384;
 
 /// The number of low bits of a derived OID that hold the OID of its owner.
 const OWNER_BITS: u32 = 18;
+
+/// The highest OID that is not derived.
+const LAST_STORED: u32 = (1 << OWNER_BITS) - 1;
 
 /// The number of derived OIDs per owner. All of them fit in a signed 32-bit integer.
 pub const SLOTS: u32 = 1 << (31 - OWNER_BITS);
@@ -44,7 +48,7 @@ pub fn derived(owner: u32, slot: u32) -> u32 {
 
 /// Splits an OID into its owner and its slot. The slot of a stored OID is 0.
 pub fn split(oid: u32) -> (u32, u32) {
-    (oid & ((1 << OWNER_BITS) - 1), oid >> OWNER_BITS)
+    (oid & LAST_STORED, oid >> OWNER_BITS)
 }
 
 /// Returns the OID of a relation's row type (`pg_class.reltype`).
@@ -162,6 +166,27 @@ pub fn of_type(ty: Type, catalog: &dyn Catalog) -> u32 {
     }
 }
 
+/// Returns the OID of a domain. Domains count down from the highest OID that can be stored.
+pub fn of_domain(domain: &Domain, catalog: &dyn Catalog) -> u32 {
+    let mut domains = catalog.domains().iter();
+    let position = domains.position(|d| d.name == domain.name && d.schema == domain.schema);
+    position.map_or(0, |position| LAST_STORED - position as u32)
+}
+
+/// Returns whether a type that [`find_type`] does not find may nevertheless exist on the server.
+pub fn may_be_unmodeled_type(schema: Option<&str>, name: &str, catalog: &dyn Catalog) -> bool {
+    // The main type of an extension usually has the extension's name.
+    let mut objects = catalog.unmodeled().iter();
+    objects.any(|o| matches!(o.kind, ObjectKind::Type | ObjectKind::Extension) && &*o.name == name)
+        || catalog.extension(name)
+        || crate::bind::builtins::has_type(schema, name)
+}
+
+/// Returns whether the server has a built-in function with this name.
+pub fn is_builtin_function(name: &str) -> bool {
+    crate::bind::builtins::has_function_named(name)
+}
+
 /// Returns the type with this OID, or `None` if there is none or it is not modeled.
 pub fn to_type(oid: u32, catalog: &dyn Catalog) -> Option<Type> {
     if let Some(element) = array_element(oid, catalog) {
@@ -216,6 +241,9 @@ pub fn format_type(oid: u32, modifier: Option<i32>, catalog: &dyn Catalog) -> Op
     }
     let (schema, name) = match split(oid) {
         _ if oid < FIRST_NORMAL => return Some(format_builtin(builtin(oid)?, modifier)),
+        (id, 0) if let Some(domain) = catalog.domains().get((LAST_STORED - id) as usize) => {
+            (domain.schema.clone(), domain.name.clone())
+        }
         (id, 0) => {
             let ty = catalog.enum_by_id(EnumId(id))?;
             (ty.schema.clone(), ty.name.clone())
@@ -269,6 +297,9 @@ pub fn find_type(schema: Option<&str>, name: &str, catalog: &dyn Catalog) -> Opt
     }
     if let Some(ty) = catalog.enum_type(schema, name) {
         return Some(ty.id.0);
+    }
+    if let Some(domain) = catalog.domain(schema, name) {
+        return Some(of_domain(&domain, catalog));
     }
     if let Some(Relation::Table(table)) = catalog.relation(schema, name) {
         return Some(row_type(table.id));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
+use super::catalog::CatalogFunction;
 use super::compare::{compare, compare_fields, is_not_distinct, order};
 use super::{Compare, Comparison, Expr, Host, HostFunction, Scope};
 use crate::plan::query::SubPlan;
@@ -141,7 +142,12 @@ pub fn eval<'a, H: Host + ?Sized>(
             for arg in args {
                 values.push(eval(arg, scope, host)?.into_owned());
             }
-            let strict = !matches!(function, HostFunction::SetConfig | HostFunction::Notify);
+            let strict = !matches!(
+                function,
+                HostFunction::SetConfig
+                    | HostFunction::Notify
+                    | HostFunction::Catalog(CatalogFunction::FormatType)
+            );
             if strict && values.iter().any(Value::is_null) {
                 return Ok(Cow::Borrowed(&NULL));
             }

@@ -15,6 +15,7 @@ use crate::plan::types::composite::RowType;
 use crate::plan::types::{Modifier, Type};
 
 pub mod aggregate;
+pub mod catalog;
 pub mod compare;
 mod eval;
 mod format;
@@ -554,6 +555,8 @@ pub enum HostFunction {
     RelationName,
     /// `regclass::oid`.
     RelationOid,
+    /// A function that reads the system catalogs.
+    Catalog(catalog::CatalogFunction),
     /// `uuidv7()`.
     TimeOrderedUuid,
 }
@@ -600,6 +603,7 @@ impl HostFunction {
             | HostFunction::CurrentSchema
             | HostFunction::RelationByName
             | HostFunction::ToRegclass
+            | HostFunction::Catalog(_)
             | HostFunction::RelationName
             | HostFunction::RelationOid => Volatility::Stable,
             _ => Volatility::Volatile,

@@ -1,7 +1,7 @@
 //! Type coercion rules: the contents of `pg_cast` for the modeled types, and the type categories
 //! used to resolve ambiguous operators and functions.
 
-use super::Type;
+use super::{RegKind, Type};
 
 /// The contexts in which a cast can be applied, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,6 +136,9 @@ pub fn cast_context(from: Type, to: Type) -> Option<Context> {
         | (Json, Jsonb)
         | (Jsonb, Json) => Context::Assignment,
         (Int2 | Int4 | Int8 | Oid, Type::Reg(_)) | (Type::Reg(_), Oid) => Context::Implicit,
+        (Type::Reg(RegKind::Proc), Type::Reg(RegKind::Procedure))
+        | (Type::Reg(RegKind::Procedure), Type::Reg(RegKind::Proc)) => Context::Implicit,
+        (Type::Vector(_), Type::Array(Int2 | Int4 | Int8 | Oid)) => Context::Explicit,
         (Type::Reg(_), Int4 | Int8) => Context::Assignment,
         (Type::InternalChar, Text) => Context::Implicit,
         (Text | Varchar | Char, Type::InternalChar) => Context::Assignment,

@@ -1,0 +1,317 @@
+//! Binds what queries on the system catalogs use: catalog functions, object identifier types and
+//! the zero-based vector types.
+
+use std::sync::Arc;
+
+use rowlock_model::{DbError, Value};
+use sqlparser::ast;
+
+use super::from::FromItem;
+use super::operator::{Candidate, Implementation, candidate};
+use super::{Binder, Typed, unsupported};
+use crate::plan::catalog::VirtualTable;
+use crate::plan::expr::catalog::{CatalogFunction, ObjectClass};
+use crate::plan::expr::function::Arithmetic;
+use crate::plan::expr::{Expr, Function, HostFunction, SetFunction};
+use crate::plan::query::{Body, Query, RangeKind};
+use crate::plan::types::coerce::{Category, Context, category};
+use crate::plan::types::{RegKind, Type};
+use crate::plan::{oid, walk};
+
+const TEXT_ARRAY: Type = Type::Array(&Type::Text);
+
+fn call(function: CatalogFunction, args: Vec<Expr>) -> Expr {
+    let function = HostFunction::Catalog(function);
+    Expr::Host { function, args }
+}
+
+/// Returns the overloads of a catalog function.
+pub(super) fn candidates(name: &str) -> Vec<Candidate> {
+    use CatalogFunction as F;
+    use Type::{Bool, Int4, Int8, Name, NodeTree, Oid, RegClass, Text};
+    let lookup = |kind| (Type::Reg(kind), F::Lookup(kind));
+    let visible = |class| (Bool, F::IsVisible(class));
+    let privilege = |class| (Bool, F::HasPrivilege(class));
+    const BY_OID: &[&[Type]] = &[&[Oid]];
+    const PRETTY: &[&[Type]] = &[&[Oid], &[Oid, Bool]];
+    const INQUIRY: &[&[Type]] = &[
+        &[Text, Text],
+        &[Oid, Text],
+        &[Name, Text, Text],
+        &[Name, Oid, Text],
+    ];
+    let (signatures, (result, function)): (&[&[Type]], _) = match name {
+        "to_regtype" => (&[&[Text]], lookup(RegKind::Type)),
+        "to_regnamespace" => (&[&[Text]], lookup(RegKind::Namespace)),
+        "to_regproc" => (&[&[Text]], lookup(RegKind::Proc)),
+        "to_regprocedure" => (&[&[Text]], lookup(RegKind::Procedure)),
+        "to_regrole" => (&[&[Text]], lookup(RegKind::Role)),
+        "pg_table_is_visible" => (BY_OID, visible(ObjectClass::Relation)),
+        "pg_type_is_visible" => (BY_OID, visible(ObjectClass::Type)),
+        "pg_function_is_visible" => (BY_OID, visible(ObjectClass::Function)),
+        "pg_collation_is_visible" => (BY_OID, visible(ObjectClass::Collation)),
+        "format_type" => (&[&[Oid, Int4]], (Text, F::FormatType)),
+        "pg_get_expr" => (
+            &[&[NodeTree, Oid], &[NodeTree, Oid, Bool]],
+            (Text, F::Expression),
+        ),
+        "pg_get_indexdef" => (&[&[Oid], &[Oid, Int4, Bool]], (Text, F::IndexDefinition)),
+        "pg_get_constraintdef" => (PRETTY, (Text, F::ConstraintDefinition)),
+        "pg_get_triggerdef" => (PRETTY, (Text, F::TriggerDefinition)),
+        "pg_get_partkeydef" => (BY_OID, (Text, F::PartitionKeyDefinition)),
+        "pg_get_serial_sequence" => (&[&[Text, Text]], (Text, F::SerialSequence)),
+        "pg_get_userbyid" => (BY_OID, (Name, F::UserById)),
+        "pg_encoding_to_char" => (&[&[Int4]], (Name, F::EncodingName)),
+        "obj_description" => (&[&[Oid], &[Oid, Name]], (Text, F::ObjectDescription)),
+        "col_description" => (&[&[Oid, Int4]], (Text, F::ColumnDescription)),
+        "current_schemas" => (&[&[Bool]], (Type::Array(&Name), F::CurrentSchemas)),
+        "has_table_privilege" | "has_sequence_privilege" | "has_any_column_privilege" => {
+            (INQUIRY, privilege(ObjectClass::Relation))
+        }
+        "has_schema_privilege" => (INQUIRY, privilege(ObjectClass::Namespace)),
+        "has_database_privilege" => (INQUIRY, privilege(ObjectClass::Database)),
+        "pg_has_role" => (INQUIRY, privilege(ObjectClass::Role)),
+        "pg_get_viewdef" => (PRETTY, (Text, F::Unmodeled("pg_get_viewdef"))),
+        "pg_get_ruledef" => (PRETTY, (Text, F::Unmodeled("pg_get_ruledef"))),
+        "pg_get_functiondef" => (BY_OID, (Text, F::Unmodeled("pg_get_functiondef"))),
+        "pg_get_statisticsobjdef_columns" => (
+            BY_OID,
+            (Text, F::Unmodeled("pg_get_statisticsobjdef_columns")),
+        ),
+        "pg_relation_size" => (&[&[RegClass]], (Int8, F::Unmodeled("pg_relation_size"))),
+        _ => return Vec::new(),
+    };
+    let implementation = Implementation::Host(HostFunction::Catalog(function));
+    let overload = |args: &&[Type]| candidate(args, result, implementation);
+    signatures.iter().map(overload).collect()
+}
+
+/// Converts an `int2vector` or `oidvector` to an array, and leaves other values unchanged. Also
+/// returns whether the array's subscripts start at 0.
+pub(super) fn as_array(typed: Typed) -> (Typed, bool) {
+    match typed.ty {
+        Type::Vector(element) => {
+            let expr = call(CatalogFunction::VectorElements, vec![typed.expr]);
+            (Typed::new(expr, Type::Array(element), typed.at), true)
+        }
+        _ => {
+            let is_zero_based = is_converted_vector(&typed.expr);
+            (typed, is_zero_based)
+        }
+    }
+}
+
+/// Returns whether an expression is a vector that was cast to an array. Arrays have no lower bound
+/// of their own, so it must be used directly.
+pub(super) fn is_converted_vector(expr: &Expr) -> bool {
+    let conversion = HostFunction::Catalog(CatalogFunction::VectorElements);
+    matches!(expr, Expr::Host { function, .. } if *function == conversion)
+}
+
+/// Adds a constant to an integer expression.
+pub(super) fn offset(expr: Expr, by: i64) -> Expr {
+    Expr::Call {
+        function: Function::Arithmetic(Arithmetic::Add, Type::Int4),
+        args: vec![expr, Expr::Const(Value::Int(by))],
+    }
+}
+
+/// Records, for each system catalog in the range table of `query`, the columns that the query does
+/// not read and the conditions that it places on that catalog alone. `nullable` lists the entries on
+/// the nullable side of an outer join.
+pub(super) fn restrict_catalogs(query: &mut Query, nullable: &[usize]) {
+    let is_catalog = |kind: &RangeKind| matches!(kind, RangeKind::Virtual(_));
+    let count = match &query.body {
+        Body::Select(select) if select.source.range.iter().any(|e| is_catalog(&e.kind)) => {
+            select.source.range.len()
+        }
+        _ => return,
+    };
+    let mut used = vec![0_u64; count];
+    walk::query(query, 0, &mut |e, depth| {
+        if let Expr::Column {
+            level,
+            entry,
+            column,
+        } = *e
+            && level == depth
+        {
+            used[entry as usize] |= 1_u64.checked_shl(column).unwrap_or(0);
+        }
+        true
+    });
+    let Body::Select(select) = &mut query.body else {
+        return;
+    };
+    let source = &mut select.source;
+    for (at, entry) in source.range.iter_mut().enumerate() {
+        if let RangeKind::Virtual(view) = &mut entry.kind {
+            let own = source.filter.iter().filter(|c| c.uses == 1 << at);
+            let own = own.filter(|_| !nullable.contains(&at));
+            *view = Arc::new(VirtualTable {
+                unused: !used[at],
+                filter: own.filter_map(|c| row_condition(&c.expr)).collect(),
+                ..VirtualTable::clone(view)
+            });
+        }
+    }
+}
+
+/// Rewrites a condition on one entry to read entry 0, and returns it with the set of its columns.
+/// Returns `None` unless it depends only on the row, the parameters and the catalogs.
+fn row_condition(condition: &Expr) -> Option<(Expr, u64)> {
+    use HostFunction::{Catalog, CurrentSchema, RelationName, RelationOid, ToRegclass};
+    let (mut condition, mut columns, mut is_simple) = (condition.clone(), 0, true);
+    walk::expr(&mut condition, 0, &mut |e, _| {
+        match e {
+            Expr::Column {
+                level: 0,
+                entry,
+                column,
+            } => {
+                *entry = 0;
+                columns |= 1_u64.checked_shl(*column).unwrap_or(0);
+            }
+            Expr::Host {
+                function: Catalog(_) | CurrentSchema | RelationName | RelationOid | ToRegclass,
+                ..
+            } => {}
+            Expr::Column { .. }
+            | Expr::System { .. }
+            | Expr::Group { .. }
+            | Expr::Host { .. }
+            | Expr::Routine { .. }
+            | Expr::Subquery(_)
+            | Expr::ArraySubquery(_)
+            | Expr::Exists(_)
+            | Expr::AnyOfRows { .. } => is_simple = false,
+            _ => {}
+        }
+        is_simple
+    });
+    is_simple.then_some((condition, columns))
+}
+
+impl Binder<'_> {
+    /// Builds a cast that involves a type of the system catalogs other than `regclass`. Returns
+    /// `None` if the cast is an ordinary conversion.
+    pub(super) fn catalog_cast(
+        &self,
+        typed: &Typed,
+        target: Type,
+    ) -> Result<Option<Expr>, DbError> {
+        let is_text = matches!(category(typed.ty), Category::String | Category::Unknown);
+        let function = match (typed.ty, target) {
+            (from, to) if from == to => return Ok(None),
+            (Type::NodeTree, _) => return unsupported("the text of a pg_node_tree", typed.at),
+            (_, Type::Reg(kind)) if is_text => {
+                if let (Expr::Const(Value::Text(name)), RegKind::Type) = (&typed.expr, kind)
+                    && let Some(found) = oid::parse_type(name, self.catalog)
+                    && let Some(name) = oid::format_type(found, None, self.catalog)
+                {
+                    return Ok(Some(Expr::Const(Value::text(name))));
+                }
+                CatalogFunction::Input(kind)
+            }
+            (Type::Reg(kind), Type::Reg(to)) => {
+                let oid = call(CatalogFunction::ToOid(kind), vec![typed.expr.clone()]);
+                return Ok(Some(call(CatalogFunction::FromOid(to), vec![oid])));
+            }
+            (_, Type::Reg(kind)) => CatalogFunction::FromOid(kind),
+            (Type::Reg(kind), Type::Oid | Type::Int4 | Type::Int8) => CatalogFunction::ToOid(kind),
+            (Type::Vector(_), Type::Array(_)) => CatalogFunction::VectorElements,
+            _ => return Ok(None),
+        };
+        Ok(Some(call(function, vec![typed.expr.clone()])))
+    }
+
+    /// Binds an argument of type `regclass` and converts it to its OID.
+    fn relation_argument(&mut self, arg: &Typed, function: &str) -> Result<Expr, DbError> {
+        let relation = self.require_type(arg.clone(), Type::RegClass, function)?;
+        Ok(self.require_type(relation, Type::Oid, function)?.expr)
+    }
+
+    /// Binds a call of an array function on a vector, or of a catalog function whose arguments need
+    /// special treatment. Returns `None` for any other call.
+    pub(super) fn catalog_call(
+        &mut self,
+        name: &str,
+        args: &[Typed],
+        at: usize,
+    ) -> Result<Option<Typed>, DbError> {
+        if let ("pg_relation_is_publishable", [relation]) = (name, args) {
+            let args = vec![self.relation_argument(relation, name)?];
+            let expr = call(CatalogFunction::IsPublishable, args);
+            return Ok(Some(Typed::new(expr, Type::Bool, at)));
+        }
+        let is_vector = |a: &Typed| matches!(a.ty, Type::Vector(_)) || is_converted_vector(&a.expr);
+        let Some(first) = args.first().filter(|first| is_vector(first)) else {
+            return Ok(None);
+        };
+        let shift = match name {
+            "array_length" | "cardinality" | "array_to_string" => 0,
+            "array_upper" | "array_position" => -1,
+            _ if name.starts_with("array_") => {
+                return unsupported(format!("{name} of a vector"), at);
+            }
+            _ => return Ok(None),
+        };
+        let mut args = args.to_vec();
+        args[0] = as_array(first.clone()).0;
+        let bound = self.polymorphic_call(name, &args, at)?;
+        Ok(bound.map(|typed| match shift {
+            0 => typed,
+            _ => Typed::new(offset(typed.expr, shift), typed.ty, at),
+        }))
+    }
+
+    /// Binds a set-returning catalog function in `FROM`. Returns `None` for any other function.
+    pub(super) fn catalog_rows(
+        &mut self,
+        name: &str,
+        args: &[Typed],
+        ordinality: bool,
+        alias: Option<&ast::TableAlias>,
+        at: usize,
+    ) -> Result<Option<FromItem>, DbError> {
+        let item = match (name, args) {
+            ("generate_subscripts", [array, dimension]) => {
+                let (array, is_zero_based) = as_array(array.clone());
+                if !matches!(array.ty, Type::Array(_)) {
+                    return Ok(None);
+                }
+                let dimension = self.require_type(dimension.clone(), Type::Int4, name)?;
+                let first = u8::from(!is_zero_based);
+                let args = vec![array.expr, dimension.expr];
+                let args = vec![call(CatalogFunction::Subscripts { first }, args)];
+                let function = SetFunction::Unnest;
+                self.set_item(name, function, args, Type::Int4, ordinality, alias, at)
+            }
+            ("pg_partition_ancestors", [relation]) => {
+                let args = vec![self.relation_argument(relation, name)?];
+                let args = vec![call(CatalogFunction::PartitionAncestors, args)];
+                let (function, columns) = (SetFunction::Unnest, vec![("relid", Type::RegClass)]);
+                self.rows_item(name, function, args, columns, ordinality, alias, at)
+            }
+            ("pg_options_to_table", [options]) => {
+                let Some(options) = self.coerce(options.clone(), TEXT_ARRAY, Context::Implicit)?
+                else {
+                    return Ok(None);
+                };
+                let args = vec![call(CatalogFunction::Options, vec![options.expr])];
+                let columns = vec![("option_name", Type::Text), ("option_value", Type::Text)];
+                self.rows_item(
+                    name,
+                    SetFunction::Rows,
+                    args,
+                    columns,
+                    ordinality,
+                    alias,
+                    at,
+                )
+            }
+            _ => return Ok(None),
+        };
+        item.map(Some)
+    }
+}

@@ -1,0 +1,80 @@
+//! The functions that read the system catalogs (manual, "System Information Functions and
+//! Operators"). The server evaluates them.
+
+use crate::plan::types::RegKind;
+
+/// The kind of object that a catalog function inquires about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ObjectClass {
+    /// A table, view, index or sequence.
+    Relation,
+    /// A type.
+    Type,
+    /// A function.
+    Function,
+    /// A collation.
+    Collation,
+    /// A schema.
+    Namespace,
+    /// A database.
+    Database,
+    /// A role.
+    Role,
+}
+
+/// A function that reads the system catalogs. One that returns a set returns it as an array.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum CatalogFunction {
+    /// The cast from text to an object identifier type.
+    Input(RegKind),
+    /// `to_regtype` and its relatives, which return NULL for a missing object.
+    Lookup(RegKind),
+    /// The cast from `oid` to an object identifier type.
+    FromOid(RegKind),
+    /// The cast from an object identifier type to `oid`.
+    ToOid(RegKind),
+    /// The elements of an `int2vector` or `oidvector`, as an array.
+    VectorElements,
+    /// `generate_subscripts`.
+    Subscripts {
+        /// The subscript of the array's first element.
+        first: u8,
+    },
+    /// `pg_table_is_visible` and its relatives.
+    IsVisible(ObjectClass),
+    /// `format_type`, which is not strict.
+    FormatType,
+    /// `pg_get_expr`.
+    Expression,
+    /// `pg_get_indexdef`.
+    IndexDefinition,
+    /// `pg_get_constraintdef`.
+    ConstraintDefinition,
+    /// `pg_get_triggerdef`.
+    TriggerDefinition,
+    /// `pg_get_partkeydef`.
+    PartitionKeyDefinition,
+    /// `pg_partition_ancestors`, of an OID.
+    PartitionAncestors,
+    /// `pg_get_serial_sequence`.
+    SerialSequence,
+    /// `pg_get_userbyid`.
+    UserById,
+    /// `pg_encoding_to_char`.
+    EncodingName,
+    /// `obj_description`.
+    ObjectDescription,
+    /// `col_description`.
+    ColumnDescription,
+    /// `pg_relation_is_publishable`, of an OID.
+    IsPublishable,
+    /// `pg_options_to_table`.
+    Options,
+    /// `current_schemas`.
+    CurrentSchemas,
+    /// `has_table_privilege` and its relatives, and `pg_has_role`.
+    HasPrivilege(ObjectClass),
+    /// The named function, which is unsupported only if it is evaluated. Catalog queries call such
+    /// functions on kinds of objects that most databases do not have.
+    Unmodeled(&'static str),
+}
