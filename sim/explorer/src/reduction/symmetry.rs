@@ -90,13 +90,11 @@ impl CanonicalCache {
     }
 }
 
-/// Cached renamings that map one session to 1 and all others to 0. Their ids count down from the
-/// maximum.
+/// Cached renamings that map one session to 1 and all others to 0.
 #[derive(Clone, Debug, Default)]
 struct SingleSessionRenamings {
     /// Indexed by session, with the process that owned the session at the time.
     cache: Vec<Option<(u8, Renaming)>>,
-    count: u32,
 }
 
 impl SingleSessionRenamings {
@@ -107,8 +105,7 @@ impl SingleSessionRenamings {
         }
         let is_known = matches!(&self.cache[at], Some((of, _)) if usize::from(*of) == process);
         if !is_known {
-            let number = u32::MAX - self.count;
-            self.count += 1;
+            let number = global.next_renaming_number();
             self.cache[at] = Some((
                 process as u8,
                 global.single_session_renaming(process, server, number),
@@ -298,7 +295,7 @@ impl Symmetry {
             None => {
                 let number = self.permutations.len() as u32;
                 let mut renaming = global.server_renaming(&self.permutation);
-                renaming.number = number + 1;
+                renaming.number = global.next_renaming_number();
                 self.permutations.push((self.permutation.clone(), renaming));
                 self.ids.insert(self.permutation.clone(), number);
                 number
@@ -362,6 +359,13 @@ impl GlobalState {
             // Transaction histories are keyed by process.
             && !self.is_tracing()
             && self.monitors.iter().all(|monitor| monitor.is_symmetric())
+    }
+
+    /// Returns a number that no other renaming has. The server caches digests by this number and
+    /// keeps them from one search to the next, so numbering per search would mix them up.
+    fn next_renaming_number(&self) -> u32 {
+        self.renamings.set(self.renamings.get() + 1);
+        self.renamings.get()
     }
 
     /// Hashes a process's own state outside the server.

@@ -5,6 +5,7 @@
 //! in an undo log and updates a 128-bit sum of hashes, so backtracking is cheap and the fingerprint
 //! is maintained incrementally.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use rowlock_engine::database::{BoxedEngine, Mark, MemoMode, Progress, Request, Response};
@@ -262,6 +263,8 @@ pub(crate) struct GlobalState {
     pub(crate) found_preemption: bool,
     /// Whether a process identity has been observed, which rules out symmetry reduction.
     pub(crate) identity_observed: bool,
+    /// The number of renamings that symmetry reduction has created, over all searches.
+    pub(crate) renamings: Cell<u32>,
     /// Whether a process has read its clock and the server has been informed.
     pub(crate) clock_observed: bool,
     /// Whether to track footprints for [`GlobalState::take_footprint`].
@@ -405,6 +408,7 @@ impl GlobalState {
             contention: Contention::default(),
             found_preemption: false,
             identity_observed: false,
+            renamings: Cell::new(0),
             clock_observed: false,
             tracks_footprints: false,
             memo_mode: MemoMode::Off,
