@@ -252,10 +252,10 @@ fn hide_port(text: &str, port: u16) -> String {
 
 /// A statement that names a savepoint or a cursor, and the name.
 static LOCAL_OBJECT: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern = r#"(?xi)^(\s*(?:
+    let pattern = r#"(?xi-u)^(\s*(?:
           (?:RELEASE|ROLLBACK\s+TO)(?:\s+SAVEPOINT)? | SAVEPOINT | DECLARE | CLOSE
         | (?:FETCH|MOVE)\s+(?:\w+\s+){0,2}(?:FROM|IN)
-        )\s+)("[^"]*[[:xdigit:]]{6}[^"]*"|\w*[[:xdigit:]]{6}\w*)"#;
+        )\s+)("[\w-]*[[:xdigit:]]{6}[\w-]*"|\w*[[:xdigit:]]{6}\w*)"#;
     Regex::new(pattern).expect("the pattern is valid")
 });
 

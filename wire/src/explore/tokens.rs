@@ -142,6 +142,11 @@ pub(super) trait Tokens: Sized {
 
 impl Tokens for Arc<str> {
     fn map_tokens(&self, replace: Replace<'_>) -> Arc<str> {
+        // Every token has four hexadecimal digits in a row, and most SQL does not.
+        let mut runs = self.split(|c: char| !c.is_ascii_hexdigit());
+        if runs.all(|run| run.len() < 4) {
+            return Arc::clone(self);
+        }
         let replaced = PATTERN.replace_all(self, |found: &Captures<'_>| {
             let changed =
                 parse_token(found).and_then(|old| Some(replace(old)).filter(|new| *new != old));
