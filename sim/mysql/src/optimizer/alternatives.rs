@@ -372,7 +372,7 @@ impl PathChooser<'_> {
         }
         let sorts_by_clustered_index = self.reads && ordered.contains(&0);
         let scans = match &paths[..] {
-            [] => self.may_sort_whole_table(&ordered),
+            [] => self.may_merge_indexes() || self.may_sort_whole_table(&ordered),
             _ if sorts_by_clustered_index && self.server == Server::MariaDb118 && can_switch => {
                 true
             }
@@ -386,6 +386,12 @@ impl PathChooser<'_> {
         }
         hints.dedup();
         hints
+    }
+
+    /// Returns whether the table may be read by an index merge, which the server gives up if its
+    /// branches match most of the rows.
+    fn may_merge_indexes(&self) -> bool {
+        self.switch.merges_indexes() && self.range.conditions.iter().any(|c| c.op == KeyOp::Union)
     }
 
     /// Returns whether a path looks up the values of a subquery.
