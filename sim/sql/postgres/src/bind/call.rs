@@ -299,6 +299,9 @@ impl Binder<'_> {
                 if ambiguous {
                     return error("42725", format!("function {signature} is not unique"), at);
                 }
+                if schema == Some("information_schema") && name.starts_with("_pg_") {
+                    return unsupported(format!("the function {full}"), at);
+                }
                 if is_plain
                     && (builtins::has_function(name, &types)
                         || self.has_newer_function(name)

@@ -10,7 +10,7 @@ use crate::plan::catalog::Relation;
 use crate::plan::types::{DeclaredType, Modifier, RegKind, Type, range};
 
 /// The modeled array types. An array's element type must have a `'static` lifetime.
-const ARRAY_TYPES: [(&Type, Type); 21] = [
+const ARRAY_TYPES: [(&Type, Type); 22] = [
     (&Type::Bool, Type::Array(&Type::Bool)),
     (&Type::Int2, Type::Array(&Type::Int2)),
     (&Type::Int4, Type::Array(&Type::Int4)),
@@ -32,6 +32,7 @@ const ARRAY_TYPES: [(&Type, Type); 21] = [
     (&Type::Xid8, Type::Array(&Type::Xid8)),
     (&Type::Json, Type::Array(&Type::Json)),
     (&Type::Jsonb, Type::Array(&Type::Jsonb)),
+    (&Type::Record, Type::Array(&Type::Record)),
 ];
 
 /// Returns the array type of an element type, if it is modeled.

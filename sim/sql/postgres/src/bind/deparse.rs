@@ -185,6 +185,9 @@ impl Printer<'_, '_> {
                 (vec![text(name.value.to_ascii_uppercase())], Shape::Call)
             }
             (E::Function(function), _) => (self.function(function, typed.ty)?, Shape::Call),
+            (E::AtTimeZone { .. } | E::Extract { .. } | E::Trim { .. }, _) => {
+                (self.keyword_call(tree)?, Shape::Call)
+            }
             (E::Array(array), _) => {
                 let Type::Array(element) = typed.ty else {
                     return None;
@@ -488,6 +491,45 @@ impl Printer<'_, '_> {
             None => quote_identifier(&name),
         };
         Some(list(&format!("{name}("), &args, ")"))
+    }
+
+    /// Prints a function call that has its own syntax.
+    fn keyword_call(&mut self, tree: &ast::Expr) -> Option<Vec<Piece>> {
+        // The server omits the implicit casts of the arguments here.
+        let mut argument = |tree: &ast::Expr| {
+            let node = self.node(tree)?;
+            match node.typed.ty {
+                Type::Unknown => self.coerce(node, Type::Text),
+                _ => Some(node),
+            }
+        };
+        let (open, inner) = match tree {
+            ast::Expr::AtTimeZone {
+                timestamp,
+                time_zone,
+            } => {
+                let value = argument(timestamp)?.operand(Shape::Other, true);
+                let zone = argument(time_zone)?.operand(Shape::Other, false);
+                let inner = [value, vec![text(" AT TIME ZONE ")], zone].concat();
+                ("(".to_owned(), inner)
+            }
+            ast::Expr::Extract { field, expr, .. } => {
+                let field = field.to_string().to_ascii_lowercase();
+                let open = format!("EXTRACT({} FROM ", field.trim_matches('\''));
+                (open, argument(expr)?.pieces)
+            }
+            ast::Expr::Trim {
+                trim_where,
+                trim_what: None,
+                expr,
+                ..
+            } => {
+                let side = trim_where.unwrap_or(ast::TrimWhereField::Both);
+                (format!("TRIM({side} FROM "), argument(expr)?.pieces)
+            }
+            _ => return None,
+        };
+        Some([vec![text(open)], inner, vec![text(")")]].concat())
     }
 
     fn explicit_cast(&mut self, inner: &ast::Expr, target: DeclaredType) -> Option<Node> {

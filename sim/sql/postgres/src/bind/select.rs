@@ -144,7 +144,7 @@ impl Binder<'_> {
             offset: None,
             locks,
         };
-        super::system::restrict_catalogs(&mut query, &nullable);
+        super::system::restrict_catalogs(&mut query);
         Ok(query)
     }
 
@@ -639,7 +639,7 @@ fn contains_aggregate(expr: &Expr) -> bool {
 }
 
 /// Returns the entries on the nullable side of an outer join.
-fn nullable_entries(from: &From) -> Vec<usize> {
+pub(super) fn nullable_entries(from: &From) -> Vec<usize> {
     fn all(from: &From, out: &mut Vec<usize>) {
         match from {
             From::Entry(i) => out.push(*i),

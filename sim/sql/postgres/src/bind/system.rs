@@ -13,7 +13,7 @@ use crate::plan::catalog::VirtualTable;
 use crate::plan::expr::catalog::{CatalogFunction, ObjectClass};
 use crate::plan::expr::function::Arithmetic;
 use crate::plan::expr::{Expr, Function, HostFunction, SetFunction};
-use crate::plan::query::{Body, Query, RangeKind};
+use crate::plan::query::{Body, Distinct, Query, RangeKind};
 use crate::plan::types::coerce::{Category, Context, category};
 use crate::plan::types::{RegKind, Type};
 use crate::plan::{oid, walk};
@@ -116,15 +116,40 @@ pub(super) fn offset(expr: Expr, by: i64) -> Expr {
     }
 }
 
-/// Records, for each system catalog in the range table of `query`, the columns that the query does
-/// not read and the conditions that it places on that catalog alone. `nullable` lists the entries on
-/// the nullable side of an outer join.
-pub(super) fn restrict_catalogs(query: &mut Query, nullable: &[usize]) {
-    let is_catalog = |kind: &RangeKind| matches!(kind, RangeKind::Virtual(_));
-    let count = match &query.body {
-        Body::Select(select) if select.source.range.iter().any(|e| is_catalog(&e.kind)) => {
-            select.source.range.len()
+/// Returns whether a query reads a system catalog, directly or through subqueries in `FROM`.
+fn reads_catalog(query: &Query) -> bool {
+    let Body::Select(select) = &query.body else {
+        return false;
+    };
+    select.source.range.iter().any(|entry| match &entry.kind {
+        RangeKind::Subquery(inner) => reads_catalog(inner),
+        kind => matches!(kind, RangeKind::Virtual(_)),
+    })
+}
+
+/// Replaces the output columns of a subquery that are plain columns and are not in the bit set
+/// `used` with NULL, so that `SELECT *` in a subquery does not read values that are not modeled.
+fn discard_unused_columns(query: &mut Query, used: u64) {
+    let Body::Select(select) = &mut query.body else {
+        return;
+    };
+    if select.distinct != Distinct::No {
+        return;
+    }
+    let tracked = query.columns.len().min(u64::BITS as usize);
+    for (at, target) in select.targets.iter_mut().enumerate().take(tracked) {
+        let is_needed = used & (1 << at) != 0 || query.sort.iter().any(|key| key.target == at);
+        if !is_needed && matches!(target, Expr::Column { level: 0, .. }) {
+            *target = Expr::Const(Value::Null);
         }
+    }
+}
+
+/// Records, for each system catalog in the range table of `query`, the columns that the query does
+/// not read and the conditions that it places on that catalog alone.
+pub(super) fn restrict_catalogs(query: &mut Query) {
+    let count = match &query.body {
+        Body::Select(select) if reads_catalog(query) => select.source.range.len(),
         _ => return,
     };
     let mut used = vec![0_u64; count];
@@ -144,8 +169,15 @@ pub(super) fn restrict_catalogs(query: &mut Query, nullable: &[usize]) {
         return;
     };
     let source = &mut select.source;
+    let nullable = source.from.as_ref().map(super::select::nullable_entries);
+    let nullable = nullable.unwrap_or_default();
     for (at, entry) in source.range.iter_mut().enumerate() {
-        if let RangeKind::Virtual(view) = &mut entry.kind {
+        if let RangeKind::Subquery(inner) = &mut entry.kind
+            && reads_catalog(inner)
+        {
+            discard_unused_columns(inner, used[at]);
+            restrict_catalogs(inner);
+        } else if let RangeKind::Virtual(view) = &mut entry.kind {
             let own = source.filter.iter().filter(|c| c.uses == 1 << at);
             let own = own.filter(|_| !nullable.contains(&at));
             *view = Arc::new(VirtualTable {
@@ -292,6 +324,25 @@ impl Binder<'_> {
                 let args = vec![call(CatalogFunction::PartitionAncestors, args)];
                 let (function, columns) = (SetFunction::Unnest, vec![("relid", Type::RegClass)]);
                 self.rows_item(name, function, args, columns, ordinality, alias, at)
+            }
+            ("pg_get_keywords", []) => {
+                let args = vec![call(CatalogFunction::Keywords, Vec::new())];
+                let columns = vec![
+                    ("word", Type::Text),
+                    ("catcode", Type::InternalChar),
+                    ("barelabel", Type::Bool),
+                    ("catdesc", Type::Text),
+                    ("baredesc", Type::Text),
+                ];
+                self.rows_item(
+                    name,
+                    SetFunction::Rows,
+                    args,
+                    columns,
+                    ordinality,
+                    alias,
+                    at,
+                )
             }
             ("pg_options_to_table", [options]) => {
                 let Some(options) = self.coerce(options.clone(), TEXT_ARRAY, Context::Implicit)?

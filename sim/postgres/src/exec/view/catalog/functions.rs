@@ -13,7 +13,7 @@ use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 use rowlock_sql_postgres::plan::{oid, undefined_relation};
 
 use super::objects::{self, DATABASE_OWNER, Relation};
-use super::server::{COLLATIONS, UTF8};
+use super::server::{COLLATIONS, UTF8, version_index};
 use super::tables::{PG_CLASS, argument_types, modeled};
 use super::{Cell, DATABASE, definitions, unknown};
 use crate::exec::view::{view_id, view_name};
@@ -210,6 +210,7 @@ fn call(
             });
             split.collect::<Vec<_>>().into_value()
         }
+        F::Keywords => keywords(schema).into_value(),
         F::CurrentSchemas => current_schemas(schema, args.flag()).into_value(),
         F::HasPrivilege(class) => has_privilege(schema, role, class, args)?.into_value(),
         F::Unmodeled(name) => return unknown(format!("the function {name}")),
@@ -224,6 +225,33 @@ pub(super) fn descriptions(schema: &Schema) -> impl Iterator<Item = (u32, u32, u
         let comments = comments.filter(|(n, _)| **n == 0 || !table.columns[**n - 1].dropped);
         comments.map(|(number, text)| (table.id.0, PG_CLASS, *number, &**text))
     })
+}
+
+/// Returns the rows of `pg_get_keywords`.
+fn keywords(schema: &Schema) -> Vec<Vec<Value>> {
+    let version = (15 + version_index(schema)).to_string();
+    // The last two fields are the first and the last server version that has the keyword.
+    let rows = include_str!("keywords.txt").lines().filter_map(|line| {
+        let [word, code, bare, first, last] = line.split('\t').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let category = match code {
+            "U" => "unreserved",
+            "C" => "unreserved (cannot be function or type name)",
+            "T" => "reserved (can be function or type name)",
+            _ => "reserved",
+        };
+        let is_bare = bare == "t";
+        let usage = if is_bare {
+            "can be bare label"
+        } else {
+            "requires AS"
+        };
+        let [word, code, category, usage] = [word, code, category, usage].map(Value::text);
+        let row = vec![word, code, Value::Bool(is_bare), category, usage];
+        (first..=last).contains(&version.as_str()).then_some(row)
+    });
+    rows.collect()
 }
 
 fn role_name(schema: &Schema, oid: u32) -> Option<&str> {

@@ -4,12 +4,15 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, PostgresVersion};
-use rowlock_sql_postgres::plan::catalog::{Column, ForeignKey, Identity, Index, Sequence, Table};
+use rowlock_sql_postgres::plan::catalog::{
+    Column, ForeignKey, Identity, Index, Sequence, Table, Timing, Trigger,
+};
 use rowlock_sql_postgres::plan::oid;
 use rowlock_sql_postgres::plan::types::{Modifier, Type};
 
 use super::definitions::{action_name, check_condition, default_text};
 use super::objects::{self, Constraint, ConstraintKind, DATABASE_OWNER, Relation, TypeEntry};
+use super::tables::modeled;
 use super::views::{of_kind, owner_name};
 use super::{Cell, DATABASE, Definition, Extent, INT4, NAME, NULL, RowBuilder, VARCHAR, unknown};
 use crate::storage::catalog::Schema;
@@ -219,6 +222,22 @@ pub(super) static CATALOGS: &[Definition] = &[
         increment: VARCHAR = s.increment.to_string(),
         cycle_option: VARCHAR = yes_or_no(s.cycle),
     }),
+    catalog!("information_schema.triggers", 13_020, Partial,
+        |schema| trigger_events(schema), |(table, name, trigger, event)| {
+        trigger_catalog: NAME = DATABASE,
+        trigger_schema: NAME = &table.schema,
+        trigger_name: NAME = *name,
+        event_manipulation: VARCHAR = modeled(name, *trigger).map(|_| *event)?,
+        event_object_catalog: NAME = DATABASE,
+        event_object_schema: NAME = &table.schema,
+        event_object_table: NAME = &table.name,
+        action_orientation: VARCHAR =
+            if modeled(name, *trigger)?.each_row { "ROW" } else { "STATEMENT" },
+        action_timing: VARCHAR = match modeled(name, *trigger)?.timing {
+            Timing::Before => "BEFORE",
+            Timing::After => "AFTER",
+        },
+    }),
     catalog!("information_schema.views", 13_019, Partial, |schema| of_kind(schema, "v"), |view| {
         table_catalog: NAME = DATABASE,
         table_schema: NAME = &view.schema,
@@ -229,6 +248,21 @@ pub(super) static CATALOGS: &[Definition] = &[
 
 fn yes_or_no(value: bool) -> &'static str {
     if value { "YES" } else { "NO" }
+}
+
+/// Returns each trigger once for each of its events, except for `TRUNCATE`. A trigger that is not
+/// modeled appears once.
+fn trigger_events(schema: &Schema) -> Vec<(&Table, &str, Option<&Trigger>, &'static str)> {
+    let mut all = Vec::new();
+    for table in objects::tables(schema) {
+        for (_, name, trigger) in objects::triggers(table) {
+            let fires = trigger.map_or([true, false, false], |t| [t.insert, t.delete, t.update]);
+            let events = ["INSERT", "DELETE", "UPDATE"].into_iter().zip(fires);
+            let events = events.filter(|(_, fires)| *fires);
+            all.extend(events.map(|(event, _)| (table, name, trigger, event)));
+        }
+    }
+    all
 }
 
 fn is_updatable(table: &Table) -> Result<&'static str, DbError> {

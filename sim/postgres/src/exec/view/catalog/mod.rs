@@ -9,6 +9,7 @@
 //! | `objects` | the relations, columns, constraints and types of a schema, with their OIDs |
 //! | `tables` | the catalogs that describe those objects, such as `pg_class` |
 //! | `server` | the catalogs of roles, databases, access methods and other server-wide objects |
+//! | `settings` | `pg_settings` |
 //! | `views` | the views over the catalogs, such as `pg_tables` |
 //! | `information_schema` | the information schema |
 //! | `definitions` | `pg_get_indexdef` and the other functions that reconstruct SQL |
@@ -48,6 +49,7 @@ mod functions;
 mod information_schema;
 mod objects;
 mod server;
+mod settings;
 mod tables;
 mod views;
 
@@ -217,6 +219,7 @@ fn definitions() -> impl Iterator<Item = &'static Definition> {
     let groups = [
         tables::CATALOGS,
         server::CATALOGS,
+        settings::CATALOGS,
         views::CATALOGS,
         information_schema::CATALOGS,
     ];
@@ -289,8 +292,12 @@ impl Exec<'_> {
             let feature = format!("reading {name} as a role other than a superuser");
             return Err(DbError::unsupported(feature, None).into());
         }
+        let candidates = match name {
+            settings::PG_SETTINGS => self.setting_rows(view, outer)?,
+            _ => self.generated_rows(definition, view.unused),
+        };
         let mut rows = Vec::new();
-        'rows: for row in self.generated_rows(definition, view.unused).iter() {
+        'rows: for row in candidates.iter() {
             let unknown = row.unknown.as_ref().map_or(0, |(columns, _)| *columns);
             for (condition, columns) in &view.filter {
                 if columns & unknown == 0

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use rowlock_model::{DbError, Value};
+use rowlock_model::{DbError, PostgresVersion, Value};
 use rowlock_sql_postgres::plan::catalog::IndexKey;
 use rowlock_sql_postgres::plan::oid;
 use rowlock_sql_postgres::plan::types::Type;
@@ -136,9 +136,19 @@ pub(super) static CATALOGS: &[Definition] = &[
             _ if schema.schemas.is_empty() => objects::namespace_oid(schema, "public"),
             _ => unknown(format!("the schema of the extension {name}"))?,
         },
-        extversion: TEXT = match *name {
-            "plpgsql" => "1.0",
+        extversion: TEXT = match available_extensions(schema).find(|(other, _)| other == name) {
+            Some((_, Some(version))) => version,
             _ => unknown(format!("the version of the extension {name}"))?,
+        },
+    }),
+    catalog!("pg_available_extensions", 12_081, Partial,
+        |schema| available_extensions(schema), |(name, version)| {
+        name: NAME = *name,
+        default_version: TEXT = version.map_or_else(|| unmodeled(name), |v| Ok(Value::text(v)))?,
+        installed_version: TEXT = match version {
+            _ if objects::extensions(schema).iter().all(|(_, other)| other != name) => NULL,
+            Some(version) => Value::text(*version),
+            None => unmodeled(name)?,
         },
     }),
     catalog!("pg_rewrite", 2_618, Partial,
@@ -191,6 +201,35 @@ fn extended_statistics(schema: &Schema) -> impl Iterator<Item = &str> {
     let objects = schema.unmodeled.iter();
     let objects = objects.filter(|object| object.description.starts_with("statistics "));
     objects.map(|object| &*object.name)
+}
+
+/// Returns the position of the server's version among the supported ones, starting at 0 for 15.
+pub(super) fn version_index(schema: &Schema) -> usize {
+    match schema.server_version {
+        PostgresVersion::V15 => 0,
+        PostgresVersion::V16 => 1,
+        PostgresVersion::V17 => 2,
+        PostgresVersion::V18 => 3,
+    }
+}
+
+/// Returns the extensions that ship with the server, with their default versions, followed by any
+/// other extension that is installed.
+fn available_extensions(schema: &Schema) -> impl Iterator<Item = (&str, Option<&str>)> {
+    // Each line has a name and one version per server version, or `-` if that server lacks it.
+    let shipped = include_str!("extensions.txt").lines().filter_map(|line| {
+        let mut fields = line.split('\t');
+        let name = fields.next()?;
+        let version = fields.nth(version_index(schema))?;
+        (version != "-").then_some((name, Some(version)))
+    });
+    let mut all: Vec<(&str, Option<&str>)> = shipped.collect();
+    for (_, name) in objects::extensions(schema) {
+        if all.iter().all(|(other, _)| *other != name) {
+            all.push((name, None));
+        }
+    }
+    all.into_iter()
 }
 
 /// Returns the OID of an access method.

@@ -87,7 +87,7 @@ pub(super) static CATALOGS: &[Definition] = &[
         relpartbound: NODE_TREE = r.table().and_then(|table| table.partition.as_ref())
             .map(|_| NodeTree::PartitionBound.of(r.oid())),
     }),
-    catalog!("pg_attribute", 1_249, Partial,
+    catalog!("pg_attribute", 1_249, Complete,
         |schema| objects::relations(schema).into_iter().flat_map(objects::attributes), |a| {
         attrelid: OID = a.relation.oid(),
         attname: NAME = a.name(schema),
@@ -98,12 +98,14 @@ pub(super) static CATALOGS: &[Definition] = &[
         attndims: INT4 = i32::from(
             a.column().is_some_and(|column| matches!(column.declared.ty, Type::Array(_)))
         ),
+        attcacheoff: INT4 = -1,
         attbyval: BOOL = layout(schema, a)?.by_value,
         attalign: CHAR = layout(schema, a)?.alignment,
         attstorage: CHAR = layout(schema, a)?.storage,
         attcompression: CHAR = "",
         attnotnull: BOOL = a.is_not_null(),
         atthasdef: BOOL = a.column().and_then(objects::stored_default).is_some(),
+        atthasmissing: BOOL = missing_value()?,
         attidentity: CHAR = match a.column().and_then(|column| column.identity) {
             Some(Identity::Always) => "a",
             Some(Identity::ByDefault) => "d",
@@ -124,8 +126,10 @@ pub(super) static CATALOGS: &[Definition] = &[
         },
         attstattarget: INT4 = (schema.server_version < PostgresVersion::V17)
             .then_some(if a.number > 0 && !a.is_dropped() { -1 } else { 0 }),
+        attacl: TEXTS = owner(schema).map(|_| NULL)?,
         attoptions: TEXTS = NULL,
         attfdwoptions: TEXTS = NULL,
+        attmissingval: TEXTS = missing_value()?,
     }),
     catalog!("pg_attrdef", 2_604, Complete, |schema| defaults(schema), |(table, at)| {
         oid: OID = objects::positional_oid(table.id.0, *at),
@@ -369,6 +373,10 @@ pub(super) static CATALOGS: &[Definition] = &[
 /// Returns the definition of a trigger or function, or an error if only its name is known.
 pub(super) fn modeled<'a, T>(name: &str, definition: Option<&'a T>) -> Result<&'a T, DbError> {
     definition.map_or_else(|| unknown(format!("the definition of {name}")), Ok)
+}
+
+fn missing_value() -> Result<bool, DbError> {
+    unknown("the value of a column in rows that predate it")
 }
 
 fn policy() -> Result<bool, DbError> {

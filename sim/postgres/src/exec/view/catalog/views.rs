@@ -69,6 +69,11 @@ pub(super) static CATALOGS: &[Definition] = &[
         last_analyze: TIMESTAMPTZ = NULL,
         last_autoanalyze: TIMESTAMPTZ = NULL,
     }),
+    catalog!("pg_statio_all_tables", 12_171, Partial, |schema| of_kind(schema, "rm"), |table| {
+        relid: OID = table.id.0,
+        schemaname: NAME = &table.schema,
+        relname: NAME = &table.name,
+    }),
     catalog!("pg_stats", 12_053, Partial, |schema| analyzed_columns(schema), |(table, at)| {
         schemaname: NAME = &table.schema,
         tablename: NAME = &table.name,

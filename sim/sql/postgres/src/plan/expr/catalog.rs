@@ -70,6 +70,8 @@ pub enum CatalogFunction {
     IsPublishable,
     /// `pg_options_to_table`.
     Options,
+    /// `pg_get_keywords`.
+    Keywords,
     /// `current_schemas`.
     CurrentSchemas,
     /// `has_table_privilege` and its relatives, and `pg_has_role`.
