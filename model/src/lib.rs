@@ -17,6 +17,7 @@
 //! * [`outcome`] is the one-line result of a step, as written in scenario and schedule files.
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
 //!   claim library maintains.
+//! * [`mysql_script`] translates a script written for the `mysql` client into plain SQL.
 //! * [`server_id`] describes the identifiers that a server assigns, such as process IDs.
 //! * [`sql_text`] splits a script into statements without parsing it, and [`psql_script`]
 //!   translates a script written for `psql` into plain SQL.
@@ -27,6 +28,7 @@ pub mod dialect;
 pub mod error;
 pub mod guarantee;
 pub mod invariants;
+pub mod mysql_script;
 pub mod outcome;
 pub mod plan;
 pub mod preemption;

@@ -185,7 +185,15 @@ impl ProgramTracker {
     }
 }
 
+/// Returns whether `rest` starts with a comment whose content MySQL or MariaDB may execute.
+pub(crate) fn is_executable_comment(rest: &str) -> bool {
+    rest.starts_with("/*!") || rest.starts_with("/*M!")
+}
+
 fn is_comment(rest: &str, dialect: Dialect) -> bool {
+    if matches!(dialect, Dialect::MySql | Dialect::MariaDb) && is_executable_comment(rest) {
+        return false;
+    }
     rest.starts_with("--")
         || rest.starts_with("/*")
         || (rest.starts_with('#') && dialect != Dialect::Postgres)

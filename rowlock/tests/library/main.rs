@@ -317,6 +317,16 @@ fn careless(sql: &'static str) -> Explorer {
 }
 
 #[test]
+fn sql_that_the_simulator_cannot_parse_never_holds() {
+    let text = panic_text(|| {
+        careless("SELECT n FRM counter")
+            .allow_invalid_sql()
+            .assert_holds();
+    });
+    assert!(text.contains("the SQL is invalid or unsupported"), "{text}");
+}
+
+#[test]
 fn ignored_invalid_sql_fails_the_assertion() {
     const INVALID: &str = "SELECT n, count(*) FROM counter";
     let text = panic_text(|| {

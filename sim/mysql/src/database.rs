@@ -47,6 +47,8 @@ pub struct MySql {
     /// Whether new sessions report matched rows instead of changed rows. Constant during an
     /// exploration.
     reports_found_rows: bool,
+    /// Whether a batch is a setup script.
+    pub(super) is_loading: bool,
 }
 
 /// The initial clock value of a new server: 2030-01-01 00:00:00 UTC.
@@ -110,6 +112,7 @@ impl MySql {
             ids: FxHashMap::default(),
             scripts: FxHashMap::default(),
             reports_found_rows: false,
+            is_loading: false,
         }
     }
 
@@ -616,6 +619,9 @@ impl Database for MySql {
                 Request::Batch(_) => Response::Batch(Err(error)),
             });
         }
+        if let (true, Request::Batch(script)) = (self.is_loading, request) {
+            return self.load(session, script);
+        }
         let active = ActiveRequest {
             request: request.clone(),
             statement: 0,
@@ -800,6 +806,10 @@ impl Configure for MySql {
     }
 
     fn enable_system_views(&mut self) {}
+
+    fn set_loading(&mut self, is_loading: bool) {
+        self.is_loading = is_loading;
+    }
 
     fn is_preemptible(&self) -> bool {
         true

@@ -11,7 +11,7 @@ pub fn level(code: u16) -> &'static str {
     match code {
         // Mostly "already exists" and "does not exist" conditions for tables, databases and
         // routines.
-        1008 | 1050 | 1060 | 1061 | 1091 | 1051 | 1305 | 1592 | 4092 => "Note",
+        1008 | 1031 | 1050 | 1060 | 1061 | 1091 | 1051 | 1305 | 1592 | 4092 => "Note",
         _ => "Warning",
     }
 }

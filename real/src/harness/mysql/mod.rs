@@ -170,7 +170,8 @@ impl MySqlHarness {
             .await
             .map_err(with_context("cannot connect for the setup"))?;
         for script in setup {
-            super::run_setup_script(&mut session, script).await?;
+            let translation = rowlock_model::mysql_script::translate(script);
+            super::run_setup_script(&mut session, &translation.sql).await?;
         }
         session
             .close()

@@ -298,14 +298,15 @@ impl MySql {
             ..self.name_resolver(session)
         };
         let dialect = self.store.flavor.dialect();
-        let planned = bind(&parsed.tree, &names, typed_args).map(|plan| {
+        let planned = bind(&parsed.tree, &names, typed_args).and_then(|plan| {
+            self.store.schema().check_unmodeled_relatives(&plan)?;
             let program_locks = self.program_locks(session, &plan);
             let foreign_key_locks = self.store.foreign_key_locks(&plan);
-            Rc::new(PlannedStatement {
+            Ok(Rc::new(PlannedStatement {
                 program_locks,
                 foreign_key_locks,
                 ..PlannedStatement::new(plan, dialect)
-            })
+            }))
         });
         *cache = Some(CachedPlan {
             stamp,

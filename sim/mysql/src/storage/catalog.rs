@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::world::Digest;
+use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, TableId, View};
 use rowlock_sql_mysql_sqlite::plan::program::{Locals, Program, ProgramKind, TriggerTiming};
@@ -16,7 +17,8 @@ use super::layout::TableLayout;
 use crate::exec::program::StoredProgram;
 use crate::flavor::Flavor;
 use crate::session::state::BindSettings;
-use crate::utility::lock_views;
+use crate::utility::unmodeled::{Object, Unmodeled};
+use crate::utility::{information_schema, lock_views};
 
 /// The schema of the server's only user database.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +31,8 @@ pub struct Schema {
     /// Stored procedures, functions and triggers. Triggers for the same table and event fire in
     /// this order.
     programs: Vec<Rc<StoredProgram>>,
+    /// The objects that the setup created but that are not modeled.
+    pub(crate) unmodeled: Rc<Unmodeled>,
     /// Identifies this version of the schema. A plan is valid for one version only.
     pub stamp: u64,
 }
@@ -264,6 +268,7 @@ impl Catalog for NameResolver<'_> {
         let schema = schema.unwrap_or(self.database);
         if schema != self.user_database {
             let view = lock_views::find(self.flavor, schema, name)?;
+            let view = information_schema::without_unknown_text(self.flavor, self.schema, view);
             return Some(Relation::Virtual(view));
         }
         if let Some(layout) = self.schema.temporary(self.session, name) {
@@ -274,6 +279,15 @@ impl Catalog for NameResolver<'_> {
         }
         let view = self.schema.view(name)?;
         Some(Relation::View(Arc::clone(view)))
+    }
+
+    fn unmodeled(&self, name: &str, is_function: bool) -> Option<DbError> {
+        let object = if is_function {
+            Object::Function
+        } else {
+            Object::Relation
+        };
+        self.schema.unmodeled.check(object, name).err()
     }
 
     fn database(&self) -> &str {

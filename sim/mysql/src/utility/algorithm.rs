@@ -79,7 +79,7 @@ impl MySql {
             {
                 table.columns[*at].not_null.is_some() != new.not_null.is_some()
             }
-            Alter::ChangeColumn(..) => return Algorithm::Copy,
+            Alter::ChangeColumn(..) | Alter::AddCheck(_) => return Algorithm::Copy,
             Alter::AddIndex(index) => index.primary,
             Alter::DropIndex(at) => table.indexes[*at].primary,
             Alter::AddForeignKey(_) if self.store.session(session).settings.foreign_key_checks => {
@@ -91,6 +91,7 @@ impl MySql {
             },
             Alter::AddForeignKey(_)
             | Alter::DropForeignKey(_)
+            | Alter::DropCheck(_)
             | Alter::Rename(_)
             | Alter::RenameColumn(..)
             | Alter::RenameIndex(..)

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::Table;
+use rowlock_sql_mysql_sqlite::catalog::{Check, Table};
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::plan::Alter;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
@@ -42,7 +43,7 @@ fn remap_index_columns(old: &TableLayout, sources: &[ColumnSource]) -> TableLayo
     layout
 }
 
-/// Returns whether an `ALTER TABLE` option leaves the table definition unchanged.
+/// Returns whether an `ALTER TABLE` option leaves the columns, keys and rows unchanged.
 fn is_inert_option(name: &str) -> bool {
     [
         "force",
@@ -51,6 +52,7 @@ fn is_inert_option(name: &str) -> bool {
         "algorithm",
         "lock",
         "comment",
+        "keys",
     ]
     .iter()
     .any(|candidate| name.eq_ignore_ascii_case(candidate))
@@ -86,7 +88,11 @@ impl MySql {
             match action {
                 Alter::AddColumn { column, at, .. } => {
                     let at = at.unwrap_or(new.columns.len());
-                    let value = self.new_column_value(session, column)?;
+                    let value = match self.new_column_value(session, column) {
+                        // Only an old snapshot could read the value.
+                        Err(_) if column.default.is_none() && rows.is_empty() => Value::Null,
+                        value => value?,
+                    };
                     change_rows(&mut rows, |values| values.insert(at, value.clone()));
                     sources.insert(at, ColumnSource::Default(value));
                 }
@@ -139,7 +145,9 @@ impl MySql {
                         "Cannot add or update a child row: a foreign key constraint fails";
                     return Err(crate::errors::mysql(1452, "23000", message));
                 }
+                Alter::AddCheck(check) => self.validate_check(session, &new, check, &rows)?,
                 Alter::RenameColumn(..)
+                | Alter::DropCheck(_)
                 | Alter::DropIndex(_)
                 | Alter::SetDefault(..)
                 | Alter::AddForeignKey(_)
@@ -298,13 +306,56 @@ impl MySql {
             return Ok(match (&column.not_null, &column.ty) {
                 (None, _) => Value::Null,
                 (Some(_), DeclaredType::Int { .. }) => Value::Int(0),
-                (Some(_), DeclaredType::Char(_) | DeclaredType::Varchar(_)) => Value::text(""),
+                (
+                    Some(_),
+                    DeclaredType::Char(_) | DeclaredType::Varchar(_) | DeclaredType::Text(_),
+                ) => Value::text(""),
+                (Some(_), DeclaredType::Varbinary(_) | DeclaredType::Blob(_)) => {
+                    Value::Bytes([].into())
+                }
+                (Some(_), DeclaredType::Enum(labels)) => Value::text(&*labels[0]),
+                (Some(_), DeclaredType::Json) if !self.store.flavor.is_mariadb() => {
+                    Value::text("null")
+                }
+                (
+                    Some(_),
+                    DeclaredType::Decimal { .. } | DeclaredType::Float | DeclaredType::Double,
+                ) => {
+                    coerce_for_storage(column, Value::Int(0), true, 1, self.store.flavor.dialect())?
+                }
                 _ => {
                     let feature = "a new column that is NOT NULL and has no default";
                     return Err(DbError::unsupported(feature, None));
                 }
             });
         };
+        let value = self.evaluate_for_ddl(session, |executor| executor.value(default))?;
+        coerce_for_storage(column, value, true, 1, self.store.flavor.dialect())
+    }
+
+    /// Fails if an existing row violates a new `CHECK` constraint.
+    fn validate_check(
+        &mut self,
+        session: SessionId,
+        table: &Table,
+        check: &Check,
+        rows: &[(Row, u64)],
+    ) -> Result<(), DbError> {
+        let table = Table {
+            checks: vec![check.clone()],
+            ..table.clone()
+        };
+        self.evaluate_for_ddl(session, |executor| {
+            rows.iter()
+                .try_for_each(|(row, _)| executor.validate_checks(&table, row))
+        })
+    }
+
+    fn evaluate_for_ddl<T>(
+        &mut self,
+        session: SessionId,
+        body: impl FnOnce(&mut Executor<'_, Handler<'_>>) -> Result<T, Stop>,
+    ) -> Result<T, DbError> {
         let mut journal = StatementJournal::new(self.store.now_unrecorded());
         let mut handler = Handler {
             store: &mut self.store,
@@ -316,14 +367,10 @@ impl MySql {
             invocation: None,
         };
         let dialect = handler.store.flavor.dialect();
-        match Executor::new(&mut handler, dialect).value(default) {
-            Ok(value) => coerce_for_storage(column, value, true, 1, dialect),
-            Err(rowlock_sql_mysql_sqlite::exec::storage::Stop::Error(error)) => Err(*error),
-            Err(rowlock_sql_mysql_sqlite::exec::storage::Stop::Wait) => Err(DbError::unsupported(
-                "a default expression that blocks",
-                None,
-            )),
-        }
+        body(&mut Executor::new(&mut handler, dialect)).map_err(|stop| match stop {
+            Stop::Error(error) => *error,
+            Stop::Wait => DbError::unsupported("an expression in DDL that blocks", None),
+        })
     }
 }
 

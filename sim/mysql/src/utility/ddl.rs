@@ -29,6 +29,7 @@ impl MySql {
         planned: &PlannedStatement,
         journal: &mut StatementJournal,
     ) -> Result<QueryResult, Interrupt> {
+        self.store.schema().unmodeled.check_ddl(ddl)?;
         self.open_tables_for_ddl(session, ddl, planned, journal)?;
         self.store.check_foreign_key_users(session, ddl)?;
         self.check_parents(session, ddl)?;
@@ -386,11 +387,17 @@ impl MySql {
         }
         let mut table = table.clone();
         table.id = self.next_table_id();
+        let (id, first) = (table.id, table.first_auto_increment);
         if table.temporary {
-            return self.put_temporary(session, &Arc::new(table));
+            self.put_temporary(session, &Arc::new(table))?;
+        } else {
+            add_foreign_key_indexes(&mut table);
+            self.put_table(&Arc::new(table), None, Vec::new())?;
         }
-        add_foreign_key_indexes(&mut table);
-        self.put_table(&Arc::new(table), None, Vec::new())
+        if let Some(first) = first.and_then(|n| i64::try_from(n).ok()).filter(|n| *n > 1) {
+            self.store.set_next_auto_increment(id, first);
+        }
+        Ok(())
     }
 
     fn drop_tables(

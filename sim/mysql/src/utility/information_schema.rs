@@ -6,13 +6,17 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
-use rowlock_sql_mysql_sqlite::catalog::{Index, KeyPart, ReferentialAction, Table, VirtualTable};
+use rowlock_model::{DbError, QueryResult, Value};
+use rowlock_sql_mysql_sqlite::catalog::{
+    Check, Column, Index, KeyPart, ReferentialAction, Table, VirtualTable,
+};
+use rowlock_sql_mysql_sqlite::plan::expr::Expr;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
-use super::show::{describe_extra, describe_key, type_text};
+use super::show::{default_text, describe_extra, describe_key, quoted, text_result, type_text};
 use crate::flavor::Flavor;
+use crate::storage::catalog::Schema;
 use crate::storage::layout::TableLayout;
 use crate::storage::store::Store;
 
@@ -33,7 +37,19 @@ struct TableDefinition {
     database_column: usize,
 }
 
-const ALL: [TableDefinition; 6] = [
+const ALL: [TableDefinition; 7] = [
+    TableDefinition {
+        name: "check_constraints",
+        columns: &[
+            ("CONSTRAINT_CATALOG", TEXT),
+            ("CONSTRAINT_SCHEMA", TEXT),
+            ("CONSTRAINT_NAME", TEXT),
+            ("TABLE_NAME", TEXT),
+            ("CHECK_CLAUSE", LONG_TEXT),
+        ],
+        unmodeled_columns: &["CHECK_CLAUSE", "LEVEL"],
+        database_column: 1,
+    },
     TableDefinition {
         name: "tables",
         columns: &[
@@ -43,6 +59,7 @@ const ALL: [TableDefinition; 6] = [
             ("TABLE_TYPE", TEXT),
             ("ENGINE", TEXT),
             ("TABLE_COLLATION", TEXT),
+            ("TABLE_COMMENT", LONG_TEXT),
         ],
         unmodeled_columns: &[
             "VERSION",
@@ -59,7 +76,6 @@ const ALL: [TableDefinition; 6] = [
             "CHECK_TIME",
             "CHECKSUM",
             "CREATE_OPTIONS",
-            "TABLE_COMMENT",
             "MAX_INDEX_LENGTH",
             "TEMPORARY",
         ],
@@ -85,6 +101,7 @@ const ALL: [TableDefinition; 6] = [
             ("COLUMN_TYPE", LONG_TEXT),
             ("EXTRA", TEXT),
             ("COLUMN_COMMENT", LONG_TEXT),
+            ("COLUMN_DEFAULT", LONG_TEXT),
         ],
         unmodeled_columns: &[
             "COLUMN_DEFAULT",
@@ -179,13 +196,192 @@ const ALL: [TableDefinition; 6] = [
 pub(crate) fn find(flavor: Flavor, name: &str) -> Option<VirtualTable> {
     let found = ALL.iter().find(|definition| definition.name == name)?;
     let column = |(name, ty): &(&str, DeclaredType)| ((*name).into(), ty.clone());
+    let exists = |(column, _): &&(&str, DeclaredType)| {
+        flavor.is_mariadb() || (name, *column) != ("check_constraints", "TABLE_NAME")
+    };
     Some(VirtualTable {
         name: format!("information_schema.{name}").into(),
-        columns: found.columns.iter().map(column).collect(),
+        columns: found.columns.iter().filter(exists).map(column).collect(),
         unsupported_columns: found.unmodeled_columns,
         database_column: Some(found.database_column),
         uses_declared_names: !flavor.is_mariadb(),
     })
+}
+
+/// Removes the last column of `columns` or `check_constraints` if the server's text for one of the
+/// schema's expressions is not known. Reading the column is then unsupported.
+pub(crate) fn without_unknown_text(
+    flavor: Flavor,
+    schema: &Schema,
+    mut view: Arc<VirtualTable>,
+) -> Arc<VirtualTable> {
+    let mut tables = schema.tables_by_name().map(|layout| &layout.table);
+    let is_known = match &*view.name {
+        "information_schema.columns" => tables.all(|t| {
+            t.columns
+                .iter()
+                .all(|c| column_default(flavor, c).is_some())
+        }),
+        "information_schema.check_constraints" => tables.all(|t| {
+            t.checks
+                .iter()
+                .all(|c| check_clause(flavor, t, c).is_some())
+        }),
+        _ => true,
+    };
+    if !is_known {
+        Arc::make_mut(&mut view).columns.pop();
+    }
+    view
+}
+
+/// Returns `COLUMN_DEFAULT`, if it is known. MariaDB reports it as an SQL expression.
+fn column_default(flavor: Flavor, column: &Column) -> Option<Value> {
+    let default = default_text(flavor, column).ok()?;
+    if !flavor.is_mariadb() {
+        return Some(default.map_or(Value::Null, text));
+    }
+    let is_bare = !matches!(column.default, Some(Expr::Const(_)))
+        || TypeAttributes::from_type(&column.ty).precision != Value::Null;
+    Some(match default {
+        None if column.not_null.is_some() => Value::Null,
+        None => text("NULL"),
+        Some(default) if is_bare => text(default),
+        Some(default) => text(quoted(&default)),
+    })
+}
+
+/// Returns `CHECK_CLAUSE` for a condition that compares one column with integers. The server prints
+/// the parsed condition, which is not modeled for other forms.
+fn check_clause(flavor: Flavor, table: &Table, check: &Check) -> Option<String> {
+    let source = check
+        .text
+        .replace(['(', ')', '`'], " ")
+        .to_ascii_lowercase();
+    let column = |name: &str| Some(&table.columns[table.column(name)?].name);
+    let integer = |word: &str| match word.parse::<i64>().ok()? {
+        n if n < 0 && !flavor.is_mariadb() => Some(format!("-({})", n.unsigned_abs())),
+        n => Some(n.to_string()),
+    };
+    let clause = match source.split_whitespace().collect::<Vec<_>>()[..] {
+        ["json_valid", name] => return Some(format!("json_valid(`{}`)", column(name)?)),
+        [name, op @ ("=" | "<>" | "<" | "<=" | ">" | ">="), value] => {
+            format!("`{}` {op} {}", column(name)?, integer(value)?)
+        }
+        [name, "between", low, "and", high] => {
+            format!(
+                "`{}` between {} and {}",
+                column(name)?,
+                integer(low)?,
+                integer(high)?
+            )
+        }
+        _ => return None,
+    };
+    Some(if flavor.is_mariadb() {
+        clause
+    } else {
+        format!("({clause})")
+    })
+}
+
+fn checks(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
+    let table = &layout.table;
+    let row = |name: &str, clause: Option<String>| {
+        let mut row = vec![text("def"), Value::Text(store.database.clone()), text(name)];
+        row.extend(
+            store
+                .flavor
+                .is_mariadb()
+                .then(|| Value::Text(table.name.clone())),
+        );
+        row.push(clause.map_or(Value::Null, text));
+        row
+    };
+    let declared = table.checks.iter().map(|check| {
+        row(
+            check_name(table, check),
+            check_clause(store.flavor, table, check),
+        )
+    });
+    let documents = table.columns.iter().filter(|column| column.is_json);
+    let documents = documents.map(|c| row(&c.name, Some(format!("json_valid(`{}`)", c.name))));
+    declared.chain(documents).collect()
+}
+
+/// Returns the listed name of a `CHECK` constraint. MariaDB names that of a column after the column.
+fn check_name<'c>(table: &Table, check: &'c Check) -> &'c str {
+    let name = check.name.as_deref().unwrap_or_default();
+    name.strip_prefix(&format!("{}.", table.name))
+        .unwrap_or(name)
+}
+
+/// Executes `SHOW INDEX`. The cardinality is that of a table that was never analyzed.
+pub(crate) fn show_index(store: &Store, layout: &Rc<TableLayout>) -> Result<QueryResult, DbError> {
+    let mut keys = layout.table.indexes.iter().flat_map(|index| &index.keys);
+    if keys.any(|key| key.column().is_none()) {
+        return Err(DbError::unsupported("SHOW INDEX of an expression", None));
+    }
+    let mut columns = vec![
+        "Table",
+        "Non_unique",
+        "Key_name",
+        "Seq_in_index",
+        "Column_name",
+        "Collation",
+        "Cardinality",
+        "Sub_part",
+        "Packed",
+        "Null",
+        "Index_type",
+        "Comment",
+        "Index_comment",
+    ];
+    let (last_columns, last_values) = match store.flavor.is_mariadb() {
+        true => (vec!["Ignored"], vec![text("NO")]),
+        false => (
+            vec!["Visible", "Expression"],
+            vec![text("YES"), Value::Null],
+        ),
+    };
+    columns.extend(last_columns);
+    let rows = statistics(store, layout).into_iter().map(|key| {
+        let [
+            _,
+            _,
+            table,
+            non_unique,
+            _,
+            name,
+            at,
+            column,
+            order,
+            prefix,
+            null,
+            kind,
+        ] = &key[..]
+        else {
+            unreachable!("statistics has twelve columns");
+        };
+        let (cardinality, packed, comment) = (&number(0), &Value::Null, &text(""));
+        let values = [
+            table,
+            non_unique,
+            name,
+            at,
+            column,
+            order,
+            cardinality,
+            prefix,
+            packed,
+            null,
+            kind,
+            comment,
+            comment,
+        ];
+        values.into_iter().chain(&last_values).cloned().collect()
+    });
+    Ok(text_result(&columns, rows.collect()))
 }
 
 /// Returns the rows of a table given its qualified name, or `None` if it is not one of these
@@ -197,6 +393,7 @@ pub(crate) fn rows(store: &Store, session: SessionId, name: &str) -> Option<Vec<
         return Some(tables(store, session));
     }
     let rows_of = match name {
+        "check_constraints" => checks,
         "columns" => columns,
         "statistics" => statistics,
         "key_column_usage" => key_columns,
@@ -230,6 +427,7 @@ fn tables(store: &Store, session: SessionId) -> Vec<Vec<Value>> {
             }),
             table.map_or(Value::Null, |_| text("InnoDB")),
             collation,
+            text(table.map_or("VIEW", |table| table.comment.as_deref().unwrap_or(""))),
         ]
     };
     let names = store.schema().relation_names();
@@ -244,6 +442,7 @@ fn tables(store: &Store, session: SessionId) -> Vec<Vec<Value>> {
                 text("TEMPORARY"),
                 text("InnoDB"),
                 text(table.collation.name()),
+                text(table.comment.as_deref().unwrap_or("")),
             ]);
         }
     }
@@ -252,7 +451,7 @@ fn tables(store: &Store, session: SessionId) -> Vec<Vec<Value>> {
 
 fn columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     let table = &layout.table;
-    let row = |(at, column): (usize, &rowlock_sql_mysql_sqlite::catalog::Column)| {
+    let row = |(at, column): (usize, &Column)| {
         let attributes = TypeAttributes::from_type(&column.ty);
         let has_set = matches!(
             column.ty,
@@ -285,6 +484,7 @@ fn columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
             type_text(store.flavor, column).map_or(Value::Null, text),
             describe_extra(store.flavor, column).map_or(Value::Null, text),
             text(column.comment.as_deref().unwrap_or("")),
+            column_default(store.flavor, column).unwrap_or(Value::Null),
         ]
     };
     table.columns.iter().enumerate().map(row).collect()
@@ -455,15 +655,8 @@ fn constraints(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     });
     let foreign = table.foreign_keys.iter();
     let foreign = foreign.map(|key| row(Value::Text(key.name.clone()), "FOREIGN KEY"));
-    // MariaDB names a column's `CHECK` constraint after the column.
-    let table_prefix = format!("{}.", table.name);
-    let checks = table.checks.iter().map(|check| {
-        let name = check.name.as_deref().unwrap_or_default();
-        row(
-            text(name.strip_prefix(&table_prefix).unwrap_or(name)),
-            "CHECK",
-        )
-    });
+    let checks = table.checks.iter();
+    let checks = checks.map(|check| row(text(check_name(table, check)), "CHECK"));
     let documents = table.columns.iter().filter(|column| column.is_json);
     let documents = documents.map(|column| row(Value::Text(column.name.clone()), "CHECK"));
     keys.chain(foreign).chain(checks).chain(documents).collect()

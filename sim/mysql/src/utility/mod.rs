@@ -8,4 +8,6 @@ pub(crate) mod ddl;
 pub(crate) mod information_schema;
 pub mod lock_views;
 pub(crate) mod prepared;
+pub(crate) mod setup;
 pub(crate) mod show;
+pub(crate) mod unmodeled;

@@ -92,6 +92,11 @@ impl MySql {
                 let result = self.show_columns(session, name, *full)?;
                 apply_filter(self.store.flavor, result, filter.as_ref())?
             }
+            Show::Index { name, filter } => {
+                let layout = self.table_for_show(name)?;
+                let result = super::information_schema::show_index(&self.store, &layout)?;
+                apply_filter(self.store.flavor, result, filter.as_ref())?
+            }
             Show::Processlist => {
                 let reader = Reader {
                     session,
@@ -227,6 +232,8 @@ impl MySql {
             Some(schema) => *schema.name == *self.store.database,
             None => true,
         };
+        let unmodeled = &self.store.schema().unmodeled;
+        unmodeled.check(super::unmodeled::Object::Relation, &name.name.name)?;
         let found = self.store.schema().table(&name.name.name).filter(|_| home);
         let Some(layout) = found else {
             return Err(self.no_such_table(&name.name.name));
@@ -335,9 +342,17 @@ fn has_collation(flavor: Flavor, ty: &DeclaredType) -> bool {
 }
 
 /// Returns the default of a column as unquoted text, or `None` if it has none.
-fn default_text(flavor: Flavor, column: &catalog::Column) -> Result<Option<String>, DbError> {
+pub(crate) fn default_text(
+    flavor: Flavor,
+    column: &catalog::Column,
+) -> Result<Option<String>, DbError> {
     let value = match &column.default {
         None | Some(Expr::Const(Value::Null)) => return Ok(None),
+        Some(expr) if column.has_default_expression && !flavor.is_mariadb() => {
+            let text = current_timestamp_text(flavor, expr)?;
+            let digits = text.trim_matches(|c: char| !c.is_ascii_digit());
+            return Ok(Some(format!("now({digits})")));
+        }
         Some(Expr::Const(value)) => value,
         Some(expr) => return current_timestamp_text(flavor, expr).map(Some),
     };
@@ -490,7 +505,7 @@ fn sized_text(base: &'static str, bytes: u32) -> &'static str {
     }
 }
 
-fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
@@ -598,7 +613,9 @@ fn column_text(flavor: Flavor, table: &Table, column: &catalog::Column) -> Resul
             let is_bare = !matches!(default, Expr::Const(_))
                 || is_number && flavor.is_mariadb()
                 || matches!(column.ty, DeclaredType::Bit(_));
-            let displayed = if is_bare {
+            let displayed = if column.has_default_expression && !flavor.is_mariadb() {
+                format!("({displayed})")
+            } else if is_bare {
                 displayed
             } else {
                 quoted(&displayed)

@@ -447,6 +447,10 @@ impl Exec<'_> {
                 single(json::elements(&values[0], text, binary)?)
             }
             SetFunction::JsonEach { text, binary } => json::each(&values[0], text, binary)?,
+            SetFunction::JsonComposites(row) => {
+                let records = json::records(&values[0], true, row)?.into_iter();
+                single(records.map(|fields| row.value(fields)).collect())
+            }
             SetFunction::JsonKeys { binary } => single(json::keys(&values[0], binary)?),
             SetFunction::JsonRecords { set, row } => {
                 let json = values.last().unwrap_or(&Value::Null);

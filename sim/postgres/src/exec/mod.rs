@@ -40,6 +40,7 @@ mod foreign_key;
 mod function;
 mod group;
 mod info;
+mod instead;
 mod merge;
 mod order;
 mod partition;

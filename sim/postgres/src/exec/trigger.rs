@@ -37,7 +37,7 @@ pub(super) struct TriggerContext<'f> {
 
 /// Returns the triggers of one kind in firing order. `set` lists the columns that an update
 /// assigns.
-fn matching_triggers<'t>(
+pub(super) fn matching_triggers<'t>(
     table: &'t Table,
     timing: Timing,
     each_row: bool,

@@ -39,6 +39,12 @@ impl Exec<'_> {
         uncommitted::mark_observed();
         match write {
             Write::Insert(insert) => self.insert(insert, outer, sink),
+            Write::Update(update) if update.table.view.is_some() => {
+                self.update_view(update, outer, sink)
+            }
+            Write::Delete(delete) if delete.table.view.is_some() => {
+                self.delete_from_view(delete, outer, sink)
+            }
             Write::Update(update) => self.update(update, outer, sink),
             Write::Delete(delete) => self.delete(delete, outer, sink),
             Write::Merge(merge) => self.merge(merge, outer, sink),
@@ -102,6 +108,10 @@ impl Exec<'_> {
         sink: RowSink<'_>,
     ) -> Result<(), Stop> {
         let row = self.project(&insert.values, bound, outer)?;
+        if insert.table.view.is_some() {
+            *affected += self.insert_into_view(insert, row.into(), outer, sink)?;
+            return Ok(());
+        }
         let (leaf, row) = self.route(&insert.table, row)?;
         let Some(row) = self.before_row(&leaf.table, TriggerOp::Insert, &[], None, row)? else {
             return Ok(());
@@ -226,6 +236,18 @@ impl Exec<'_> {
         bound: &mut BoundRows,
         outer: OuterScope<'_>,
     ) -> Result<Vec<Value>, Stop> {
+        self.bind_assigned_rows(update, bound, outer)?;
+        let old = self.store.row(version).to_vec();
+        self.apply_assignments(&leaf.to_leaf_assignments(&update.set), old, bound, outer)
+    }
+
+    /// Appends the subquery rows of multiple-column assignments to `bound`.
+    pub(super) fn bind_assigned_rows(
+        &mut self,
+        update: &Update,
+        bound: &mut BoundRows,
+        outer: OuterScope<'_>,
+    ) -> Result<(), Stop> {
         bound.truncate(update.source.range.len());
         for plan in &update.rows {
             let rows = outer.with_scope(bound, |scope| self.subquery_rows(plan, scope))?;
@@ -236,8 +258,7 @@ impl Exec<'_> {
             };
             bound.push(BoundRow::computed(row));
         }
-        let old = self.store.row(version).to_vec();
-        self.apply_assignments(&leaf.to_leaf_assignments(&update.set), old, bound, outer)
+        Ok(())
     }
 
     /// Writes an updated row: fires triggers, checks constraints and moves the row to another

@@ -4,6 +4,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use rowlock_model::DbError;
+
 use crate::plan::expr::Expr;
 use crate::plan::program::{Locals, Program};
 use crate::plan::query::Kind;
@@ -42,6 +44,10 @@ pub struct Table {
     pub autoincrement: bool,
     /// `TEMPORARY`: visible to one session only.
     pub temporary: bool,
+    /// The `AUTO_INCREMENT` option of `CREATE TABLE` (MySQL).
+    pub first_auto_increment: Option<u64>,
+    /// `COMMENT` (MySQL).
+    pub comment: Option<Arc<str>>,
 }
 
 impl Table {
@@ -60,6 +66,17 @@ impl Table {
     pub fn index(&self, name: &str) -> Option<usize> {
         let same = |index: &Index| index.name.eq_ignore_ascii_case(name);
         self.indexes.iter().position(same)
+    }
+
+    /// Returns the position of the named `CHECK` constraint. Names are case-insensitive.
+    pub fn check(&self, name: &str) -> Option<usize> {
+        let same = |check: &Check| {
+            check
+                .name
+                .as_ref()
+                .is_some_and(|n| n.eq_ignore_ascii_case(name))
+        };
+        self.checks.iter().position(same)
     }
 
     /// Returns the position of the `AUTO_INCREMENT` column.
@@ -81,6 +98,8 @@ pub struct Column {
     pub not_null: Option<ConflictAction>,
     /// The `DEFAULT` expression. It contains no column references or subqueries.
     pub default: Option<Expr>,
+    /// Whether the default was written in parentheses, which MySQL displays differently.
+    pub has_default_expression: bool,
     /// `ON UPDATE CURRENT_TIMESTAMP`: the expression that is assigned when another column changes.
     pub on_update: Option<Expr>,
     /// `AUTO_INCREMENT` (MySQL).
@@ -269,6 +288,13 @@ pub trait Catalog: fmt::Debug {
     /// Looks up the table or view called `name`. Table names are case-sensitive on MySQL but not on
     /// SQLite.
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation>;
+
+    /// Returns the `unsupported` error for a table or view, or for a stored function if
+    /// `is_function` is set, that exists but is not modeled.
+    fn unmodeled(&self, name: &str, is_function: bool) -> Option<DbError> {
+        let _ = (name, is_function);
+        None
+    }
 
     /// Returns the current database, for messages (`test` in `Table 'test.t' doesn't exist`).
     fn database(&self) -> &str;

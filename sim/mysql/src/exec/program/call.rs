@@ -93,6 +93,11 @@ impl MySql {
             .schema
             .as_ref()
             .map_or(user_database, |schema| &schema.name);
+        let unmodeled = &self.store.schema().unmodeled;
+        unmodeled.check(
+            crate::utility::unmodeled::Object::Procedure,
+            &name.name.name,
+        )?;
         let found = self
             .store
             .schema()

@@ -165,7 +165,10 @@ impl Exec<'_> {
                 name,
                 if_not_exists,
             } => self.create_extension(name, *if_not_exists)?,
-            Ddl::AlterTable { table, actions } => self.alter_table(table.id, actions)?,
+            Ddl::AlterTable { table, actions } => {
+                self.alter_table(table.id, actions)?;
+                self.follow_row_type(table)?;
+            }
             Ddl::DropTables {
                 tables,
                 missing,

@@ -117,6 +117,7 @@ impl Exec<'_> {
             }
             self.edit(Edit::Table(Arc::new(Table {
                 id: old.id,
+                triggers: old.triggers.clone(),
                 ..Table::clone(new)
             })));
             return Ok(());

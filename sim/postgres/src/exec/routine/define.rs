@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
-use rowlock_sql_postgres::plan::catalog::Trigger;
+use rowlock_sql_postgres::plan::catalog::{Table, Trigger};
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
+use rowlock_sql_postgres::plan::types::Type;
 
 use crate::exec::{Exec, Stop};
 use crate::storage::catalog::{CatalogRow, Edit, NewName};
@@ -48,6 +49,31 @@ impl Exec<'_> {
             RoutineId(self.new_id().0)
         };
         self.edit(Edit::Routine(Arc::new(Routine { id, ..new.clone() })));
+        Ok(())
+    }
+
+    /// Updates the functions whose signature uses the row type of a table that has been altered.
+    pub(in crate::exec) fn follow_row_type(&mut self, old: &Table) -> Result<(), Stop> {
+        let (new, row) = (self.table(old.id), Type::Row(old.row_type()));
+        if Type::Row(new.row_type()) == row {
+            return Ok(());
+        }
+        let mut columns = self.schema.tables.values().flat_map(|table| &table.columns);
+        if columns.any(|c| {
+            !c.dropped
+                && (c.declared.ty == row || matches!(c.declared.ty, Type::Array(of) if *of == row))
+        }) {
+            return Err(
+                DbError::unsupported("changing a row type that a column uses", None).into(),
+            );
+        }
+        let routines = self.schema.routines.values();
+        let changed: Vec<Routine> = routines
+            .filter_map(|r| r.with_altered_type(old, &new))
+            .collect();
+        for routine in changed {
+            self.edit(Edit::Routine(Arc::new(routine)));
+        }
         Ok(())
     }
 

@@ -173,6 +173,7 @@ fn trigger_variables(firing: TriggerContext<'_>) -> Vec<Slot> {
             match trigger.timing {
                 Timing::Before => "BEFORE",
                 Timing::After => "AFTER",
+                Timing::InsteadOf => "INSTEAD OF",
             },
         ),
         text(

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, Dialect};
 
 use super::table::name_indexes;
 use super::{Binder, BoundStatement};
-use crate::catalog::{ConflictAction, Table, View};
+use crate::catalog::{Check, ConflictAction, Table, View};
 use crate::errors;
 use crate::parse::ast::{self, AlterAction, IndexDef, Statement};
+use crate::plan::alter::columns_read;
 use crate::plan::{Alter, Ddl, PlanKind, Redefinition, TableUse};
 
 impl Binder<'_> {
@@ -256,7 +257,7 @@ impl Binder<'_> {
     fn alter(&mut self, table: &Arc<Table>, action: &AlterAction) -> Result<Vec<Alter>, DbError> {
         Ok(match action {
             AlterAction::AddColumn { column: def, after } => {
-                vec![self.add_column(table, def, after.as_ref())?]
+                self.add_column(table, def, after.as_ref())?
             }
             AlterAction::DropColumn(name) if !self.is_sqlite() => {
                 vec![self.drop_mysql_column(table, name)?]
@@ -314,11 +315,13 @@ impl Binder<'_> {
                     .collect();
                 let keys = extended.foreign_keys.split_off(table.foreign_keys.len());
                 actions.extend(keys.into_iter().map(Alter::AddForeignKey));
-                if extended.checks.len() > table.checks.len() {
-                    return errors::unsupported("adding a CHECK constraint", self.offset);
+                for check in extended.checks.split_off(table.checks.len()) {
+                    actions.push(self.add_check(table, check)?);
                 }
                 actions
             }
+            AlterAction::DropCheck(name) => vec![self.drop_constraint(table, name, true)?],
+            AlterAction::DropConstraint(name) => vec![self.drop_constraint(table, name, false)?],
             AlterAction::DropIndex(name) => match table.index(&name.name) {
                 Some(index) => vec![Alter::DropIndex(index)],
                 None => return Err(self.cannot_drop("INDEX", &name.name, name.at)),
@@ -353,9 +356,91 @@ impl Binder<'_> {
             },
             AlterAction::RenameTo(name) => vec![Alter::Rename(name.name.name.clone())],
             AlterAction::Option(name, value) => {
+                if name == "KEYS" {
+                    self.warn_keys_unsupported(table);
+                }
                 vec![Alter::Option(name.as_str().into(), value.as_str().into())]
             }
         })
+    }
+
+    /// Names a new `CHECK` constraint.
+    fn add_check(&self, table: &Table, mut check: Check) -> Result<Alter, DbError> {
+        let is_mariadb = self.dialect == Dialect::MariaDb;
+        if let Some(name) = &check.name {
+            let (number, state, message) = match is_mariadb {
+                true => (
+                    1826,
+                    "HY000",
+                    format!("Duplicate CHECK constraint name '{name}'"),
+                ),
+                false => (
+                    3822,
+                    "HY000",
+                    format!("Duplicate check constraint name '{name}'."),
+                ),
+            };
+            return match table.check(name) {
+                Some(_) => Err(errors::mysql(number, state, message)),
+                None => Ok(Alter::AddCheck(Box::new(check))),
+            };
+        }
+        // MariaDB takes the first free number, and MySQL the one after the highest.
+        let prefix = match is_mariadb {
+            true => "CONSTRAINT_".to_owned(),
+            false => format!("{}_chk_", table.name),
+        };
+        let number = |check: &Check| check.name.as_ref()?.strip_prefix(&prefix)?.parse().ok();
+        let used: Vec<usize> = table.checks.iter().filter_map(number).collect();
+        let highest = used.iter().copied().max().unwrap_or(0);
+        let free = (1..highest).find(|n| is_mariadb && !used.contains(n));
+        check.name = Some(format!("{prefix}{}", free.unwrap_or(highest + 1)).into());
+        Ok(Alter::AddCheck(Box::new(check)))
+    }
+
+    /// Binds `DROP CONSTRAINT`, or `DROP CHECK` if `is_check` is set.
+    fn drop_constraint(
+        &self,
+        table: &Table,
+        name: &ast::Ident,
+        is_check: bool,
+    ) -> Result<Alter, DbError> {
+        let (at, name) = (name.at, &name.name);
+        if let Some(check) = table.check(name) {
+            return Ok(Alter::DropCheck(check));
+        }
+        if is_check {
+            let message = format!("Check constraint '{name}' is not found in the table.");
+            return Err(errors::mysql(3821, "HY000", message).at(at));
+        }
+        if table.foreign_keys.iter().any(|key| key.name == *name) {
+            return Ok(Alter::DropForeignKey(Arc::clone(name)));
+        }
+        match table
+            .index(name)
+            .filter(|index| table.indexes[*index].unique)
+        {
+            Some(index) => Ok(Alter::DropIndex(index)),
+            None if self.dialect == Dialect::MariaDb => {
+                Err(self.cannot_drop("CONSTRAINT", name, at))
+            }
+            None => {
+                let message = format!("Constraint '{name}' does not exist.");
+                Err(errors::mysql(3940, "HY000", message).at(at))
+            }
+        }
+    }
+
+    /// Adds the note with which InnoDB ignores `DISABLE KEYS` and `ENABLE KEYS`.
+    fn warn_keys_unsupported(&mut self, table: &Table) {
+        let (database, name) = (self.catalog.database(), &table.name);
+        let message = match self.dialect {
+            Dialect::MariaDb => format!(
+                "Storage engine InnoDB of the table `{database}`.`{name}` doesn't have this option"
+            ),
+            _ => format!("Table storage engine for '{name}' doesn't have this option"),
+        };
+        self.warnings.push((1031, message));
     }
 
     /// Returns the position of a column that an `ALTER TABLE` action names.
@@ -382,7 +467,7 @@ impl Binder<'_> {
         table: &Table,
         def: &ast::ColumnDef,
         after: Option<&Option<ast::Ident>>,
-    ) -> Result<Alter, DbError> {
+    ) -> Result<Vec<Alter>, DbError> {
         let generated =
             |option: &ast::ColumnOption| matches!(option, ast::ColumnOption::Generated { .. });
         if def.options.iter().any(generated) {
@@ -413,7 +498,10 @@ impl Binder<'_> {
         if !self.is_sqlite() {
             name_indexes(&mut extended);
         }
-        if extended.checks.len() > table.checks.len()
+        let checks = extended.checks.split_off(table.checks.len());
+        // The checks were bound as if the new column were last.
+        if (!checks.is_empty() && at.is_some())
+            || checks.len() > 1
             || extended.foreign_keys.len() > table.foreign_keys.len()
         {
             return errors::unsupported("a constraint on an added column", def.name.at);
@@ -421,11 +509,15 @@ impl Binder<'_> {
         let indexes = extended
             .indexes
             .split_off(before.min(extended.indexes.len()));
-        Ok(Alter::AddColumn {
+        let mut actions = vec![Alter::AddColumn {
             column: Box::new(column),
             at,
             indexes,
-        })
+        }];
+        for check in checks {
+            actions.push(self.add_check(table, check)?);
+        }
+        Ok(actions)
     }
 
     /// Binds `DROP COLUMN` for MySQL and MariaDB.
@@ -443,6 +535,16 @@ impl Binder<'_> {
             .any(|key| key.columns.contains(&at))
         {
             return errors::unsupported("dropping a column of a foreign key", name.at);
+        }
+        // A check on the column alone is dropped with it.
+        let checks = table.checks.iter().map(|check| columns_read(&check.expr));
+        let generated = table.columns.iter().filter_map(|c| c.generated.as_ref());
+        if checks
+            .filter(|read| read.len() > 1)
+            .chain(generated.map(columns_read))
+            .any(|read| read.contains(&at))
+        {
+            return errors::unsupported("dropping a column that an expression uses", name.at);
         }
         Ok(Alter::DropColumn(at))
     }
@@ -492,7 +594,9 @@ impl Binder<'_> {
 /// Returns the rank that determines the order in which `ALTER TABLE` actions are applied.
 fn action_rank(action: &AlterAction) -> u8 {
     match action {
-        AlterAction::DropForeignKey(_) => 0,
+        AlterAction::DropForeignKey(_)
+        | AlterAction::DropCheck(_)
+        | AlterAction::DropConstraint(_) => 0,
         AlterAction::DropIndex(_) | AlterAction::DropPrimaryKey => 1,
         AlterAction::AddConstraint(_) => 3,
         AlterAction::Conditional(action) => action_rank(action),

@@ -32,7 +32,7 @@ const MARIADB_FUNCTIONS: &str = include_str!("mariadb_functions.txt");
 
 /// Further functions that are not modeled, including those of SQLite and those with their own
 /// syntax.
-const UNSUPPORTED: [&str; 130] = [
+const UNSUPPORTED: [&str; 129] = [
     "STR_TO_DATE",
     "FORMAT",
     "LOG",
@@ -97,7 +97,6 @@ const UNSUPPORTED: [&str; 130] = [
     "CHR",
     "COERCIBILITY",
     "COLLATION",
-    "CONVERT_TZ",
     "COS",
     "COT",
     "CURRENT_ROLE",

@@ -247,6 +247,7 @@ pub(super) fn mysql_time_function(
             1,
             plain(Kind::DateTime(temporal_scale(args))),
         ),
+        "CONVERT_TZ" => (F::ConvertTz, 3, 3, plain(Kind::DateTime(fsp))),
         "LAST_DAY" => (F::LastDay, 1, 1, plain(Kind::Date)),
         "YEAR" => (F::Year, 1, 1, year()),
         "QUARTER" => (F::Quarter, 1, 1, int(1)),

@@ -57,6 +57,9 @@ impl Binder<'_> {
     /// Resolves a relation name, or returns the server's error.
     pub(super) fn relation(&mut self, name: &TableName) -> Result<Relation, DbError> {
         let schema = name.schema.as_ref().map(|s| &*s.name);
+        if let Some(error) = self.catalog.unmodeled(&name.name.name, false) {
+            return Err(error.at(name.name.at));
+        }
         match self.catalog.relation(schema, &name.name.name) {
             Some(relation) => Ok(relation),
             // The real server has many more system tables than are modeled.

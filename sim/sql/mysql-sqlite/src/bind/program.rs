@@ -145,6 +145,9 @@ impl Binder<'_> {
         call: &Call,
     ) -> Result<Option<TypedExpr>, DbError> {
         let name = &call.name.name;
+        if let Some(error) = self.catalog.unmodeled(name, true) {
+            return Err(error.at(call.name.at));
+        }
         let Some(program) = self.catalog.function(name) else {
             return Ok(None);
         };

@@ -40,6 +40,8 @@ impl Binder<'_> {
             strict: create.strict,
             autoincrement: false,
             temporary: create.temporary,
+            first_auto_increment: create.auto_increment,
+            comment: create.comment.as_deref().map(Arc::from),
         };
         if self.is_sqlite()
             && let Some(schema) = &create.name.schema
@@ -61,6 +63,7 @@ impl Binder<'_> {
                 name: table.name,
                 temporary: table.temporary,
                 foreign_keys: Vec::new(),
+                first_auto_increment: None,
                 ..(*model).clone()
             };
             return Ok(create_table_ddl(table, create, None, text));
@@ -127,6 +130,7 @@ impl Binder<'_> {
             collation: column.ty.collation,
             not_null: None,
             default: None,
+            has_default_expression: false,
             on_update: None,
             auto_increment: false,
             generated: None,
@@ -184,6 +188,7 @@ impl Binder<'_> {
             collation,
             not_null: None,
             default: None,
+            has_default_expression: false,
             on_update: None,
             auto_increment: false,
             generated: None,
@@ -206,6 +211,7 @@ impl Binder<'_> {
                     let mut value = self.constant(node)?;
                     coerce_hex_literal(&column.ty, &mut value);
                     column.default = Some(value);
+                    column.has_default_expression = self.text[..node.at].trim_end().ends_with('(');
                 }
                 ColumnOption::OnUpdate(node) => column.on_update = Some(self.constant(node)?),
                 ColumnOption::Comment(text) => column.comment = Some(Arc::clone(text)),

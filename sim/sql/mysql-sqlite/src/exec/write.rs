@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Dialect, Value};
+use rowlock_model::{DbError, Dialect, Row, Value};
 
 use super::insert::implicit_default;
 use super::join::{CurrentRows, ReadRequest, set_current_row, to_tuple};
@@ -132,6 +132,24 @@ impl<'e, S: Storage> Executor<'e, S> {
             return Err(self.storage.on_constraint_violation(action, error));
         }
         Ok(true)
+    }
+
+    /// Checks a stored row against the `CHECK` constraints of a table.
+    ///
+    /// # Errors
+    /// Returns the error for the first constraint that the row violates.
+    pub fn validate_checks(&mut self, table: &Table, row: &Row) -> Result<(), Stop> {
+        let tuple = Tuple {
+            values: row.clone(),
+            rowid: 0,
+        };
+        for check in &table.checks {
+            if truth(&self.value_for_row(&check.expr, tuple.clone())?) == Some(false) {
+                let name = check.name.as_ref().unwrap_or(&check.text);
+                return Err(self.check_failed(table, name).into());
+            }
+        }
+        Ok(())
     }
 
     /// Handles a constraint violation: skips the row under `IGNORE`, and fails otherwise.

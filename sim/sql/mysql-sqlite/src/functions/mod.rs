@@ -168,6 +168,8 @@ pub enum Function {
     Timestamp,
     /// `LAST_DAY(x)`.
     LastDay,
+    /// `CONVERT_TZ(x, from, to)`.
+    ConvertTz,
     /// `QUARTER(x)`.
     Quarter,
     /// `DAYOFYEAR(x)`.
@@ -456,6 +458,7 @@ fn call_strict(function: Function, args: &[Value], dialect: Dialect) -> Result<V
         Function::Time
         | Function::Timestamp
         | Function::LastDay
+        | Function::ConvertTz
         | Function::Quarter
         | Function::DayOfYear
         | Function::DayOfWeek

@@ -484,6 +484,7 @@ pub struct CreateTable {
     /// The explicitly specified character set.
     pub charset: Option<Ident>,
     pub auto_increment: Option<u64>,
+    pub comment: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -513,6 +514,10 @@ pub enum AlterAction {
     RenameIndex(Ident, Ident),
     DropPrimaryKey,
     DropForeignKey(Ident),
+    /// `DROP CHECK` (MySQL).
+    DropCheck(Ident),
+    /// `DROP CONSTRAINT`: a check, a foreign key or a unique index.
+    DropConstraint(Ident),
     RenameTo(TableName),
     Option(String, String),
     /// `IF EXISTS` or `IF NOT EXISTS` (MariaDB): raises a note instead of an error.
@@ -618,6 +623,11 @@ pub enum Show {
         count: bool,
     },
     CreateTable(TableName),
+    /// `SHOW INDEX FROM t`.
+    Index {
+        name: TableName,
+        filter: Option<ShowFilter>,
+    },
     /// `SHOW COLUMNS FROM t`, `DESCRIBE t`.
     Columns {
         name: TableName,

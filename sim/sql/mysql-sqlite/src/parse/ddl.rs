@@ -36,6 +36,7 @@ impl Parser<'_> {
         if unique {
             return Err(self.error());
         }
+        self.view_options()?;
         if self.eat_word("VIEW") {
             return self.create_view();
         }
@@ -53,9 +54,9 @@ impl Parser<'_> {
             "SEQUENCE",
             "FULLTEXT",
             "SPATIAL",
-            "DEFINER",
-            "ALGORITHM",
-            "SQL",
+            "AGGREGATE",
+            "PACKAGE",
+            "TABLESPACE",
         ] {
             if self.is_word(feature) {
                 return self.unsupported(&format!("CREATE {feature}"));
@@ -72,6 +73,26 @@ impl Parser<'_> {
         self.eat_words(&["IF", "EXISTS"])
     }
 
+    /// Skips the options before `VIEW`. The simulator runs everything as root.
+    fn view_options(&mut self) -> Result<(), DbError> {
+        if self.is_sqlite() {
+            return Ok(());
+        }
+        if self.eat_word("ALGORITHM") {
+            self.expect("=")?;
+            if !self.eat_word("UNDEFINED") && !self.eat_word("MERGE") {
+                return self.unsupported("this algorithm of a view");
+            }
+        }
+        if self.eat_word("DEFINER") {
+            self.definer()?;
+        }
+        if self.eat_words(&["SQL", "SECURITY"]) && !self.eat_word("DEFINER") {
+            self.expect_word("INVOKER")?;
+        }
+        Ok(())
+    }
+
     fn create_view(&mut self) -> Result<Statement, DbError> {
         let if_not_exists = self.if_not_exists();
         let name = self.table_name()?;
@@ -81,6 +102,9 @@ impl Parser<'_> {
         };
         self.expect_word("AS")?;
         let query = Box::new(self.query()?);
+        if !self.is_sqlite() && self.is_word("WITH") {
+            return self.unsupported("WITH CHECK OPTION");
+        }
         Ok(Statement::CreateView {
             name,
             columns,
@@ -114,7 +138,7 @@ impl Parser<'_> {
         self.expect_word("ON")?;
         let table = self.table_name()?;
         let keys = self.parenthesized(Self::indexed_column)?;
-        self.index_type()?;
+        self.index_options()?;
         let filter = match self.is_sqlite() && self.eat_word("WHERE") {
             true => Some(self.expr()?),
             false => None,
@@ -137,21 +161,41 @@ impl Parser<'_> {
         Ok(())
     }
 
+    /// Skips the options after the key parts, which affect neither visibility nor locks.
+    fn index_options(&mut self) -> Result<(), DbError> {
+        while !self.is_sqlite() {
+            self.index_type()?;
+            if self.eat_word("COMMENT") {
+                self.text_literal()?;
+            } else if self.eat_word("KEY_BLOCK_SIZE") {
+                self.eat("=");
+                self.number()?;
+            } else if self.is_word("INVISIBLE") || self.is_word("IGNORED") {
+                return self.unsupported("an invisible index");
+            } else if !self.eat_word("VISIBLE") {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     fn indexed_column(&mut self) -> Result<IndexedColumn, DbError> {
-        let mut expr = self.expr()?;
+        let mut prefix = None;
+        let mut expr = if !self.is_sqlite() && self.is_name() && self.symbol_ahead(1, "(") {
+            let at = self.at();
+            let name = self.ident()?;
+            let column = self.node(NodeKind::Name(vec![name]), at);
+            self.expect("(")?;
+            prefix = u32::try_from(self.number()?).ok();
+            self.expect(")")?;
+            column
+        } else {
+            self.expr()?
+        };
         let mut collation = None;
         if let NodeKind::Collate(inner, name) = expr.kind.clone() {
             expr = *inner;
             collation = Some(name);
-        }
-        let mut prefix = None;
-        if let NodeKind::Call(call) = &expr.kind
-            && !self.is_sqlite()
-            && let [length] = &call.args[..]
-            && let NodeKind::Integer(length) = &length.kind
-        {
-            prefix = length.parse().ok();
-            expr.kind = NodeKind::Name(vec![call.name.clone()]);
         }
         let descending = self.eat_word("DESC");
         if !descending {
@@ -174,7 +218,7 @@ impl Parser<'_> {
             self.index_type()?;
         }
         let keys = self.parenthesized(Self::indexed_column)?;
-        self.index_type()?;
+        self.index_options()?;
         let on_conflict = self.on_conflict()?;
         Ok(IndexDef {
             name,
@@ -381,8 +425,11 @@ impl Parser<'_> {
                 if self.eat_word("INDEX") || self.eat_word("KEY") {
                     return self.drop_action(AlterAction::DropIndex);
                 }
-                if self.is_word("CONSTRAINT") || self.is_word("CHECK") {
-                    return self.unsupported("DROP CONSTRAINT");
+                if self.eat_word("CONSTRAINT") {
+                    return self.drop_action(AlterAction::DropConstraint);
+                }
+                if self.dialect == Dialect::MySql && self.eat_word("CHECK") {
+                    return self.drop_action(AlterAction::DropCheck);
                 }
             }
             self.eat_word("COLUMN");
@@ -452,13 +499,20 @@ impl Parser<'_> {
                 self.advance();
                 self.eat("=");
                 let begin = self.at();
-                if name != "ENGINE" {
+                if name == "COMMENT" {
+                    return Ok(AlterAction::Option(name, self.text_literal()?));
+                } else if name != "ENGINE" {
                     self.advance();
                 } else if !self.word_or_text()?.name.eq_ignore_ascii_case("innodb") {
                     return crate::errors::unsupported("this storage engine", begin);
                 }
                 let value = self.text[begin..self.last_end()].to_owned();
                 Ok(AlterAction::Option(name, value))
+            }
+            Some("DISABLE" | "ENABLE") if self.is_word_ahead(1, "KEYS") => {
+                self.advance();
+                self.advance();
+                Ok(AlterAction::Option("KEYS".to_owned(), String::new()))
             }
             Some("FORCE") => {
                 self.advance();

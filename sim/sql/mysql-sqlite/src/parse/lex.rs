@@ -471,8 +471,13 @@ impl Lexer<'_> {
         let start = self.at;
         let system = self.rest().starts_with("@@");
         self.at += 1 + usize::from(system);
-        if matches!(self.peek(0), Some('\'' | '"' | '`')) {
-            return errors::unsupported("a quoted variable name", start);
+        if let Some(quote @ ('\'' | '"' | '`')) = self.peek(0) {
+            return match self.quoted_identifier(quote, quote)? {
+                TokenKind::Word { text, .. } if !system && !text.contains('\\') => {
+                    Ok(TokenKind::UserVariable(text.to_ascii_lowercase()))
+                }
+                _ => errors::unsupported("this quoted variable name", start),
+            };
         }
         let rest = self.rest();
         let end = rest

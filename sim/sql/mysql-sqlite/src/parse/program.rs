@@ -107,7 +107,7 @@ impl Parser<'_> {
     }
 
     /// Skips `= user`, `= user@host` or `= CURRENT_USER`. The simulator runs everything as root.
-    fn definer(&mut self) -> Result<(), DbError> {
+    pub(super) fn definer(&mut self) -> Result<(), DbError> {
         self.expect("=")?;
         self.word_or_text()?;
         if self.eat("(") {

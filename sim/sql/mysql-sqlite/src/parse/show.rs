@@ -3,7 +3,7 @@
 use rowlock_model::DbError;
 
 use super::Parser;
-use crate::parse::ast::{Show, ShowFilter};
+use crate::parse::ast::{Show, ShowFilter, TableName};
 use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
@@ -25,18 +25,21 @@ impl Parser<'_> {
         if self.is_word("WARNINGS") || self.is_word("ERRORS") {
             return self.warnings(false);
         }
+        if self.eat_word("INDEX") || self.eat_word("INDEXES") || self.eat_word("KEYS") {
+            let name = self.shown_table()?;
+            let filter = if self.is_word("WHERE") {
+                self.filter()?
+            } else {
+                None
+            };
+            return Ok(Show::Index { name, filter });
+        }
         let full = self.eat_word("FULL");
         if self.eat_word("PROCESSLIST") {
             return Ok(Show::Processlist);
         }
         if self.eat_word("COLUMNS") || self.eat_word("FIELDS") {
-            if !self.eat_word("IN") {
-                self.expect_word("FROM")?;
-            }
-            let mut name = self.table_name()?;
-            if self.eat_word("IN") || self.eat_word("FROM") {
-                name.schema = Some(self.ident()?);
-            }
+            let name = self.shown_table()?;
             let filter = self.filter()?;
             return Ok(Show::Columns { name, full, filter });
         }
@@ -67,6 +70,18 @@ impl Parser<'_> {
             return Ok(Show::Variables { global, like });
         }
         crate::errors::unsupported("this SHOW statement", at)
+    }
+
+    /// `FROM table [FROM database]`.
+    fn shown_table(&mut self) -> Result<TableName, DbError> {
+        if !self.eat_word("IN") {
+            self.expect_word("FROM")?;
+        }
+        let mut name = self.table_name()?;
+        if self.eat_word("IN") || self.eat_word("FROM") {
+            name.schema = Some(self.ident()?);
+        }
+        Ok(name)
     }
 
     fn warnings(&mut self, count: bool) -> Result<Show, DbError> {

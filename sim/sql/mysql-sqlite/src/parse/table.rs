@@ -23,6 +23,24 @@ pub(crate) const COLUMN_OPTIONS: [&str; 11] = [
     "AS",
 ];
 
+/// The table options that affect neither visibility nor locks.
+const STORAGE_OPTIONS: [&str; 14] = [
+    "AVG_ROW_LENGTH",
+    "CHECKSUM",
+    "COMPRESSION",
+    "DELAY_KEY_WRITE",
+    "ENCRYPTION",
+    "KEY_BLOCK_SIZE",
+    "MAX_ROWS",
+    "MIN_ROWS",
+    "PACK_KEYS",
+    "ROW_FORMAT",
+    "STATS_AUTO_RECALC",
+    "STATS_PERSISTENT",
+    "STATS_SAMPLE_PAGES",
+    "TABLESPACE",
+];
+
 impl Parser<'_> {
     pub(super) fn create_table(&mut self, temporary: bool) -> Result<Statement, DbError> {
         self.expect_word("TABLE")?;
@@ -41,6 +59,7 @@ impl Parser<'_> {
             collation: None,
             charset: None,
             auto_increment: None,
+            comment: None,
         };
         if !self.is_sqlite() && self.eat_word("LIKE") {
             table.like = Some(self.table_name()?);
@@ -117,15 +136,14 @@ impl Parser<'_> {
                 self.charset_option(table)?;
             } else if self.eat_word("COMMENT") {
                 self.eat("=");
-                self.advance();
-            } else if self.eat_word("ROW_FORMAT") {
-                // The row format and the statistics options affect neither visibility nor locks.
+                table.comment = Some(self.text_literal()?);
+            } else if STORAGE_OPTIONS.iter().any(|option| self.eat_word(option)) {
                 self.eat("=");
-                self.any_word()?;
-            } else if self.is_word("STATS_PERSISTENT") || self.is_word("STATS_AUTO_RECALC") {
-                self.advance();
-                self.eat("=");
-                self.number()?;
+                if self.number().is_err() {
+                    self.word_or_text()?;
+                }
+            } else if self.are_words(&["WITH", "SYSTEM"]) {
+                return self.unsupported("system versioning");
             } else if self.is_word("PARTITION") {
                 return self.unsupported("partitions");
             } else {
@@ -214,6 +232,9 @@ impl Parser<'_> {
             self.expect("(")?;
             let expr = self.expr()?;
             self.expect(")")?;
+            if !self.is_sqlite() && self.are_words(&["NOT", "ENFORCED"]) {
+                return self.unsupported("NOT ENFORCED");
+            }
             return Ok(Some(Constraint::Check(name, expr)));
         }
         if self.is_word("FULLTEXT") || self.is_word("SPATIAL") {
@@ -369,6 +390,8 @@ impl Parser<'_> {
                 self.eat_word("VIRTUAL");
             }
             ColumnOption::Generated { expr, stored }
+        } else if mysql && (self.is_word("INVISIBLE") || self.is_word("SRID")) {
+            return self.unsupported("this column attribute");
         } else if name.is_some() {
             return Err(self.error());
         } else {

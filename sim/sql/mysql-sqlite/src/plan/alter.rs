@@ -3,7 +3,22 @@
 use std::sync::Arc;
 
 use crate::catalog::{Index, KeyPart, Table};
-use crate::plan::Alter;
+use crate::plan::expr::Expr;
+use crate::plan::{Alter, walk};
+
+/// Returns the distinct columns that an expression over one row reads.
+pub(crate) fn columns_read(expr: &Expr) -> Vec<usize> {
+    let mut columns = Vec::new();
+    walk::expr(&mut expr.clone(), 0, &mut |e, _| {
+        if let Expr::Column { column, .. } = e
+            && !columns.contains(&(*column as usize))
+        {
+            columns.push(*column as usize);
+        }
+        true
+    });
+    columns
+}
 
 impl Index {
     /// Returns whether this is the implicit index of a foreign key and `other` can serve that key
@@ -53,6 +68,8 @@ impl Table {
                     index.keys.retain(|key| key.column() != Some(*at));
                 }
                 self.indexes.retain(|index| !index.keys.is_empty());
+                self.checks
+                    .retain(|check| !columns_read(&check.expr).contains(at));
                 self.columns.remove(*at);
                 self.remap_key_columns(|column| if column < *at { column } else { column - 1 });
             }
@@ -69,7 +86,14 @@ impl Table {
                 });
             }
             Alter::RenameColumn(at, name) => self.columns[*at].name = Arc::clone(name),
-            Alter::SetDefault(at, default) => self.columns[*at].default.clone_from(default),
+            Alter::SetDefault(at, default) => {
+                self.columns[*at].default.clone_from(default);
+                self.columns[*at].has_default_expression = false;
+            }
+            Alter::AddCheck(check) => self.checks.push((**check).clone()),
+            Alter::DropCheck(at) => {
+                self.checks.remove(*at);
+            }
             Alter::AddIndex(index) => self.indexes.push((**index).clone()),
             Alter::DropIndex(at) => {
                 self.indexes.remove(*at);
@@ -78,11 +102,14 @@ impl Table {
             Alter::AddForeignKey(key) => self.foreign_keys.push(key.clone()),
             Alter::DropForeignKey(name) => self.foreign_keys.retain(|key| key.name != *name),
             Alter::Rename(name) => self.name = Arc::clone(name),
+            Alter::Option(name, text) if &**name == "COMMENT" => {
+                self.comment = Some(Arc::clone(text))
+            }
             Alter::Option(..) => {}
         }
     }
 
-    /// Updates the column positions in indexes and foreign keys after columns have moved.
+    /// Updates the column positions in keys and expressions after columns have moved.
     fn remap_key_columns(&mut self, moved: impl Fn(usize) -> usize) {
         for index in &mut self.indexes {
             for key in &mut index.keys {
@@ -90,6 +117,16 @@ impl Table {
                     *column = moved(*column);
                 }
             }
+        }
+        let checks = self.checks.iter_mut().map(|check| &mut check.expr);
+        let generated = self.columns.iter_mut().filter_map(|c| c.generated.as_mut());
+        for expr in checks.chain(generated) {
+            walk::expr(expr, 0, &mut |e, _| {
+                if let Expr::Column { column, .. } = e {
+                    *column = moved(*column as usize) as u32;
+                }
+                true
+            });
         }
         for key in &mut self.foreign_keys {
             for column in &mut key.columns {

@@ -351,6 +351,10 @@ pub enum Alter {
     AddForeignKey(crate::catalog::ForeignKey),
     /// `DROP FOREIGN KEY`.
     DropForeignKey(Arc<str>),
+    /// `ADD CHECK`.
+    AddCheck(Box<crate::catalog::Check>),
+    /// `DROP CHECK`, by position.
+    DropCheck(usize),
     /// `RENAME TO`.
     Rename(Arc<str>),
     /// A table option, such as `ENGINE = InnoDB` or `AUTO_INCREMENT = n`.

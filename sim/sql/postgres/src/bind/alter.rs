@@ -167,7 +167,16 @@ impl Binder<'_> {
         let foreign = location.is_some() || on_cluster.is_some() || table_type.is_some();
         reject_if(foreign, "options of other SQL dialects", at)?;
         let mode = operations.iter().map(required_lock).max();
-        let table = match self.ddl_target(name, mode.unwrap_or(TableLockMode::AccessExclusive)) {
+        // The parser rewrites `ALTER TYPE .. ATTRIBUTE` to this statement.
+        let head = self.text.get(self.begin..at).unwrap_or_default();
+        let is_type = head
+            .split_whitespace()
+            .any(|word| word.eq_ignore_ascii_case("TYPE"));
+        let target = match is_type {
+            true => self.composite_target(name, at),
+            false => self.ddl_target(name, mode.unwrap_or(TableLockMode::AccessExclusive)),
+        };
+        let table = match target {
             Err(missing) if *if_exists && &*missing.code == "42P01" => {
                 let name = missing.message.split('"').nth(1).unwrap_or_default();
                 let ddl = Ddl::DropTables {
@@ -193,7 +202,19 @@ impl Binder<'_> {
             self.alter_operation(&mut new, operation, at, &mut actions)?;
         }
         let ddl = self.alter_with_partitions(table, &new.table, actions, *only)?;
-        Ok(bound_ddl(ddl, "ALTER TABLE"))
+        Ok(bound_ddl(
+            ddl,
+            if is_type { "ALTER TYPE" } else { "ALTER TABLE" },
+        ))
+    }
+
+    fn composite_target(&self, name: &ast::ObjectName, at: usize) -> Result<Arc<Table>, DbError> {
+        let (schema, name) = self.split_name(name, at)?;
+        match self.catalog.relation(schema.as_deref(), &name) {
+            Some(crate::plan::catalog::Relation::Table(table)) if table.is_type => Ok(table),
+            Some(_) => unsupported("ALTER TYPE on a relation that is not a composite type", at),
+            None => Err(super::from::undefined_relation(schema.as_deref(), &name)),
+        }
     }
 
     fn alter_operation(

@@ -40,6 +40,7 @@ impl Binder<'_> {
             joins: Vec::new(),
         };
         let table = self.target_table(&target, at)?;
+        reject_if(table.view.is_some(), "MERGE into a view", at)?;
         let target_names = std::mem::take(&mut self.level().names);
         let list = [ast::TableWithJoins {
             relation: source.clone(),

@@ -16,7 +16,7 @@ use super::{
     unsupported,
 };
 use crate::parse::{self, Statement, StatementKind, plpgsql};
-use crate::plan::catalog::Relation;
+use crate::plan::catalog::{Relation, RelationId};
 use crate::plan::ddl::Ddl;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::{OutputColumn, RangeKind};
@@ -57,6 +57,7 @@ impl Binder<'_> {
                 )
             ),
             search_path: function_search_path(create, at)?,
+            result_table: None,
             security_definer: create.security == Some(ast::FunctionSecurity::Definer),
             source: "".into(),
             body: Body::Sql(Arc::default()),
@@ -200,7 +201,7 @@ impl Binder<'_> {
                     "void" => Returns::Void,
                     "event_trigger" => return unsupported("event triggers", at),
                     "record" if routine.outputs.len() > 1 => Returns::Row(from_outputs(routine)),
-                    _ => match self.table_columns(&text) {
+                    _ => match self.table_columns(&text, &mut routine.result_table) {
                         Some(columns) => Returns::Row(columns),
                         None => Returns::Value(self.argument_type(ty, at)?),
                     },
@@ -208,7 +209,7 @@ impl Binder<'_> {
             }
             Some(ast::FunctionReturnType::SetOf(ty)) => {
                 let text = ty.to_string().to_ascii_lowercase();
-                if let Some(columns) = self.table_columns(&text) {
+                if let Some(columns) = self.table_columns(&text, &mut routine.result_table) {
                     Returns::Rows(columns)
                 } else if text == "record" {
                     if routine.outputs.is_empty() {
@@ -238,11 +239,16 @@ impl Binder<'_> {
     }
 
     /// Looks up a table by name and returns the columns of its row type.
-    fn table_columns(&self, name: &str) -> Option<Arc<[OutputColumn]>> {
+    fn table_columns(
+        &self,
+        name: &str,
+        id: &mut Option<RelationId>,
+    ) -> Option<Arc<[OutputColumn]>> {
         let (schema, name) = qualified::split(name);
         let Some(Relation::Table(table)) = self.catalog.relation(schema.as_deref(), &name) else {
             return None;
         };
+        *id = Some(table.id);
         Some(
             table
                 .columns
@@ -611,6 +617,7 @@ impl Binder<'_> {
             volatility: Volatility::Volatile,
             strict: false,
             search_path: None,
+            result_table: None,
             security_definer: false,
             source: Arc::clone(&block.source),
             body: Body::Plpgsql(Arc::clone(&block.body)),

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{self, Expr, SelectItem, Visit, Visitor};
 
-/// Returns whether a built-in function returns a set of scalars.
+/// Returns whether a built-in function returns a set that is one column in a select list.
 pub(super) fn returns_scalar_set(name: &str) -> bool {
     matches!(
         name,
@@ -23,6 +23,8 @@ pub(super) fn returns_scalar_set(name: &str) -> bool {
             | "json_array_elements_text"
             | "jsonb_object_keys"
             | "json_object_keys"
+            | "jsonb_populate_recordset"
+            | "json_populate_recordset"
     )
 }
 
@@ -41,8 +43,6 @@ pub(super) fn returns_set(name: &str) -> bool {
                 | "json_each_text"
                 | "jsonb_to_recordset"
                 | "json_to_recordset"
-                | "jsonb_populate_recordset"
-                | "json_populate_recordset"
                 | "jsonb_path_query"
         )
 }

@@ -282,6 +282,10 @@ impl Binder<'_> {
             }
             _ => return unsupported(format!("this call of {name}"), at),
         };
+        if self.level().binds_target_sets {
+            let (function, args) = (SetFunction::JsonComposites(row), vec![value.expr]);
+            return self.set_item(name, function, args, Type::Row(row), ordinality, alias, at);
+        }
         let columns = row.fields().collect();
         let function = SetFunction::JsonRecords { set, row };
         let alias = alias.map(|alias| ast::TableAlias {

@@ -11,7 +11,7 @@ use super::names::{ExprContext, Level};
 use super::{Binder, BoundStatement, error, ident, reject_if, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::parse::trigger;
-use crate::plan::catalog::{Table, Timing, Trigger};
+use crate::plan::catalog::{Relation, Table, Timing, Trigger};
 use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::Expr;
 use crate::plan::routine::RoutineId;
@@ -75,7 +75,44 @@ fn referencing(
     Ok(())
 }
 
+/// Checks a trigger on a view, which is either `INSTEAD OF` each row or fires once per statement.
+fn check_view_trigger(
+    trigger: &Trigger,
+    view: &Table,
+    create: &ast::CreateTrigger,
+    at: usize,
+) -> Result<(), DbError> {
+    let is_instead = trigger.timing == Timing::InsteadOf;
+    if trigger.each_row && !is_instead {
+        let error = DbError::postgres("42809", format!("\"{}\" is a view", view.name));
+        return Err(error.with_detail("Views cannot have row-level BEFORE or AFTER triggers."));
+    }
+    let is_plain = !trigger.truncate && !create.is_constraint && create.referencing.is_empty();
+    reject_if(!is_plain, "this trigger on a view", at)?;
+    let message = match () {
+        () if !is_instead => return Ok(()),
+        () if !trigger.each_row => "INSTEAD OF triggers must be FOR EACH ROW",
+        () if create.condition.is_some() => "INSTEAD OF triggers cannot have WHEN conditions",
+        () if !trigger.columns.is_empty() => "INSTEAD OF triggers cannot have column lists",
+        () => return Ok(()),
+    };
+    Err(DbError::postgres("0A000", message))
+}
+
 impl Binder<'_> {
+    /// Resolves the table or view of a trigger.
+    fn trigger_target(
+        &mut self,
+        name: &ast::ObjectName,
+        mode: TableLockMode,
+    ) -> Result<Arc<Table>, DbError> {
+        let (schema, bare) = self.split_name(name, self.begin)?;
+        match self.catalog.relation(schema.as_deref(), &bare) {
+            Some(Relation::Table(view)) if view.view.is_some() => Ok(view),
+            _ => self.ddl_target(name, mode),
+        }
+    }
+
     /// Binds `CREATE TRIGGER`.
     pub(super) fn create_trigger(
         &mut self,
@@ -89,7 +126,7 @@ impl Binder<'_> {
             && create.statements.is_none()
             && (create.is_constraint || create.characteristics.is_none());
         reject_if(!plain, "this form of CREATE TRIGGER", at)?;
-        let table = self.ddl_target(&create.table_name, TableLockMode::ShareRowExclusive)?;
+        let table = self.trigger_target(&create.table_name, TableLockMode::ShareRowExclusive)?;
         let (_, name) = self.split_name(&create.name, at)?;
         let each_row = matches!(
             &create.trigger_object,
@@ -106,6 +143,7 @@ impl Binder<'_> {
         let timing = match create.period {
             Some(ast::TriggerPeriod::Before) => Timing::Before,
             Some(ast::TriggerPeriod::After) => Timing::After,
+            Some(ast::TriggerPeriod::InsteadOf) if table.view.is_some() => Timing::InsteadOf,
             Some(ast::TriggerPeriod::InsteadOf) => {
                 return error("42809", format!("\"{}\" is a table", table.name), at);
             }
@@ -140,6 +178,9 @@ impl Binder<'_> {
             deferred,
         };
         self.events(&mut trigger, &table, &create.events, at)?;
+        if table.view.is_some() {
+            check_view_trigger(&trigger, &table, create, at)?;
+        }
         referencing(&mut trigger, &table, create, at)?;
         if let Some(condition) = &create.condition {
             trigger.when = Some(self.trigger_condition(&mut trigger, &table, condition, at)?);
@@ -285,7 +326,7 @@ impl Binder<'_> {
         let Some(table_name) = table_name else {
             return unsupported("DROP TRIGGER without a table", at);
         };
-        let table = self.ddl_target(table_name, TableLockMode::AccessShare)?;
+        let table = self.trigger_target(table_name, TableLockMode::AccessShare)?;
         let mut actions = Vec::new();
         if table.triggers.iter().any(|t| *t.name == *name) {
             actions.push(AlterTable::DropTrigger { name: name.into() });

@@ -9,9 +9,10 @@ use super::from::{name_offset, undefined_relation};
 use super::names::{ExprContext, Level};
 use super::{Binder, CteList, Typed, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::tokens::start_of;
-use crate::plan::catalog::{Column, Identity, Relation, Table};
+use crate::plan::catalog::{Column, Identity, Relation, Table, Timing};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Body, OutputColumn, Query, Source, SubPlan, SubqueryKind};
+use crate::plan::trigger::TriggerOp;
 use crate::plan::types::DeclaredType;
 use crate::plan::write::{Assignment, Delete, Insert, Update, Write};
 
@@ -43,6 +44,17 @@ impl Binder<'_> {
             },
         )?;
         self.depend_on_write(&bound.0);
+        let (table, action) = match &bound.0 {
+            Write::Insert(insert) => (&insert.table, TriggerOp::Insert),
+            Write::Update(update) => (&update.table, TriggerOp::Update),
+            Write::Delete(delete) => (&delete.table, TriggerOp::Delete),
+            Write::Merge(_) => return Ok(bound),
+        };
+        reject_if(
+            table.view.is_some() && !table.has_triggers(Timing::InsteadOf, true, action),
+            "writing to a view without an INSTEAD OF trigger",
+            start_offset(tree, self.begin),
+        )?;
         Ok(bound)
     }
 
@@ -55,9 +67,6 @@ impl Binder<'_> {
         let at = name_offset(name, self.begin);
         let (schema, bare) = self.split_name(name, at)?;
         match self.catalog.relation(schema.as_deref(), &bare) {
-            Some(Relation::Table(table)) if table.view.is_some() => {
-                unsupported("writing to a view", at)
-            }
             Some(Relation::Table(table)) if table.materialized.is_some() => {
                 let message = format!("cannot change materialized view \"{bare}\"");
                 Err(DbError::postgres("42809", message))
@@ -77,7 +86,10 @@ impl Binder<'_> {
 
     /// Adds the target table to the level and brings its columns into scope.
     fn add_target(&mut self, table: &Arc<Table>, alias: &str, at: usize) -> Result<(), DbError> {
-        let (_, names) = self.table_item(table, alias, None, at)?;
+        let (_, names) = match &table.view {
+            Some(view) => self.view_item(table, view, alias, None, at)?,
+            None => self.table_item(table, alias, None, at)?,
+        };
         self.level().names = names;
         Ok(())
     }
@@ -105,6 +117,7 @@ impl Binder<'_> {
         self.add_target(&table, &alias, table_at)?;
         let conflict = match &insert.on {
             None => None,
+            Some(_) if table.view.is_some() => return unsupported("ON CONFLICT on a view", at),
             Some(ast::OnInsert::OnConflict(conflict)) => {
                 Some(self.on_conflict(&table, conflict, at)?)
             }

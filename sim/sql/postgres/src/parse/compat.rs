@@ -85,6 +85,27 @@ pub(super) fn drop_planner_hints(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
+/// Rewrites `ALTER TYPE .. ADD ATTRIBUTE` and the related actions, which `sqlparser` lacks, as
+/// `ALTER TABLE .. ADD COLUMN`.
+pub(super) fn alter_attributes_as_columns(tokens: &mut [TokenWithSpan]) {
+    let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
+    if !word(0, "ALTER") || !word(1, "TYPE") {
+        return;
+    }
+    let is_action = |i: usize| {
+        ["ADD", "DROP", "ALTER", "RENAME"]
+            .iter()
+            .any(|w| word(i, w))
+    };
+    let found: Vec<usize> = (4..tokens.len())
+        .filter(|i| word(*i, "ATTRIBUTE") && is_action(i - 1))
+        .collect();
+    for at in found {
+        tokens[1].token = Token::make_keyword("TABLE");
+        tokens[at].token = Token::make_keyword("COLUMN");
+    }
+}
+
 /// Rewrites the star in `(row).*` as a quoted name, because `sqlparser` does not accept it there.
 pub(super) fn quote_row_stars(tokens: &mut [TokenWithSpan]) {
     for i in 2..tokens.len() {

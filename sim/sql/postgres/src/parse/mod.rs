@@ -186,6 +186,7 @@ fn parse_one(
     trigger::drop_arguments(&mut folded);
     like::drop_options(&mut folded);
     schema::rewrite_clauses(&mut folded);
+    compat::alter_attributes_as_columns(&mut folded);
     compat::drop_planner_hints(&mut folded);
     compat::quote_row_stars(&mut folded);
     let folded = compat::end_select_lists(folded);

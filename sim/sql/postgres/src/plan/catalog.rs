@@ -277,6 +277,8 @@ pub enum Timing {
     Before,
     /// `AFTER`.
     After,
+    /// `INSTEAD OF`, for the rows of a view.
+    InsteadOf,
 }
 
 /// A trigger.

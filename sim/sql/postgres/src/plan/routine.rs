@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::parse::{Statement, plpgsql};
+use crate::plan::catalog::{RelationId, Table};
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::OutputColumn;
 use crate::plan::types::composite::RowType;
@@ -85,6 +86,8 @@ pub struct Routine {
     pub outputs: Vec<(Arc<str>, DeclaredType)>,
     /// The return type.
     pub returns: Returns,
+    /// The table or composite type whose rows the function returns.
+    pub result_table: Option<RelationId>,
     /// `IMMUTABLE`, `STABLE`, `VOLATILE`.
     pub volatility: Volatility,
     /// `STRICT`: if any argument is NULL, the result is NULL and the function is not called.
@@ -100,6 +103,42 @@ pub struct Routine {
 }
 
 impl Routine {
+    /// Returns the function with the row type of `new` in place of that of `old`, which is the same
+    /// table before it was altered. Returns `None` if the signature does not use the type.
+    pub fn with_altered_type(&self, old: &Table, new: &Table) -> Option<Routine> {
+        let (from, to) = (Type::Row(old.row_type()), Type::Row(new.row_type()));
+        let replace = |ty: &mut Type| match *ty {
+            Type::Array(element) if *element == from => {
+                *ty = crate::bind::array_of(to).unwrap_or(*ty);
+            }
+            _ if *ty == from => *ty = to,
+            _ => {}
+        };
+        let mut routine = self.clone();
+        for arg in &mut routine.args {
+            if let ArgumentType::Declared(declared) = &mut arg.ty {
+                replace(&mut declared.ty);
+            }
+        }
+        for (_, declared) in &mut routine.outputs {
+            replace(&mut declared.ty);
+        }
+        match &mut routine.returns {
+            Returns::Value(ArgumentType::Declared(declared)) => replace(&mut declared.ty),
+            Returns::Row(columns) | Returns::Rows(columns) if self.result_table == Some(old.id) => {
+                let fields = new.row_type().fields();
+                *columns = fields
+                    .map(|(name, ty)| OutputColumn {
+                        name: name.into(),
+                        ty,
+                    })
+                    .collect();
+            }
+            _ => {}
+        }
+        (routine != *self).then_some(routine)
+    }
+
     /// Returns the name and argument types as they appear in messages: `f(integer, text)`.
     pub fn signature(&self) -> String {
         let types: Vec<&str> = self.args.iter().map(|arg| arg.ty.name()).collect();

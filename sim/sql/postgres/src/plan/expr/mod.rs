@@ -448,6 +448,8 @@ pub enum SetFunction {
         /// The fields.
         row: RowType,
     },
+    /// `json_populate_recordset` in a select list. Returns one column of composite values.
+    JsonComposites(RowType),
     /// `json_object_keys`, `jsonb_object_keys`.
     JsonKeys {
         /// `jsonb`.

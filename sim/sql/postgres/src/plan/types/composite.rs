@@ -45,6 +45,13 @@ impl RowType {
         self.0.fields.iter().map(|(name, ty)| (name.as_str(), *ty))
     }
 
+    /// Returns the value of this type that has the given fields.
+    pub fn value(self, fields: Vec<Value>) -> Value {
+        let types = self.fields().map(|(_, ty)| ty);
+        let fields: Vec<(Value, Type)> = fields.into_iter().zip(types).collect();
+        Value::text(output::record(&fields))
+    }
+
     /// Returns the fields of a value of this type. They are all NULL if the value is.
     pub fn values(self, row: &Value) -> Vec<Value> {
         let types = self.fields().map(|(_, ty)| ty);

@@ -1,0 +1,166 @@
+//! Translates a script written for the `mysql` or `mariadb` client, such as the output of
+//! `mysqldump`, into SQL that a server accepts.
+//!
+//! The translation only replaces bytes with spaces and semicolons, so a position in it is also a
+//! position in the script.
+
+use std::ops::Range;
+
+use crate::Dialect;
+use crate::sql_text::{self, follows_word, skip_quoted_or_comment};
+
+/// A translated script.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Translation {
+    /// The SQL, in which every statement ends with a semicolon.
+    pub sql: String,
+    /// The position of each statement in `sql`, without the semicolon.
+    pub statements: Vec<Range<usize>>,
+    /// Whether the script is the output of `mysqldump` or `mariadb-dump`, and so is valid SQL.
+    pub is_dump: bool,
+}
+
+/// Applies the `DELIMITER` commands of a script. From a dump, also removes what refers to the
+/// server that it was taken from: the replication state, the owners of views and stored programs,
+/// and the name of the database.
+pub fn translate(script: &str) -> Translation {
+    let starts =
+        |line: &str| line.starts_with("-- MySQL dump") || line.starts_with("-- MariaDB dump");
+    let is_dump = script.lines().any(starts) || script.contains("/*!40101 SET ");
+    let mut translation = Translation {
+        sql: script.to_owned(),
+        statements: Vec::new(),
+        is_dump,
+    };
+    let (mut start, mut delimiter) = (0, ";");
+    loop {
+        let command = next_delimiter_command(script, start);
+        let end = command
+            .as_ref()
+            .map_or(script.len(), |(line, _)| line.start);
+        translation.split(script, start..end, delimiter);
+        let Some((line, new)) = command else {
+            break;
+        };
+        (start, delimiter) = (line.end, new);
+        translation.blank(line);
+    }
+    if is_dump {
+        translation.detach_from_server(script);
+    }
+    translation
+}
+
+/// Returns the next `DELIMITER` line at or after `from`, and the delimiter that it sets.
+fn next_delimiter_command(script: &str, from: usize) -> Option<(Range<usize>, &str)> {
+    unquoted_offsets(script, from..script.len()).find_map(|at| {
+        let word = script.get(at..at + "DELIMITER ".len())?;
+        if !word.eq_ignore_ascii_case("DELIMITER ") {
+            return None;
+        }
+        let before = script[..at].rsplit('\n').next()?;
+        let line = script[at..].lines().next()?;
+        // A column definition such as `delimiter text` is not a command.
+        let delimiter = line[word.len()..].trim();
+        let is_symbol = !delimiter.contains(|c: char| c.is_alphabetic() || c.is_whitespace());
+        (before.trim().is_empty() && is_symbol && !delimiter.is_empty())
+            .then_some((at..at + line.len(), delimiter))
+    })
+}
+
+/// Returns the offsets of the characters that are outside quotes and comments. The content of an
+/// executable comment counts as outside, as it does for the client.
+fn unquoted_offsets(script: &str, range: Range<usize>) -> impl Iterator<Item = usize> {
+    let mut at = range.start;
+    std::iter::from_fn(move || {
+        while at < range.end {
+            let rest = &script[at..];
+            match skip_quoted_or_comment(script, at, Dialect::MySql) {
+                Some(end) if !sql_text::is_executable_comment(rest) => at = end,
+                _ => {
+                    let found = at;
+                    at += rest.chars().next()?.len_utf8();
+                    return Some(found);
+                }
+            }
+        }
+        None
+    })
+}
+
+impl Translation {
+    /// Replaces a range with spaces, keeping its line breaks.
+    fn blank(&mut self, range: Range<usize>) {
+        let bytes = self.sql[range.clone()].bytes();
+        let spaces: String = bytes.map(|b| if b == b'\n' { '\n' } else { ' ' }).collect();
+        self.sql.replace_range(range, &spaces);
+    }
+
+    /// Adds the statements of a part of the script in which `delimiter` is in effect.
+    fn split(&mut self, script: &str, part: Range<usize>, delimiter: &str) {
+        let within = |range: Range<usize>| {
+            let found = sql_text::statements(&script[range.clone()], Dialect::MySql);
+            found
+                .into_iter()
+                .map(move |r| range.start + r.start..range.start + r.end)
+        };
+        if delimiter == ";" {
+            self.statements.extend(within(part));
+            return;
+        }
+        let mut start = part.start;
+        let ends = unquoted_offsets(script, part.clone())
+            .filter(|at| script[*at..].starts_with(delimiter));
+        for end in ends.chain([part.end]) {
+            if end < start {
+                continue;
+            }
+            // A body may contain semicolons in places where `sql_text` does not expect them.
+            let whole = within(start..end).reduce(|first, last| first.start..last.end);
+            start = (end + delimiter.len()).min(part.end);
+            self.blank(end..start);
+            if let Some(whole) = whole {
+                if end < start && !script[whole.end..end].contains(';') {
+                    self.sql.replace_range(end..=end, ";");
+                }
+                self.statements.push(whole);
+            }
+        }
+    }
+
+    fn detach_from_server(&mut self, script: &str) {
+        let mut databases = script
+            .lines()
+            .filter(|line| line.starts_with("-- Current Database: "));
+        let first = databases.next();
+        let has_one_database = first.is_some() && databases.all(|line| Some(line) == first);
+        for range in std::mem::take(&mut self.statements) {
+            let starts = |prefix: &&str| script[range.clone()].starts_with(*prefix);
+            let is_removed = ["SET @@GLOBAL.GTID_PURGED", "SET GLOBAL gtid_slave_pos"]
+                .iter()
+                .any(starts)
+                || (has_one_database
+                    && ["CREATE DATABASE ", "/*!40000 DROP DATABASE ", "USE `"]
+                        .iter()
+                        .any(starts));
+            if is_removed {
+                let semicolon = usize::from(script[range.end..].starts_with(';'));
+                self.blank(range.start..range.end + semicolon);
+                continue;
+            }
+            let is_definer =
+                |at: &usize| script[*at..].starts_with("DEFINER=`") && !follows_word(script, *at);
+            if let Some(at) = unquoted_offsets(script, range.clone()).find(is_definer) {
+                let name = |at| skip_quoted_or_comment(script, at, Dialect::MySql).unwrap_or(at);
+                let user = name(at + "DEFINER=".len());
+                let end = if script[user..].starts_with("@`") {
+                    name(user + 1)
+                } else {
+                    user
+                };
+                self.blank(at..end);
+            }
+            self.statements.push(range);
+        }
+    }
+}
