@@ -208,9 +208,14 @@ pub(crate) struct CheckOptions {
     #[command(flatten)]
     pub(crate) filter: CaseFilter,
     /// Check only this simulated database: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite,
-    /// optionally with a version, such as sim:postgres:16 (repeatable)
+    /// optionally with a version, such as sim:postgres:16 (repeatable). External programs can
+    /// instead be explored on a real server: postgres, postgres:16 or the URL of a disposable
+    /// database
     #[arg(long, value_name = "DATABASE")]
     pub(crate) on: Vec<String>,
+    /// Rerun each counterexample on a temporary real server, or on ROWLOCK_POSTGRES_URL if it is set
+    #[arg(long)]
+    pub(crate) confirm: bool,
     /// State-space reductions to apply: `all` (everything except `relative-times`), `none`, or a
     /// comma-separated list of `sleep-sets`, `invisible-steps`, `symmetry`, `row-order`,
     /// `repeated-statements` and `relative-times`

@@ -19,6 +19,10 @@ use crate::exit::Failure;
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
     pub(crate) filter: CaseFilter,
+    /// The real server to explore on, in place of the simulator.
+    pub(crate) real: Option<LiveTarget>,
+    /// Whether to rerun the simulator's counterexamples on a real server.
+    pub(crate) confirm: bool,
     pub(crate) limits: Limits,
     pub(crate) programs: ProgramLimits,
     pub(crate) reductions: Reductions,
@@ -73,13 +77,15 @@ impl Check {
     /// Validates and converts the parsed arguments.
     pub(crate) fn from_args(args: args::CheckOptions) -> Result<Check, Failure> {
         let mut filter = CaseFilter::from_args(&args.filter)?;
-        filter.databases = args
-            .on
-            .iter()
-            .map(|on| parse_simulated(on))
-            .collect::<Result<Vec<_>, _>>()?;
+        let real = parse_real(&args)?;
+        filter.databases = match real.clone().map(|real| Target::Live(real).version()) {
+            Some(version) => vec![DatabaseName::new(Dialect::Postgres, version)],
+            None => (args.on.iter().map(|on| parse_simulated(on))).collect::<Result<_, _>>()?,
+        };
         Ok(Check {
             filter,
+            confirm: args.confirm && real.is_none(),
+            real,
             limits: parse_limits(&args.limits)?,
             programs: parse_program_limits(&args.limits)?,
             reductions: parse_reductions(&args.reduce)?,
@@ -307,9 +313,50 @@ fn parse_range(text: &str) -> Result<std::ops::RangeInclusive<usize>, Failure> {
     }
 }
 
+/// Resolves the name or URL of a real server. `postgres` is `ROWLOCK_POSTGRES_URL` if that is set.
+pub(crate) fn live_target(on: &str) -> Result<LiveTarget, Failure> {
+    let postgres_url = std::env::var("ROWLOCK_POSTGRES_URL").ok();
+    let args = args::Target {
+        on: on.to_owned(),
+        postgres_url: postgres_url.filter(|url| !url.is_empty()),
+    };
+    match Target::from_args(&args)? {
+        Target::Live(target) => Ok(target),
+        Target::Simulator(_) => Err(Failure::Usage(format!("--on {on}: expected a real server"))),
+    }
+}
+
+/// Returns whether a value of `--on` names a real PostgreSQL server.
+pub(crate) fn is_real_postgres(on: &str) -> bool {
+    on.starts_with("postgres")
+}
+
+/// Returns the real server that `check` or `run` is to explore on, if `--on` names one.
+fn parse_real(args: &args::CheckOptions) -> Result<Option<LiveTarget>, Failure> {
+    let Some(on) = args.on.iter().find(|on| is_real_postgres(on)) else {
+        return Ok(None);
+    };
+    let conflicts = [
+        ("another --on", args.on.len() > 1),
+        ("--random", args.random.is_some()),
+        ("--iterative", args.iterative),
+        ("--dpor", args.dpor),
+        ("--plans", args.plans.is_some()),
+        ("--granularity", args.granularity.is_some()),
+    ];
+    match conflicts.iter().find(|(_, is_given)| *is_given) {
+        Some((option, _)) => Err(Failure::Usage(format!(
+            "--on: a real server cannot be combined with {option}"
+        ))),
+        None => live_target(on).map(Some),
+    }
+}
+
 /// Parses a simulated target such as `sim:postgres` or `sim:postgres:16`.
 fn parse_simulated(on: &str) -> Result<DatabaseName, Failure> {
     let Some(name) = on.strip_prefix("sim:") else {
+        // A URL may contain a password.
+        let on = if on.contains('@') { "URL" } else { on };
         return Err(Failure::Usage(format!(
             "--on {on}: `check` explores simulated databases, such as sim:postgres; for a live \
              server use `rowlock replay` or `rowlock mirror`"

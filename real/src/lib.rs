@@ -6,6 +6,7 @@
 //! * [`server`] starts temporary servers that are removed on drop.
 //! * [`LiveSpecHarness`] runs PostgreSQL's isolation specs.
 //! * [`LiveHarness`] runs schedules, querying the server to find out which sessions are blocked.
+//! * [`proxy`] schedules the requests of unmodified programs on PostgreSQL.
 //!
 //! The harnesses only use databases that this crate created or that are marked as disposable (see
 //! [`Target`]). No error message contains a password.
@@ -19,6 +20,7 @@ mod host;
 mod iso;
 mod mysql;
 mod postgres;
+pub mod proxy;
 pub mod server;
 mod session;
 mod spec_harness;

@@ -273,6 +273,8 @@ struct SummaryObject {
     cases: u64,
     met: u64,
     holds: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    no_violation: Option<u64>,
     violated: u64,
     open: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -290,6 +292,7 @@ pub fn summary(tally: &Tally, exit_code: u8) -> String {
         cases: tally.cases,
         met: tally.as_expected,
         holds: tally.holds,
+        no_violation: Some(tally.no_violation).filter(|count| *count > 0),
         violated: tally.violated,
         open: tally.inconclusive,
         plan_warnings: Some(tally.plan_warnings).filter(|count| *count > 0),

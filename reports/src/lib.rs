@@ -15,6 +15,7 @@ pub mod json;
 pub mod layout;
 pub mod pinned;
 pub mod plans;
+pub mod real;
 pub mod replay;
 pub mod shorten;
 pub mod style;

@@ -92,7 +92,7 @@ impl ReplayReport {
     }
 
     /// Returns the expected and actual outcome of the first step or final query that did not match.
-    fn difference(&self) -> Option<(&str, &str)> {
+    pub fn difference(&self) -> Option<(&str, &str)> {
         if let Some((_, step)) = self.diverged() {
             return match &step.verdict {
                 StepVerdict::Differs {

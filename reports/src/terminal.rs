@@ -278,6 +278,8 @@ pub struct Tally {
     pub violated: u64,
     /// The number of cases whose properties hold within their bounds.
     pub holds: u64,
+    /// The number of cases without a violation in any order of statements on a real server.
+    pub no_violation: u64,
     /// The number of inconclusive cases: incomplete, vacuous or unsupported.
     pub inconclusive: u64,
     /// The number of cases with a plan-dependent warning.
@@ -307,6 +309,10 @@ pub fn summary(tally: &Tally, elapsed: Option<Duration>, options: &RenderOptions
         " ({} hold, {} violated, {} inconclusive)",
         tally.holds, tally.violated, tally.inconclusive
     ));
+    if tally.no_violation > 0 {
+        let count = tally.no_violation;
+        line.push_str(&format!("; {count} without a violation on a real server"));
+    }
     if tally.plan_warnings > 0 {
         let warned = format!("{} with plan-dependent warnings", tally.plan_warnings);
         line.push_str(&format!("; {}", paint(palette.warn, &warned)));
@@ -462,6 +468,7 @@ mod tests {
             as_expected: 2,
             violated: 1,
             holds: 2,
+            no_violation: 0,
             inconclusive: 0,
             plan_warnings: 0,
             pinned: 1,

@@ -1,6 +1,8 @@
 //! `rowlock check`: explores scenarios and compares each verdict with the one that the scenario
 //! file expects.
 
+mod real;
+
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -63,6 +65,13 @@ pub(crate) fn check_scenarios(
                 .to_owned(),
         ));
     }
+    if config.real.is_some() && !cases.iter().all(|selected| selected.case.has_programs()) {
+        return Err(Failure::Usage(
+            "--on: only scenarios with external programs can be explored on a real server; use \
+             sim:postgres with --confirm, `rowlock replay` or `rowlock mirror`"
+                .to_owned(),
+        ));
+    }
     let columns = Columns::fitting(cases.iter().map(|selected| &selected.named));
     let mut check = Check {
         config,
@@ -70,13 +79,14 @@ pub(crate) fn check_scenarios(
         columns,
         tally: Tally::default(),
         exit: Exit::Passed,
+        servers: real::Servers::default(),
     };
     check.start()?;
     let start = Instant::now();
     interrupt::install_handler();
     let checked = match config.jobs {
-        1 => check.run_sequential(&cases)?,
-        _ => check.run_parallel(&cases)?,
+        2.. if config.real.is_none() => check.run_parallel(&cases)?,
+        _ => check.run_sequential(&cases)?,
     };
     if checked < cases.len() {
         let left = cases.len() - checked;
@@ -180,6 +190,7 @@ struct Check<'a> {
     columns: Columns,
     tally: Tally,
     exit: Exit,
+    servers: real::Servers,
 }
 
 impl Check<'_> {
@@ -199,6 +210,9 @@ impl Check<'_> {
     }
 
     fn check_case(&mut self, selected: &SelectedCase<'_>) -> Result<(), Failure> {
+        if self.config.real.is_some() {
+            return self.explore_on_server(selected);
+        }
         if !selected.case.processes.is_empty() {
             let (explored, elapsed) = self.explore(selected);
             self.handle_outcome(selected, explored, elapsed)?;
@@ -390,7 +404,13 @@ impl Check<'_> {
             elapsed,
         };
         self.count(as_expected, inconclusive);
-        self.report(selected, &result)
+        self.report(selected, &result)?;
+        match result.exploration.map(|exploration| exploration.verdict) {
+            Some(Verdict::Violated(violation)) if self.config.confirm => {
+                self.confirm(selected, &violation)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether a verdict meets the expectation. A random search cannot be exhaustive, so it
@@ -536,6 +556,9 @@ impl Check<'_> {
         violation: &Violation,
         result: &CaseResult,
     ) -> String {
+        if selected.case.has_programs() && (self.config.confirm || self.config.real.is_some()) {
+            return String::new();
+        }
         if selected.case.has_programs() {
             return "add --confirm to run the programs on a real server".to_owned();
         }

@@ -115,7 +115,7 @@ pub(crate) fn report_replay_error(
 /// Replays a schedule up to `tries` times, retrying while the server produces a different permitted
 /// outcome. If a simulator is given, it decides which outcomes are permitted, and a run in which
 /// the order was not forced is an error.
-fn replay_with_retries(
+pub(crate) fn replay_with_retries(
     harness: &mut dyn Harness,
     mut simulated: Option<Box<dyn Harness>>,
     script: ReplaySource<'_>,

@@ -51,7 +51,15 @@ fn scenario_table(args: &args::Run) -> Table {
         set(key, Value::Array(properties.collect()));
     }
     if args.never.is_empty() && args.at_end.is_empty() {
-        set("guarantees", BUILT_IN_CHECKS.to_vec().into());
+        let is_real = args
+            .options
+            .on
+            .iter()
+            .any(|on| config::is_real_postgres(on));
+        let mut checks = BUILT_IN_CHECKS.to_vec();
+        // Only the simulator can check serializability.
+        checks.retain(|check| !is_real || *check != "serializable");
+        set("guarantees", checks.into());
     }
     if let Some(command) = &args.setup_command {
         set("setup_command", vec!["sh", "-c", command].into());

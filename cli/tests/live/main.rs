@@ -6,6 +6,7 @@
 mod commands;
 mod differential;
 mod mysqltest;
+mod proxy;
 mod unforced;
 
 use libtest_mimic::Arguments;
@@ -23,6 +24,7 @@ fn main() {
     let mut trials = commands::trials(&installed);
     trials.extend(differential::trials(&installed));
     trials.extend(unforced::trials(&installed));
+    trials.extend(proxy::trials(&installed));
     trials.extend(mysqltest::trials(&arguments));
     libtest_mimic::run(&arguments, trials).exit();
 }

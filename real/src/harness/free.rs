@@ -19,7 +19,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes each write sleep for up to 3 ms after it takes its snapshot and before it stores each row.
 /// A row-level trigger is avoided because it would lock the row earlier.
-const POSTGRES_DELAYS: &str = r"
+pub(crate) const POSTGRES_DELAYS: &str = r"
 DO $do$
 DECLARE name regclass;
 BEGIN

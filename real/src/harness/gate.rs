@@ -84,7 +84,7 @@ struct ClosedGate {
 
 /// The gates of one run.
 #[derive(Debug)]
-pub(super) struct Gates {
+pub(crate) struct Gates {
     keeper: LiveSession,
     closed: Vec<ClosedGate>,
     /// The points at which the sessions' current statements have paused so far.
@@ -92,7 +92,7 @@ pub(super) struct Gates {
 }
 
 /// Returns whether a gate implements the point.
-pub(super) fn has_gate(point: &PreemptionPoint) -> bool {
+pub(crate) fn has_gate(point: &PreemptionPoint) -> bool {
     matches!(
         point.kind,
         PointKind::Row | PointKind::Insert | PointKind::Change
@@ -118,7 +118,7 @@ fn counted_name(dialect: Dialect, point: &PreemptionPoint) -> String {
 
 impl Gates {
     /// Adds the gates for `points` to the schema.
-    pub(super) async fn install(
+    pub(crate) async fn install(
         keeper: LiveSession,
         points: &[PreemptionPoint],
     ) -> Result<Gates, HarnessError> {
@@ -209,13 +209,13 @@ impl Gates {
     }
 
     /// Records that a session starts a new statement.
-    pub(super) fn begin_statement(&mut self, session: SessionId) {
+    pub(crate) fn begin_statement(&mut self, session: SessionId) {
         self.passed.retain(|(other, _)| *other != session);
     }
 
     /// Closes the gates for these points, each given with its session and backend ID, and opens all
     /// others at which no session is waiting.
-    pub(super) async fn select(
+    pub(crate) async fn select(
         &mut self,
         selected: &[(SessionId, i64, &PreemptionPoint)],
     ) -> Result<(), HarnessError> {
@@ -255,7 +255,7 @@ impl Gates {
     }
 
     /// Returns the sessions that are waiting at a gate.
-    pub(super) async fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
+    pub(crate) async fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
         let mut paused: Vec<Paused> = Vec::new();
         for at in 0..self.closed.len() {
             let session = self.closed[at].session;
@@ -275,7 +275,7 @@ impl Gates {
     }
 
     /// Opens the gate at which a session is waiting, if there is one. Returns whether there is.
-    pub(super) async fn open(&mut self, session: SessionId) -> Result<bool, HarnessError> {
+    pub(crate) async fn open(&mut self, session: SessionId) -> Result<bool, HarnessError> {
         let is_waiting = |gate: &ClosedGate| gate.session == session && gate.is_reached;
         let Some(at) = self.closed.iter().position(is_waiting) else {
             return Ok(false);

@@ -4,15 +4,15 @@
 //! statement is sent, [`settle`](Harness::settle) waits until every busy session has either responded
 //! or is reported as blocked. A slow statement that is not blocked is awaited.
 
-mod free;
-mod gate;
+pub(crate) mod free;
+pub(crate) mod gate;
 mod mysql;
 mod plans;
 mod pooled;
 pub(crate) mod postgres;
 mod split;
 mod sqlite;
-mod suspend;
+pub(crate) mod suspend;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -144,7 +144,7 @@ impl PostgresHarness {
         Dialect::Postgres
     }
 
-    pub(super) fn version(&self) -> String {
+    pub(crate) fn version(&self) -> String {
         self.version.clone()
     }
 

@@ -12,11 +12,11 @@ use super::harness_error;
 
 /// A set of suspended backends. Dropping it resumes them all.
 #[derive(Debug, Default)]
-pub(super) struct SuspendedBackends(Vec<i64>);
+pub(crate) struct SuspendedBackends(Vec<i64>);
 
 impl SuspendedBackends {
     /// Suspends the given backends and resumes all others.
-    pub(super) fn set(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
+    pub(crate) fn set(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
         self.resume(|backend| !backends.contains(&backend));
         for backend in backends {
             if !self.contains(*backend) {
@@ -30,7 +30,7 @@ impl SuspendedBackends {
     }
 
     /// Resumes the backends that satisfy `predicate`.
-    pub(super) fn resume(&mut self, predicate: impl Fn(i64) -> bool) {
+    pub(crate) fn resume(&mut self, predicate: impl Fn(i64) -> bool) {
         self.0.retain(|backend| {
             let should_resume = predicate(*backend);
             if should_resume {
@@ -42,12 +42,12 @@ impl SuspendedBackends {
     }
 
     /// Returns whether no backend is suspended.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns whether a backend is suspended.
-    pub(super) fn contains(&self, backend: i64) -> bool {
+    pub(crate) fn contains(&self, backend: i64) -> bool {
         self.0.contains(&backend)
     }
 }

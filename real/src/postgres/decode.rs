@@ -15,7 +15,7 @@ use crate::iso;
 
 /// The wire format of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Format {
+pub(crate) enum Format {
     Text,
     Binary,
 }
@@ -26,7 +26,7 @@ pub(super) const EPOCH_MICROS: i64 = 946_684_800_000_000;
 pub(super) const EPOCH_DAYS: i32 = 10_957;
 
 /// Decodes a non-null value. Unrecognized forms are returned as text or bytes.
-pub(super) fn value(oid: u32, format: Format, bytes: &[u8], types: &TypeNames) -> Value {
+pub(crate) fn value(oid: u32, format: Format, bytes: &[u8], types: &TypeNames) -> Value {
     match format {
         Format::Text => {
             let text = String::from_utf8_lossy(bytes);

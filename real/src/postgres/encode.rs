@@ -18,7 +18,7 @@ use super::types::array_type;
 pub(super) struct Argument<'a>(pub(super) &'a Value);
 
 /// Returns the type OID of an argument, or 0 to let the server infer it.
-pub(super) fn oid(value: &Value) -> u32 {
+pub(crate) fn oid(value: &Value) -> u32 {
     match value {
         Value::Null => 0,
         Value::Bool(_) => 16,
@@ -63,7 +63,7 @@ impl Encode<'_, Postgres> for Argument<'_> {
 }
 
 /// Appends the binary form of a value. Returns `false` for null, which has none.
-fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, BoxDynError> {
+pub(crate) fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, BoxDynError> {
     match value {
         Value::Null => return Ok(false),
         Value::Bool(b) => out.push(u8::from(*b)),

@@ -26,24 +26,24 @@ impl Message {
 /// A backend message: its type byte and its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Message {
-    pub(super) kind: u8,
-    pub(super) body: Vec<u8>,
+    pub(crate) kind: u8,
+    pub(crate) body: Vec<u8>,
 }
 
-pub(super) const BACKEND_KEY_DATA: u8 = b'K';
-pub(super) const COMMAND_COMPLETE: u8 = b'C';
-pub(super) const DATA_ROW: u8 = b'D';
-pub(super) const ERROR: u8 = b'E';
-pub(super) const NOTIFICATION: u8 = b'A';
+pub(crate) const BACKEND_KEY_DATA: u8 = b'K';
+pub(crate) const COMMAND_COMPLETE: u8 = b'C';
+pub(crate) const DATA_ROW: u8 = b'D';
+pub(crate) const ERROR: u8 = b'E';
+pub(crate) const NOTIFICATION: u8 = b'A';
 pub(super) const NOTICE: u8 = b'N';
 pub(super) const PARSE_COMPLETE: u8 = b'1';
-pub(super) const PARAMETER_STATUS: u8 = b'S';
-pub(super) const READY_FOR_QUERY: u8 = b'Z';
-pub(super) const ROW_DESCRIPTION: u8 = b'T';
+pub(crate) const PARAMETER_STATUS: u8 = b'S';
+pub(crate) const READY_FOR_QUERY: u8 = b'Z';
+pub(crate) const ROW_DESCRIPTION: u8 = b'T';
 
 /// Splits a byte stream into messages.
 #[derive(Debug, Default)]
-pub(super) struct Splitter {
+pub(crate) struct Splitter {
     pending: VecDeque<u8>,
 }
 
@@ -89,28 +89,28 @@ pub(super) fn is_complete(messages: &[Message]) -> bool {
 }
 
 /// Reads the fields of a message body. Reading past the end yields zeros instead of panicking.
-struct Reader<'a>(&'a [u8]);
+pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, n: usize) -> &'a [u8] {
+    pub(crate) fn take(&mut self, n: usize) -> &'a [u8] {
         let (head, rest) = self.0.split_at(n.min(self.0.len()));
         self.0 = rest;
         head
     }
 
-    fn u16(&mut self) -> u16 {
+    pub(crate) fn u16(&mut self) -> u16 {
         self.take(2)
             .iter()
             .fold(0, |n, byte| n << 8 | u16::from(*byte))
     }
 
-    fn u32(&mut self) -> u32 {
+    pub(crate) fn u32(&mut self) -> u32 {
         self.take(4)
             .iter()
             .fold(0, |n, byte| n << 8 | u32::from(*byte))
     }
 
-    fn text(&mut self) -> &'a str {
+    pub(crate) fn text(&mut self) -> &'a str {
         let end = self
             .0
             .iter()
@@ -124,24 +124,24 @@ impl<'a> Reader<'a> {
 
 /// A column of a `RowDescription`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct FieldDescription {
+pub(crate) struct FieldDescription {
     pub(super) name: String,
-    pub(super) oid: u32,
+    pub(crate) oid: u32,
 }
 
 /// Returns the backend's process ID from `BackendKeyData`.
-pub(super) fn backend_pid(body: &[u8]) -> i32 {
+pub(crate) fn backend_pid(body: &[u8]) -> i32 {
     Reader(body).u32() as i32
 }
 
 /// Returns the name and value of a `ParameterStatus`.
-pub(super) fn parameter(body: &[u8]) -> (String, String) {
+pub(crate) fn parameter(body: &[u8]) -> (String, String) {
     let mut reader = Reader(body);
     (reader.text().to_owned(), reader.text().to_owned())
 }
 
 /// Returns the transaction status of a `ReadyForQuery`.
-pub(super) fn status(body: &[u8]) -> TransactionStatus {
+pub(crate) fn status(body: &[u8]) -> TransactionStatus {
     match body.first() {
         Some(b'T') => TransactionStatus::InTransaction,
         Some(b'E') => TransactionStatus::Failed,
@@ -149,7 +149,7 @@ pub(super) fn status(body: &[u8]) -> TransactionStatus {
     }
 }
 
-pub(super) fn row_description(body: &[u8]) -> Vec<FieldDescription> {
+pub(crate) fn row_description(body: &[u8]) -> Vec<FieldDescription> {
     let mut reader = Reader(body);
     (0..reader.u16())
         .map(|_| {
@@ -180,7 +180,7 @@ fn data_row(body: &[u8], columns: &[FieldDescription], format: Format, types: &T
 }
 
 /// Splits a command tag into its words and its last number: `INSERT 0 3` becomes `("INSERT", 3)`.
-fn command_tag(body: &[u8]) -> (Arc<str>, u64) {
+pub(crate) fn command_tag(body: &[u8]) -> (Arc<str>, u64) {
     let text = Reader(body).text();
     let is_number = |word: &&str| word.bytes().all(|b| b.is_ascii_digit());
     let affected = text
@@ -221,7 +221,7 @@ pub(super) fn routine(body: &[u8]) -> &str {
 
 /// Converts an `ErrorResponse` into an error. `sql` is used to convert its character position into
 /// a byte offset.
-pub(super) fn error(body: &[u8], sql: &str) -> DbError {
+pub(crate) fn error(body: &[u8], sql: &str) -> DbError {
     let fields = fields(body);
     let field = |kind: u8| fields.iter().find(|(k, _)| *k == kind).map(|(_, v)| *v);
     let mut error = DbError::postgres(
@@ -317,7 +317,7 @@ impl Message {
 }
 
 /// Decodes the messages of a response into the results of its statements.
-pub(super) fn batch(
+pub(crate) fn batch(
     messages: &[Message],
     sql: &str,
     format: Format,

@@ -1,11 +1,11 @@
 //! Live sessions on PostgreSQL. Requests are sent through sqlx, and results are decoded from the
 //! recorded protocol messages.
 
-mod decode;
-mod encode;
+pub(crate) mod decode;
+pub(crate) mod encode;
 pub(crate) mod message;
 mod prepared;
-mod types;
+pub(crate) mod types;
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -100,6 +100,33 @@ impl PostgresTarget {
     pub fn database(&self) -> &str {
         let default = self.options.get_username();
         self.options.get_database().unwrap_or(default)
+    }
+
+    pub(crate) fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    pub(crate) fn user(&self) -> &str {
+        self.options.get_username()
+    }
+
+    /// Returns the command-line options that the URL passes to each backend.
+    pub(crate) fn startup_options(&self) -> &str {
+        self.options.get_options().unwrap_or("")
+    }
+
+    pub(crate) fn password(&self) -> Option<Vec<u8>> {
+        // sqlx reveals the password only in a URL, and panics if the user or host is unusual.
+        let options = self.options.clone().username("user").host("localhost");
+        let url = options.to_url_lossy();
+        let mut parts = url.password()?.split('%');
+        let mut password = parts.next()?.as_bytes().to_vec();
+        for part in parts {
+            let (code, rest) = part.split_at_checked(2)?;
+            password.extend(hex::decode(code).ok()?);
+            password.extend(rest.bytes());
+        }
+        Some(password)
     }
 
     /// Returns a target for a different database on the same server.

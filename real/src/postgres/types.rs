@@ -119,7 +119,7 @@ pub(super) struct UserType {
 /// The names of built-in types and of the user-defined types looked up so far. Shared by all
 /// sessions of a database.
 #[derive(Clone, Debug, Default)]
-pub(super) struct TypeNames {
+pub(crate) struct TypeNames {
     user_type: Arc<Mutex<BTreeMap<u32, UserType>>>,
 }
 
@@ -162,7 +162,7 @@ impl TypeNames {
     }
 
     /// Converts a field description into a result column.
-    pub(super) fn column(&self, field: FieldDescription) -> Column {
+    pub(crate) fn column(&self, field: FieldDescription) -> Column {
         Column {
             name: field.name.into(),
             type_name: self

@@ -6,6 +6,7 @@
 
 mod branch;
 mod compare;
+mod confirmation;
 mod execute;
 mod file_run;
 pub mod free;
@@ -30,6 +31,7 @@ use crate::scenario::Case;
 use crate::schedule::ScheduleFile;
 
 pub use branch::{BranchMatch, find_matching_branch};
+pub use confirmation::Confirmation;
 pub use mirror::{Agreement, Difference, Mirror, mirror};
 pub use plans::replay_with_any_plans;
 use rowlock_model::server_id::collect_server_ids;

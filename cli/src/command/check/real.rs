@@ -1,0 +1,220 @@
+//! The parts of `check` and `run` that use a real server: `--confirm`, and `--on postgres`.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+
+use rowlock::internals::real::proxy::{Proxy, ProxyError, Search, SearchLimits};
+use rowlock::internals::real::server;
+use rowlock::internals::reports::real::{ConfirmationReport, NoViolationReport};
+use rowlock::internals::reports::replay::{ReplayReport, Summary};
+use rowlock::internals::scenarios::harness::Harness;
+use rowlock::internals::scenarios::replay::free::{Evidence, reproduce};
+use rowlock::internals::scenarios::replay::{Confirmation, ReplayError, ReplaySource};
+use rowlock::internals::scenarios::scenario::Expectation;
+use rowlock::live::{LiveHarness, Target as LiveTarget};
+use rowlock::report::Diagnostic;
+use rowlock::run::{Case, CaseOutcome, schedule_file};
+use rowlock::{Counts, Progress, Violation};
+
+use super::{Check, SelectedCase};
+use crate::command::replay::replay_with_retries;
+use crate::exit::{Exit, Failure};
+use crate::output::ProgressLine;
+use crate::{config, harnesses, interrupt};
+
+/// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
+const MAX_TRIES: u32 = 200;
+
+/// The servers of one command, by the `Debug` form of their targets. Each starts on first use.
+#[derive(Default)]
+pub(super) struct Servers {
+    proxies: BTreeMap<String, Proxy>,
+    harnesses: BTreeMap<String, LiveHarness>,
+}
+
+fn get_or_open<'a, T, E: ToString>(
+    open: &'a mut BTreeMap<String, T>,
+    target: &LiveTarget,
+    start: impl FnOnce(&LiveTarget) -> Result<T, E>,
+) -> Result<&'a mut T, Failure> {
+    Ok(match open.entry(format!("{target:?}")) {
+        Entry::Occupied(entry) => entry.into_mut(),
+        Entry::Vacant(entry) => {
+            entry.insert(start(target).map_err(|error| Failure::Environment(error.to_string()))?)
+        }
+    })
+}
+
+/// Chooses the server for a case as `replay` does. If the target leaves the version open, it is that
+/// of the case, provided that it is installed.
+fn target_for(case: &Case, requested: Option<&LiveTarget>) -> Result<LiveTarget, Failure> {
+    let target = match requested {
+        Some(target) => target.clone(),
+        None => config::live_target(case.database.name())?,
+    };
+    let is_open = matches!(target, LiveTarget::Postgres | LiveTarget::MySql(_, None));
+    let is_available =
+        || !server::is_selected_by_variable(case.database) && server::is_installed(case.version);
+    Ok(match is_open && (case.names_version || is_available()) {
+        true => case.version.into(),
+        false => target,
+    })
+}
+
+/// Returns a function that stops a run after Ctrl-C or at the time limit, if it is not zero.
+fn interruption(time_limit: Duration) -> impl Fn() -> ControlFlow<String> {
+    let start = Instant::now();
+    move || {
+        if interrupt::is_requested() {
+            ControlFlow::Break("interrupted".to_owned())
+        } else if !time_limit.is_zero() && start.elapsed() > time_limit {
+            ControlFlow::Break(format!("time limit of {time_limit:?}"))
+        } else {
+            ControlFlow::Continue(())
+        }
+    }
+}
+
+impl Check<'_> {
+    /// Explores the orders of a case's statements on a real server, and reports the result.
+    pub(super) fn explore_on_server(&mut self, selected: &SelectedCase<'_>) -> Result<(), Failure> {
+        let (config, start) = (self.config, Instant::now());
+        let target = target_for(selected.case, config.real.as_ref())?;
+        let proxy = get_or_open(&mut self.servers.proxies, &target, Proxy::open)?;
+        let mut case = selected.case.clone();
+        case.guarantees.extend(&config.guarantees);
+        let limits = SearchLimits {
+            states: config.limits.states,
+            depth: config.limits.depth,
+            program_timeout: config.programs.timeout,
+        };
+        let line = ProgressLine::new(self.output, &selected.named.name());
+        let mut on_run = |counts: &Counts| {
+            let progress = Progress {
+                states: counts.states,
+                transitions: counts.transitions,
+                executions: counts.executions,
+                ..Progress::default()
+            };
+            line.update(&progress, start.elapsed());
+        };
+        let stop = interruption(Duration::from_millis(config.limits.time_ms));
+        let search = proxy.explore(&case, &limits, &stop, &mut on_run);
+        let server = proxy.version();
+        drop(line);
+        let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
+        let outcome = match search {
+            Ok(Search::NoViolation { orders, counts }) => {
+                let report = NoViolationReport {
+                    case: selected.named.clone(),
+                    expected: case.expect.to_string(),
+                    as_expected: case.expect == Expectation::Holds,
+                    server,
+                    bounds: case.bounds,
+                    orders,
+                    counts,
+                };
+                self.tally.no_violation += 1;
+                self.count(report.as_expected, false);
+                return self.output.line(&match self.json() {
+                    true => report.json(),
+                    false => report.text(self.columns, &self.output.render_options),
+                });
+            }
+            Ok(Search::Other(exploration)) => {
+                CaseOutcome::Done(*exploration, vec![format!("the programs ran on {server}")])
+            }
+            Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
+            Err(ProxyError::Invalid(message)) => CaseOutcome::Invalid(diagnostic(message)),
+            Err(ProxyError::Unsupported(message)) => CaseOutcome::Unsupported(diagnostic(message)),
+        };
+        self.handle_outcome(selected, outcome, start.elapsed())
+    }
+
+    /// Reruns a counterexample of the simulator on a real server, and reports the result.
+    pub(super) fn confirm(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        violation: &Violation,
+    ) -> Result<(), Failure> {
+        let case = selected.case;
+        let target = target_for(case, None)?;
+        let (server, confirmation) = if case.has_programs() {
+            let proxy = get_or_open(&mut self.servers.proxies, &target, Proxy::open)?;
+            let confirmation = match proxy.confirm(case, violation, &interruption(Duration::ZERO)) {
+                Ok(confirmation) => confirmation,
+                Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
+                Err(error) => Confirmation::Inconclusive(error.to_string()),
+            };
+            (proxy.version(), confirmation)
+        } else {
+            let harness = get_or_open(&mut self.servers.harnesses, &target, LiveHarness::open)?;
+            let confirmation = match replay_violation(harness, selected, violation) {
+                Ok(confirmation) => confirmation,
+                Err(ReplayError::Harness(error)) => {
+                    return Err(Failure::Environment(error.message));
+                }
+                Err(error) => Confirmation::Inconclusive(error.to_string()),
+            };
+            let server = harness.version();
+            let server = server.map_err(|error| Failure::Environment(error.message))?;
+            (server, confirmation)
+        };
+        self.exit = self.exit.combine(match confirmation {
+            Confirmation::Refuted(_) => Exit::Failed,
+            Confirmation::Inconclusive(_) | Confirmation::Unforced { reproduced: 0, .. } => {
+                Exit::Inconclusive
+            }
+            Confirmation::Confirmed(_) | Confirmation::Unforced { .. } => Exit::Passed,
+        });
+        let report = ConfirmationReport {
+            case: selected.named.clone(),
+            server,
+            has_programs: case.has_programs(),
+            confirmation,
+        };
+        self.output.line(&match self.json() {
+            true => report.json(),
+            false => format!("        {}", report.text(&self.output.render_options)),
+        })
+    }
+}
+
+/// Replays the statements of a counterexample, as `rowlock replay` does.
+fn replay_violation(
+    harness: &mut LiveHarness,
+    selected: &SelectedCase<'_>,
+    violation: &Violation,
+) -> Result<Confirmation, ReplayError> {
+    let file = schedule_file(selected.scenario, selected.case, violation);
+    let script = ReplaySource::File(&file);
+    let simulated = Some(harnesses::simulated(selected.case.version));
+    let (replay, tries) = match replay_with_retries(harness, simulated, script, MAX_TRIES) {
+        Err(ReplayError::CannotForce(_)) => {
+            let result = reproduce(harness, script, Some(selected.case), MAX_TRIES)?;
+            let (reproduced, rounds) = (result.reproduced, result.rounds);
+            return Ok(Confirmation::Unforced { reproduced, rounds });
+        }
+        result => result?,
+    };
+    let report = ReplayReport {
+        case: selected.named.clone(),
+        schedule: "schedule".to_owned(),
+        replay,
+        tries,
+    };
+    let summary = report.summary();
+    let description = match report.difference() {
+        Some((expected, actual)) => format!("expected {expected}, but got {actual}"),
+        None => summary.name().to_owned(),
+    };
+    Ok(match summary {
+        Summary::Confirmed => Confirmation::Confirmed(Evidence::Property),
+        Summary::Refuted | Summary::Differs => Confirmation::Refuted(description),
+        Summary::OtherBranch | Summary::PlanNotForced => {
+            Confirmation::Inconclusive(format!("{}: {description}", summary.name()))
+        }
+    })
+}

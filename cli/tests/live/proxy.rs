@@ -1,0 +1,211 @@
+//! Runs `psql` scripts as unmodified programs on a real server, with `--confirm` and `--on`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use libtest_mimic::{Failed, Trial};
+use rowlock::internals::real::server::{Installed, PostgresServer};
+use serde_json::Value;
+
+type TestResult = Result<(), Failed>;
+
+/// A named test.
+type Test = (&'static str, fn(&Client) -> TestResult);
+
+const RUNS_ONCE: [&str; 2] = ["--never", "SELECT id FROM job WHERE runs > 1"];
+const REAL: [&str; 2] = ["--on", "postgres"];
+
+const TESTS: [Test; 8] = [
+    ("confirms_a_race", confirms_a_race),
+    ("confirms_faults", confirms_faults),
+    ("confirms_a_preemption", confirms_a_preemption),
+    ("refutes_a_false_finding", refutes_a_false_finding),
+    (
+        "finds_a_race_and_passes_its_fix",
+        finds_a_race_and_passes_its_fix,
+    ),
+    ("mixes_programs_and_steps", mixes_programs_and_steps),
+    (
+        "never_passes_what_it_cannot_check",
+        never_passes_what_it_cannot_check,
+    ),
+    ("logs_in_with_a_password", logs_in_with_a_password),
+];
+
+pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
+    let mut directories = installed
+        .iter()
+        .filter_map(|server| server.directory.clone());
+    let directory = directories.find(|directory| directory.join("psql").is_file());
+    let is_ignored = directory.is_none() && !crate::is_live_required();
+    let trial = |(name, test): Test| {
+        let directory = directory.clone();
+        let run = move || test(&Client(directory.ok_or("psql is not installed")?));
+        Trial::test(format!("proxy::{name}"), run).with_ignored_flag(is_ignored)
+    };
+    TESTS.map(trial).into()
+}
+
+/// The directory that holds `psql`.
+struct Client(PathBuf);
+
+impl Client {
+    /// Runs the command, checks its exit code, and returns its JSON objects after the header.
+    fn rowlock(&self, args: &[&str], code: i32) -> Result<Vec<Value>, Failed> {
+        let path = format!("{}:{}", self.0.display(), std::env::var("PATH")?);
+        let output = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+            .args([args[0], "--format", "json"])
+            .args(&args[1..])
+            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/live/proxy"))
+            .env("PATH", path)
+            .env_remove("ROWLOCK_POSTGRES_URL")
+            .output()?;
+        crate::commands::expect_exit(&output, code)?;
+        let text = String::from_utf8(output.stdout)?;
+        Ok(text
+            .lines()
+            .skip(1)
+            .flat_map(serde_json::from_str)
+            .collect())
+    }
+
+    /// Checks instances of `psql` on the table `job`.
+    fn run(&self, options: &[&[&str]], psql: &[&str], code: i32) -> Result<Vec<Value>, Failed> {
+        let head = ["run", "--setup", "jobs.sql"];
+        let program = ["--", "psql", "-XqAt", "-v", "ON_ERROR_STOP=1"];
+        self.rowlock(
+            &[&head[..], &options.concat(), &program, psql].concat(),
+            code,
+        )
+    }
+}
+
+fn confirms_a_race(client: &Client) -> TestResult {
+    let lines = client.run(&[&RUNS_ONCE, &["--confirm"]], &["-f", "racy.sql"], 1)?;
+    let server = lines[1]["server"].as_str().ok_or("no server")?;
+    let expected = format!("confirmed on {server} with the real programs");
+    assert_eq!(lines[1]["message"], expected);
+    Ok(())
+}
+
+fn confirms_faults(client: &Client) -> TestResult {
+    let torn = [
+        "--at-end",
+        "SELECT FROM job HAVING sum(runs) = 1",
+        "--count",
+        "1",
+    ];
+    let first = ["-c", "UPDATE job SET runs = 1 WHERE id = 1"];
+    let program = [first, ["-c", "UPDATE job SET runs = 1 WHERE id = 2"]].concat();
+    for fault in ["--crashes", "--drops"] {
+        let lines = client.run(&[&torn, &[fault, "1", "--confirm"]], &program, 1)?;
+        assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
+        let lines = client.run(&[&torn, &[fault, "1"], &REAL], &program, 1)?;
+        assert_eq!(lines[0]["verdict"], "violated", "{lines:?}");
+    }
+    Ok(())
+}
+
+fn confirms_a_preemption(client: &Client) -> TestResult {
+    let once = [
+        "--never",
+        "SELECT FROM job WHERE runs = 7 HAVING count(*) > 1",
+        "--confirm",
+    ];
+    let insert =
+        "INSERT INTO job (runs) SELECT 7 WHERE NOT EXISTS (SELECT FROM job WHERE runs = 7)";
+    let lines = client.run(&[&once], &["-c", insert], 1)?;
+    assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
+    Ok(())
+}
+
+fn refutes_a_false_finding(client: &Client) -> TestResult {
+    // The second run of this setup command, on the real server, creates a different state.
+    let directory = tempfile::TempDir::new()?;
+    let runs = format!(
+        "$(mkdir {}/seen 2>/dev/null && echo 5 || echo 0)",
+        directory.path().display()
+    );
+    let setup = format!("psql -Xq -c \"CREATE TABLE start AS SELECT {runs} AS runs\"");
+    let options = ["--setup-command", &setup, "--confirm"];
+    let update = "UPDATE job SET runs = start.runs FROM start WHERE start.runs > 0";
+    let lines = client.run(&[&RUNS_ONCE, &options], &["-c", update], 1)?;
+    assert_eq!(lines[1]["verdict"], "refuted", "{lines:?}");
+    let message = lines[1]["message"].as_str().ok_or("no message")?;
+    assert!(
+        message.ends_with("got `0 affected`, but `2 affected` on the simulator"),
+        "{message}"
+    );
+    Ok(())
+}
+
+fn finds_a_race_and_passes_its_fix(client: &Client) -> TestResult {
+    let lines = client.run(&[&RUNS_ONCE, &REAL], &["-f", "racy.sql"], 1)?;
+    assert_eq!(lines[0]["detail"], "1 row: (1)");
+    assert_eq!(lines[0]["output"]["racy-2"], "claimed 1\n");
+    let lines = client.run(&[&RUNS_ONCE, &REAL], &["-f", "locking.sql"], 0)?;
+    // Three statements each have C(6, 3) = 20 orders, and the two programs are interchangeable.
+    assert_eq!(
+        (&lines[0]["verdict"], &lines[0]["orders"]),
+        (&"no violation".into(), &10.into())
+    );
+    Ok(())
+}
+
+fn mixes_programs_and_steps(client: &Client) -> TestResult {
+    let lines = client.rowlock(&["check", "mixed.toml", "--confirm"], 0)?;
+    assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
+    let lines = client.rowlock(&["check", "mixed.toml", "--on", "postgres"], 0)?;
+    assert_eq!(lines[0]["property"], "no deadlock");
+    Ok(())
+}
+
+fn never_passes_what_it_cannot_check(client: &Client) -> TestResult {
+    let brief = ["--program-timeout", "300ms", "--count", "1"];
+    for program in [["-c", "\\! sleep 60"], ["-f", "polling.sql"]] {
+        let lines = client.run(&[&RUNS_ONCE, &REAL, &brief], &program, 3)?;
+        assert_eq!(lines[0]["verdict"], "incomplete", "{lines:?}");
+    }
+    let lines = client.run(
+        &[&REAL, &["--guarantee", "serializable"]],
+        &["-f", "racy.sql"],
+        3,
+    )?;
+    assert_eq!(lines[0]["verdict"], "unsupported", "{lines:?}");
+    Ok(())
+}
+
+fn logs_in_with_a_password(client: &Client) -> TestResult {
+    let server = PostgresServer::start()?;
+    let rules = "local all app scram-sha-256\nlocal all all trust\n";
+    std::fs::write(server.directory().join("data/pg_hba.conf"), rules)?;
+    let output = Command::new(client.0.join("psql"))
+        .args([
+            "-Xq",
+            "-U",
+            "postgres",
+            "-p",
+            "5432",
+            "-c",
+            "SELECT pg_reload_conf()",
+        ])
+        .args(["-c", "CREATE ROLE app LOGIN PASSWORD 's3cret/%'"])
+        .args(["-c", "CREATE DATABASE app_rowlock OWNER app", "-h"])
+        .arg(server.directory())
+        .output()?;
+    crate::commands::expect_exit(&output, 0)?;
+    let directory = server.directory().display();
+    let url = format!("postgres://app:s3cret%2F%25@localhost/app_rowlock?host={directory}");
+    // Every run must start with the same sequence, or the IDs exceed 6.
+    let ids = ["--never", "SELECT id FROM job WHERE id > 6", "--on", &url];
+    let program = [
+        "-c",
+        "INSERT INTO job DEFAULT VALUES",
+        "-c",
+        "\\copy job (runs) FROM PROGRAM 'echo 0'",
+    ];
+    let lines = client.run(&[&ids], &program, 0)?;
+    assert_eq!(lines[0]["orders"], 3);
+    assert!(!format!("{lines:?}").contains("s3cret"));
+    Ok(())
+}

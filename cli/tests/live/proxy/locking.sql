@@ -1,0 +1,4 @@
+BEGIN;
+SELECT id FROM job WHERE runs = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED \gset
+UPDATE job SET runs = runs + 1 WHERE id = :id;
+COMMIT;

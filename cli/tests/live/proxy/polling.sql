@@ -1,0 +1,1 @@
+SELECT count(*) FROM job \watch 0.05

@@ -1,0 +1,277 @@
+//! A connection to the server on which messages are sent and received unchanged.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
+
+use postgres_protocol::authentication::md5_hash;
+use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
+use rowlock_model::schedule::Statement;
+use rowlock_model::{DbError, QueryResult, Value};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use super::request::{PROTOCOL_3_0, c_string, encode, frame};
+use crate::error::from_io;
+use crate::postgres::PostgresTarget;
+use crate::postgres::decode::Format;
+use crate::postgres::message::{self, Message, Reader, Splitter};
+use crate::postgres::types::TypeNames;
+use crate::tap::{Endpoint, Framing};
+
+/// The maximum time that the server may take to answer a request of the proxy itself.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A connection to a backend process. No method blocks unless it says so.
+#[derive(Debug)]
+pub(super) struct Backend {
+    socket: File,
+    splitter: Splitter,
+    unsent: Vec<u8>,
+    /// The process ID of the backend.
+    pub(super) pid: i32,
+    /// The messages from the end of the authentication to the first `ReadyForQuery`.
+    pub(super) greeting: Vec<Message>,
+    /// Whether the server has closed the connection. It does so after releasing all locks.
+    pub(super) is_closed: bool,
+}
+
+impl Backend {
+    /// Connects for the proxy's own use, and waits until the server is ready.
+    pub(super) fn connect(target: &PostgresTarget, name: &str) -> Result<Backend, DbError> {
+        let parameters = [
+            ("application_name".to_owned(), format!("rowlock {name}")),
+            ("client_encoding".to_owned(), "UTF8".to_owned()),
+            ("DateStyle".to_owned(), "ISO".to_owned()),
+        ];
+        Backend::open(target, PROTOCOL_3_0, &parameters, "")
+    }
+
+    /// Connects with a client's startup parameters, and waits until the server is ready. The user
+    /// and the database are those of `target`. The client's own options override `options`.
+    pub(super) fn open(
+        target: &PostgresTarget,
+        version: u32,
+        parameters: &[(String, String)],
+        options: &str,
+    ) -> Result<Backend, DbError> {
+        let mut backend = Backend {
+            socket: connect_socket(target.endpoint()).map_err(from_io)?,
+            splitter: Splitter::default(),
+            unsent: Vec::new(),
+            pid: 0,
+            greeting: Vec::new(),
+            is_closed: false,
+        };
+        let mut options = format!("{} {options}", target.startup_options());
+        let mut body = version.to_be_bytes().to_vec();
+        let mut add = |name: &str, value: &str| {
+            body.extend(c_string(name));
+            body.extend(c_string(value));
+        };
+        add("user", target.user());
+        add("database", target.database());
+        for (name, value) in parameters {
+            match name.as_str() {
+                "user" | "database" => {}
+                "options" => options = format!("{options} {value}"),
+                _ => add(name, value),
+            }
+        }
+        if !options.trim().is_empty() {
+            add("options", options.trim());
+        }
+        body.push(0);
+        // A startup message has no type byte.
+        backend.send(&frame(0, &body)[1..]);
+        backend.authenticate(target)?;
+        Ok(backend)
+    }
+
+    /// Answers authentication requests (PostgreSQL manual, "Message Flow", section "Start-up").
+    fn authenticate(&mut self, target: &PostgresTarget) -> Result<(), DbError> {
+        let password = || {
+            let missing = || DbError::postgres("28P01", "the server requires a password");
+            target.password().ok_or_else(missing)
+        };
+        let mut scram = None;
+        loop {
+            let received = self.next()?;
+            if received.kind == message::ERROR {
+                return Err(message::error(&received.body, ""));
+            }
+            if received.kind == message::BACKEND_KEY_DATA {
+                self.pid = message::backend_pid(&received.body);
+            }
+            let mut reader = Reader(&received.body);
+            match ((received.kind == b'R').then(|| reader.u32()), &mut scram) {
+                (None | Some(0), _) => {
+                    let is_ready = received.kind == message::READY_FOR_QUERY;
+                    self.greeting.push(received);
+                    if is_ready {
+                        return Ok(());
+                    }
+                }
+                (Some(3), _) => self.send(&frame(b'p', &[password()?, vec![0]].concat())),
+                (Some(5), _) => {
+                    let salt = reader.u32().to_be_bytes();
+                    let hash = md5_hash(target.user().as_bytes(), &password()?, salt);
+                    self.send(&frame(b'p', &c_string(&hash)));
+                }
+                (Some(10), _) => {
+                    let exchange = ScramSha256::new(&password()?, ChannelBinding::unsupported());
+                    let mut body = c_string(SCRAM_SHA_256);
+                    body.extend((exchange.message().len() as u32).to_be_bytes());
+                    body.extend(exchange.message());
+                    self.send(&frame(b'p', &body));
+                    scram = Some(exchange);
+                }
+                (Some(11), Some(exchange)) => {
+                    exchange.update(reader.0).map_err(from_io)?;
+                    self.send(&frame(b'p', exchange.message()));
+                }
+                (Some(12), Some(exchange)) => exchange.finish(reader.0).map_err(from_io)?,
+                (Some(method), _) => {
+                    let text = format!("authentication method {method} is not supported");
+                    return Err(DbError::postgres("28000", text));
+                }
+            }
+        }
+    }
+
+    /// Returns the value that the server reported for a setting at startup.
+    pub(super) fn setting(&self, name: &str) -> Option<String> {
+        let reports = self.greeting.iter();
+        let reports = reports.filter(|report| report.kind == message::PARAMETER_STATUS);
+        let mut settings = reports.map(|report| message::parameter(&report.body));
+        settings.find_map(|(key, value)| (key == name).then_some(value))
+    }
+
+    /// Sends bytes, buffering what the socket does not accept.
+    pub(super) fn send(&mut self, bytes: &[u8]) {
+        self.unsent.extend(bytes);
+        while !self.unsent.is_empty() {
+            match self.socket.write(&self.unsent) {
+                Ok(length) => drop(self.unsent.drain(..length)),
+                Err(error) if is_transient(&error) => break,
+                // Reading reports the closed connection, after the server's last error.
+                Err(_) => self.unsent.clear(),
+            }
+        }
+    }
+
+    /// Returns the next message, if it has arrived.
+    pub(super) fn receive(&mut self) -> Option<Message> {
+        self.send(&[]);
+        loop {
+            let received = self.splitter.next();
+            if received.is_some() || self.is_closed {
+                return received;
+            }
+            let mut buffer = [0; 8 * 1024];
+            match self.socket.read(&mut buffer) {
+                Ok(length @ 1..) => self.splitter.push(&buffer[..length]),
+                Err(error) if is_transient(&error) => return None,
+                Ok(_) | Err(_) => self.is_closed = true,
+            }
+        }
+    }
+
+    /// Waits for the next message.
+    fn next(&mut self) -> Result<Message, DbError> {
+        let start = Instant::now();
+        loop {
+            if let Some(received) = self.receive() {
+                return Ok(received);
+            }
+            if self.is_closed {
+                return Err(DbError::connection_lost("the server closed the connection"));
+            }
+            if start.elapsed() > RESPONSE_TIMEOUT {
+                return Err(DbError::connection_lost("the server does not respond"));
+            }
+            wait([&*self], Duration::from_secs(1));
+        }
+    }
+
+    /// Sends a request and waits for all messages up to and including `ReadyForQuery`.
+    pub(super) fn request(&mut self, bytes: &[u8]) -> Result<Vec<Message>, DbError> {
+        self.send(bytes);
+        let mut messages = Vec::new();
+        loop {
+            let received = self.next()?;
+            let is_ready = received.kind == message::READY_FOR_QUERY;
+            messages.push(received);
+            if is_ready {
+                return Ok(messages);
+            }
+        }
+    }
+
+    /// Runs a script, or one statement with arguments, and waits for the last result.
+    pub(super) fn query(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        let statement = Statement {
+            sql: sql.into(),
+            args: args.to_vec(),
+            batch: args.is_empty(),
+        };
+        let messages = self.request(&encode(&statement)?)?;
+        let mut batch = message::batch(&messages, sql, Format::Text, &TypeNames::default());
+        match batch.error {
+            Some(error) => Err(error),
+            None => Ok(batch.replies.pop().unwrap_or_default()),
+        }
+    }
+
+    /// Asks the backend to exit, and waits up to `timeout` until it has.
+    pub(super) fn close(&mut self, timeout: Duration) {
+        self.send(&frame(b'X', &[]));
+        let start = Instant::now();
+        while !self.is_closed && start.elapsed() < timeout {
+            if self.receive().is_none() {
+                wait([&*self], timeout);
+            }
+        }
+    }
+}
+
+/// Waits up to `timeout` until one of the connections can make progress.
+pub(super) fn wait<'a>(backends: impl IntoIterator<Item = &'a Backend>, timeout: Duration) {
+    let open = backends.into_iter().filter(|backend| !backend.is_closed);
+    let mut interests: Vec<PollFd<'_>> = open
+        .map(|backend| match backend.unsent.is_empty() {
+            true => PollFd::new(&backend.socket, PollFlags::IN),
+            false => PollFd::new(&backend.socket, PollFlags::IN | PollFlags::OUT),
+        })
+        .collect();
+    if !interests.is_empty() {
+        // Every caller checks its condition again, so an interrupted wait is harmless.
+        let _ = poll(&mut interests, Timespec::try_from(timeout).ok().as_ref());
+    }
+}
+
+fn is_transient(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+    )
+}
+
+fn connect_socket(endpoint: &Endpoint) -> io::Result<File> {
+    let socket: OwnedFd = match endpoint {
+        Endpoint::Socket(path) => {
+            let stream = UnixStream::connect(path)?;
+            stream.set_nonblocking(true)?;
+            stream.into()
+        }
+        Endpoint::Tcp(host, port) => {
+            let stream = TcpStream::connect((host.as_str(), *port))?;
+            stream.set_nodelay(true)?;
+            stream.set_nonblocking(true)?;
+            stream.into()
+        }
+    };
+    Ok(socket.into())
+}

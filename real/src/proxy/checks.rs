@@ -1,0 +1,203 @@
+//! Evaluates the properties of a case during a run.
+
+use std::collections::BTreeSet;
+
+use rowlock_model::{ErrorClass, Guarantee, Row, Value};
+use rowlock_scenarios::Case;
+use rowlock_scenarios::monitor::{EventMonitor, EventState, MonitorResult};
+use rowlock_scenarios::scenario::{Test, When};
+
+use super::Halt;
+use super::execution::{Execution, Observation};
+
+/// The property that is violated if a process is blocked forever.
+pub(super) const STUCK: &str = "stuck";
+
+/// The property that is violated if a program exits unsuccessfully.
+pub(super) const FAILURE: &str = "failed";
+
+/// The built-in checks that can be evaluated from outside the server.
+pub(super) const OBSERVABLE: [Guarantee; 2] = [Guarantee::NoDeadlock, Guarantee::NoLeak];
+
+/// A violated property.
+#[derive(Debug)]
+pub(super) struct Finding {
+    pub(super) property: String,
+    pub(super) detail: String,
+}
+
+/// The state of the properties in one run.
+pub(super) struct Checks<'a> {
+    case: &'a Case,
+    /// The only property to check, or `None` for all that the case has.
+    only: Option<&'a str>,
+    monitors: Vec<(EventMonitor, EventState)>,
+    finding: Option<Finding>,
+    /// The names of the `sometimes` properties that have been satisfied.
+    pub(super) occurred: BTreeSet<String>,
+    /// A property whose query was blocked by a table lock in some state.
+    pub(super) skipped: Option<String>,
+}
+
+impl<'a> Checks<'a> {
+    pub(super) fn new(case: &'a Case, only: Option<&'a str>) -> Checks<'a> {
+        let monitors = EventMonitor::for_case(case).into_iter();
+        Checks {
+            case,
+            only,
+            monitors: monitors.map(|m| (m.clone(), m.start())).collect(),
+            finding: None,
+            occurred: BTreeSet::new(),
+            skipped: None,
+        }
+    }
+
+    fn is_checked(&self, property: &str) -> bool {
+        match (self.only, property.parse::<Guarantee>()) {
+            (Some(only), _) => only == property,
+            (None, Ok(guarantee)) if !self.case.properties.iter().any(|p| *p.name == *property) => {
+                self.case.guarantees.contains(&guarantee)
+            }
+            (None, _) => true,
+        }
+    }
+
+    fn report(&mut self, property: &str, detail: String) {
+        if self.finding.is_none() && self.is_checked(property) {
+            let property = property.to_owned();
+            self.finding = Some(Finding { property, detail });
+        }
+    }
+
+    fn report_monitor(&mut self, at: usize, result: MonitorResult) {
+        let name = self.monitors[at].0.name().to_string();
+        match result {
+            MonitorResult::Ok => {}
+            MonitorResult::Happened => drop(self.occurred.insert(name)),
+            MonitorResult::Violated(detail) => self.report(&name, detail),
+        }
+    }
+
+    /// Checks the current state and what has happened since the last call.
+    pub(super) fn after_step(&mut self, run: &mut Execution<'_>) -> Result<Option<Finding>, Halt> {
+        self.run_queries(run, |when| when != When::AtEnd)?;
+        for observation in std::mem::take(&mut run.observations) {
+            match observation {
+                Observation::Emitted(process, event) => {
+                    let mut monitors = self.monitors.iter();
+                    let Some(at) = monitors.position(|(m, _)| m.property() == event.property)
+                    else {
+                        continue;
+                    };
+                    let monitor = self.monitors[at].0.clone();
+                    let rows = match monitor.query().filter(|_| !event.ends) {
+                        Some(sql) => Some(self.query(run, monitor.name(), sql, &event.args)?),
+                        None => None,
+                    };
+                    let state = &mut self.monitors[at].1;
+                    let result = monitor.observe(state, process, &event, rows.as_deref());
+                    self.report_monitor(at, result);
+                }
+                Observation::Ended(process) => {
+                    for (monitor, state) in &mut self.monitors {
+                        monitor.leave(state, process);
+                    }
+                }
+                Observation::Failed(process, reason) => {
+                    let label = &run.members[process].label;
+                    self.report(FAILURE, format!("{label}: {reason}"));
+                }
+                Observation::Deadlock(victim) => {
+                    let detail = format!("the statement of {victim} was aborted by a deadlock");
+                    self.report(Guarantee::NoDeadlock.name(), detail);
+                }
+                Observation::Leak(detail) => self.report(Guarantee::NoLeak.name(), detail),
+            }
+        }
+        Ok(self.finding.take())
+    }
+
+    /// Checks the state in which every process has ended.
+    pub(super) fn at_end(&mut self, run: &mut Execution<'_>) -> Result<Option<Finding>, Halt> {
+        self.run_queries(run, |when| when == When::AtEnd)?;
+        for at in 0..self.monitors.len() {
+            let (monitor, state) = &self.monitors[at];
+            self.report_monitor(at, monitor.at_end(state));
+        }
+        Ok(self.finding.take())
+    }
+
+    /// Checks a state in which nothing can proceed, and describes the statements that are blocked.
+    pub(super) fn when_stuck(&mut self, run: &mut Execution<'_>) -> Option<Finding> {
+        let mut waits = Vec::new();
+        for at in 0..run.connections.len() {
+            if run.connections[at].is_busy() {
+                waits.push(match run.blocker_labels(at).join(", ") {
+                    blockers if blockers.is_empty() => format!("{} waits", run.label(at)),
+                    blockers => format!("{} waits for {blockers}", run.label(at)),
+                });
+            }
+        }
+        if !waits.is_empty() {
+            self.report(STUCK, waits.join("; "));
+        }
+        self.finding.take()
+    }
+
+    fn run_queries(
+        &mut self,
+        run: &mut Execution<'_>,
+        is_due: fn(When) -> bool,
+    ) -> Result<(), Halt> {
+        for property in &self.case.properties {
+            let name = &*property.name;
+            if let Test::Sql(sql) = &property.test
+                && is_due(property.when)
+                && self.is_checked(name)
+                && !self.occurred.contains(name)
+            {
+                match (self.query(run, name, &sql.text, &[])?, property.when) {
+                    (rows, _) if rows.is_empty() => {}
+                    (_, When::Sometimes) => drop(self.occurred.insert(name.to_owned())),
+                    (rows, _) => self.report(name, describe_rows(&rows)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn query(
+        &mut self,
+        run: &mut Execution<'_>,
+        property: &str,
+        sql: &str,
+        args: &[Value],
+    ) -> Result<Vec<Row>, Halt> {
+        let context = || format!("the query of property `{property}`");
+        match run.observer.query(sql, args) {
+            Ok(result) => Ok(result.rows.to_vec()),
+            Err(error) if &*error.code == "55P03" => {
+                self.skipped = Some(property.to_owned());
+                Ok(Vec::new())
+            }
+            Err(error) if error.class == ErrorClass::ConnectionLost => {
+                Err(Halt::server(&context())(error))
+            }
+            Err(error) => Err(Halt::invalid(format!("{}: {error}", context()))),
+        }
+    }
+}
+
+fn describe_rows(rows: &[Row]) -> String {
+    const MAX_ROWS_SHOWN: usize = 5;
+    let plural = if rows.len() == 1 { "" } else { "s" };
+    let mut text = format!("{} row{plural}:", rows.len());
+    for row in rows.iter().take(MAX_ROWS_SHOWN) {
+        let values: Vec<String> = row.iter().map(Value::to_string).collect();
+        text += &format!(" ({})", values.join(", "));
+    }
+    if rows.len() > MAX_ROWS_SHOWN {
+        text += " ...";
+    }
+    text
+}

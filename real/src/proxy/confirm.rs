@@ -1,0 +1,582 @@
+//! Runs the real programs on a real server in the order of a counterexample.
+//!
+//! The schedule only guides the run. Whatever order results, a violation of the property on the
+//! server confirms the finding. The results of the statements are compared to explain a run that
+//! has no violation, and for the properties that cannot be observed from outside the server.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rowlock_model::preemption::{PointKind, PreemptionPoint};
+use rowlock_model::schedule::{Choice, Event, Statement};
+use rowlock_model::verdict::Violation;
+use rowlock_model::{ErrorClass, Guarantee, Outcome, Value};
+use rowlock_scenarios::Case;
+use rowlock_scenarios::replay::Confirmation;
+use rowlock_scenarios::replay::free::Evidence;
+
+use super::checks::{Checks, FAILURE, OBSERVABLE};
+use super::connection::{PARSE_STEP, SYNC_STEP};
+use super::database::Database;
+use super::execution::{Execution, Policy};
+use super::pause::{Pauses, can_pause};
+use super::process::Phase;
+use super::request::Request;
+use super::runner::Histories;
+use super::{Halt, Interrupt, ProxyError};
+use crate::harness::free::POSTGRES_DELAYS;
+
+/// The `deadlock_timeout` of the planned victims in successive attempts. The server checks once per
+/// wait, so the cycle must have formed by then.
+const VICTIM_TIMEOUTS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
+
+/// The `deadlock_timeout` of all other sessions.
+const NO_DEADLOCK_CHECK: Duration = Duration::from_secs(3_600);
+
+/// The maximum time to wait for a request or a result that the schedule expects.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long to wait for the next request or the exit of an idle program before the next event.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long the processes may be idle after the end of the schedule.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest clock advance that is waited for in real time.
+const MAX_ADVANCE: Duration = Duration::from_secs(120);
+
+/// The limits on the rounds for a schedule whose order cannot be forced.
+const MAX_ROUNDS: u32 = 40;
+const ROUNDS_TIMEOUT: Duration = Duration::from_secs(60);
+const ENOUGH_REPRODUCTIONS: u32 = 3;
+
+/// How a run treats the preemptions of the schedule.
+#[derive(Clone, Copy, Debug)]
+enum Mode {
+    /// Statements are paused. Holds the `deadlock_timeout` of the planned victims.
+    Forced(Duration),
+    /// A preempted statement is not waited for. The next event follows it after this delay.
+    Racing(Duration),
+}
+
+/// The result of one run.
+enum Attempt {
+    Violated,
+    /// The property was not violated. Holds the first difference from the schedule, if any.
+    Passed(Option<String>),
+}
+
+pub(super) fn confirm(
+    database: &mut Database,
+    case: &Case,
+    violation: &Violation,
+    interrupt: Interrupt<'_>,
+) -> Result<Confirmation, ProxyError> {
+    match try_confirm(database, case, violation, interrupt) {
+        Ok(confirmation) => Ok(confirmation),
+        Err(Halt::Limit(reason)) => Ok(Confirmation::Inconclusive(reason)),
+        Err(Halt::Error(ProxyError::Unsupported(reason))) => Ok(Confirmation::Inconclusive(reason)),
+        Err(Halt::Error(error)) => Err(error),
+        Err(Halt::Restart) => unreachable!("a confirmation reuses no reactions"),
+    }
+}
+
+fn try_confirm(
+    database: &mut Database,
+    case: &Case,
+    violation: &Violation,
+    interrupt: Interrupt<'_>,
+) -> Result<Confirmation, Halt> {
+    let events = &violation.schedule.events;
+    if case.pooler > 0
+        || events
+            .iter()
+            .any(|e| matches!(e.choice, Choice::Cancel(..)))
+    {
+        let reason = "poolers and canceled statements cannot be combined with real programs";
+        return Err(Halt::Limit(reason.to_owned()));
+    }
+    let points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
+    let mut difference = None;
+    if points.iter().all(can_pause) {
+        for timeout in VICTIM_TIMEOUTS {
+            match attempt(database, case, violation, Mode::Forced(timeout), interrupt)? {
+                Attempt::Violated => return Ok(Confirmation::Confirmed(evidence(case, violation))),
+                Attempt::Passed(found) => difference = found,
+            }
+        }
+    }
+    if !violation.schedule.plans.is_empty() {
+        let reason = "the violation needs another query plan, which was not forced";
+        return Err(Halt::Limit(reason.to_owned()));
+    }
+    let has_waiters = events.iter().any(|e| matches!(e.choice, Choice::Resume(_)));
+    if points.is_empty() && (database.is_throwaway() || !has_waiters) {
+        let same = "every statement had the same result, but the property was not violated";
+        return Ok(Confirmation::Refuted(difference.unwrap_or(same.into())));
+    }
+    let (mut reproduced, mut rounds, start) = (0, 0, Instant::now());
+    while rounds < MAX_ROUNDS
+        && reproduced < ENOUGH_REPRODUCTIONS
+        && start.elapsed() < ROUNDS_TIMEOUT
+    {
+        let mode = Mode::Racing(Duration::from_micros(u64::from(rounds) * 370 % 2_000));
+        let result = attempt(database, case, violation, mode, interrupt)?;
+        reproduced += u32::from(matches!(result, Attempt::Violated));
+        rounds += 1;
+    }
+    Ok(Confirmation::Unforced { reproduced, rounds })
+}
+
+fn evidence(case: &Case, violation: &Violation) -> Evidence {
+    let is_declared = (case.properties.iter()).any(|p| *p.name == *violation.property);
+    match violation.property.parse::<Guarantee>() {
+        Ok(guarantee) if !is_declared && !OBSERVABLE.contains(&guarantee) => Evidence::Outcomes,
+        _ => Evidence::Property,
+    }
+}
+
+fn pause_point(event: &Event) -> Option<PreemptionPoint> {
+    match &event.outcome {
+        Some(Outcome::Pauses(point)) => PreemptionPoint::parse(point),
+        _ => None,
+    }
+}
+
+/// Returns whether a session label, such as `worker/2`, belongs to a process.
+fn belongs_to(actor: &str, process: &str) -> bool {
+    let rest = actor.strip_prefix(process);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+fn attempt(
+    database: &mut Database,
+    case: &Case,
+    violation: &Violation,
+    mode: Mode,
+    interrupt: Interrupt<'_>,
+) -> Result<Attempt, Halt> {
+    database.reset(case, interrupt)?;
+    let events = &violation.schedule.events[..];
+    let victims = events
+        .iter()
+        .filter(|e| matches!(e.choice, Choice::Deadlock(_)));
+    let deadlock_timeout = |label: &str| match mode {
+        _ if !victims.clone().any(|e| belongs_to(&e.actor, label)) => NO_DEADLOCK_CHECK,
+        Mode::Forced(timeout) => timeout,
+        Mode::Racing(_) => VICTIM_TIMEOUTS[0],
+    };
+    let policy = Policy {
+        deadlock_timeouts: (case.processes.iter().map(|p| deadlock_timeout(&p.label))).collect(),
+        patience: PATIENCE,
+        ..Policy::default()
+    };
+    let mut histories = Histories::default();
+    let mut run = Execution::new(database.target(), policy, &mut histories, interrupt)?;
+    let mut points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
+    if let Mode::Racing(_) = mode {
+        points.clear();
+        // The delays only make races more likely, so a server that rejects them runs without.
+        let _ = run.observer.query(POSTGRES_DELAYS, &[]);
+    }
+    let pauses = Pauses::install(&mut run, &database.runtime, &points)?;
+    run.start_processes(case)?;
+    let mut follower = Follower {
+        run,
+        pauses,
+        events,
+        mode,
+        holds_waiters: database.is_throwaway(),
+        sessions: BTreeMap::new(),
+        difference: None,
+        compares_values: evidence(case, violation) == Evidence::Outcomes,
+    };
+    let mut checks = Checks::new(case, Some(&violation.property));
+    let mut is_violated = checks.after_step(&mut follower.run)?.is_some();
+    for number in 0..events.len() {
+        if is_violated || !follower.follow(number)? {
+            break;
+        }
+        is_violated = checks.after_step(&mut follower.run)?.is_some();
+    }
+    if follower.compares_values {
+        is_violated = follower.difference.is_none();
+    } else if !is_violated {
+        is_violated = follower.drain(&mut checks)?;
+    }
+    // A program that took another path may fail for an unrelated reason.
+    let is_unrelated = violation.property == FAILURE && follower.difference.is_some();
+    Ok(match is_violated && !is_unrelated {
+        true => Attempt::Violated,
+        false => Attempt::Passed(follower.difference),
+    })
+}
+
+/// Performs the events of a schedule in a run.
+struct Follower<'a> {
+    run: Execution<'a>,
+    pauses: Pauses<'a>,
+    events: &'a [Event],
+    mode: Mode,
+    /// Whether backends can be suspended.
+    holds_waiters: bool,
+    /// The connection that each session label of the schedule has been matched with.
+    sessions: BTreeMap<Arc<str>, usize>,
+    difference: Option<String>,
+    compares_values: bool,
+}
+
+/// The search for the request that an event stands for.
+enum Match {
+    /// This connection holds it.
+    Found(usize),
+    /// The event has no counterpart on a real server.
+    Skip,
+    /// The process does not send it.
+    Missing,
+}
+
+impl Follower<'_> {
+    fn differ(&mut self, number: usize, description: String) {
+        let text = || format!("at event {}, {description}", number + 1);
+        self.difference.get_or_insert_with(text);
+    }
+
+    /// Performs one event. Returns whether the run can follow the schedule any further.
+    fn follow(&mut self, number: usize) -> Result<bool, Halt> {
+        let event = &self.events[number];
+        self.hold_late_waiters(number)?;
+        let session = self.sessions.get(&event.actor).copied();
+        match (event.choice.uninterrupted(), &event.statement, session) {
+            (Choice::Step(id, _) | Choice::LoseConnection(id, ..), Some(statement), _) => {
+                match self.find_request(usize::from(id.0), &event.actor, statement)? {
+                    Match::Found(at) => self.send(number, at)?,
+                    Match::Skip => {}
+                    Match::Missing => {
+                        let (actor, sql) = (&event.actor, statement.sql.trim());
+                        self.differ(number, format!("{actor} did not send: {sql}"));
+                        return Ok(false);
+                    }
+                }
+            }
+            (Choice::Step(id, _), None, _) => {
+                let process = usize::from(id.0);
+                // The schedule has a separate event for the time that a sleep takes.
+                if self.run.members[process].step_name() == event.step
+                    && self.run.members[process].has_local_step()
+                {
+                    self.run.run_local_step(process, false)?;
+                }
+            }
+            (Choice::Crash(id), ..) => self.run.crash(usize::from(id.0))?,
+            (Choice::Advance(micros), ..) => {
+                let duration = Duration::from_micros(micros.max(0).unsigned_abs());
+                if duration > MAX_ADVANCE {
+                    let seconds = duration.as_secs();
+                    let reason = format!("the schedule advances the clock by {seconds} s");
+                    return Err(Halt::Limit(reason));
+                }
+                self.run.sleep(duration)?;
+                self.run.settle()?;
+            }
+            (choice, _, Some(at)) => self.follow_session(number, choice, at)?,
+            // The session has sent nothing, so it holds nothing.
+            (_, _, None) => {}
+        }
+        Ok(true)
+    }
+
+    /// Performs an event that the server initiates.
+    fn follow_session(&mut self, number: usize, choice: Choice, at: usize) -> Result<(), Halt> {
+        match choice {
+            Choice::DetectDisconnect(_) => {
+                self.await_condition(DRAIN_TIMEOUT, |run| run.connections[at].is_orphan)?;
+                // The client may have sent more before it closed the connection.
+                while self.run.connections[at].is_orphan && self.run.connections[at].held.is_some()
+                {
+                    self.run.release(at)?;
+                }
+                if self.run.connections[at].awaits_close {
+                    self.run.disconnect(at)?;
+                }
+                return Ok(());
+            }
+            Choice::Kill(_) => {
+                let connection = &self.run.connections[at];
+                let pid = connection.pid();
+                self.run.members[connection.process].allow_failure();
+                (self.run).query(&format!("SELECT pg_terminate_backend({pid}, 10000)"))?;
+                return self.run.settle();
+            }
+            Choice::RunLate(_) => return self.send(number, at),
+            Choice::Continue(_) => {
+                self.run.connections[at].is_racing = false;
+                self.prepare_pause(number, at)?;
+                self.pauses.proceed(&mut self.run, at)?;
+            }
+            Choice::Deadlock(_) | Choice::Expire(_) => {
+                self.await_condition(EVENT_TIMEOUT, |run| !run.connections[at].is_busy())?;
+            }
+            _ => {}
+        }
+        self.run.settle()?;
+        self.compare(number, at);
+        Ok(())
+    }
+
+    fn await_condition(
+        &mut self,
+        timeout: Duration,
+        is_met: impl Fn(&Execution<'_>) -> bool,
+    ) -> Result<(), Halt> {
+        let start = Instant::now();
+        while !is_met(&self.run) && start.elapsed() < timeout {
+            self.run.await_activity(Duration::from_millis(50))?;
+        }
+        Ok(())
+    }
+
+    /// Suspends the blocked backends that the schedule resumes only after this event.
+    fn hold_late_waiters(&mut self, number: usize) -> Result<(), Halt> {
+        let event = &self.events[number];
+        if matches!(event.choice.uninterrupted(), Choice::Resume(_))
+            && let Some(&at) = self.sessions.get(&event.actor)
+        {
+            // The gate must be closed before the backend wakes up.
+            self.prepare_pause(number, at)?;
+        }
+        if !self.holds_waiters {
+            return Ok(());
+        }
+        let mut late = Vec::new();
+        for (actor, at) in &self.sessions {
+            let connection = &self.run.connections[*at];
+            let mut later = self.events[number..].iter().enumerate();
+            let resumes_later = match later.find(|(_, event)| event.actor == *actor) {
+                Some((0, _)) => false,
+                Some((_, next)) => matches!(next.choice.uninterrupted(), Choice::Resume(_)),
+                None => false,
+            };
+            let is_blocked = connection.running.iter().any(|r| !r.blockers.is_empty());
+            if resumes_later && is_blocked && connection.is_busy() && !connection.is_racing {
+                late.push(i64::from(connection.pid()));
+            }
+        }
+        Ok(self.run.suspended.set(&late)?)
+    }
+
+    /// Arranges for a connection's statement to pause where this event says.
+    fn prepare_pause(&mut self, number: usize, at: usize) -> Result<(), Halt> {
+        let point = pause_point(&self.events[number]);
+        match self.mode {
+            Mode::Forced(_) => self.pauses.select(&self.run, at, point.as_ref())?,
+            Mode::Racing(_) => self.run.connections[at].is_racing = point.is_some(),
+        }
+        Ok(())
+    }
+
+    /// Returns whether the statement that this event sends pauses before its commit, now or later.
+    fn pauses_before_commit(&self, number: usize) -> bool {
+        let actor = &self.events[number].actor;
+        let own = self.events[number..].iter().filter(|e| e.actor == *actor);
+        let unfinished =
+            |e: &&Event| matches!(e.outcome, Some(Outcome::Waits(_) | Outcome::Pauses(_)));
+        let mut points = own.take_while(unfinished).filter_map(pause_point);
+        points.any(|point| point.kind == PointKind::Commit)
+    }
+
+    /// Releases or loses the request that a connection holds.
+    fn send(&mut self, number: usize, at: usize) -> Result<(), Halt> {
+        if let Choice::LoseConnection(_, _, loss) = self.events[number].choice {
+            return self.run.lose(at, loss);
+        }
+        self.prepare_pause(number, at)?;
+        if matches!(self.mode, Mode::Forced(_)) && self.pauses_before_commit(number) {
+            self.run.connections[at].defer_commit()?;
+        }
+        self.run.release(at)?;
+        if let (Mode::Racing(delay), true) = (self.mode, self.run.connections[at].is_racing) {
+            std::thread::sleep(delay);
+        }
+        self.compare(number, at);
+        Ok(())
+    }
+
+    /// Finds the request of a process that corresponds to a statement of the schedule. Requests that
+    /// precede it and execute nothing are released on the way.
+    fn find_request(
+        &mut self,
+        process: usize,
+        actor: &Arc<str>,
+        wanted: &Statement,
+    ) -> Result<Match, Halt> {
+        let is_parse = wanted.sql.starts_with(PARSE_STEP);
+        let is_auxiliary = is_parse || wanted.sql.starts_with(SYNC_STEP);
+        let wanted_shape = shape(&wanted.sql);
+        let start = Instant::now();
+        loop {
+            let bound = self.sessions.get(actor).copied();
+            let mut held: Vec<(usize, &Request)> = (self.run.connections_of(process))
+                .filter_map(|at| Some((at, self.run.connections[at].held.as_ref()?)))
+                .collect();
+            // A pool may hand out its connections in another order than on the simulator.
+            let is_taken = |at: usize| self.sessions.values().any(|other| *other == at);
+            held.sort_by_key(|(at, _)| (Some(*at) != bound, is_taken(*at)));
+            let is_same = |request: &Request| match &request.statement {
+                Some(statement) => shape(&statement.sql) == wanted_shape,
+                None => is_auxiliary && is_parse == request.analyzes.is_some(),
+            };
+            let same = held.iter().find(|(_, request)| is_same(request));
+            let auxiliary = held.iter().find(|(_, request)| request.statement.is_none());
+            // The simulator applies the startup parameters with a statement of its own.
+            let is_startup = bound.is_none() && is_setting(&wanted.sql);
+            let found = match (same, auxiliary, held.first()) {
+                (Some((at, _)), ..) => Some(*at),
+                (None, _, Some(_)) if is_auxiliary || is_startup => return Ok(Match::Skip),
+                (None, Some((at, _)), _) => {
+                    let at = *at;
+                    self.run.release(at)?;
+                    continue;
+                }
+                // The text can contain values that the program or the server generated.
+                (None, None, Some((at, _))) if start.elapsed() > Duration::from_millis(200) => {
+                    Some(*at)
+                }
+                _ => None,
+            };
+            if let Some(at) = found {
+                self.sessions.insert(Arc::clone(actor), at);
+                return Ok(Match::Found(at));
+            }
+            let member = &self.run.members[process];
+            if member.has_local_step() {
+                self.run.run_local_step(process, false)?;
+            } else if member.phase == Phase::Ended && held.is_empty()
+                || start.elapsed() > EVENT_TIMEOUT
+            {
+                return Ok(if is_auxiliary {
+                    Match::Skip
+                } else {
+                    Match::Missing
+                });
+            } else {
+                self.run.await_activity(Duration::from_millis(50))?;
+            }
+        }
+    }
+
+    /// Compares the state of a connection's request with the outcome of an event.
+    fn compare(&mut self, number: usize, at: usize) {
+        let event = &self.events[number];
+        let connection = &self.run.connections[at];
+        let actual = match (&connection.running, &connection.outcome) {
+            (None, Some(outcome)) => outcome.clone(),
+            _ => Outcome::Waits(Vec::new()),
+        };
+        let mut own = self.events[..=number]
+            .iter()
+            .rev()
+            .filter(|e| e.actor == event.actor);
+        let sql = own
+            .find_map(|e| e.statement.as_ref())
+            .map_or("", |s| &*s.sql);
+        // Catalogs and server functions describe the particular server.
+        let names = ["pg_", "information_schema", "version()", "current_"];
+        let is_about_server = names.iter().any(|name| sql.to_lowercase().contains(name));
+        let is_same = match (&event.outcome, &actual) {
+            (None, _) => true,
+            (Some(Outcome::Waits(_)), Outcome::Waits(_)) => true,
+            (Some(Outcome::Pauses(_)), actual) => {
+                matches!(actual, Outcome::Waits(_)) || matches!(self.mode, Mode::Racing(_))
+            }
+            (Some(Outcome::Failed(expected)), Outcome::Failed(actual)) => {
+                expected.code == actual.code
+                    || [expected.class, actual.class] == [ErrorClass::ConnectionLost; 2]
+            }
+            (Some(Outcome::Done(expected)), Outcome::Done(actual)) => {
+                let rows = expected.rows.iter().zip(actual.rows.iter());
+                let mut values = rows.flat_map(|(a, b)| a.iter().zip(b.iter()));
+                // The tag is empty if the client fetches the rows in parts.
+                let is_partial = actual.tag.is_empty() || &*actual.tag == "COPY";
+                let counts_match = expected.rows.len() == actual.rows.len()
+                    && (expected.affected == actual.affected || !expected.rows.is_empty());
+                let values_match = !self.compares_values || values.all(|(a, b)| is_alike(a, b));
+                is_partial
+                    || (counts_match && values_match)
+                    || (is_about_server && !sql.contains("advisory"))
+            }
+            _ => false,
+        };
+        if let Some(expected) = event.outcome.as_ref().filter(|_| !is_same) {
+            let actor = &event.actor;
+            let text = format!("{actor} got `{actual}`, but `{expected}` on the simulator");
+            self.differ(number, text);
+        }
+    }
+
+    /// Lets the processes run to their ends. Returns whether that violates the property.
+    fn drain(&mut self, checks: &mut Checks<'_>) -> Result<bool, Halt> {
+        self.run.suspended.resume(|_| true);
+        for at in 0..self.run.connections.len() {
+            self.run.connections[at].is_racing = false;
+            self.pauses.select(&self.run, at, None)?;
+            self.pauses.proceed(&mut self.run, at)?;
+        }
+        self.run.settle()?;
+        let start = Instant::now();
+        for turn in 0.. {
+            if checks.after_step(&mut self.run)?.is_some() {
+                return Ok(true);
+            }
+            let moves = self.run.work();
+            if moves.is_empty() && self.run.is_finished() {
+                return Ok(checks.at_end(&mut self.run)?.is_some());
+            }
+            if start.elapsed() > EVENT_TIMEOUT {
+                break;
+            }
+            if !moves.is_empty() {
+                self.run.perform(moves[turn % moves.len()].1)?;
+            } else if !self.run.await_activity(DRAIN_TIMEOUT)? {
+                return Ok(checks.when_stuck(&mut self.run).is_some());
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn is_setting(sql: &str) -> bool {
+    let sql = sql.trim_start().to_ascii_lowercase();
+    sql.starts_with("set ") || sql.contains("set_config(")
+}
+
+/// Returns the words of a statement that are not literals or generated names, which differ from
+/// those in the schedule.
+fn shape(sql: &str) -> Vec<&str> {
+    let outside_quotes = sql.split('\'').step_by(2);
+    let words =
+        outside_quotes.flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_'));
+    let mut words: Vec<&str> = words
+        .filter(|word| !word.is_empty() && !word.contains(|c: char| c.is_ascii_digit()))
+        .collect();
+    if let Some(at) = words
+        .iter()
+        .position(|w| w.eq_ignore_ascii_case("savepoint"))
+    {
+        words.truncate(at + 1);
+    }
+    words
+}
+
+/// Returns whether two values are equal, or are of a kind that differs between runs.
+fn is_alike(expected: &Value, actual: &Value) -> bool {
+    let is_uuid = |text: &str| text.len() == 36 && text.matches('-').count() == 4;
+    match (expected, actual) {
+        (Value::Text(a), Value::Text(b)) if is_uuid(a) && is_uuid(b) => true,
+        // The binary format of a user-defined type is not decoded.
+        (Value::Text(text), Value::Bytes(bytes)) => text.as_bytes() == &**bytes,
+        _ if expected.has_finite_timestamp() && actual.has_finite_timestamp() => true,
+        _ => expected.to_string() == actual.to_string(),
+    }
+}

@@ -1,0 +1,350 @@
+//! One connection through the proxy: the request that it holds, the request that the server is
+//! executing, and the replies that the client has not received yet.
+
+use std::sync::Arc;
+
+use rowlock_model::schedule::Statement;
+use rowlock_model::{
+    BatchResult, DbError, Dialect, Outcome, QueryResult, Row, TransactionStatus, sql_text,
+};
+use rowlock_program::ConnectionId;
+
+use super::backend::Backend;
+use super::request::{Frontend, Request, RequestEnd, frame, read_values};
+use crate::postgres::message::{self, Message, Reader};
+use crate::postgres::types::TypeNames;
+
+/// The texts that stand for requests without a statement in a schedule.
+pub(super) const PARSE_STEP: &str = "/* Parse */";
+pub(super) const SYNC_STEP: &str = "/* Sync */";
+const FETCH_STEP: &str = "/* Execute */";
+
+/// A request that the server is executing.
+#[derive(Debug)]
+pub(super) struct Running {
+    pub(super) request: Request,
+    pub(super) result: BatchResult,
+    rows: Vec<Row>,
+    pub(super) is_complete: bool,
+    /// The index of its event, until that event has an outcome.
+    pub(super) event: Option<usize>,
+    pub(super) has_waited: bool,
+    /// The process IDs of the backends that block it.
+    pub(super) blockers: Vec<i32>,
+}
+
+impl Running {
+    pub(super) fn outcome(&self) -> Outcome {
+        match &self.result.error {
+            Some(error) => Outcome::Failed(error.clone()),
+            None => Outcome::Done(self.result.replies.last().cloned().unwrap_or_default()),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) process: usize,
+    /// The process's name for the connection. For a script, it is the number of the session.
+    pub(super) peer: ConnectionId,
+    /// The name in events. It is assigned at the connection's first event.
+    pub(super) label: Option<Arc<str>>,
+    pub(super) frontend: Frontend,
+    /// `None` before the startup message, and after the backend has exited.
+    pub(super) backend: Option<Backend>,
+    pub(super) held: Option<Request>,
+    /// Whether the client has already seen the held request fail with a connection error.
+    pub(super) is_late: bool,
+    pub(super) running: Option<Running>,
+    /// The outcome of the last request.
+    pub(super) outcome: Option<Outcome>,
+    /// The replies that the client has not received yet.
+    pub(super) output: Vec<u8>,
+    /// Whether the replies are kept until the rest of their pipeline has run.
+    pub(super) withholds_output: bool,
+    /// Whether the client has closed or lost the connection, or has crashed.
+    pub(super) is_orphan: bool,
+    /// Whether the orphan was found to hold a transaction or a lock, which closing it releases.
+    pub(super) awaits_close: bool,
+    /// Whether it was still open when its program exited.
+    pub(super) is_left_open: bool,
+    pub(super) status: TransactionStatus,
+    /// Whether a statement has been executed since the last `Sync`.
+    pub(super) is_in_pipeline: bool,
+    /// Whether the server skips messages until the next `Sync`, because of an error.
+    skips: bool,
+    pub(super) listens: bool,
+    /// Whether it may use an isolation level at which the first statement takes the only snapshot.
+    pub(super) may_keep_snapshot: bool,
+    /// Whether it may have set a timeout that ends a wait.
+    pub(super) may_time_out: bool,
+    /// Whether the other sessions proceed without waiting until its request completes or blocks.
+    pub(super) is_racing: bool,
+    /// Whether its request runs in a transaction block that the proxy opened and has yet to commit.
+    pub(super) defers_commit: bool,
+}
+
+/// Returns the words of a single statement in uppercase, or `None` if there are several statements.
+fn words(sql: &str) -> Option<Vec<String>> {
+    let text = match &sql_text::statements(sql, Dialect::Postgres)[..] {
+        [] => "",
+        [only] => &sql[only.clone()],
+        _ => return None,
+    };
+    let words = text.split_whitespace().take(2);
+    let word = |word: &str| word.trim_end_matches(';').to_ascii_uppercase();
+    Some(words.map(word).collect())
+}
+
+impl Request {
+    /// Returns whether it is an empty query.
+    pub(super) fn is_ping(&self) -> bool {
+        let words = self.statement.as_ref().and_then(|s| words(&s.sql));
+        words.is_some_and(|words| words.is_empty())
+    }
+
+    /// Returns whether it executes a statement that other sessions can neither observe nor affect.
+    fn has_local_statement(&self) -> bool {
+        let Some(words) = self.statement.as_ref().and_then(|s| words(&s.sql)) else {
+            return false;
+        };
+        match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["SET", "CONSTRAINTS"] => false,
+            [] | ["BEGIN" | "START" | "SET" | "RESET" | "SHOW", ..] => true,
+            ["SAVEPOINT" | "RELEASE" | "DEALLOCATE", ..] => true,
+            _ => false,
+        }
+    }
+
+    /// Returns the statement that represents the request in a schedule.
+    pub(super) fn step(&self) -> Statement {
+        let sql = match (&self.statement, &self.analyzes) {
+            (Some(statement), _) => return statement.clone(),
+            _ if self.continues => FETCH_STEP.into(),
+            (None, Some(sql)) => format!("{PARSE_STEP} {sql}").into(),
+            (None, None) => SYNC_STEP.into(),
+        };
+        Statement {
+            sql,
+            args: Vec::new(),
+            batch: false,
+        }
+    }
+}
+
+/// The kinds of request that are released without being scheduled.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Unscheduled {
+    /// Statements such as `BEGIN` and `SET`, which involve only their own session.
+    pub(super) local_statements: bool,
+    /// Requests that only parse a statement, where that takes no lasting snapshot.
+    pub(super) parses: bool,
+}
+
+impl Connection {
+    pub(super) fn new(process: usize, peer: ConnectionId) -> Connection {
+        Connection {
+            process,
+            peer,
+            label: None,
+            frontend: Frontend::default(),
+            backend: None,
+            held: None,
+            is_late: false,
+            running: None,
+            outcome: None,
+            output: Vec::new(),
+            withholds_output: false,
+            is_orphan: false,
+            awaits_close: false,
+            is_left_open: false,
+            status: TransactionStatus::Idle,
+            is_in_pipeline: false,
+            skips: false,
+            listens: false,
+            may_keep_snapshot: false,
+            may_time_out: false,
+            is_racing: false,
+            defers_commit: false,
+        }
+    }
+
+    /// Returns the process ID of the backend, or 0 if there is none.
+    pub(super) fn pid(&self) -> i32 {
+        self.backend.as_ref().map_or(0, |backend| backend.pid)
+    }
+
+    /// Returns whether the server is executing a request.
+    pub(super) fn is_busy(&self) -> bool {
+        self.running.as_ref().is_some_and(|r| !r.is_complete)
+    }
+
+    /// Returns whether the proxy can send a request of its own without disturbing the client's.
+    pub(super) fn is_ready(&self) -> bool {
+        let is_in_copy = self.frontend.copy.is_some();
+        self.running.is_none() && !self.is_in_pipeline && !self.skips && !is_in_copy
+    }
+
+    /// Returns whether the held request is released at once.
+    pub(super) fn holds_unscheduled(&self, unscheduled: Unscheduled) -> bool {
+        let Some(request) = &self.held else {
+            return false;
+        };
+        let is_in_block = self.status != TransactionStatus::Idle;
+        let ends_transaction = matches!(request.end, RequestEnd::Sync | RequestEnd::Query);
+        let commits = ends_transaction && self.is_in_pipeline && !is_in_block;
+        let is_copy_data = request.continues && matches!(request.bytes[0], b'd' | b'c' | b'f');
+        if self.skips || is_copy_data {
+            true
+        } else if commits || request.continues {
+            false
+        } else if request.statement.is_some() {
+            request.is_ping() || (unscheduled.local_statements && request.has_local_statement())
+        } else {
+            request.analyzes.is_none() || (unscheduled.parses && !self.may_keep_snapshot)
+        }
+    }
+
+    /// Looks for settings that matter to the scheduler in a statement or in startup options.
+    pub(super) fn scan_settings(&mut self, text: &str) {
+        let text = text.to_ascii_lowercase();
+        self.may_keep_snapshot |= text.contains("repeatable") || text.contains("serializable");
+        self.may_time_out |= text.contains("_timeout");
+    }
+
+    /// Sends a request to the server.
+    pub(super) fn start(&mut self, mut request: Request, event: Option<usize>) {
+        if let Some(statement) = &request.statement {
+            self.scan_settings(&statement.sql);
+            self.is_in_pipeline |= !request.has_local_statement();
+        }
+        if let Some(backend) = &mut self.backend {
+            backend.send(&request.bytes);
+        }
+        if self.skips {
+            request.replies.clear();
+        }
+        let awaits_ready = match request.end {
+            RequestEnd::Sync => true,
+            RequestEnd::Query => !self.skips,
+            RequestEnd::Flush | RequestEnd::Pipeline => false,
+        };
+        self.running = Some(Running {
+            is_complete: !awaits_ready && request.replies.is_empty(),
+            request,
+            result: BatchResult::default(),
+            rows: Vec::new(),
+            event,
+            has_waited: false,
+            blockers: Vec::new(),
+        });
+    }
+
+    /// Reads what the server has sent. Returns whether that completed a request.
+    pub(super) fn pump(&mut self) -> bool {
+        let was_busy = self.is_busy();
+        while let Some(received) = self.backend.as_mut().and_then(Backend::receive) {
+            self.accept(&received);
+        }
+        let is_closed = self.backend.as_ref().is_none_or(|b| b.is_closed);
+        if let Some(running) = &mut self.running
+            && is_closed
+            && !running.is_complete
+        {
+            let lost = || DbError::connection_lost("the server closed the connection");
+            running.result.error.get_or_insert_with(lost);
+            running.is_complete = true;
+        }
+        was_busy && !self.is_busy()
+    }
+
+    /// Queues a message for the client, and adds it to the result of the running request.
+    pub(super) fn accept(&mut self, received: &Message) {
+        let Message { kind, body } = received;
+        self.output.extend(frame(*kind, body));
+        let Some(running) = self.running.as_mut().filter(|r| !r.is_complete) else {
+            return;
+        };
+        let request = &mut running.request;
+        let described = request.replies.front().and_then(Option::as_ref);
+        let described = described.and_then(|name| self.frontend.statements.get_mut(name));
+        let mut reader = Reader(body);
+        match *kind {
+            b't' => {
+                if let Some(prepared) = described {
+                    prepared.parameter_types = (0..reader.u16()).map(|_| reader.u32()).collect();
+                }
+            }
+            message::ROW_DESCRIPTION => {
+                request.columns = message::row_description(body);
+                if let Some(prepared) = described {
+                    prepared.columns = request.columns.clone();
+                }
+            }
+            message::DATA_ROW => {
+                let oid = |index: usize| request.columns.get(index).map(|column| column.oid);
+                let row = read_values(&mut reader, &request.formats, oid);
+                running.rows.push(row.into());
+            }
+            // `PortalSuspended` has no tag.
+            message::COMMAND_COMPLETE | b's' => {
+                let (tag, affected) = message::command_tag(body);
+                self.listens |= &*tag == "LISTEN";
+                let types = TypeNames::default();
+                running.result.replies.push(QueryResult {
+                    columns: request.columns.drain(..).map(|c| types.column(c)).collect(),
+                    rows: std::mem::take(&mut running.rows).into(),
+                    affected,
+                    tag,
+                    ..QueryResult::default()
+                });
+            }
+            message::ERROR => {
+                let sql = request.statement.as_ref().map_or("", |s| &*s.sql);
+                running.result.error = Some(message::error(body, sql));
+                self.skips = request.end != RequestEnd::Query;
+                request.replies.clear();
+            }
+            // `CopyInResponse`
+            b'G' => {
+                self.frontend.copy = Some(request.end);
+                running.result.replies.push(QueryResult::tag("COPY"));
+                running.is_complete = true;
+            }
+            message::READY_FOR_QUERY => {
+                self.status = message::status(body);
+                (self.skips, self.is_in_pipeline) = (false, false);
+                running.result.status = self.status;
+                running.is_complete = true;
+            }
+            _ => {}
+        }
+        if matches!(kind, b'1' | b'2' | b'3' | b'T' | b'n' | b'C' | b'I' | b's') {
+            request.replies.pop_front();
+        }
+        let is_flushed = matches!(request.end, RequestEnd::Flush | RequestEnd::Pipeline);
+        running.is_complete |= is_flushed && request.replies.is_empty();
+    }
+
+    /// Fetches the notifications that committed transactions have sent to an idle listener. The
+    /// server delivers pending notifications before `ReadyForQuery`, so the round trip makes the
+    /// time of their arrival reproducible.
+    pub(super) fn fetch_notifications(&mut self) {
+        if self.listens
+            && self.status == TransactionStatus::Idle
+            && self.is_ready()
+            && let Some(backend) = &mut self.backend
+            && let Ok(mut messages) = backend.request(&frame(b'S', &[]))
+        {
+            messages.pop();
+            messages.iter().for_each(|received| self.accept(received));
+        }
+    }
+
+    /// Disconnects the client, and discards the requests that have not reached the server.
+    pub(super) fn abandon(&mut self) {
+        self.is_orphan = true;
+        self.held = None;
+        self.frontend.buffer.clear();
+    }
+}

@@ -1,0 +1,550 @@
+//! One run of all processes. The caller decides which held request is released next.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rowlock_model::schedule::{Choice, Event, Loss, ProcessId, RequestId, SessionId, Statement};
+use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus, Value};
+use rowlock_scenarios::script::PropertyEvent;
+
+use super::backend::{self, Backend};
+use super::connection::{Connection, Running, Unscheduled};
+use super::process::{Member, Phase};
+use super::request::RequestEnd;
+use super::runner::Histories;
+use super::{Halt, Interrupt, check_interrupt};
+use crate::harness::suspend::SuspendedBackends;
+use crate::postgres::PostgresTarget;
+
+/// The maximum time that a statement may run without completing or blocking.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The maximum time that the server may take to break a deadlock.
+const DEADLOCK_WAIT: Duration = Duration::from_secs(10);
+
+/// The command tags of the statements that neither change the schema nor lock a whole table.
+const PLAIN_COMMANDS: &[&str] = &[
+    "",
+    "BEGIN",
+    "CLOSE",
+    "COMMIT",
+    "COPY",
+    "DEALLOCATE",
+    "DECLARE",
+    "DELETE",
+    "DISCARD",
+    "FETCH",
+    "INSERT",
+    "LISTEN",
+    "MERGE",
+    "NOTIFY",
+    "PREPARE",
+    "RELEASE",
+    "RESET",
+    "ROLLBACK",
+    "SAVEPOINT",
+    "SELECT",
+    "SET",
+    "SHOW",
+    "START",
+    "UNLISTEN",
+    "UPDATE",
+];
+
+/// Something that has happened and that a property may concern. The numbers are process indexes.
+#[derive(Debug)]
+pub(super) enum Observation {
+    Emitted(usize, PropertyEvent),
+    Ended(usize),
+    /// A program exited unsuccessfully, for this reason.
+    Failed(usize, String),
+    /// The statement of the session with this label was aborted to break a deadlock.
+    Deadlock(Arc<str>),
+    /// A finished process holds a resource. Describes both.
+    Leak(String),
+}
+
+/// The behavior of a run that differs between a search and a confirmation.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Policy {
+    pub(super) unscheduled: Unscheduled,
+    /// How long to wait for a program that is idle without having a request outstanding.
+    pub(super) patience: Duration,
+    /// The `deadlock_timeout` of each process. It applies only if the user is a superuser.
+    pub(super) deadlock_timeouts: Vec<Duration>,
+    /// Whether a cycle of waits counts as running until the server has broken it.
+    pub(super) awaits_deadlocks: bool,
+    /// Whether the reactions of programs are recorded and reused.
+    pub(super) reuses_histories: bool,
+}
+
+pub(super) struct Execution<'a> {
+    /// Declared first, so that the backends resume before anything waits for them.
+    pub(super) suspended: SuspendedBackends,
+    pub(super) members: Vec<Member>,
+    pub(super) connections: Vec<Connection>,
+    pub(super) observer: Backend,
+    pub(super) target: PostgresTarget,
+    pub(super) policy: Policy,
+    pub(super) histories: &'a mut Histories,
+    pub(super) interrupt: Interrupt<'a>,
+    pub(super) events: Vec<Event>,
+    /// The observations that the caller has not consumed.
+    pub(super) observations: Vec<Observation>,
+    /// The process ID of the session that holds statements at gates, if there is one.
+    pub(super) gate_keeper: Option<i32>,
+    /// The number of times that a statement has blocked.
+    pub(super) waits: u64,
+    /// Whether a statement may have changed the schema or locked a whole table.
+    pub(super) has_locked_table: bool,
+}
+
+impl<'a> Execution<'a> {
+    /// Creates a run without processes.
+    pub(super) fn new(
+        target: &PostgresTarget,
+        policy: Policy,
+        histories: &'a mut Histories,
+        interrupt: Interrupt<'a>,
+    ) -> Result<Execution<'a>, Halt> {
+        let failed = Halt::server("cannot connect to the server");
+        let mut observer = Backend::connect(target, "observer").map_err(&failed)?;
+        // A query that stayed in a lock queue would block the processes.
+        (observer.query("SET lock_timeout = '100ms'", &[])).map_err(&failed)?;
+        Ok(Execution {
+            suspended: SuspendedBackends::default(),
+            members: Vec::new(),
+            connections: Vec::new(),
+            observer,
+            target: target.clone(),
+            policy,
+            histories,
+            interrupt,
+            events: Vec::new(),
+            observations: Vec::new(),
+            gate_keeper: None,
+            waits: 0,
+            has_locked_table: false,
+        })
+    }
+
+    /// Returns the label of a connection, such as `worker-1/2`, assigning it if necessary.
+    pub(super) fn label(&mut self, at: usize) -> Arc<str> {
+        if let Some(label) = &self.connections[at].label {
+            return Arc::clone(label);
+        }
+        let Connection { process, peer, .. } = self.connections[at];
+        let member = &self.members[process];
+        let earlier = match member.is_program() {
+            true => (self.connections_of(process))
+                .filter(|other| self.connections[*other].label.is_some())
+                .count(),
+            false => peer.0 as usize,
+        };
+        let label: Arc<str> = match earlier {
+            0 => Arc::clone(&member.label),
+            _ => format!("{}/{}", member.label, earlier + 1).into(),
+        };
+        self.connections[at].label = Some(Arc::clone(&label));
+        label
+    }
+
+    /// Returns the indexes of a process's connections.
+    pub(super) fn connections_of(&self, process: usize) -> impl Iterator<Item = usize> + use<> {
+        let all = self.connections.iter().enumerate();
+        let own = all.filter_map(|(at, connection)| (connection.process == process).then_some(at));
+        own.collect::<Vec<usize>>().into_iter()
+    }
+
+    /// Appends an event without an outcome, and returns its index.
+    pub(super) fn record(
+        &mut self,
+        choice: Choice,
+        actor: Arc<str>,
+        statement: Option<Statement>,
+    ) -> usize {
+        let step = match choice {
+            Choice::Step(process, _) | Choice::LoseConnection(process, ..) => {
+                self.members[usize::from(process.0)].step_name()
+            }
+            _ => None,
+        };
+        self.events.push(Event {
+            choice,
+            actor,
+            step,
+            statement,
+            outcome: None,
+        });
+        self.events.len() - 1
+    }
+
+    /// Returns the identifiers of a process's next request.
+    pub(super) fn next_request(&mut self, process: usize) -> (ProcessId, RequestId) {
+        let member = &mut self.members[process];
+        member.requests += 1;
+        (ProcessId(process as u8), RequestId(member.requests - 1))
+    }
+
+    /// Sends the held request of a connection to the server, and waits until everything is idle.
+    pub(super) fn release(&mut self, at: usize) -> Result<(), Halt> {
+        self.start(at, true);
+        self.settle()
+    }
+
+    fn start(&mut self, at: usize, is_recorded: bool) {
+        let Some(request) = self.connections[at].held.take() else {
+            return;
+        };
+        let event = is_recorded.then(|| {
+            let actor = self.label(at);
+            if self.connections[at].is_late {
+                return self.record(Choice::RunLate(SessionId(at as u8)), actor, None);
+            }
+            let (process, number) = self.next_request(self.connections[at].process);
+            self.record(Choice::Step(process, number), actor, Some(request.step()))
+        });
+        self.connections[at].start(request, event);
+    }
+
+    /// Breaks a connection while its held request is in flight.
+    pub(super) fn lose(&mut self, at: usize, loss: Loss) -> Result<(), Halt> {
+        let Some(request) = self.connections[at].held.take() else {
+            return Ok(());
+        };
+        let (process, number) = self.next_request(self.connections[at].process);
+        let actor = self.label(at);
+        let choice = Choice::LoseConnection(process, number, loss);
+        let event = self.record(choice, actor, Some(request.step()));
+        let error = DbError::connection_lost("the connection is lost");
+        self.events[event].outcome = Some(Outcome::Failed(error.clone()));
+        let connection = &mut self.connections[at];
+        connection.abandon();
+        match loss {
+            Loss::NotArrived => {}
+            Loss::ReplyLost => connection.start(request, None),
+            Loss::StillRunning => (connection.held, connection.is_late) = (Some(request), true),
+        }
+        self.await_server()?;
+        self.report_loss(at, error)?;
+        self.settle()
+    }
+
+    /// Kills a process. Its connections become orphans.
+    pub(super) fn crash(&mut self, process: usize) -> Result<(), Halt> {
+        let actor = Arc::clone(&self.members[process].label);
+        self.record(Choice::Crash(ProcessId(process as u8)), actor, None);
+        self.members[process].kill();
+        self.observations.push(Observation::Ended(process));
+        for at in self.connections_of(process) {
+            self.connections[at].abandon();
+        }
+        self.settle()
+    }
+
+    /// Lets the server detect that the client of an orphan is gone.
+    pub(super) fn disconnect(&mut self, at: usize) -> Result<(), Halt> {
+        let actor = self.label(at);
+        let choice = Choice::DetectDisconnect(SessionId(at as u8));
+        self.record(choice, Arc::clone(&actor), None);
+        // The locks that survive a rollback are the session-level ones.
+        let connection = &mut self.connections[at];
+        if connection.is_left_open
+            && connection.is_ready()
+            && let Some(backend) = &mut connection.backend
+            && backend.query("ROLLBACK", &[]).is_ok()
+        {
+            connection.status = TransactionStatus::Idle;
+            if let Some(resource) = self.held_resource(at)? {
+                let detail = format!("{actor} has finished but still holds {resource}");
+                self.observations.push(Observation::Leak(detail));
+            }
+        }
+        self.close_backend(at);
+        self.settle()
+    }
+
+    fn close_backend(&mut self, at: usize) {
+        self.connections[at].awaits_close = false;
+        if let Some(mut backend) = self.connections[at].backend.take() {
+            backend.close(STATEMENT_TIMEOUT);
+        }
+    }
+
+    /// Runs a query of the proxy itself.
+    pub(super) fn query(&mut self, sql: &str) -> Result<QueryResult, Halt> {
+        (self.observer.query(sql, &[])).map_err(Halt::server("cannot query the server"))
+    }
+
+    /// Describes what a connection holds that other sessions can wait for, if anything.
+    pub(super) fn held_resource(&mut self, at: usize) -> Result<Option<&'static str>, Halt> {
+        let connection = &self.connections[at];
+        if connection.status != TransactionStatus::Idle || connection.is_in_pipeline {
+            return Ok(Some("an open transaction"));
+        }
+        let pid = connection.pid();
+        let sql = format!("SELECT FROM pg_locks WHERE pid = {pid} AND locktype = 'advisory'");
+        Ok((!self.query(&sql)?.rows.is_empty()).then_some("an advisory lock"))
+    }
+
+    /// Runs the server and the processes until each process is waiting for the scheduler, is
+    /// blocked, is asleep or has ended.
+    pub(super) fn settle(&mut self) -> Result<(), Halt> {
+        loop {
+            self.await_server()?;
+            let mut has_progressed = self.deliver()?;
+            for at in 0..self.connections.len() {
+                has_progressed |= self.serve(at)?;
+            }
+            for process in 0..self.members.len() {
+                has_progressed = has_progressed || self.await_request(process)?;
+            }
+            if !has_progressed {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Does what a connection needs that is not a choice. Returns whether there was anything.
+    fn serve(&mut self, at: usize) -> Result<bool, Halt> {
+        if self.connections[at].running.is_some() {
+            return Ok(false);
+        }
+        let has_read = self.connections[at].held.is_none() && self.read_request(at)?;
+        let connection = &self.connections[at];
+        if let Some(request) = &connection.held {
+            let is_program = self.members[connection.process].is_program();
+            if !is_program || !connection.holds_unscheduled(self.policy.unscheduled) {
+                return Ok(has_read);
+            }
+            self.start(at, request.statement.is_some() && !request.is_ping());
+            return Ok(true);
+        }
+        let is_unused = connection.is_orphan && connection.frontend.buffer.is_empty();
+        if is_unused && connection.backend.is_some() && !connection.awaits_close {
+            match self.held_resource(at)? {
+                Some(_) => self.connections[at].awaits_close = true,
+                None => self.close_backend(at),
+            }
+        }
+        Ok(has_read)
+    }
+
+    /// Waits until every request on the server has completed or is blocked.
+    fn await_server(&mut self) -> Result<(), Halt> {
+        let mut since = Instant::now();
+        let mut timeout = Duration::from_micros(500);
+        let mut previous = Vec::new();
+        loop {
+            check_interrupt(self.interrupt)?;
+            if !self.connections.iter().any(|c| self.is_awaited(c)) {
+                self.pump();
+                return Ok(());
+            }
+            let backends = self.connections.iter().filter_map(|c| c.backend.as_ref());
+            backend::wait(backends, timeout);
+            if self.pump() {
+                (since, timeout) = (Instant::now(), Duration::from_micros(500));
+                previous.clear();
+                continue;
+            }
+            let waits = self.find_blockers()?;
+            let running = waits.iter().find(|(_, blockers)| blockers.is_empty());
+            let is_deadlocked = self.policy.awaits_deadlocks && has_cycle(&waits);
+            // One query does not read all locks at once, so the answer must be repeated.
+            if running.is_none() && !is_deadlocked && waits == previous {
+                return Ok(());
+            }
+            if is_deadlocked && since.elapsed() > DEADLOCK_WAIT {
+                return Err(Halt::Limit("the server did not break a deadlock".into()));
+            }
+            if running.is_some() && since.elapsed() > STATEMENT_TIMEOUT {
+                return Err(Halt::Limit(format!(
+                    "a statement ran for {} s without completing or blocking",
+                    STATEMENT_TIMEOUT.as_secs()
+                )));
+            }
+            previous = waits;
+            timeout = (timeout * 2).min(Duration::from_millis(10));
+        }
+    }
+
+    fn is_awaited(&self, connection: &Connection) -> bool {
+        let is_suspended = self.suspended.contains(connection.pid().into());
+        connection.is_busy() && !connection.is_racing && !is_suspended
+    }
+
+    /// Reads from all backends. Returns whether a request completed.
+    fn pump(&mut self) -> bool {
+        let connections = self.connections.iter_mut();
+        connections.fold(false, |any, connection| connection.pump() | any)
+    }
+
+    /// Returns the process ID of each awaited backend, with those of the backends that block it.
+    fn find_blockers(&mut self) -> Result<Vec<(i32, Vec<i32>)>, Halt> {
+        let awaited = self.connections.iter().filter(|c| self.is_awaited(c));
+        let awaited: Vec<String> = awaited.map(|c| c.pid().to_string()).collect();
+        let result = self.query(&format!(
+            "SELECT pid, pg_blocking_pids(pid) || pg_safe_snapshot_blocking_pids(pid) \
+             FROM unnest('{{{}}}'::int[]) AS pid",
+            awaited.join(",")
+        ))?;
+        // Blocker 0 is a prepared transaction. A wait for a background process ends by itself.
+        let known = self.connections.iter().map(Connection::pid);
+        let known: BTreeSet<i32> = known.chain(self.gate_keeper).chain([0]).collect();
+        let pid = |value: &Value| i32::try_from(value.as_int()?).ok();
+        let mut waits = Vec::new();
+        for row in result.rows.iter() {
+            let (Some(waiter), Value::Array(all)) = (pid(&row[0]), &row[1]) else {
+                continue;
+            };
+            let all: BTreeSet<i32> = all.iter().filter_map(pid).collect();
+            let blockers: Vec<i32> = all.intersection(&known).copied().collect();
+            let connection = self.connections.iter_mut().find(|c| c.pid() == waiter);
+            if let Some(running) = connection.and_then(|c| c.running.as_mut()) {
+                running.blockers.clone_from(&blockers);
+            }
+            waits.push((waiter, blockers));
+        }
+        Ok(waits)
+    }
+
+    /// Returns the labels of the sessions that block a connection.
+    pub(super) fn blocker_labels(&mut self, at: usize) -> Vec<String> {
+        let running = self.connections[at].running.iter();
+        let pids = running.flat_map(|running| &running.blockers);
+        let position = |pid: &i32| self.connections.iter().position(|c| c.pid() == *pid);
+        let blockers: Vec<usize> = pids.filter(|pid| **pid != 0).filter_map(position).collect();
+        let mut labels: Vec<String> = (blockers.into_iter())
+            .map(|blocker| self.label(blocker).to_string())
+            .collect();
+        labels.sort();
+        labels
+    }
+
+    /// Records outcomes and passes replies to the clients. Returns whether there were any replies.
+    fn deliver(&mut self) -> Result<bool, Halt> {
+        let mut completed: Vec<(usize, Running)> = Vec::new();
+        for at in 0..self.connections.len() {
+            let connection = &mut self.connections[at];
+            let is_paused = connection.defers_commit;
+            let slot = &mut connection.running;
+            if let Some(running) = slot.take_if(|r| r.is_complete && !is_paused) {
+                completed.push((at, running));
+            } else if let Some(running) = slot.as_mut().filter(|r| !r.has_waited) {
+                running.has_waited = true;
+                self.waits += 1;
+                let Some(event) = running.event.take() else {
+                    continue;
+                };
+                self.events[event].outcome = Some(Outcome::Waits(self.blocker_labels(at)));
+            }
+        }
+        // A deadlock victim's abort is what lets the others resume.
+        completed.sort_by_key(|(_, running)| !is_deadlock_victim(running));
+        for (at, running) in &completed {
+            self.record_completion(*at, running);
+        }
+        let mut has_delivered = !completed.is_empty();
+        if has_delivered {
+            (self.connections.iter_mut()).for_each(Connection::fetch_notifications);
+        }
+        for (at, running) in completed {
+            let connection = &mut self.connections[at];
+            connection.withholds_output =
+                running.request.end == RequestEnd::Pipeline && connection.frontend.copy.is_none();
+            self.report_result(at, running)?;
+        }
+        for at in 0..self.connections.len() {
+            has_delivered |= self.flush(at)?;
+        }
+        Ok(has_delivered)
+    }
+
+    fn record_completion(&mut self, at: usize, running: &Running) {
+        let is_plain = |reply: &QueryResult| {
+            PLAIN_COMMANDS.contains(&reply.tag.split(' ').next().unwrap_or(""))
+        };
+        self.has_locked_table |= !running.result.replies.iter().all(is_plain);
+        let session = SessionId(at as u8);
+        let is_victim = is_deadlock_victim(running);
+        let event = match running.event {
+            Some(event) => Some(event),
+            None if !running.has_waited => None,
+            None => {
+                let choice = match is_victim {
+                    true => Choice::Deadlock(session),
+                    false => Choice::Resume(session),
+                };
+                let actor = self.label(at);
+                Some(self.record(choice, actor, None))
+            }
+        };
+        if is_victim {
+            let victim = self.label(at);
+            self.observations.push(Observation::Deadlock(victim));
+        }
+        if let Some(event) = event {
+            self.events[event].outcome = Some(running.outcome());
+        }
+        if event.is_some() || running.request.continues {
+            self.connections[at].outcome = Some(running.outcome());
+        }
+    }
+
+    /// Returns whether every process has ended.
+    pub(super) fn is_finished(&self) -> bool {
+        let mut members = self.members.iter();
+        members.all(|member| member.phase == Phase::Ended)
+            && !self.connections.iter().any(Connection::is_busy)
+    }
+
+    /// Waits up to `timeout` until a blocked statement completes or a program acts on its own.
+    /// Returns whether that happened.
+    pub(super) fn await_activity(&mut self, timeout: Duration) -> Result<bool, Halt> {
+        let start = Instant::now();
+        while start.elapsed() < timeout {
+            check_interrupt(self.interrupt)?;
+            let mut is_active = self.pump();
+            for process in 0..self.members.len() {
+                is_active |= self.poll_program(process)?;
+            }
+            if is_active {
+                return self.settle().map(|()| true);
+            }
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        Ok(false)
+    }
+}
+
+fn is_deadlock_victim(running: &Running) -> bool {
+    let error = running.result.error.as_ref();
+    error.is_some_and(|error| error.class == ErrorClass::Deadlock)
+}
+
+/// Returns whether a graph of waiters and their blockers has a cycle.
+fn has_cycle(waits: &[(i32, Vec<i32>)]) -> bool {
+    let mut remaining: Vec<&(i32, Vec<i32>)> = waits.iter().collect();
+    loop {
+        let waiters: Vec<i32> = remaining.iter().map(|(waiter, _)| *waiter).collect();
+        remaining.retain(|(_, blockers)| blockers.iter().any(|pid| waiters.contains(pid)));
+        if remaining.len() == waiters.len() {
+            return !remaining.is_empty();
+        }
+    }
+}
+
+/// Ends the backends in an orderly way, because dropping a database waits 100 ms at a time for them.
+impl Drop for Execution<'_> {
+    fn drop(&mut self) {
+        self.suspended.resume(|_| true);
+        self.members.clear();
+        self.connections.sort_by_key(Connection::is_busy);
+        let backends = self.connections.iter_mut().flat_map(|c| &mut c.backend);
+        for backend in backends.chain([&mut self.observer]) {
+            backend.close(Duration::from_millis(50));
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Runs unmodified programs on a real PostgreSQL server, through a proxy that schedules their
+//! requests.
+//!
+//! The proxy forwards bytes, so all SQL works. It holds each request until it is released, and then
+//! asks the server whether the request is blocked. [`Proxy::confirm`] releases the requests in the
+//! order of a counterexample, and [`Proxy::explore`] tries every order. `docs/real-backend.md`
+//! describes both.
+
+mod backend;
+mod checks;
+mod confirm;
+mod connection;
+mod database;
+mod execution;
+mod pause;
+mod process;
+mod request;
+mod runner;
+mod search;
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use rowlock_model::DbError;
+use rowlock_model::verdict::{Counts, Exploration, Violation};
+use rowlock_scenarios::Case;
+use rowlock_scenarios::harness::HarnessError;
+use rowlock_scenarios::replay::Confirmation;
+
+use crate::target::Target;
+use database::Database;
+
+/// An error that prevented a run. It says nothing about the programs' correctness.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProxyError {
+    /// The server cannot be started, reached or used.
+    #[error("{0}")]
+    Server(String),
+    /// The scenario is wrong: its setup or a property's query fails, or a program cannot start.
+    #[error("{0}")]
+    Invalid(String),
+    /// The scenario needs a feature that only the simulator has.
+    #[error("{0}")]
+    Unsupported(String),
+}
+
+impl From<HarnessError> for ProxyError {
+    fn from(error: HarnessError) -> ProxyError {
+        ProxyError::Server(error.message)
+    }
+}
+
+/// The reason that a run stopped before its end.
+#[derive(Debug)]
+enum Halt {
+    Error(ProxyError),
+    /// A limit was reached, or the caller asked to stop. Holds the reason.
+    Limit(String),
+    /// An assumption that earlier runs relied on is false, so the search must start again.
+    Restart,
+}
+
+impl Halt {
+    fn invalid(message: impl ToString) -> Halt {
+        Halt::Error(ProxyError::Invalid(message.to_string()))
+    }
+
+    /// Returns a function that converts an error of the proxy's own statements, adding `context`.
+    fn server(context: &str) -> impl Fn(DbError) -> Halt {
+        move |error| Halt::Error(ProxyError::Server(format!("{context}: {error}")))
+    }
+}
+
+impl From<HarnessError> for Halt {
+    fn from(error: HarnessError) -> Halt {
+        Halt::Error(error.into())
+    }
+}
+
+/// A function that is called whenever a run waits. `Break` stops the run, for the given reason.
+pub type Interrupt<'a> = &'a dyn Fn() -> ControlFlow<String>;
+
+fn check_interrupt(interrupt: Interrupt<'_>) -> Result<(), Halt> {
+    match interrupt() {
+        ControlFlow::Continue(()) => Ok(()),
+        ControlFlow::Break(reason) => Err(Halt::Limit(reason)),
+    }
+}
+
+/// The limits of [`Proxy::explore`]. Reaching one makes the verdict `incomplete`.
+#[derive(Clone, Copy, Debug)]
+pub struct SearchLimits {
+    /// The maximum number of nodes in the search tree.
+    pub states: u64,
+    /// The maximum number of choices in one run. More than 1,000 are never made.
+    pub depth: u32,
+    /// How long a program may sleep. One run may take three times as long.
+    pub program_timeout: Duration,
+}
+
+/// The result of [`Proxy::explore`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Search {
+    /// No order of statements violates a property. This is weaker than the verdict `holds`, because
+    /// the server chose among waiters and statements were not preempted.
+    NoViolation {
+        /// The number of orders, not counting those that only exchange identical programs.
+        orders: u64,
+        /// The statistics of the search.
+        counts: Counts,
+    },
+    /// The verdict is `violated`, `incomplete` or `vacuous`.
+    Other(Box<Exploration>),
+}
+
+/// A PostgreSQL database that programs can be run against. Dropping it stops everything that it
+/// started.
+#[derive(Debug)]
+pub struct Proxy {
+    database: Database,
+}
+
+impl Proxy {
+    /// Starts a throwaway server, or checks that the database named by a URL is marked as
+    /// disposable.
+    ///
+    /// # Errors
+    /// Fails if the target is not PostgreSQL, if the server is not installed or is unreachable, or
+    /// if the database is not marked as disposable.
+    pub fn open(target: &Target) -> Result<Proxy, ProxyError> {
+        let database = Database::open(target)?;
+        Ok(Proxy { database })
+    }
+
+    /// Returns the server's name and version, such as `PostgreSQL 18.1`.
+    pub fn version(&self) -> String {
+        self.database.version()
+    }
+
+    /// Runs the processes of `case` together in the order of a counterexample, and checks whether
+    /// they violate the same property.
+    ///
+    /// # Errors
+    /// See [`ProxyError`].
+    pub fn confirm(
+        &mut self,
+        case: &Case,
+        violation: &Violation,
+        interrupt: Interrupt<'_>,
+    ) -> Result<Confirmation, ProxyError> {
+        self.database.forget_setup()?;
+        confirm::confirm(&mut self.database, case, violation, interrupt)
+    }
+
+    /// Runs the processes of `case` in every order of their statements, until one order violates a
+    /// property. `on_run` is called after each run.
+    ///
+    /// # Errors
+    /// See [`ProxyError`].
+    pub fn explore(
+        &mut self,
+        case: &Case,
+        limits: &SearchLimits,
+        interrupt: Interrupt<'_>,
+        on_run: &mut dyn FnMut(&Counts),
+    ) -> Result<Search, ProxyError> {
+        self.database.forget_setup()?;
+        search::explore(&mut self.database, case, limits, interrupt, on_run)
+    }
+}

@@ -1,0 +1,128 @@
+//! Preempts a program's statement on the server.
+//!
+//! A pause before a row lock or an insert uses the [gates](crate::harness::gate) of a replay. For a
+//! pause before an implicit commit, the proxy runs the statement in a transaction block of its own.
+
+use rowlock_model::TransactionStatus;
+use rowlock_model::preemption::{PointKind, PreemptionPoint};
+use rowlock_model::schedule::SessionId;
+use tokio::runtime::Runtime;
+
+use super::Halt;
+use super::connection::Connection;
+use super::execution::Execution;
+use super::request::{RequestEnd, encode_extended, frame};
+use crate::harness::gate::{Gates, has_gate};
+use crate::postgres::message::{self, Message};
+use crate::session::LiveSession;
+
+/// Returns whether a statement can be held at this point.
+pub(super) fn can_pause(point: &PreemptionPoint) -> bool {
+    has_gate(point) || (point.kind == PointKind::Commit && point.occurrence == 1)
+}
+
+/// The means of pausing statements in one run.
+pub(super) struct Pauses<'a> {
+    gates: Option<Gates>,
+    runtime: &'a Runtime,
+}
+
+impl<'a> Pauses<'a> {
+    /// Adds the gates for `points` to the schema.
+    pub(super) fn install(
+        run: &mut Execution<'_>,
+        runtime: &'a Runtime,
+        points: &[PreemptionPoint],
+    ) -> Result<Pauses<'a>, Halt> {
+        let mut gates = None;
+        if points.iter().any(has_gate) {
+            let installed = runtime.block_on(async {
+                let keeper = run.target.connect().await;
+                let keeper = keeper.map_err(Halt::server("cannot connect to the server"))?;
+                run.gate_keeper = Some(keeper.pid());
+                // Without gates, the run differs from the schedule, and the caller falls back.
+                let keeper = LiveSession::from_postgres(keeper);
+                Ok::<_, Halt>(Gates::install(keeper, points).await.ok())
+            });
+            gates = installed?;
+        }
+        Ok(Pauses { gates, runtime })
+    }
+
+    /// Selects the gate at which a connection stops next, if any.
+    pub(super) fn select(
+        &mut self,
+        run: &Execution<'_>,
+        at: usize,
+        point: Option<&PreemptionPoint>,
+    ) -> Result<(), Halt> {
+        let Some(gates) = &mut self.gates else {
+            return Ok(());
+        };
+        let (session, connection) = (SessionId(at as u8), &run.connections[at]);
+        // This marks the gates at which sessions are waiting, so that they stay closed.
+        self.runtime.block_on(gates.paused())?;
+        if connection.running.is_none() {
+            gates.begin_statement(session);
+        }
+        let gated = point.filter(|point| has_gate(point));
+        let selected = gated.map(|point| (session, i64::from(connection.pid()), point));
+        Ok(self.runtime.block_on(gates.select(selected.as_slice()))?)
+    }
+
+    /// Lets a paused statement continue.
+    pub(super) fn proceed(&mut self, run: &mut Execution<'_>, at: usize) -> Result<(), Halt> {
+        let is_at_gate = match &mut self.gates {
+            Some(gates) => self.runtime.block_on(gates.open(SessionId(at as u8)))?,
+            None => false,
+        };
+        if !is_at_gate {
+            run.connections[at].commit_deferred()?;
+        }
+        Ok(())
+    }
+}
+
+impl Connection {
+    /// Makes the held request stop before its implicit commit, if it has one.
+    pub(super) fn defer_commit(&mut self) -> Result<(), Halt> {
+        let end = self.held.as_ref().map(|request| request.end);
+        if self.status == TransactionStatus::Idle
+            && matches!(end, Some(RequestEnd::Query | RequestEnd::Sync))
+        {
+            self.run_hidden("BEGIN")?;
+            self.defers_commit = true;
+        }
+        Ok(())
+    }
+
+    /// Ends the block that [`defer_commit`](Self::defer_commit) opened, once its request is complete.
+    pub(super) fn commit_deferred(&mut self) -> Result<(), Halt> {
+        if self.is_busy() || !std::mem::take(&mut self.defers_commit) {
+            return Ok(());
+        }
+        let messages = self.run_hidden("COMMIT")?;
+        let ready = frame(message::READY_FOR_QUERY, b"T");
+        (self.output).truncate(self.output.len().saturating_sub(ready.len()));
+        if let Some(running) = &mut self.running {
+            running.is_complete = false;
+        }
+        for received in &messages {
+            if let message::ERROR | message::NOTIFICATION | message::READY_FOR_QUERY = received.kind
+            {
+                self.accept(received);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a statement of the proxy. A simple query would destroy the unnamed prepared statement.
+    fn run_hidden(&mut self, sql: &str) -> Result<Vec<Message>, Halt> {
+        let Some(backend) = &mut self.backend else {
+            return Ok(Vec::new());
+        };
+        let bytes = encode_extended(&format!("rowlock {sql}"), sql, &[]);
+        let messages = bytes.and_then(|bytes| backend.request(&bytes));
+        messages.map_err(Halt::server("cannot pause a statement"))
+    }
+}

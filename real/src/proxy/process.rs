@@ -1,0 +1,569 @@
+//! The processes of a run, and the traffic between them and their connections.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use rowlock_model::schedule::Choice;
+use rowlock_model::{DbError, ErrorClass, Isolation};
+use rowlock_program::{ConnectionId, Exit, Program};
+use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::{Body, CommandLine, Launch};
+use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
+
+use super::backend::Backend;
+use super::connection::{Connection, Running};
+use super::execution::{Execution, Observation, Policy};
+use super::request::{Incoming, PROTOCOL_3_0, c_string, encode, frame};
+use super::runner::{Histories, Input, Reaction, Runner};
+use super::{Halt, Interrupt, ProxyError, check_interrupt};
+use crate::postgres::PostgresTarget;
+use crate::postgres::message::{self, Reader};
+
+/// How long to wait for an idle program that listens, and so may be waiting for another process.
+const LISTENER_PATIENCE: Duration = Duration::from_millis(250);
+
+/// The maximum time that the setup command may be idle.
+const SETUP_PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Running,
+    /// A program that has no request outstanding, and did not send one in the time that it was given.
+    Asleep,
+    /// It has finished or crashed.
+    Ended,
+}
+
+#[derive(Debug)]
+struct Scripted {
+    script: Script,
+    state: ScriptState,
+    /// The action that is in progress.
+    current: Option<NextAction>,
+    skew_micros: i64,
+}
+
+#[derive(Debug)]
+enum Client {
+    Program { runner: Runner, may_fail: bool },
+    Script(Scripted),
+}
+
+/// A process of a run.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) label: Arc<str>,
+    pub(super) phase: Phase,
+    /// The number of requests that have been recorded as events.
+    pub(super) requests: u32,
+    client: Client,
+    isolation: Isolation,
+    connect: Option<Arc<str>>,
+}
+
+impl Member {
+    pub(super) fn is_program(&self) -> bool {
+        matches!(self.client, Client::Program { .. })
+    }
+
+    fn current(&self) -> Option<&NextAction> {
+        match &self.client {
+            Client::Script(scripted) if self.phase != Phase::Ended => scripted.current.as_ref(),
+            _ => None,
+        }
+    }
+
+    pub(super) fn step_name(&self) -> Option<Arc<str>> {
+        self.current().map(|next| Arc::clone(&next.step))
+    }
+
+    /// Returns whether it is a script whose next step does not involve the server.
+    pub(super) fn has_local_step(&self) -> bool {
+        let action = self.current().map(|next| &next.action);
+        matches!(action, Some(Action::Sleep(_) | Action::App(_)))
+    }
+
+    /// Accepts an unsuccessful exit. After a lost connection, it is like a crash.
+    pub(super) fn allow_failure(&mut self) {
+        if let Client::Program { may_fail, .. } = &mut self.client {
+            *may_fail = true;
+        }
+    }
+
+    pub(super) fn kill(&mut self) {
+        self.phase = Phase::Ended;
+        if let Client::Program { runner, .. } = &mut self.client {
+            runner.kill();
+        }
+    }
+}
+
+fn program(command: &CommandLine) -> Program {
+    Program::command(command.argv.clone(), command.directory.clone())
+}
+
+fn clock(skew_micros: i64) -> impl Fn() -> i64 {
+    move || {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        now.unwrap_or_default().as_micros() as i64 + skew_micros
+    }
+}
+
+impl Execution<'_> {
+    /// Starts the processes of a case, and waits until each has made its first request.
+    pub(super) fn start_processes(&mut self, case: &Case) -> Result<(), Halt> {
+        for process in &case.processes {
+            let label = Arc::clone(&process.label);
+            let client = match (&process.body, Script::for_process(process, case.database)) {
+                (Body::External(external), _) => {
+                    let program = match &external.launch {
+                        Launch::Command(command) => program(command),
+                        Launch::Fork { socket, function } => {
+                            Program::forked(socket.clone(), function.clone())
+                        }
+                    };
+                    let group = self.policy.reuses_histories.then_some(&process.group);
+                    Client::Program {
+                        runner: Runner::new(Arc::clone(&label), program, group, self.histories),
+                        may_fail: external.may_fail,
+                    }
+                }
+                (_, Some(script)) => Client::Script(Scripted {
+                    state: script.start(),
+                    script,
+                    current: None,
+                    skew_micros: process.skew_micros,
+                }),
+                (_, None) => {
+                    return Err(Halt::Error(ProxyError::Unsupported(format!(
+                        "the actor `{label}` cannot run on a real server together with programs"
+                    ))));
+                }
+            };
+            self.members.push(Member {
+                label,
+                phase: Phase::Running,
+                requests: 0,
+                client,
+                isolation: process.isolation,
+                connect: process.connect.as_ref().map(|script| script.text.clone()),
+            });
+        }
+        for process in 0..self.members.len() {
+            self.advance_script(process)?;
+        }
+        self.settle()
+    }
+
+    /// Runs a setup command to its end, releasing each request as it arrives.
+    pub(super) fn run_setup_command(
+        target: &PostgresTarget,
+        command: &CommandLine,
+        interrupt: Interrupt<'_>,
+    ) -> Result<(), Halt> {
+        let mut histories = Histories::default();
+        let mut run = Execution::new(target, Policy::default(), &mut histories, interrupt)?;
+        let label: Arc<str> = "the setup command".into();
+        let runner = Runner::new(Arc::clone(&label), program(command), None, run.histories);
+        run.members.push(Member {
+            label,
+            phase: Phase::Running,
+            requests: 0,
+            client: Client::Program {
+                runner,
+                may_fail: false,
+            },
+            isolation: Isolation::ReadCommitted,
+            connect: None,
+        });
+        run.settle()?;
+        loop {
+            if let Some(at) = run.connections.iter().position(|c| c.held.is_some()) {
+                run.release(at)?;
+            } else if let Some(at) = run.connections.iter().position(|c| c.awaits_close) {
+                run.disconnect(at)?;
+            } else if run.is_finished() {
+                break;
+            } else if !run.await_activity(SETUP_PATIENCE)? {
+                let seconds = SETUP_PATIENCE.as_secs();
+                let reason = format!("the setup command was idle for {seconds} s");
+                return Err(Halt::Limit(reason));
+            }
+        }
+        for observation in std::mem::take(&mut run.observations) {
+            if let Observation::Failed(_, reason) = observation {
+                let output: String = run.outputs()?.into_iter().map(|(_, text)| text).collect();
+                let message = format!("the setup command `{command}` failed: {reason}\n{output}");
+                return Err(Halt::invalid(message.trim_end()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the label of each program that has printed something, with its output.
+    pub(super) fn outputs(&mut self) -> Result<Vec<(String, String)>, Halt> {
+        let mut outputs = Vec::new();
+        for member in &mut self.members {
+            if let Client::Program { runner, .. } = &mut member.client {
+                let text = runner.output(self.histories, self.interrupt)?;
+                outputs.extend((!text.is_empty()).then(|| (member.label.to_string(), text)));
+            }
+        }
+        Ok(outputs)
+    }
+
+    /// Returns whether a process is waiting for a reply.
+    fn has_outstanding(&self, process: usize) -> bool {
+        let mut own = self.connections_of(process).map(|at| &self.connections[at]);
+        own.any(|c| {
+            let has_request = c.held.is_some() || c.running.is_some() || c.withholds_output;
+            !c.is_orphan && (has_request || !c.output.is_empty() || !c.frontend.buffer.is_empty())
+        })
+    }
+
+    /// Passes an input to a program and distributes its reaction. Returns whether it reacted.
+    fn feed(&mut self, process: usize, input: Input, is_patient: bool) -> Result<bool, Halt> {
+        let has_outstanding = self.has_outstanding(process);
+        let listens = (self.connections_of(process))
+            .any(|at| self.connections[at].listens && !self.connections[at].is_orphan);
+        let patience = match self.policy.patience {
+            _ if has_outstanding || !is_patient => Duration::ZERO,
+            patience if listens => patience.min(LISTENER_PATIENCE),
+            patience => patience,
+        };
+        let member = &mut self.members[process];
+        let Client::Program { runner, may_fail } = &mut member.client else {
+            return Ok(false);
+        };
+        if member.phase == Phase::Ended {
+            return Ok(false);
+        }
+        if !is_patient {
+            // What a program does on a timer does not follow from its history.
+            runner.leave_trie(self.histories, self.interrupt)?;
+        }
+        let reaction = runner.feed(input, patience, self.histories, self.interrupt)?;
+        member.phase = match &reaction.exit {
+            Some(exit) => {
+                // Ctrl-C may have been what ended the program.
+                check_interrupt(self.interrupt)?;
+                if let (Exit::Failure(reason), false) = (exit, *may_fail) {
+                    (self.observations).push(Observation::Failed(process, reason.clone()));
+                }
+                self.observations.push(Observation::Ended(process));
+                Phase::Ended
+            }
+            None if has_outstanding || reaction.awaits_reply() => Phase::Running,
+            None => Phase::Asleep,
+        };
+        let has_reacted = reaction != Reaction::default();
+        for (peer, data) in reaction.data {
+            let own = |c: &Connection| c.process == process && c.peer == peer;
+            let at = self.connections.iter().position(own).unwrap_or_else(|| {
+                self.connections.push(Connection::new(process, peer));
+                self.connections.len() - 1
+            });
+            if !self.connections[at].is_orphan {
+                self.connections[at].frontend.buffer.extend(data);
+            }
+        }
+        for at in self.connections_of(process) {
+            let connection = &mut self.connections[at];
+            connection.is_left_open |= reaction.exit.is_some() && !connection.is_orphan;
+            connection.is_orphan |=
+                reaction.exit.is_some() || reaction.closed.contains(&connection.peer);
+        }
+        Ok(has_reacted)
+    }
+
+    /// Waits for the next request of a program that has none outstanding. Returns whether it waited.
+    pub(super) fn await_request(&mut self, process: usize) -> Result<bool, Halt> {
+        let member = &self.members[process];
+        if !member.is_program() || member.phase != Phase::Running || self.has_outstanding(process) {
+            return Ok(false);
+        }
+        self.feed(process, Input::Wait, true)?;
+        Ok(true)
+    }
+
+    /// Collects what a program has done on its own. Returns whether there is anything.
+    pub(super) fn poll_program(&mut self, process: usize) -> Result<bool, Halt> {
+        self.feed(process, Input::Wait, false)
+    }
+
+    /// Processes the next thing that a client has sent. Returns whether there was one.
+    pub(super) fn read_request(&mut self, at: usize) -> Result<bool, Halt> {
+        let connection = &mut self.connections[at];
+        let (process, peer) = (connection.process, connection.peer);
+        let Some(incoming) = connection.frontend.next() else {
+            if connection.is_orphan {
+                connection.frontend.buffer.clear();
+            }
+            return Ok(false);
+        };
+        match incoming {
+            Incoming::Request(request) => connection.held = Some(request),
+            Incoming::Encryption => connection.output.push(b'N'),
+            Incoming::Startup(version, parameters) => {
+                if let Err(error) = self.open_backend(at, version, &parameters) {
+                    let fields = [
+                        c_string("SFATAL"),
+                        c_string("VFATAL"),
+                        c_string(&format!("C{}", error.code)),
+                        c_string(&format!("M{}", error.message)),
+                        vec![0],
+                    ];
+                    let bytes = frame(message::ERROR, &fields.concat());
+                    self.connections[at].abandon();
+                    self.feed(process, Input::Send(peer, bytes.into()), true)?;
+                    self.feed(process, Input::Close(peer), true)?;
+                }
+            }
+            Incoming::Cancel(key) => {
+                connection.abandon();
+                let own = self.connections_of(process).map(|at| &self.connections[at]);
+                let mut busy = own.filter(|c| c.is_busy());
+                if let Some(pid) = busy.find(|c| backend_key(c) == key).map(Connection::pid) {
+                    self.query(&format!("SELECT pg_cancel_backend({pid})"))?;
+                }
+                self.feed(process, Input::Close(peer), true)?;
+            }
+            Incoming::End => {
+                let is_open = !connection.is_orphan;
+                connection.abandon();
+                if is_open {
+                    self.feed(process, Input::Close(peer), true)?;
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Connects a client to the server, and queues the server's greeting for it.
+    fn open_backend(
+        &mut self,
+        at: usize,
+        version: u32,
+        parameters: &[(String, String)],
+    ) -> Result<(), DbError> {
+        let connection = &mut self.connections[at];
+        let member = &self.members[connection.process];
+        let mut options = String::new();
+        if member.isolation != Isolation::ReadCommitted {
+            let level = member.isolation.name().replace(' ', "\\ ");
+            options += &format!(" -c default_transaction_isolation={level}");
+        }
+        if let Some(timeout) = self.policy.deadlock_timeouts.get(connection.process)
+            && self.observer.setting("is_superuser").as_deref() == Some("on")
+        {
+            options += &format!(" -c deadlock_timeout={}ms", timeout.as_millis());
+        }
+        let mut backend = Backend::open(&self.target, version, parameters, &options)?;
+        if let Some(script) = &member.connect {
+            backend.query(script, &[])?;
+        }
+        // `SHOW` takes no snapshot and leaves no trace in the session.
+        for name in [
+            "default_transaction_isolation",
+            "lock_timeout",
+            "statement_timeout",
+        ] {
+            let result = backend.query(&format!("SHOW {name}"), &[])?;
+            let value = result.scalar().map(ToString::to_string);
+            if let Some(value) = value.filter(|value| value != "0") {
+                connection.scan_settings(&format!("{name} = {value}"));
+            }
+        }
+        for received in &backend.greeting {
+            let key = [backend_key(connection).to_be_bytes(), [0; 4]].concat();
+            connection.output.extend(match received.kind {
+                message::BACKEND_KEY_DATA => frame(received.kind, &key),
+                kind => frame(kind, &received.body),
+            });
+        }
+        connection.backend = Some(backend);
+        Ok(())
+    }
+
+    /// Sends a connection's pending replies to its program. Returns whether there were any.
+    pub(super) fn flush(&mut self, at: usize) -> Result<bool, Halt> {
+        let connection = &mut self.connections[at];
+        if connection.running.is_some() || connection.withholds_output {
+            return Ok(false);
+        }
+        let (process, peer) = (connection.process, connection.peer);
+        let mut output = std::mem::take(&mut connection.output);
+        let is_closed = connection.backend.take_if(|b| b.is_closed).is_some();
+        connection.awaits_close &= !is_closed;
+        if connection.is_orphan || !self.members[process].is_program() {
+            return Ok(false);
+        }
+        if is_closed {
+            connection.abandon();
+        }
+        let has_output = !output.is_empty();
+        if has_output {
+            if connection.listens {
+                self.translate_senders(process, &mut output);
+            }
+            self.feed(process, Input::Send(peer, output.into()), true)?;
+        }
+        if is_closed {
+            self.feed(process, Input::Close(peer), true)?;
+        }
+        Ok(has_output || is_closed)
+    }
+
+    /// Replaces the process IDs in notifications with the keys that the program knows.
+    fn translate_senders(&self, process: usize, mut messages: &mut [u8]) {
+        while messages.len() >= 9 {
+            let length = Reader(&messages[1..]).u32() as usize + 1;
+            if messages[0] == message::NOTIFICATION {
+                let pid = Reader(&messages[5..]).u32() as i32;
+                let mut own = self.connections_of(process).map(|at| &self.connections[at]);
+                let key = own.find(|c| c.pid() == pid).map_or(i32::MAX, backend_key);
+                messages[5..9].copy_from_slice(&key.to_be_bytes());
+            }
+            messages = messages.get_mut(length..).unwrap_or_default();
+        }
+    }
+
+    /// Passes the result of a request to its script. A program gets the server's bytes instead.
+    pub(super) fn report_result(&mut self, at: usize, running: Running) -> Result<(), Halt> {
+        let connection = &mut self.connections[at];
+        let process = connection.process;
+        if connection.is_orphan || self.members[process].is_program() {
+            return Ok(());
+        }
+        let mut batch = running.result;
+        let is_batch = running.request.statement.is_some_and(|s| s.batch);
+        let result = match batch.error.clone() {
+            Some(error) if error.class == ErrorClass::ConnectionLost => {
+                connection.abandon();
+                ActionResult::Exec(Err(error))
+            }
+            _ if is_batch => ActionResult::Batch(Ok(batch)),
+            Some(error) => ActionResult::Exec(Err(error)),
+            None => ActionResult::Exec(Ok(batch.replies.pop().unwrap_or_default())),
+        };
+        self.complete_step(process, &result)?;
+        self.advance_script(process)
+    }
+
+    /// Tells a client that its connection is lost.
+    pub(super) fn report_loss(&mut self, at: usize, error: DbError) -> Result<(), Halt> {
+        let Connection { process, peer, .. } = self.connections[at];
+        if self.members[process].is_program() {
+            self.members[process].allow_failure();
+            return self.feed(process, Input::Close(peer), true).map(drop);
+        }
+        self.complete_step(process, &ActionResult::Exec(Err(error)))?;
+        self.advance_script(process)
+    }
+
+    /// Performs the sleep or the application step that a script is at.
+    pub(super) fn run_local_step(&mut self, process: usize, sleeps: bool) -> Result<(), Halt> {
+        let action = self.members[process].current().map(|next| &next.action);
+        if let (Some(&Action::Sleep(duration)), true) = (action, sleeps) {
+            self.sleep(duration)?;
+        }
+        let (id, number) = self.next_request(process);
+        let actor = Arc::clone(&self.members[process].label);
+        self.record(Choice::Step(id, number), actor, None);
+        self.complete_step(process, &ActionResult::Done)?;
+        self.advance_script(process)?;
+        self.settle()
+    }
+
+    /// Lets real time pass.
+    pub(super) fn sleep(&self, duration: Duration) -> Result<(), Halt> {
+        let start = Instant::now();
+        while let Some(remaining) = duration.checked_sub(start.elapsed()) {
+            check_interrupt(self.interrupt)?;
+            std::thread::sleep(remaining.min(Duration::from_millis(50)));
+        }
+        Ok(())
+    }
+
+    fn complete_step(&mut self, process: usize, result: &ActionResult) -> Result<(), Halt> {
+        if let Client::Script(scripted) = &mut self.members[process].client {
+            let now = clock(scripted.skew_micros);
+            let events = scripted.script.complete(&mut scripted.state, result, &now);
+            let events = events.map_err(Halt::invalid)?.into_iter();
+            (self.observations).extend(events.map(|event| Observation::Emitted(process, event)));
+        }
+        Ok(())
+    }
+
+    /// Runs a script up to its next step that needs the scheduler.
+    fn advance_script(&mut self, process: usize) -> Result<(), Halt> {
+        while let Client::Script(scripted) = &mut self.members[process].client {
+            check_interrupt(self.interrupt)?;
+            let now = clock(scripted.skew_micros);
+            let next = scripted.script.next(&mut scripted.state, &now);
+            let next = next.map_err(Halt::invalid)?;
+            scripted.current = Some(next.clone());
+            let peer = ConnectionId(next.session.into());
+            let is_open = |c: &Connection| c.process == process && c.peer == peer && !c.is_orphan;
+            let open = self.connections.iter().position(is_open);
+            match next.action {
+                Action::Sleep(_) | Action::App(_) => break,
+                Action::Send(statement) => {
+                    let at = match open {
+                        Some(at) => at,
+                        None => self.open_session(process, peer)?,
+                    };
+                    let bytes = encode(&statement).map_err(Halt::invalid)?;
+                    self.connections[at].frontend.buffer = bytes;
+                    break;
+                }
+                // The next statement opens a new connection.
+                Action::Connect | Action::Close => {
+                    if let Some(at) = open {
+                        self.connections[at].abandon();
+                    }
+                    let result = match next.action {
+                        Action::Connect => ActionResult::Connected(Ok(())),
+                        _ => ActionResult::Done,
+                    };
+                    self.complete_step(process, &result)?;
+                }
+                Action::End => return self.finish_script(process, false),
+                Action::Stop => return self.finish_script(process, true),
+            }
+        }
+        Ok(())
+    }
+
+    fn open_session(&mut self, process: usize, peer: ConnectionId) -> Result<usize, Halt> {
+        let mut connection = Connection::new(process, peer);
+        connection.frontend.has_started = true;
+        self.connections.push(connection);
+        let at = self.connections.len() - 1;
+        let name = ("application_name".to_owned(), self.label(at).to_string());
+        let opened = self.open_backend(at, PROTOCOL_3_0, &[name]);
+        opened.map_err(Halt::server("a process cannot connect"))?;
+        Ok(at)
+    }
+
+    fn finish_script(&mut self, process: usize, closes_sessions: bool) -> Result<(), Halt> {
+        self.members[process].phase = Phase::Ended;
+        self.observations.push(Observation::Ended(process));
+        for at in self.connections_of(process) {
+            if closes_sessions {
+                self.connections[at].abandon();
+            } else if !self.connections[at].is_orphan
+                && let Some(resource) = self.held_resource(at)?
+            {
+                let detail = format!("{} has finished but still holds {resource}", self.label(at));
+                self.observations.push(Observation::Leak(detail));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the process ID that a program is told for a connection. It is the same in every run.
+fn backend_key(connection: &Connection) -> i32 {
+    connection.peer.0 as i32 + 1
+}

@@ -1,0 +1,324 @@
+//! Divides the bytes that a client sends into requests, which are the units of scheduling.
+//!
+//! A request is the messages up to a `Query`, `Sync` or `Flush`. A pipeline is divided further after
+//! each `Execute`, because other sessions can run between its statements. See the PostgreSQL manual,
+//! "Frontend/Backend Protocol".
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use rowlock_model::schedule::Statement;
+use rowlock_model::{DbError, Value};
+
+use crate::postgres::decode::{self, Format};
+use crate::postgres::encode::{oid, write};
+use crate::postgres::message::{FieldDescription, Reader};
+use crate::postgres::types::TypeNames;
+
+pub(super) const PROTOCOL_3_0: u32 = 3 << 16;
+const CANCEL_REQUEST: u32 = 80_877_102;
+const SSL_REQUEST: u32 = 80_877_103;
+const GSS_REQUEST: u32 = 80_877_104;
+
+/// The server's limits on the length of a startup message and of any other message, in bytes.
+const MAX_STARTUP_LENGTH: usize = 10_004;
+const MAX_LENGTH: usize = 1 << 30;
+
+/// Builds a message from its type byte and body.
+pub(super) fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
+    let length = (body.len() as u32 + 4).to_be_bytes();
+    [&[kind], &length[..], body].concat()
+}
+
+pub(super) fn c_string(text: &str) -> Vec<u8> {
+    [text.as_bytes(), &[0]].concat()
+}
+
+/// Encodes a statement as a client would. Its results are in text format.
+pub(super) fn encode(statement: &Statement) -> Result<Vec<u8>, DbError> {
+    match statement.batch {
+        true => Ok(frame(b'Q', &c_string(&statement.sql))),
+        false => encode_extended("", &statement.sql, &statement.args),
+    }
+}
+
+/// Encodes a statement in the extended protocol. `name` names its prepared statement and portal.
+pub(super) fn encode_extended(name: &str, sql: &str, args: &[Value]) -> Result<Vec<u8>, DbError> {
+    let (name, count) = (&c_string(name)[..], &(args.len() as u16).to_be_bytes()[..]);
+    let mut parse = [name, &c_string(sql)[..], count].concat();
+    let mut bind = [name, name, &[0, 1, 0, 1][..], count].concat();
+    for argument in args {
+        parse.extend(oid(argument).to_be_bytes());
+        let mut bytes = Vec::new();
+        let is_present = write(argument, &mut bytes);
+        let is_present = is_present.map_err(|e| DbError::postgres("22023", e.to_string()))?;
+        bind.extend((if is_present { bytes.len() as i32 } else { -1 }).to_be_bytes());
+        bind.extend(bytes);
+    }
+    bind.extend([0, 0]);
+    let portal = [&b"P"[..], name].concat();
+    let messages = [
+        frame(b'P', &parse),
+        frame(b'B', &bind),
+        frame(b'D', &portal),
+        frame(b'E', &[name, &[0; 4][..]].concat()),
+        frame(b'C', &portal),
+        frame(b'C', &[&b"S"[..], name].concat()),
+        frame(b'S', &[]),
+    ];
+    Ok(messages.concat())
+}
+
+/// Something that a client has sent in full.
+#[derive(Debug)]
+pub(super) enum Incoming {
+    /// A request for TLS or GSSAPI encryption.
+    Encryption,
+    /// The protocol version and the startup parameters.
+    Startup(u32, Vec<(String, String)>),
+    /// A cancel request for the backend with this process ID.
+    Cancel(i32),
+    Request(Request),
+    /// `Terminate`, or a malformed message.
+    End,
+}
+
+/// The message that ends a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum RequestEnd {
+    /// A simple query or a function call.
+    Query,
+    #[default]
+    Sync,
+    Flush,
+    /// A `Flush` that the proxy added. The client is not waiting for the replies yet.
+    Pipeline,
+}
+
+/// The messages that are released together.
+#[derive(Debug, Default)]
+pub(super) struct Request {
+    pub(super) bytes: Vec<u8>,
+    pub(super) end: RequestEnd,
+    /// The statement that it starts, if any.
+    pub(super) statement: Option<Statement>,
+    /// Whether it continues a statement, with `COPY` data or by fetching more rows from a portal.
+    pub(super) continues: bool,
+    /// The last statement that it parses or binds.
+    pub(super) analyzes: Option<Arc<str>>,
+    /// One entry for each reply that ends an extended-protocol message. For a `Describe`, the entry
+    /// is the name of the prepared statement.
+    pub(super) replies: VecDeque<Option<String>>,
+    /// The result columns, as far as they are known.
+    pub(super) columns: Vec<FieldDescription>,
+    /// The format codes of the result columns.
+    pub(super) formats: Vec<u16>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Prepared {
+    sql: Arc<str>,
+    pub(super) parameter_types: Vec<u32>,
+    pub(super) columns: Vec<FieldDescription>,
+}
+
+#[derive(Debug, Default)]
+struct Portal {
+    prepared: String,
+    args: Vec<Value>,
+    formats: Vec<u16>,
+    has_started: bool,
+}
+
+/// The client's side of a connection.
+#[derive(Debug, Default)]
+pub(super) struct Frontend {
+    pub(super) buffer: Vec<u8>,
+    pub(super) has_started: bool,
+    /// If the server is waiting for `COPY` data, how the request with the `COPY` ended.
+    pub(super) copy: Option<RequestEnd>,
+    pub(super) statements: BTreeMap<String, Prepared>,
+    portals: BTreeMap<String, Portal>,
+}
+
+/// Returns the format of a column or parameter, given the format codes of a `Bind` message.
+fn format_of(codes: &[u16], index: usize) -> Format {
+    match codes.get(if codes.len() == 1 { 0 } else { index }) {
+        Some(1) => Format::Binary,
+        _ => Format::Text,
+    }
+}
+
+impl Frontend {
+    /// Removes the next complete item from the buffer. The previous request must have completed.
+    pub(super) fn next(&mut self) -> Option<Incoming> {
+        if !self.has_started {
+            return self.next_startup();
+        }
+        let mut awaits_copy_end = self.copy.is_some();
+        let (mut at, mut after_execute) = (0, None);
+        let mut split = None;
+        let (length, end) = loop {
+            let header = self.buffer.get(at..at + 5)?;
+            let (kind, length) = (header[0], Reader(&header[1..]).u32() as usize);
+            if !(4..=MAX_LENGTH).contains(&length) || (kind == b'X' && at == 0) {
+                return Some(Incoming::End);
+            }
+            if kind == b'X' {
+                break (at, RequestEnd::Pipeline);
+            }
+            at += 1 + length;
+            self.buffer.get(..at)?;
+            if matches!(kind, b'E' | b'Q') {
+                split = split.or(after_execute);
+                after_execute = Some(at);
+            }
+            match kind {
+                b'c' | b'f' if self.copy == Some(RequestEnd::Query) => {
+                    break (at, RequestEnd::Query);
+                }
+                b'c' | b'f' => awaits_copy_end = false,
+                _ if awaits_copy_end => {}
+                b'Q' | b'F' => break (at, RequestEnd::Query),
+                b'S' => break (at, RequestEnd::Sync),
+                b'H' => break (at, RequestEnd::Flush),
+                _ => {}
+            }
+        };
+        let (length, end) = split.map_or((length, end), |at| (at, RequestEnd::Pipeline));
+        let bytes: Vec<u8> = self.buffer.drain(..length).collect();
+        let mut request = Request {
+            end,
+            ..Request::default()
+        };
+        if self.copy.take().is_some() {
+            request.continues = true;
+            request.replies.push_back(None);
+        }
+        let mut reader = Reader(&bytes);
+        while let [kind] = *reader.take(1) {
+            let length = reader.u32() as usize - 4;
+            self.interpret(kind, Reader(reader.take(length)), &mut request);
+        }
+        request.bytes = bytes;
+        if end == RequestEnd::Pipeline {
+            request.bytes.extend(frame(b'H', &[]));
+        }
+        Some(Incoming::Request(request))
+    }
+
+    fn next_startup(&mut self) -> Option<Incoming> {
+        let length = Reader(self.buffer.get(..4)?).u32() as usize;
+        if !(8..=MAX_STARTUP_LENGTH).contains(&length) {
+            return Some(Incoming::End);
+        }
+        self.buffer.get(..length)?;
+        let bytes: Vec<u8> = self.buffer.drain(..length).collect();
+        let mut reader = Reader(&bytes[4..]);
+        Some(match reader.u32() {
+            SSL_REQUEST | GSS_REQUEST => Incoming::Encryption,
+            CANCEL_REQUEST => Incoming::Cancel(reader.u32() as i32),
+            version => {
+                self.has_started = true;
+                let mut parameters = Vec::new();
+                while reader.0.len() > 1 {
+                    parameters.push((reader.text().to_owned(), reader.text().to_owned()));
+                }
+                Incoming::Startup(version, parameters)
+            }
+        })
+    }
+
+    /// Adds what one message does to the description of its request.
+    fn interpret(&mut self, kind: u8, mut body: Reader<'_>, request: &mut Request) {
+        let batch = |sql: &str| Statement {
+            sql: sql.into(),
+            args: Vec::new(),
+            batch: true,
+        };
+        let mut described = None;
+        match kind {
+            b'Q' => request.statement = Some(batch(body.text())),
+            b'F' => request.statement = Some(batch("/* FunctionCall */")),
+            b'P' => {
+                let name = body.text().to_owned();
+                let prepared = Prepared {
+                    sql: body.text().into(),
+                    parameter_types: (0..body.u16()).map(|_| body.u32()).collect(),
+                    columns: Vec::new(),
+                };
+                request.analyzes = Some(prepared.sql.clone());
+                self.statements.insert(name, prepared);
+            }
+            b'B' => request.analyzes = Some(self.bind(body)),
+            b'D' => {
+                described = match (body.take(1), body.text()) {
+                    (b"S", name) => Some(name.to_owned()),
+                    (_, name) => self.portals.get(name).map(|p| p.prepared.clone()),
+                };
+            }
+            b'E' => match self.portals.get_mut(body.text()) {
+                Some(portal) => {
+                    let prepared = &self.statements[&portal.prepared];
+                    request.columns = prepared.columns.clone();
+                    request.formats = portal.formats.clone();
+                    if std::mem::replace(&mut portal.has_started, true) {
+                        request.continues = true;
+                    } else {
+                        request.statement = Some(Statement {
+                            sql: prepared.sql.clone(),
+                            args: portal.args.clone(),
+                            batch: false,
+                        });
+                    }
+                }
+                // The portal of a cursor that `DECLARE` created.
+                None => request.continues = true,
+            },
+            _ => {}
+        }
+        if matches!(kind, b'P' | b'B' | b'D' | b'E' | b'C') {
+            request.replies.push_back(described);
+        }
+    }
+
+    /// Records the portal that a `Bind` message creates, and returns its statement.
+    fn bind(&mut self, mut body: Reader<'_>) -> Arc<str> {
+        let (portal, name) = (body.text().to_owned(), body.text());
+        let created_by_sql = || Prepared {
+            sql: format!("EXECUTE {name}").into(),
+            ..Prepared::default()
+        };
+        let prepared = self.statements.entry(name.to_owned());
+        let prepared = prepared.or_insert_with(created_by_sql);
+        let codes: Vec<u16> = (0..body.u16()).map(|_| body.u16()).collect();
+        let oid = |index: usize| prepared.parameter_types.get(index).copied();
+        let args = read_values(&mut body, &codes, oid);
+        let created = Portal {
+            prepared: name.to_owned(),
+            args,
+            formats: (0..body.u16()).map(|_| body.u16()).collect(),
+            has_started: false,
+        };
+        self.portals.insert(portal, created);
+        prepared.sql.clone()
+    }
+}
+
+/// Reads a count and that many values, as in `Bind` and `DataRow`. `oid` gives each value's type.
+pub(super) fn read_values(
+    body: &mut Reader<'_>,
+    formats: &[u16],
+    oid: impl Fn(usize) -> Option<u32>,
+) -> Vec<Value> {
+    let types = TypeNames::default();
+    let count = usize::from(body.u16());
+    let value = |index| match usize::try_from(body.u32() as i32) {
+        Err(_) => Value::Null,
+        Ok(length) => {
+            let (oid, format) = (oid(index).unwrap_or(0), format_of(formats, index));
+            decode::value(oid, format, body.take(length), &types)
+        }
+    };
+    (0..count).map(value).collect()
+}

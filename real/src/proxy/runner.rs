@@ -1,0 +1,315 @@
+//! Runs a program, or answers for it from the recorded behavior of earlier runs.
+//!
+//! A deterministic program reacts identically to identical bytes, so a search records its reactions
+//! in a trie and starts the program only to extend that trie. A reaction is reused only after two
+//! runs have agreed on it. A program that generates tokens or timestamps is therefore started in
+//! every run that reaches such a value.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rowlock_program::{Activity, ConnectionId, Exit, Instance, Program, ProgramError};
+
+use super::{Halt, Interrupt, check_interrupt};
+
+/// The maximum time that a program may compute without becoming idle.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The minimum time between two runs that agree, so that timestamps in whole seconds differ.
+const AGREEMENT_INTERVAL: Duration = Duration::from_millis(1_050);
+
+/// The maximum number of bytes that the trie records.
+const MAX_RECORDED_BYTES: usize = 256 << 20;
+
+const TERMINATE: &[u8] = b"X\0\0\0\x04";
+
+/// Something that the proxy does to a program.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Input {
+    Send(ConnectionId, Arc<[u8]>),
+    Close(ConnectionId),
+    /// Only lets time pass. The first input of a program is always this one.
+    Wait,
+}
+
+/// What a program does between an input and the next time that it is idle.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Reaction {
+    pub(super) data: BTreeMap<ConnectionId, Vec<u8>>,
+    pub(super) closed: BTreeSet<ConnectionId>,
+    pub(super) exit: Option<Exit>,
+}
+
+impl Reaction {
+    /// Returns whether the program has sent something that it may be awaiting a reply to.
+    pub(super) fn awaits_reply(&self) -> bool {
+        self.data.keys().any(|id| !self.closed.contains(id))
+    }
+
+    /// Returns whether further activity could make this reaction equal to `whole`.
+    fn is_proper_prefix_of(&self, whole: &Reaction) -> bool {
+        let continues = |(id, data): (_, &Vec<u8>)| {
+            (whole.data.get(id)).is_some_and(|all| all.starts_with(data))
+        };
+        self != whole
+            && self.exit.is_none()
+            && self.closed.is_subset(&whole.closed)
+            && self.data.iter().all(continues)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Agreement {
+    /// The reaction was first seen at this time, and is not reused yet.
+    Unconfirmed(Instant),
+    Confirmed,
+    /// Two runs reacted differently.
+    Varies,
+}
+
+/// An input, and the time to wait for a request if the program becomes idle without sending one.
+type Edge = (Input, Duration);
+
+#[derive(Debug)]
+struct Node {
+    reaction: Reaction,
+    agreement: Agreement,
+    children: BTreeMap<Edge, usize>,
+}
+
+/// The recorded reactions of all programs, by the history of their inputs.
+#[derive(Debug, Default)]
+pub(super) struct Histories {
+    nodes: Vec<Node>,
+    /// The root for each group of identical processes.
+    roots: BTreeMap<Arc<str>, usize>,
+    bytes: usize,
+}
+
+impl Histories {
+    fn add(&mut self, reaction: Reaction) -> usize {
+        self.nodes.push(Node {
+            reaction,
+            agreement: Agreement::Unconfirmed(Instant::now()),
+            children: BTreeMap::new(),
+        });
+        self.nodes.len() - 1
+    }
+
+    fn root(&mut self, group: &Arc<str>) -> usize {
+        if let Some(root) = self.roots.get(group) {
+            return *root;
+        }
+        let root = self.add(Reaction::default());
+        self.roots.insert(Arc::clone(group), root);
+        root
+    }
+
+    /// Records a new edge and returns its node, unless the trie is full.
+    fn extend(&mut self, parent: usize, edge: Edge, reaction: &Reaction) -> Option<usize> {
+        if self.bytes > MAX_RECORDED_BYTES {
+            return None;
+        }
+        self.bytes += size_of::<Node>() + reaction.data.values().map(Vec::len).sum::<usize>();
+        if let Input::Send(_, bytes) = &edge.0 {
+            self.bytes += bytes.len();
+        }
+        let child = self.add(reaction.clone());
+        self.nodes[parent].children.insert(edge, child);
+        Some(child)
+    }
+
+    /// Compares a run's reaction with the recorded one. Returns whether they agree.
+    fn compare(&mut self, at: usize, reaction: &Reaction) -> Result<bool, Halt> {
+        let node = &mut self.nodes[at];
+        let before = node.agreement;
+        node.agreement = match before {
+            _ if node.reaction != *reaction => Agreement::Varies,
+            Agreement::Unconfirmed(seen) if seen.elapsed() > AGREEMENT_INTERVAL => {
+                Agreement::Confirmed
+            }
+            unchanged => unchanged,
+        };
+        match (before, node.agreement) {
+            (Agreement::Confirmed, Agreement::Varies) => Err(Halt::Restart),
+            (_, after) => Ok(after != Agreement::Varies),
+        }
+    }
+}
+
+/// One process that runs a program.
+#[derive(Debug)]
+pub(super) struct Runner {
+    label: Arc<str>,
+    program: Program,
+    instance: Option<Instance>,
+    /// The position in the trie, or `None` after the program has left it.
+    node: Option<usize>,
+    /// The edges that were answered from the trie, each with its node.
+    skipped: Vec<(Edge, usize)>,
+}
+
+fn program_error(error: ProgramError) -> Halt {
+    match error {
+        ProgramError::Interrupted => Halt::Limit(error.to_string()),
+        error => Halt::invalid(error),
+    }
+}
+
+impl Runner {
+    /// Creates a runner that shares its trie with the other processes of `group`, if there is one.
+    pub(super) fn new(
+        label: Arc<str>,
+        program: Program,
+        group: Option<&Arc<str>>,
+        histories: &mut Histories,
+    ) -> Runner {
+        Runner {
+            label,
+            program,
+            instance: None,
+            node: group.map(|group| histories.root(group)),
+            skipped: Vec::new(),
+        }
+    }
+
+    /// Passes an input to the program and returns its reaction. If the program becomes idle without
+    /// awaiting a reply, it is given up to `patience` to wake up.
+    pub(super) fn feed(
+        &mut self,
+        input: Input,
+        patience: Duration,
+        histories: &mut Histories,
+        interrupt: Interrupt<'_>,
+    ) -> Result<Reaction, Halt> {
+        let edge = (input, patience);
+        let child = |node: usize| histories.nodes[node].children.get(&edge).copied();
+        let known = self.node.and_then(child);
+        if let Some(at) = known
+            && self.instance.is_none()
+            && histories.nodes[at].agreement == Agreement::Confirmed
+        {
+            self.skipped.push((edge, at));
+            self.node = Some(at);
+            return Ok(histories.nodes[at].reaction.clone());
+        }
+        self.catch_up(histories, interrupt)?;
+        let expected = known.map(|at| &histories.nodes[at]);
+        let expected = expected.filter(|node| node.agreement != Agreement::Varies);
+        let reaction = self.react(&edge, expected.map(|node| &node.reaction), interrupt)?;
+        self.node = match (self.node, known) {
+            (_, Some(at)) => histories.compare(at, &reaction)?.then_some(at),
+            (Some(parent), None) => histories.extend(parent, edge, &reaction),
+            (None, None) => None,
+        };
+        Ok(reaction)
+    }
+
+    /// Stops recording and reusing reactions for the rest of this run.
+    pub(super) fn leave_trie(
+        &mut self,
+        histories: &mut Histories,
+        interrupt: Interrupt<'_>,
+    ) -> Result<(), Halt> {
+        self.node = None;
+        self.catch_up(histories, interrupt)
+    }
+
+    /// Starts the program if necessary, and repeats the inputs that it has missed.
+    fn catch_up(
+        &mut self,
+        histories: &mut Histories,
+        interrupt: Interrupt<'_>,
+    ) -> Result<(), Halt> {
+        if self.instance.is_none() {
+            self.instance = Some(self.program.start().map_err(program_error)?);
+        }
+        for (edge, at) in std::mem::take(&mut self.skipped) {
+            let reaction = self.react(&edge, Some(&histories.nodes[at].reaction), interrupt)?;
+            histories.compare(at, &reaction)?;
+        }
+        Ok(())
+    }
+
+    fn react(
+        &mut self,
+        (input, patience): &Edge,
+        expected: Option<&Reaction>,
+        interrupt: Interrupt<'_>,
+    ) -> Result<Reaction, Halt> {
+        let mut reaction = Reaction::default();
+        let Some(instance) = &mut self.instance else {
+            return Ok(reaction);
+        };
+        match input {
+            Input::Send(id, bytes) => instance.send(*id, bytes),
+            Input::Close(id) => instance.close(*id),
+            Input::Wait => {}
+        }
+        let start = Instant::now();
+        let mut first_idle = None;
+        let mut timeout = Duration::from_micros(300);
+        loop {
+            check_interrupt(interrupt)?;
+            for activity in instance.poll(timeout).map_err(program_error)? {
+                timeout = Duration::from_micros(100);
+                match activity {
+                    Activity::Connected(_) => {}
+                    Activity::Data(id, data) => reaction.data.entry(id).or_default().extend(data),
+                    Activity::Closed(id) => drop(reaction.closed.insert(id)),
+                    Activity::Exited(exit) => reaction.exit = Some(exit),
+                }
+            }
+            if reaction.exit.is_some() {
+                return Ok(reaction);
+            }
+            // Some drivers wait until the server has closed the connection.
+            for (id, _) in (reaction.data.iter()).filter(|(_, data)| data.ends_with(TERMINATE)) {
+                if reaction.closed.insert(*id) {
+                    instance.close(*id);
+                }
+            }
+            if instance.is_idle().map_err(program_error)? {
+                let idle_for = first_idle.get_or_insert_with(Instant::now).elapsed();
+                let limit = match expected {
+                    Some(whole) if reaction.is_proper_prefix_of(whole) => {
+                        *patience + Duration::from_millis(500)
+                    }
+                    Some(whole) if reaction == *whole => Duration::ZERO,
+                    _ if reaction.awaits_reply() => Duration::ZERO,
+                    _ => *patience,
+                };
+                if idle_for >= limit {
+                    return Ok(reaction);
+                }
+            } else if start.elapsed() > BUSY_TIMEOUT + *patience {
+                return Err(Halt::Limit(format!(
+                    "{} ran for {} s without waiting for the server",
+                    self.label,
+                    BUSY_TIMEOUT.as_secs()
+                )));
+            }
+            timeout = (timeout * 2).min(Duration::from_millis(10));
+        }
+    }
+
+    /// Returns what the program has printed. If its reactions came from the trie, this runs it.
+    pub(super) fn output(
+        &mut self,
+        histories: &mut Histories,
+        interrupt: Interrupt<'_>,
+    ) -> Result<String, Halt> {
+        if !self.skipped.is_empty() {
+            self.catch_up(histories, interrupt)?;
+        }
+        let instance = self.instance.as_mut();
+        Ok(instance.map(Instance::output).unwrap_or_default())
+    }
+
+    /// Kills the program.
+    pub(super) fn kill(&mut self) {
+        self.instance = None;
+        self.skipped.clear();
+    }
+}

@@ -1,0 +1,457 @@
+//! A stateless depth-first search over the orders of statements on a real server.
+//!
+//! A server has no undo, so every run starts from the initial state and repeats a prefix of the
+//! previous run. The server is not deterministic either: it chooses which of several waiters
+//! resumes first. A node of the search tree therefore has a child for each observed result of its
+//! current choice, and that choice is finished as soon as one of those children is.
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::{Duration, Instant};
+
+use rowlock_model::Outcome;
+use rowlock_model::schedule::{Event, Loss, Schedule};
+use rowlock_model::scope::Scope;
+use rowlock_model::verdict::{Bounds, Counts, Exploration, Verdict, Violation};
+use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::When;
+
+use super::checks::{Checks, Finding, OBSERVABLE};
+use super::connection::Unscheduled;
+use super::database::Database;
+use super::execution::{Execution, Policy};
+use super::process::Phase;
+use super::runner::Histories;
+use super::{Halt, Interrupt, ProxyError, Search, SearchLimits};
+
+/// How long to wait before blocked statements that have no timeout count as stuck.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The maximum number of choices in one run, which ends polling loops.
+const MAX_CHOICES: u32 = 1_000;
+
+/// The maximum duration of one run, as a multiple of the program timeout.
+const RUN_TIMEOUT_FACTOR: u32 = 3;
+
+/// A choice of the search. It holds the index of a connection, unless it says otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Move {
+    Release(usize),
+    /// The server detects that the client has disconnected.
+    Disconnect(usize),
+    /// The script with this index sleeps or does application work.
+    Local(usize),
+    Lose(usize, Loss),
+    /// The process with this index crashes.
+    Crash(usize),
+}
+
+impl Execution<'_> {
+    /// Returns the moves that make progress, each with its process.
+    pub(super) fn work(&self) -> Vec<(usize, Move)> {
+        let mut moves = Vec::new();
+        for (at, connection) in self.connections.iter().enumerate() {
+            if connection.held.is_some() {
+                moves.push((connection.process, Move::Release(at)));
+            } else if connection.awaits_close {
+                moves.push((connection.process, Move::Disconnect(at)));
+            }
+        }
+        let members = self.members.iter().enumerate();
+        let local = members.filter(|(_, member)| member.has_local_step());
+        moves.extend(local.map(|(process, _)| (process, Move::Local(process))));
+        moves
+    }
+
+    pub(super) fn perform(&mut self, chosen: Move) -> Result<(), Halt> {
+        match chosen {
+            Move::Release(at) => self.release(at),
+            Move::Disconnect(at) => self.disconnect(at),
+            Move::Local(process) => self.run_local_step(process, true),
+            Move::Lose(at, loss) => self.lose(at, loss),
+            Move::Crash(process) => self.crash(process),
+        }
+    }
+}
+
+/// A state on the path of the current run, or one that an earlier run reached by the same choices.
+#[derive(Debug, Default)]
+struct Node {
+    /// The number of choices in this state.
+    choices: usize,
+    /// The index of the choice that is being explored.
+    current: usize,
+    /// The number of orders that the finished choices lead to.
+    orders: u64,
+    /// The results of the current choice, by their signatures.
+    children: Vec<(u64, Node)>,
+}
+
+impl Node {
+    /// Records that a run has ended after taking `path`, which holds indexes of children. Returns
+    /// whether this node is finished.
+    fn finish(&mut self, path: &[usize]) -> bool {
+        let Some((first, rest)) = path.split_first() else {
+            self.orders = 1;
+            return true;
+        };
+        let child = &mut self.children[*first].1;
+        if child.finish(rest) {
+            self.orders += child.orders;
+            self.current += 1;
+            self.children.clear();
+        }
+        self.current == self.choices
+    }
+}
+
+/// What a search has learned since it last started.
+#[derive(Debug, Default)]
+struct Progress {
+    counts: Counts,
+    /// The reason that the search cannot cover every order, if there is one.
+    gap: Option<String>,
+    occurred: BTreeSet<String>,
+    /// The processes that have sent a statement.
+    active: BTreeSet<usize>,
+}
+
+struct Explorer<'a> {
+    case: &'a Case,
+    limits: &'a SearchLimits,
+    policy: Policy,
+    /// A node whose only choice starts the processes.
+    root: Node,
+    progress: Progress,
+}
+
+pub(super) fn explore(
+    database: &mut Database,
+    case: &Case,
+    limits: &SearchLimits,
+    interrupt: Interrupt<'_>,
+    on_run: &mut dyn FnMut(&Counts),
+) -> Result<Search, ProxyError> {
+    check_supported(case).map_err(ProxyError::Unsupported)?;
+    let mut explorer = Explorer::new(case, limits);
+    let mut histories = Histories::default();
+    let verdict = loop {
+        let result = database.reset(case, interrupt).and_then(|()| {
+            let policy = explorer.policy.clone();
+            let mut run = Execution::new(database.target(), policy, &mut histories, interrupt)?;
+            explorer.run(&mut run)
+        });
+        on_run(&explorer.progress.counts);
+        match result {
+            Ok(Some(violation)) => break Verdict::Violated(Box::new(violation)),
+            Ok(None) if explorer.root.current == 0 => {}
+            Ok(None) => match explorer.shortfall() {
+                Some(verdict) => break verdict,
+                None => {
+                    let (orders, counts) = (explorer.root.orders, explorer.progress.counts);
+                    return Ok(Search::NoViolation { orders, counts });
+                }
+            },
+            Err(Halt::Restart) => explorer.restart(),
+            Err(Halt::Limit(reason)) => break explorer.incomplete(&reason),
+            Err(Halt::Error(error)) => return Err(error),
+        }
+    };
+    let groups = case.processes.chunk_by(|a, b| a.group == b.group);
+    let scope = Scope {
+        server: database.version(),
+        processes: groups.map(|g| (g[0].group.to_string(), g.len())).collect(),
+        bounds: Bounds {
+            preemptions: 0,
+            ..case.bounds.clone()
+        },
+        has_programs: true,
+        ..Scope::default()
+    };
+    Ok(Search::Other(Box::new(Exploration {
+        counts: explorer.progress.counts,
+        ..Exploration::new(verdict, scope)
+    })))
+}
+
+/// Rejects the faults and checks that need the simulator.
+fn check_supported(case: &Case) -> Result<(), String> {
+    let keys = [
+        ("bounds.kills", case.bounds.kills),
+        ("bounds.clock", case.bounds.clock),
+        ("bounds.cancels", case.bounds.cancels),
+        ("pooler", case.pooler.into()),
+    ];
+    if let Some((key, _)) = keys.iter().find(|(_, value)| *value > 0) {
+        return Err(format!("`{key}` cannot be explored on a real server"));
+    }
+    match case.guarantees.iter().find(|g| !OBSERVABLE.contains(g)) {
+        None => Ok(()),
+        Some(guarantee) => Err(format!(
+            "the built-in check `{guarantee}` needs the simulator; a real server supports \
+             `no deadlock` and `no leak`"
+        )),
+    }
+}
+
+/// Hashes the kinds of some outcomes and of the moves that follow them. Values are omitted, because
+/// timestamps and tokens differ between runs.
+fn signature(events: &[Event], moves: &[(usize, Move)]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for event in events {
+        match &event.outcome {
+            Some(Outcome::Done(result)) => (&result.tag, result.affected).hash(&mut hasher),
+            Some(Outcome::Failed(error)) => error.code.hash(&mut hasher),
+            other => other.is_some().hash(&mut hasher),
+        }
+    }
+    for (process, kind) in moves {
+        (process, std::mem::discriminant(kind)).hash(&mut hasher);
+    }
+    hasher.finish()
+}
+
+/// The choices that the current run has made.
+struct Trail {
+    /// For each process, the number of its last choice, or 0 if it has made none.
+    last_choice: Vec<u32>,
+    choices: u32,
+    crashes: u32,
+    losses: u32,
+}
+
+impl Trail {
+    /// Returns the moves of the current state. The process that has waited longest comes first, so
+    /// that the first runs interleave the processes closely and no polling loop starves the others.
+    fn moves(&self, case: &Case, run: &Execution<'_>) -> Vec<(usize, Move)> {
+        let mut moves = run.work();
+        moves.sort_by_key(|(process, _)| (self.last_choice[*process], *process));
+        if moves.is_empty() {
+            return moves;
+        }
+        for (process, work) in moves.clone() {
+            if let Move::Release(at) = work
+                && self.losses < case.bounds.losses
+                && !run.connections[at].is_orphan
+            {
+                let losses = [Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning];
+                moves.extend(losses.map(|loss| (process, Move::Lose(at, loss))));
+            }
+        }
+        for (process, member) in run.members.iter().enumerate() {
+            if self.crashes < case.bounds.crashes && member.phase != Phase::Ended {
+                moves.push((process, Move::Crash(process)));
+            }
+        }
+        // Identical programs are interchangeable until they make their first choices.
+        let is_fresh = |process: usize| {
+            let member = &run.members[process];
+            self.last_choice[process] == 0 && member.is_program() && member.phase == Phase::Running
+        };
+        let is_twin = |a: usize, b: usize| {
+            case.processes[a].group == case.processes[b].group && is_fresh(a) && is_fresh(b)
+        };
+        moves.retain(|(process, _)| !(0..*process).any(|other| is_twin(other, *process)));
+        moves
+    }
+
+    fn add(&mut self, process: usize, chosen: Move) {
+        self.choices += 1;
+        self.last_choice[process] = self.choices;
+        self.crashes += u32::from(matches!(chosen, Move::Crash(_)));
+        self.losses += u32::from(matches!(chosen, Move::Lose(..)));
+    }
+}
+
+impl<'a> Explorer<'a> {
+    fn new(case: &'a Case, limits: &'a SearchLimits) -> Explorer<'a> {
+        let policy = Policy {
+            unscheduled: Unscheduled {
+                // A connection can be lost during any statement.
+                local_statements: case.bounds.losses == 0,
+                parses: true,
+            },
+            patience: limits.program_timeout,
+            // Every waiter checks at once, so the victim is the statement that closes the cycle.
+            deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
+            awaits_deadlocks: true,
+            reuses_histories: true,
+        };
+        let mut explorer = Explorer {
+            case,
+            limits,
+            policy,
+            root: Node::default(),
+            progress: Progress::default(),
+        };
+        explorer.restart();
+        explorer
+    }
+
+    fn restart(&mut self) {
+        self.root = Node {
+            choices: 1,
+            ..Node::default()
+        };
+        self.progress = Progress::default();
+    }
+
+    fn incomplete(&self, reason: &str) -> Verdict {
+        let runs = self.progress.counts.executions;
+        let plural = if runs == 1 { "" } else { "s" };
+        Verdict::Incomplete(format!("{reason}, after {runs} run{plural}"))
+    }
+
+    /// Returns the verdict of a finished search that is not enough to pass.
+    fn shortfall(&self) -> Option<Verdict> {
+        let progress = &self.progress;
+        if let Some(gap) = &progress.gap {
+            return Some(self.incomplete(gap));
+        }
+        if self.case.needs_contention && progress.active.len() < 2 {
+            let reason = "fewer than two processes sent a statement";
+            return Some(Verdict::Vacuous(reason.to_owned()));
+        }
+        let mut properties = self.case.properties.iter();
+        let missed = properties
+            .find(|p| p.when == When::Sometimes && !progress.occurred.contains(&*p.name))?;
+        Some(Verdict::Vacuous(format!(
+            "`{}` never happened",
+            missed.name
+        )))
+    }
+
+    /// Performs the next run, and returns its violation if it has one.
+    fn run(&mut self, run: &mut Execution<'_>) -> Result<Option<Violation>, Halt> {
+        self.progress.counts.executions += 1;
+        let mut checks = Checks::new(self.case, None);
+        run.start_processes(self.case)?;
+        let finding = self.descend(run, &mut checks);
+        let progress = &mut self.progress;
+        let sent = run.events.iter().filter(|event| event.statement.is_some());
+        progress.counts.statements += sent.count() as u64;
+        progress.counts.waits += run.waits;
+        if let Some(Finding { property, detail }) = finding? {
+            return Ok(Some(Violation {
+                property,
+                detail,
+                output: run.outputs()?,
+                schedule: Schedule {
+                    events: std::mem::take(&mut run.events),
+                    ..Schedule::default()
+                },
+                relevant_events: Vec::new(),
+            }));
+        }
+        // Parsing takes a weak table lock and reads the schema, so now its order matters.
+        if run.has_locked_table && std::mem::take(&mut self.policy.unscheduled.parses) {
+            return Err(Halt::Restart);
+        }
+        let members = run.members.iter().enumerate();
+        let active = members.filter(|(_, member)| member.requests > 0);
+        progress.active.extend(active.map(|(process, _)| process));
+        progress.occurred.append(&mut checks.occurred);
+        if let Some(property) = checks.skipped {
+            let gap = format!("a table lock blocked the query of `{property}` in some states");
+            progress.gap.get_or_insert(gap);
+        }
+        Ok(None)
+    }
+
+    /// Follows the unfinished choices from the root to the end of the run.
+    fn descend(
+        &mut self,
+        run: &mut Execution<'_>,
+        checks: &mut Checks<'_>,
+    ) -> Result<Option<Finding>, Halt> {
+        let Progress { counts, gap, .. } = &mut self.progress;
+        let mut trail = Trail {
+            last_choice: vec![0; run.members.len()],
+            choices: 0,
+            crashes: 0,
+            losses: 0,
+        };
+        let (mut node, mut path, mut first_event) = (&mut self.root, Vec::new(), 0);
+        let (start, timeout) = (
+            Instant::now(),
+            self.limits.program_timeout * RUN_TIMEOUT_FACTOR,
+        );
+        loop {
+            if let Some(finding) = checks.after_step(run)? {
+                return Ok(Some(finding));
+            }
+            if trail.choices > self.limits.depth.min(MAX_CHOICES) || start.elapsed() > timeout {
+                let reason = "a run did not end; a program may be polling forever";
+                return Err(Halt::Limit(reason.to_owned()));
+            }
+            let moves = trail.moves(self.case, run);
+            if moves.is_empty() && !run.is_finished() {
+                if let Some(finding) = await_timer(run, checks, gap)? {
+                    return Ok(Some(finding));
+                }
+                continue;
+            }
+            let signature = signature(&run.events[first_event..], &moves);
+            let known = node.children.iter().position(|(s, _)| *s == signature);
+            if known.is_none() {
+                if !node.children.is_empty() && run.waits == 0 {
+                    let reason = "the same order of statements had different results in two runs";
+                    gap.get_or_insert(reason.to_owned());
+                }
+                counts.states += 1;
+                if counts.states > self.limits.states {
+                    let reason = format!("limit of {} states", self.limits.states);
+                    return Err(Halt::Limit(reason));
+                }
+                let child = Node {
+                    choices: moves.len(),
+                    ..Node::default()
+                };
+                node.children.push((signature, child));
+            }
+            let at = known.unwrap_or(node.children.len() - 1);
+            path.push(at);
+            node = &mut node.children[at].1;
+            let Some(&(process, chosen)) = moves.get(node.current) else {
+                break;
+            };
+            trail.add(process, chosen);
+            counts.transitions += 1;
+            first_event = run.events.len();
+            run.perform(chosen)?;
+        }
+        counts.terminal_states += 1;
+        self.root.finish(&path);
+        checks.at_end(run)
+    }
+}
+
+/// Handles a state without moves in which some process has not ended. Returns `None` if a timer
+/// has made something happen.
+fn await_timer(
+    run: &mut Execution<'_>,
+    checks: &mut Checks<'_>,
+    gap: &mut Option<String>,
+) -> Result<Option<Finding>, Halt> {
+    let sleeper = run.members.iter().find(|m| m.phase == Phase::Asleep);
+    let sleeper = sleeper.map(|member| member.label.clone());
+    let may_time_out = (run.connections.iter()).any(|c| c.is_busy() && c.may_time_out);
+    let is_stuck = sleeper.is_none() && !may_time_out;
+    let timeout = if is_stuck {
+        STUCK_TIMEOUT
+    } else {
+        run.policy.patience
+    };
+    if run.await_activity(timeout)? {
+        let reason = "a timer fired, and its other positions in the order were not explored";
+        gap.get_or_insert(reason.to_owned());
+        return Ok(None);
+    }
+    if is_stuck && let Some(finding) = checks.when_stuck(run) {
+        return Ok(Some(finding));
+    }
+    Err(Halt::Limit(match sleeper {
+        Some(label) => format!("{label} neither sent a request nor exited"),
+        None => "a process is waiting for a timeout".to_owned(),
+    }))
+}

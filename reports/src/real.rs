@@ -1,0 +1,190 @@
+//! Reports for `--confirm`, and for a search on a real server that found no violation.
+
+use rowlock_model::verdict::{Bounds, Counts};
+use rowlock_scenarios::replay::Confirmation;
+use rowlock_scenarios::replay::free::Evidence;
+use serde::Serialize;
+
+use crate::json::{self, CaseKeys, SCHEMA};
+use crate::layout::{padding, pluralize, with_separators};
+use crate::style::paint;
+use crate::terminal::{self, Case, Columns, RenderOptions};
+
+/// The result of rerunning the counterexample of one case on a real server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfirmationReport {
+    /// The case.
+    pub case: Case,
+    /// The server's name and version.
+    pub server: String,
+    /// Whether external programs were run, as opposed to the statements of the schedule.
+    pub has_programs: bool,
+    /// The result.
+    pub confirmation: Confirmation,
+}
+
+#[derive(Serialize)]
+struct ConfirmationObject<'a> {
+    schema: u32,
+    r#type: &'static str,
+    #[serde(flatten)]
+    case: CaseKeys<'a>,
+    server: &'a str,
+    programs: bool,
+    verdict: &'static str,
+    message: String,
+}
+
+impl ConfirmationReport {
+    fn verdict(&self) -> &'static str {
+        match self.confirmation {
+            Confirmation::Confirmed(_) => "confirmed",
+            Confirmation::Unforced { reproduced: 0, .. } => "not reproduced",
+            Confirmation::Unforced { .. } => "reproduced",
+            Confirmation::Refuted(_) => "refuted",
+            Confirmation::Inconclusive(_) => "inconclusive",
+        }
+    }
+
+    /// Returns the result as a sentence, such as `confirmed on PostgreSQL 18.1`.
+    fn message(&self) -> String {
+        let place = match self.has_programs {
+            true => format!("on {} with the real programs", self.server),
+            false => format!("on {}", self.server),
+        };
+        match &self.confirmation {
+            Confirmation::Confirmed(Evidence::Property) => format!("confirmed {place}"),
+            Confirmation::Confirmed(Evidence::Outcomes) => {
+                format!("confirmed {place}: every statement had the same result")
+            }
+            Confirmation::Unforced { reproduced, rounds } => {
+                format!("reproduced {reproduced} of {rounds} {place}; the order cannot be forced")
+            }
+            Confirmation::Refuted(difference) => format!("not confirmed {place}: {difference}"),
+            Confirmation::Inconclusive(reason) => format!("not checked {place}: {reason}"),
+        }
+    }
+
+    /// Renders the result as one line.
+    pub fn text(&self, options: &RenderOptions) -> String {
+        let style = match self.confirmation {
+            Confirmation::Refuted(_) => options.palette.bad,
+            Confirmation::Inconclusive(_) | Confirmation::Unforced { reproduced: 0, .. } => {
+                options.palette.warn
+            }
+            _ => options.palette.strong,
+        };
+        paint(style, &self.message())
+    }
+
+    /// Renders the result as JSON (`"type": "confirmation"`).
+    pub fn json(&self) -> String {
+        json::line(&ConfirmationObject {
+            schema: SCHEMA,
+            r#type: "confirmation",
+            case: CaseKeys::from_case(&self.case),
+            server: &self.server,
+            programs: self.has_programs,
+            verdict: self.verdict(),
+            message: self.message(),
+        })
+    }
+}
+
+/// A search on a real server that tried every order of statements and found no violation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NoViolationReport {
+    /// The case.
+    pub case: Case,
+    /// The verdict that the file expects.
+    pub expected: String,
+    /// Whether the file expects `holds`.
+    pub as_expected: bool,
+    /// The server's name and version.
+    pub server: String,
+    /// The fault budget.
+    pub bounds: Bounds,
+    /// The number of orders.
+    pub orders: u64,
+    /// The statistics of the search.
+    pub counts: Counts,
+}
+
+#[derive(Serialize)]
+struct NoViolationObject<'a> {
+    schema: u32,
+    r#type: &'static str,
+    #[serde(flatten)]
+    case: CaseKeys<'a>,
+    title: &'a str,
+    verdict: &'static str,
+    expected: &'a str,
+    found: String,
+    met: bool,
+    server: &'a str,
+    orders: u64,
+    bounds: &'a Bounds,
+    scope: String,
+}
+
+impl NoViolationReport {
+    fn found(&self) -> String {
+        let orders = match self.orders {
+            1 => "the only order".to_owned(),
+            orders => format!("all {} orders", with_separators(orders)),
+        };
+        format!(
+            "no violation in {orders} of statements; the server chose among waiters and \
+             statements were not preempted"
+        )
+    }
+
+    fn scope(&self) -> String {
+        format!(
+            "{}; {}; timers and threads of programs not explored",
+            self.server,
+            terminal::bounds(&self.bounds)
+        )
+    }
+
+    /// Renders the result line of the case, followed by its scope.
+    pub fn text(&self, columns: Columns, options: &RenderOptions) -> String {
+        let palette = &options.palette;
+        let (word, style, unmet) = match self.as_expected {
+            true => ("ok", palette.good, String::new()),
+            false => {
+                let expected = format!(" (expected: {})", self.expected);
+                ("FAILED", palette.bad, paint(palette.bad, &expected))
+            }
+        };
+        let (name, target) = (self.case.name(), self.case.target());
+        format!(
+            "{}{}  {name}{}  {target}{}  {}{unmet}  {}\n        {}",
+            paint(style, word),
+            padding(word, 6),
+            padding(&name, columns.name),
+            padding(&target, columns.target),
+            self.found(),
+            paint(palette.dim, &pluralize(self.counts.executions, "run")),
+            paint(palette.dim, &format!("scope: {}", self.scope())),
+        )
+    }
+
+    /// Renders the result as JSON (`"type": "case"`, `"verdict": "no violation"`).
+    pub fn json(&self) -> String {
+        json::line(&NoViolationObject {
+            schema: SCHEMA,
+            r#type: "case",
+            case: CaseKeys::from_case(&self.case),
+            title: &self.case.title,
+            verdict: "no violation",
+            expected: &self.expected,
+            found: self.found(),
+            met: self.as_expected,
+            server: &self.server,
+            orders: self.orders,
+            bounds: &self.bounds,
+            scope: self.scope(),
+        })
+    }
+}

@@ -1,0 +1,21 @@
+//! The result of rerunning a counterexample on a real server.
+
+use super::free::Evidence;
+
+/// Whether a real server shows a violation that the simulator found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Confirmation {
+    /// It does, in the order of the counterexample.
+    Confirmed(Evidence),
+    /// The order could not be forced, so the server decided it in each of several rounds.
+    Unforced {
+        /// The number of rounds that showed the violation.
+        reproduced: u32,
+        /// The number of rounds that were run.
+        rounds: u32,
+    },
+    /// The server disagrees with the simulator. Describes the first difference.
+    Refuted(String),
+    /// The counterexample could not be run, for this reason.
+    Inconclusive(String),
+}
