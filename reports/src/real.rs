@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::json::{self, CaseKeys, SCHEMA};
 use crate::layout::{padding, pluralize, with_separators};
 use crate::style::paint;
-use crate::terminal::{self, Case, Columns, RenderOptions};
+use crate::terminal::{Case, Columns, RenderOptions};
 
 /// The result of rerunning the counterexample of one case on a real server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,11 +140,16 @@ impl NoViolationReport {
     }
 
     fn scope(&self) -> String {
-        format!(
-            "{}; {}; timers and threads of programs not explored",
-            self.server,
-            terminal::bounds(&self.bounds)
-        )
+        let faults = match (self.bounds.crashes, self.bounds.losses) {
+            (0, 0) => "no faults".to_owned(),
+            (crashes, losses) => format!(
+                "{crashes} {}, {}",
+                if crashes == 1 { "crash" } else { "crashes" },
+                pluralize(losses.into(), "lost connection")
+            ),
+        };
+        let server = &self.server;
+        format!("{server}; {faults}; timers and threads of programs not explored")
     }
 
     /// Renders the result line of the case, followed by its scope.

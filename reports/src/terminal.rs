@@ -187,10 +187,11 @@ fn statistics(exploration: &Exploration, elapsed: Duration) -> String {
         parts.push(format!("schedule of {}", pluralize(n, "event")));
     }
     // The number of runs measures the cost of external programs, and keeps the output reproducible.
-    parts.push(match counts.program_runs {
-        0 => format!("{:.2} s", elapsed.as_secs_f64()),
-        runs => pluralize(runs, "program run"),
-    });
+    match counts.program_runs {
+        0 if exploration.scope.has_programs => {}
+        0 => parts.push(format!("{:.2} s", elapsed.as_secs_f64())),
+        runs => parts.push(pluralize(runs, "program run")),
+    }
     parts.join(", ")
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::{DbError, ErrorClass};
+use rowlock_model::{DbError, ErrorClass, psql_script};
 use rowlock_scenarios::Case;
 use tokio::runtime::Runtime;
 
@@ -101,7 +101,11 @@ impl Database {
         if let Some(setup) = &case.setup {
             let session = Backend::connect(self.target(), "setup");
             let mut session = session.map_err(Halt::server("cannot connect for the setup"))?;
-            let result = session.query(&setup.text, &[]);
+            let script = psql_script::translate(&setup.text, &[setup.text.to_string()]);
+            let result = match script.problems.into_iter().next() {
+                Some(problem) => Err(problem),
+                None => session.query(&script.sql, &[]),
+            };
             result.map_err(|error| match error.class {
                 ErrorClass::ConnectionLost => Halt::server("the setup failed")(error),
                 _ => Halt::invalid(format!("the setup failed: {error}")),
