@@ -148,6 +148,9 @@ impl Exec<'_> {
         if root.partitioned.is_none() {
             return Ok((Leaf::identity(root), row));
         }
+        if root.partition.is_some() {
+            self.check_partition_constraint(root, &row.clone().into())?;
+        }
         let mut table = Arc::clone(root);
         let mut routed_row = row;
         while table.partitioned.is_some() {
@@ -163,6 +166,9 @@ impl Exec<'_> {
             let Some(child) = found.or_else(|| children.iter().find(is_default)) else {
                 return Err(no_partition(&table, &keys).into());
             };
+            if found.is_none() {
+                self.reject_pending_partition(&table, &keys)?;
+            }
             if !self.routed.contains(&child.id) {
                 self.lock_relation(child.id, LockMode::RowExclusive)?;
                 self.routed.push(child.id);
@@ -179,6 +185,21 @@ impl Exec<'_> {
             table,
         };
         Ok((leaf, routed_row))
+    }
+
+    /// Rejects routing a row to the default partition while another transaction adds a partition
+    /// for it. The server waits and then keeps its outdated choice, whereas the simulator would
+    /// route the row again.
+    fn reject_pending_partition(&mut self, table: &Table, keys: &[Value]) -> Result<(), Stop> {
+        let session = self.session;
+        let accepts =
+            |child: &Arc<Table>| child.partition.as_ref().is_some_and(|b| b.accepts(keys));
+        let mut others = self.store.catalog().foreign_views(session);
+        if others.any(|schema| schema.children(table.id).iter().any(accepts)) {
+            let feature = "a row for a partition that another transaction is adding";
+            return Err(DbError::unsupported(feature, None).into());
+        }
+        Ok(())
     }
 
     fn partition_keys(&mut self, table: &Table, row: &Row) -> Result<Vec<Value>, Stop> {

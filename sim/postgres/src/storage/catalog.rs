@@ -559,9 +559,13 @@ impl Catalog {
         !self.overlays.is_empty() && self.overlays.contains_key(&session)
     }
 
-    /// Returns whether another session's open transaction has changed the schema.
-    pub(crate) fn has_foreign_edits(&self, session: SessionId) -> bool {
-        self.overlays.keys().any(|other| *other != session)
+    /// Returns the schemas of the other sessions whose open transactions have changed it.
+    pub(crate) fn foreign_views(&self, session: SessionId) -> impl Iterator<Item = &Schema> {
+        let others = self
+            .overlays
+            .iter()
+            .filter(move |(other, _)| **other != session);
+        others.map(|(_, overlay)| &*overlay.view)
     }
 
     /// Transfers the uncommitted schema changes of one session to another.

@@ -51,10 +51,7 @@ pub(in crate::exec) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode
         )],
         Ddl::AlterTable { table, actions } => alter_table_locks(table, actions, schema),
         Ddl::DropTables { tables, .. } => drop_table_locks(tables, schema),
-        Ddl::DropIndexes { indexes, .. } => indexes
-            .iter()
-            .map(|(table, _)| (table.id, LockMode::AccessExclusive))
-            .collect(),
+        Ddl::DropIndexes { indexes, .. } => drop_index_locks(indexes),
         Ddl::Truncate { tables, .. } => {
             let all = tables.iter().flat_map(|table| descendants(schema, table));
             all.map(|table| (table.id, LockMode::AccessExclusive))
@@ -75,6 +72,14 @@ pub(in crate::exec) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode
         Ddl::RenameIndex { table, .. } => vec![(table.id, LockMode::ShareUpdateExclusive)],
         Ddl::AttachIndex { table, .. } => vec![(table.id, LockMode::Share)],
         Ddl::ReplaceSequence(sequence) => vec![(sequence.id, LockMode::ShareRowExclusive)],
+        Ddl::RenameSequence { sequence, tables } => {
+            let tables = tables
+                .iter()
+                .map(|t| (t.id, LockMode::ShareUpdateExclusive));
+            std::iter::once((sequence.id, LockMode::AccessExclusive))
+                .chain(tables)
+                .collect()
+        }
         Ddl::Refresh { .. }
         | Ddl::SetOwner { .. }
         | Ddl::RenameEnum(_)
@@ -171,6 +176,22 @@ fn alter_table_locks(
     std::iter::once((table.id, table_mode.unwrap_or(LockMode::AccessExclusive)))
         .chain(others)
         .collect()
+}
+
+/// Returns the locks of `DROP INDEX`. The indexes of partitions are locked after all partitions.
+fn drop_index_locks(indexes: &[(Arc<Table>, Arc<str>)]) -> Vec<(RelId, LockMode)> {
+    let (mut named, mut attached) = (Vec::new(), Vec::new());
+    for (table, name) in indexes {
+        named.push(table.id);
+        for index in table.indexes.iter().filter(|index| index.name == *name) {
+            match index.parent {
+                Some(_) => attached.push(index.id),
+                None => named.push(index.id),
+            }
+        }
+    }
+    let all = named.into_iter().chain(attached);
+    all.map(|id| (id, LockMode::AccessExclusive)).collect()
 }
 
 /// Returns the locks of `DROP TABLE`.

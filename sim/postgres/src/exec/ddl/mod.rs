@@ -17,7 +17,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_postgres::plan::catalog::{EnumType, ForeignKey, Index, TEMPORARY, Table};
+use rowlock_sql_postgres::plan::catalog::{
+    EnumType, ForeignKey, Index, Sequence, TEMPORARY, Table,
+};
 use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl, NewForeignKey};
 use rowlock_sql_postgres::plan::routine::{Argument, ArgumentType};
 use rowlock_sql_postgres::plan::types::{EnumId, Type};
@@ -88,10 +90,7 @@ impl Exec<'_> {
                 sequence,
                 if_not_exists,
             } => {
-                if !self.check_relation_exists(&sequence.schema, &sequence.name, *if_not_exists)? {
-                    self.reserve_name(NewName::Relation(&sequence.schema, &sequence.name))?;
-                    self.create_sequence(sequence, sequence.owner);
-                }
+                self.create_free_sequence(sequence, *if_not_exists)?;
             }
             Ddl::Comment {
                 table,
@@ -133,6 +132,7 @@ impl Exec<'_> {
                     self.ddl(step)?;
                 }
             }
+            Ddl::RenameSequence { sequence, tables } => self.rename_sequence(sequence, tables)?,
             Ddl::RenameEnum(renamed) => self.rename_enum(renamed)?,
             Ddl::SetOwner {
                 role,
@@ -185,23 +185,32 @@ impl Exec<'_> {
             }
             Ddl::DropSequences { sequences, missing } => {
                 self.report_missing(missing);
-                for sequence in sequences {
-                    self.edit(Edit::Drop(sequence.id));
-                }
+                sequences.iter().for_each(|s| self.edit(Edit::Drop(s.id)));
             }
             Ddl::DropEnums { enums, missing } => {
                 self.report_missing(missing);
-                for labels in enums {
-                    self.edit(Edit::DropEnum(labels.id));
-                }
+                enums.iter().for_each(|e| self.edit(Edit::DropEnum(e.id)));
             }
             Ddl::Truncate {
                 tables,
                 restart_identity,
-                cascade,
-            } => self.truncate(tables, *restart_identity, *cascade)?,
+                cascaded,
+            } => self.truncate(tables, *restart_identity, *cascaded)?,
         }
         Ok(ExecResult::default())
+    }
+
+    /// Executes `CREATE SEQUENCE`.
+    fn create_free_sequence(
+        &mut self,
+        sequence: &Sequence,
+        if_not_exists: bool,
+    ) -> Result<(), Stop> {
+        if !self.check_relation_exists(&sequence.schema, &sequence.name, if_not_exists)? {
+            self.reserve_name(NewName::Relation(&sequence.schema, &sequence.name))?;
+            self.create_sequence(sequence, sequence.owner);
+        }
+        Ok(())
     }
 
     /// Executes `CREATE TYPE .. AS ENUM`.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
-use rowlock_sql_postgres::plan::catalog::{Catalog as _, Domain, EnumType, Table};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Domain, EnumType, Sequence, Table};
 use rowlock_sql_postgres::plan::query::Query;
 use rowlock_sql_postgres::plan::unmodeled::{ObjectKind, Unmodeled};
 use rowlock_sql_postgres::plan::{TableLock, descendants};
@@ -118,9 +118,30 @@ impl Exec<'_> {
     /// Rejects a change for which the server may wait for another transaction's row in a system
     /// catalog.
     pub(super) fn check_sole_editor(&mut self, subject: &str) -> Result<(), Stop> {
-        if self.store.catalog().has_foreign_edits(self.session) {
+        if self
+            .store
+            .catalog()
+            .foreign_views(self.session)
+            .next()
+            .is_some()
+        {
             let feature = format!("{subject} concurrently with other DDL");
             return Err(DbError::unsupported(feature, None).into());
+        }
+        Ok(())
+    }
+
+    /// Executes `ALTER SEQUENCE .. RENAME TO`.
+    pub(super) fn rename_sequence(
+        &mut self,
+        sequence: &Sequence,
+        tables: &[Arc<Table>],
+    ) -> Result<(), Stop> {
+        self.check_relation_exists(&sequence.schema, &sequence.name, false)?;
+        self.reserve_name(NewName::Relation(&sequence.schema, &sequence.name))?;
+        self.edit(Edit::Sequence(Arc::new(sequence.clone())));
+        for table in tables {
+            self.edit(Edit::Table(Arc::clone(table)));
         }
         Ok(())
     }

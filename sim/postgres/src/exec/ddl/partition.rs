@@ -142,7 +142,7 @@ impl Exec<'_> {
                         "23514",
                         format!(
                             "updated partition constraint for default partition \"{}\" would be violated by some row",
-                            default.name
+                            leaf.table.name
                         ),
                     )
                     .into());

@@ -265,8 +265,12 @@ impl Exec<'_> {
         &mut self,
         named: &[Arc<Table>],
         restart_identity: bool,
-        cascade: bool,
+        cascaded: usize,
     ) -> Result<(), Stop> {
+        for table in &named[named.len() - cascaded..] {
+            let message = format!("truncate cascades to table \"{}\"", table.name);
+            self.notice("NOTICE", message);
+        }
         let mut tables: Vec<Arc<Table>> = Vec::new();
         for table in named.iter().flat_map(|t| descendants(&*self.schema, t)) {
             if tables.iter().all(|existing| existing.id != table.id) {
@@ -278,13 +282,6 @@ impl Exec<'_> {
         for table in tables {
             let dependents = self.referencing_keys(table.id, |_| true, &ids);
             if let Some((child, _)) = dependents.first() {
-                if cascade {
-                    return Err(DbError::unsupported(
-                        format!("TRUNCATE that cascades to {}", child.name),
-                        None,
-                    )
-                    .into());
-                }
                 return Err(DbError::postgres(
                     "0A000",
                     "cannot truncate a table referenced in a foreign key constraint",

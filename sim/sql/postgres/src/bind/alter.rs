@@ -10,7 +10,7 @@ use super::from::name_offset;
 use super::table::NewTable;
 use super::{Binder, BoundStatement, ident, reject_if, unsupported};
 use crate::parse::control::TableLockMode;
-use crate::plan::catalog::{Identity, Table};
+use crate::plan::catalog::{Identity, Relation, Table};
 use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::types::Type;
 
@@ -166,6 +166,29 @@ impl Binder<'_> {
         let at = name_offset(name, self.begin);
         let foreign = location.is_some() || on_cluster.is_some() || table_type.is_some();
         reject_if(foreign, "options of other SQL dialects", at)?;
+        let (schema, bare) = self.split_name(name, at)?;
+        match (
+            self.catalog.relation(schema.as_deref(), &bare),
+            &operations[..],
+        ) {
+            (
+                Some(Relation::Sequence(old)),
+                [
+                    AlterTableOperation::RenameTable {
+                        table_name: ast::RenameTableNameKind::To(to),
+                    },
+                ],
+            ) => {
+                let ddl = self.rename_sequence(&old, &self.split_name(to, at)?.1)?;
+                return Ok(bound_ddl(ddl, "ALTER TABLE"));
+            }
+            // The server accepts some actions on these relations.
+            (Some(Relation::Index(_)), _) => return unsupported("ALTER TABLE on an index", at),
+            (Some(Relation::Table(view)), _) if view.view.is_some() => {
+                return unsupported("ALTER TABLE on a view", at);
+            }
+            _ => {}
+        }
         let mode = operations.iter().map(required_lock).max();
         // The parser rewrites `ALTER TYPE .. ATTRIBUTE` to this statement.
         let head = self.text.get(self.begin..at).unwrap_or_default();

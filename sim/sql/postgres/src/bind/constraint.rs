@@ -252,6 +252,11 @@ impl Binder<'_> {
             Some(self.ddl_target(foreign_table, TableLockMode::ShareRowExclusive)?)
         };
         let target: &Table = parent.as_deref().unwrap_or(&new.table);
+        reject_if(
+            target.is_unmodeled(),
+            "a foreign key to an unmodeled table",
+            at,
+        )?;
         let (parent_columns, parent_index) =
             self.parent_key(target, referred_columns, own_constraints.len())?;
         let base = {

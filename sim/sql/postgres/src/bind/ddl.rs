@@ -379,6 +379,7 @@ impl Binder<'_> {
                 };
                 match self.catalog.relation(schema, name) {
                     Some(Relation::Table(table)) if has_kind(&table) || table.is_unmodeled() => {
+                        self.depend_on_references_to(&table);
                         found.tables.push(table);
                     }
                     Some(_) => {
@@ -481,15 +482,40 @@ impl Binder<'_> {
                 "TRUNCATE of a materialized view",
                 at,
             )?;
-            self.depend_on_change(&table, super::depend::Change::Truncate);
             tables.push(table);
         }
+        let named = tables.len();
+        if matches!(cascade, Some(ast::CascadeOption::Cascade)) {
+            self.add_referencing_tables(&mut tables);
+        }
+        for table in &tables {
+            self.depend_on_change(table, super::depend::Change::Truncate);
+        }
         let ddl = Ddl::Truncate {
+            cascaded: tables.len() - named,
             tables,
             restart_identity: matches!(identity, Some(ast::TruncateIdentityOption::Restart)),
-            cascade: matches!(cascade, Some(ast::CascadeOption::Cascade)),
         };
         Ok(bound_ddl(ddl, "TRUNCATE TABLE"))
+    }
+
+    /// Appends the tables that reference the given ones, directly or indirectly.
+    fn add_referencing_tables(&self, tables: &mut Vec<Arc<Table>>) {
+        loop {
+            let members = tables
+                .iter()
+                .flat_map(|t| super::descendants(self.catalog, t));
+            let ids: Vec<RelationId> = members.map(|table| table.id).collect();
+            let mut added = self.catalog.all_tables();
+            added.retain(|table| {
+                let mut keys = table.foreign_keys.iter();
+                !ids.contains(&table.id) && keys.any(|key| ids.contains(&key.parent))
+            });
+            if added.is_empty() {
+                return;
+            }
+            tables.extend(added);
+        }
     }
 
     /// Looks up a stored table by name.

@@ -130,6 +130,21 @@ impl Binder<'_> {
         family
     }
 
+    /// Records the unmodeled foreign keys of other tables that reference a table.
+    pub(super) fn depend_on_references_to(&self, table: &Table) {
+        for other in self
+            .catalog
+            .all_tables()
+            .iter()
+            .filter(|t| t.id != table.id)
+        {
+            let objects = other.unmodeled.iter();
+            for object in objects.filter(|object| object.references.contains(&table.id)) {
+                self.depend_on(object);
+            }
+        }
+    }
+
     /// Records the dependencies that follow from using the statement's tables in any way.
     pub(super) fn depend_on_tables(&self) {
         for lock in &self.locks {
@@ -349,7 +364,10 @@ impl Binder<'_> {
                 _ => false,
             };
             if is_cause {
-                self.depend_on(format!("{message} without {}", object.description));
+                self.depend_on(match object.kind {
+                    ObjectKind::Extension => format!("{message}, unless an extension provides it"),
+                    _ => object.to_string(),
+                });
                 break;
             }
         }

@@ -195,7 +195,9 @@ fn has_dependents(table: &Table, column: usize) -> bool {
         .iter()
         .any(|key| key.columns.contains(&column))
         || !table.exclusions.is_empty()
-        || !table.unmodeled.is_empty()
+        || table.unmodeled.iter().any(|object| {
+            object.columns.is_empty() || object.columns.contains(&table.columns[column].name)
+        })
         || table
             .triggers
             .iter()

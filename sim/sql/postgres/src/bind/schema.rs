@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 
 use super::ddl::bound_ddl;
@@ -11,10 +11,11 @@ use super::table::NewTable;
 use super::{Binder, BoundStatement, ident, reject_if, unsupported};
 use crate::parse::control::{RelationName, TableLockMode};
 use crate::parse::schema::{Annotation, SchemaStatement};
-use crate::plan::PlanKind;
 use crate::plan::catalog::{Domain, Index, Materialized, Relation, Sequence, Table, View};
 use crate::plan::ddl::Ddl;
+use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::unmodeled::{ObjectKind, Unmodeled};
+use crate::plan::{PlanKind, qualified, walk};
 
 /// The extensions that add nothing that the simulator would mistake for a missing object.
 const MODELED_EXTENSIONS: [&str; 4] = ["plpgsql", "pgrowlocks", "btree_gist", "btree_gin"];
@@ -66,6 +67,18 @@ impl Binder<'_> {
                     (Ddl::RenameIndex { table, from, to }, "ALTER INDEX")
                 }
                 None if *if_exists => (skipped(name), "ALTER INDEX"),
+                None => return Err(missing(name)),
+            },
+            SchemaStatement::RenameSequence {
+                name,
+                if_exists,
+                to,
+            } => match self.catalog.relation(name.schema.as_deref(), &name.name) {
+                Some(Relation::Sequence(old)) => {
+                    (self.rename_sequence(&old, to)?, "ALTER SEQUENCE")
+                }
+                Some(_) => return Err(not_a(name, "a sequence")),
+                None if *if_exists => (skipped(name), "ALTER SEQUENCE"),
                 None => return Err(missing(name)),
             },
             SchemaStatement::AttachIndex { parent, child } => {
@@ -283,6 +296,53 @@ impl Binder<'_> {
             child.name, parent.name
         );
         Err(DbError::postgres(code, message).with_detail(detail))
+    }
+
+    /// Binds the renaming of a sequence. Defaults refer to it by name, so they change with it.
+    pub(super) fn rename_sequence(&self, old: &Sequence, to: &str) -> Result<Ddl, DbError> {
+        let names_it = |text: &str| {
+            let (schema, name) = qualified::split(text);
+            *name == *old.name && schema.is_none_or(|schema| *schema == *old.schema)
+        };
+        let mut tables = Vec::new();
+        for table in self.catalog.all_tables() {
+            let is_used = table
+                .definition()
+                .is_some_and(|view| view.query.to_string().contains(&*old.name));
+            reject_if(is_used, "renaming a sequence that a view uses", self.begin)?;
+            let mut renamed = Table::clone(&table);
+            for column in &mut renamed.columns {
+                let Some(default) = &mut column.default else {
+                    continue;
+                };
+                let mut is_changed = false;
+                walk::expr(default, 0, &mut |e, _| {
+                    if let Expr::Host {
+                        function: HostFunction::NextVal,
+                        args,
+                    } = e
+                        && let [Expr::Const(name)] = &mut args[..]
+                        && name.as_str().is_some_and(names_it)
+                    {
+                        *name = Value::text(qualified::full_name(&old.schema, to));
+                        is_changed = true;
+                    }
+                    true
+                });
+                if is_changed {
+                    column.deparsed = Default::default();
+                    column.sequence = column.sequence.as_ref().map(|_| to.into());
+                }
+            }
+            if renamed != *table {
+                tables.push(Arc::new(renamed));
+            }
+        }
+        let sequence = Sequence {
+            name: to.into(),
+            ..old.clone()
+        };
+        Ok(Ddl::RenameSequence { sequence, tables })
     }
 
     fn own_sequence(

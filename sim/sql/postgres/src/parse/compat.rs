@@ -168,7 +168,7 @@ pub(super) fn end_select_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan>
 
 /// Syntax that PostgreSQL supports but `sqlparser` does not: a keyword sequence and the feature
 /// name to report.
-const UNSUPPORTED_SYNTAX: [(&[&str], &str); 17] = [
+const UNSUPPORTED_SYNTAX: [(&[&str], &str); 21] = [
     (&["CURRENT", "OF"], "WHERE CURRENT OF"),
     (&["CURRENT", "OF"], "WHERE CURRENT OF"),
     (&["IS", "DOCUMENT"], "IS DOCUMENT"),
@@ -180,6 +180,10 @@ const UNSUPPORTED_SYNTAX: [(&[&str], &str); 17] = [
         &["DROP", "INDEX", "CONCURRENTLY"],
         "DROP INDEX CONCURRENTLY",
     ),
+    (&["DROP", "EXPRESSION"], "DROP EXPRESSION"),
+    (&["DROP", "IDENTITY"], "DROP IDENTITY"),
+    (&["SET", "GENERATED"], "SET GENERATED"),
+    (&["ALTER", "CONSTRAINT"], "ALTER CONSTRAINT"),
     (&["SET", "COMPRESSION"], "SET COMPRESSION"),
     (&["SET", "LOGGED"], "SET LOGGED"),
     (&["SET", "STATISTICS"], "SET STATISTICS"),

@@ -35,6 +35,15 @@ pub enum SchemaStatement {
         /// The new name.
         to: Arc<str>,
     },
+    /// `ALTER SEQUENCE .. RENAME TO`.
+    RenameSequence {
+        /// The sequence.
+        name: RelationName,
+        /// `IF EXISTS`.
+        if_exists: bool,
+        /// The new name.
+        to: Arc<str>,
+    },
     /// `ALTER INDEX .. ATTACH PARTITION`.
     AttachIndex {
         /// The index of the partitioned table.
@@ -211,6 +220,14 @@ fn alter(tokens: &mut Tokens<'_>) -> Result<Option<SchemaStatement>, DbError> {
         if tokens.eat_words(&["OWNED", "BY"]) {
             let owner = owning_column(tokens)?;
             return Ok(Some(SchemaStatement::OwnSequence { name, owner }));
+        }
+        if tag == "ALTER SEQUENCE" && tokens.eat_words(&["RENAME", "TO"]) {
+            let to = tokens.name()?.into();
+            return Ok(Some(SchemaStatement::RenameSequence {
+                name,
+                if_exists,
+                to,
+            }));
         }
         annotation.relation = Some(name);
         if let Some(mode) = tuning(tokens) {

@@ -212,6 +212,13 @@ pub enum Ddl {
     },
     /// Replaces the catalog entry of a sequence, for `ALTER SEQUENCE .. OWNED BY`.
     ReplaceSequence(Sequence),
+    /// `ALTER SEQUENCE .. RENAME TO`.
+    RenameSequence {
+        /// The sequence with its new name.
+        sequence: Sequence,
+        /// The new entries of the tables whose defaults name the sequence.
+        tables: Vec<Arc<Table>>,
+    },
     /// Records an unmodeled object that does not belong to a table.
     AddUnmodeled(Arc<Unmodeled>),
     /// Drops such an object.
@@ -222,8 +229,8 @@ pub enum Ddl {
         tables: Vec<Arc<Table>>,
         /// `RESTART IDENTITY`.
         restart_identity: bool,
-        /// `CASCADE`.
-        cascade: bool,
+        /// The number of tables at the end of `tables` that `CASCADE` has added.
+        cascaded: usize,
     },
 }
 
