@@ -1,0 +1,10 @@
+"""Finds race conditions in Python code that talks to PostgreSQL.
+
+Under pytest, the fixture ``rowlock`` provides an `Explorer`. Elsewhere, create one directly.
+"""
+
+from rowlock._binary import find_binary
+from rowlock._explorer import Explorer
+from rowlock._result import Result, RowlockError, Verdict
+
+__all__ = ["Explorer", "Result", "RowlockError", "Verdict", "find_binary"]

@@ -1,0 +1,144 @@
+"""What runs in a forked child."""
+
+import asyncio
+import contextlib
+import gc
+import inspect
+import io
+import logging
+import os
+import signal
+import stat
+import sys
+import threading
+import traceback
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, NoReturn
+
+from rowlock import _django
+
+_URL_PARAMETER_SUFFIXES = ("url", "uri", "dsn", "conninfo")
+_STANDARD_DESCRIPTORS = 3
+
+
+class Function:
+    """A user's function, and whether it takes the database URL."""
+
+    def __init__(self, function: Callable[..., object]) -> None:
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"{function!r} is a generator function, so calling it runs nothing")
+        signature = inspect.signature(function)
+        first = next(iter(signature.parameters.values()), None)
+        self.function = function
+        self.takes_url = (
+            first is not None
+            and first.kind in (first.POSITIONAL_ONLY, first.POSITIONAL_OR_KEYWORD)
+            and (first.default is first.empty or first.name.endswith(_URL_PARAMETER_SUFFIXES))
+        )
+        try:
+            signature.bind(*self.arguments("url"))
+        except TypeError:
+            raise TypeError(f"{function!r} may require only the database URL") from None
+
+    def arguments(self, url: str) -> list[str]:
+        return [url] if self.takes_url else []
+
+
+def main(
+    function: Function,
+    request: Mapping[str, Any],
+    output: int,
+    hooks: Sequence[Callable[[], object]],
+) -> NoReturn:
+    """Calls the function and exits, without ever returning to the parent's stack frames."""
+    status = 1
+    try:
+        os.setpgid(0, 0)
+        # A collection would copy the parent's pages and finalize the parent's garbage.
+        gc.freeze()
+        signal.set_wakeup_fd(-1)
+        _inherited_streams = _redirect_output(output)
+        _disconnect_inherited_sockets()
+        # Without a list of variables to unset, the request has the whole environment.
+        for name in request.get("unset", list(os.environ)):
+            os.environ.pop(name, None)
+        os.environ.update(request["environment"])
+        _django.redirect()
+        for hook in hooks:
+            hook()
+        status = _call(function, request["url"])
+        # Wait for threads that are not daemons, as the interpreter and multiprocessing do.
+        threading._shutdown()  # type: ignore[attr-defined]
+    except BaseException:
+        status = 1
+        traceback.print_exc()
+    finally:
+        os._exit(status)
+
+
+def _call(function: Function, url: str) -> int:
+    """Returns the exit status that a script would have."""
+    try:
+        result = function.function(*function.arguments(url))
+        if inspect.isawaitable(result):
+            asyncio.run(_await(result))
+    except SystemExit as request:
+        if request.code is None or isinstance(request.code, int):
+            return request.code or 0
+        print(request.code, file=sys.stderr)
+        return 1
+    except BaseException as error:
+        # Begin the traceback in the user's function.
+        start = frames = error.__traceback__
+        while frames is not None:
+            if frames.tb_frame.f_globals is globals():
+                start = frames.tb_next
+            frames = frames.tb_next
+        traceback.print_exception(type(error), error, start)
+        return 1
+    return 0
+
+
+async def _await(awaitable: Awaitable[object]) -> None:
+    await awaitable
+
+
+def _redirect_output(output: int) -> tuple[object, ...]:
+    """Returns the previous streams, which would flush the parent's text if they were finalized."""
+    inherited = (sys.stdin, sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os.dup2(output, 1)
+    os.dup2(output, 2)
+    sys.stdin = io.StringIO()
+    sys.stdout, sys.stderr = (
+        io.TextIOWrapper(
+            io.FileIO(descriptor, "w", closefd=False),
+            encoding="utf-8",
+            errors="backslashreplace",
+            write_through=True,
+        )
+        for descriptor in (1, 2)
+    )
+    # pytest collects these exceptions and log records in memory, where the parent cannot see them.
+    threading.excepthook = threading.__excepthook__
+    sys.unraisablehook = sys.__unraisablehook__
+    for logger in [logging.root, *logging.root.manager.loggerDict.values()]:
+        for handler in list(getattr(logger, "handlers", ())):
+            if type(handler).__module__.startswith("_pytest."):
+                logger.removeHandler(handler)  # type: ignore[union-attr]
+            elif type(handler) is logging.StreamHandler and handler.stream in inherited:
+                handler.stream = sys.stderr
+    return inherited
+
+
+def _disconnect_inherited_sockets() -> None:
+    """Keeps the child from using or ending the parent's sessions, which may be on a real server.
+
+    The descriptors stay allocated, so that their owners cannot close an unrelated file later.
+    """
+    null = os.open(os.devnull, os.O_RDWR)
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with contextlib.suppress(OSError):
+            if descriptor >= _STANDARD_DESCRIPTORS and stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                os.dup2(null, descriptor, inheritable=False)
+    os.close(null)

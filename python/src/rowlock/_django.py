@@ -1,0 +1,83 @@
+"""Points Django at Rowlock's server. Does nothing unless the application uses Django."""
+
+import os
+import sys
+from importlib import import_module
+from typing import Any
+
+_ENGINE = "django.db.backends.postgresql"
+
+# libpq parameters that select a server or determine how to authenticate to it.
+_SERVER_OPTIONS = (
+    "channel_binding",
+    "dbname",
+    "gss",
+    "host",
+    "passfile",
+    "password",
+    "port",
+    "require",
+    "service",
+    "ssl",
+    "target_session_attrs",
+    "user",
+)
+
+# Finalizing one of the parent's connections or pools could block, or affect the parent.
+_inherited: list[object] = []
+
+
+def preload() -> None:
+    """Imports in the parent what Django would import on first use in every child."""
+    connections = _connections()
+    if connections is not None:
+        for settings in connections.settings.values():
+            import_module(f"{_engine(settings)}.base")
+        import_module("django.db.models.sql.compiler")
+
+
+def redirect() -> None:
+    """Makes every database alias connect to the server in this process's environment."""
+    connections = _connections()
+    if connections is None:
+        return
+    for connection in connections.all(initialized_only=True):
+        _inherited.append(connection)
+        del connections[connection.alias]
+    for settings in connections.settings.values():
+        engine = _engine(settings)
+        options = settings["OPTIONS"] if engine == settings["ENGINE"] else {}
+        settings.update(
+            ENGINE=engine,
+            HOST=os.environ["PGHOST"],
+            PORT=os.environ["PGPORT"],
+            NAME=os.environ["PGDATABASE"],
+            USER=os.environ["PGUSER"],
+            PASSWORD="",
+            OPTIONS={k: v for k, v in options.items() if not k.startswith(_SERVER_OPTIONS)},
+        )
+        pools = getattr(_wrapper(engine), "_connection_pools", {})
+        _inherited.extend(pools.values())
+        pools.clear()
+    # The cached IDs are those of the parent's database.
+    if content_types := sys.modules.get("django.contrib.contenttypes.models"):
+        content_types.ContentType.objects.clear_cache()
+
+
+def _connections() -> Any:
+    """Returns Django's connection handler, or None if Django is unused or has no settings."""
+    if "django.db" not in sys.modules:
+        return None
+    if import_module("django.conf").settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE"):
+        return sys.modules["django.db"].connections
+    return None
+
+
+def _engine(settings: dict[str, Any]) -> str:
+    """Returns the configured backend if it is for PostgreSQL, and otherwise Django's own."""
+    engine: str = settings["ENGINE"]
+    return engine if _wrapper(engine).vendor == "postgresql" else _ENGINE
+
+
+def _wrapper(engine: str) -> Any:
+    return import_module(f"{engine}.base").DatabaseWrapper

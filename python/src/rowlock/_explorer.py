@@ -1,0 +1,269 @@
+"""Builds a scenario and checks it with the ``rowlock`` executable."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import tempfile
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from rowlock import _child, _django, _toml
+from rowlock._binary import find_binary
+from rowlock._fork_server import ForkServer
+from rowlock._result import Result, RowlockError, make_result, parse_objects
+
+Command = str | Sequence[str | os.PathLike[str]]
+"""A shell command, or an executable followed by its arguments."""
+
+_DEFAULT_GUARANTEES = ["no deadlock", "serializable", "no leak"]
+_SETUP_FUNCTION = "(setup)"
+# Passed, failed and inconclusive. The other exit codes mean that the check did not run.
+_VERDICT_EXIT_CODES = (0, 1, 3)
+_VIOLATED = 1
+
+
+class Explorer:
+    """Checks every interleaving of the SQL statements of concurrent processes.
+
+    The methods that configure it change it in place and return it. Their names follow the keys of
+    a scenario file. Nothing runs until `check`, `assert_holds` or `assert_violated` is called.
+    """
+
+    def __init__(self, title: str = "scenario") -> None:
+        self._title = title
+        self._setup: list[str] = []
+        self._setup_command: Command | _child.Function | None = None
+        self._processes: dict[str, tuple[Command | _child.Function, dict[str, object]]] = {}
+        self._properties: list[tuple[str, dict[str, object]]] = []
+        self._guarantees: list[str] = []
+        self._bounds: dict[str, int] = {}
+        self._keys: dict[str, object] = {}
+        self._options: dict[str, str] = {}
+        self._arguments: list[str] = []
+        self._confirms = False
+        self._hooks: list[Callable[[], object]] = []
+
+    def setup(self, sql: str | os.PathLike[str]) -> Explorer:
+        """Appends SQL, or the file at a `Path`, to the script that creates the initial state."""
+        self._setup.append(sql if isinstance(sql, str) else Path(sql).read_text(encoding="utf-8"))
+        return self
+
+    def setup_command(self, program: Command | Callable[..., object]) -> Explorer:
+        """Runs a command or function once before the setup script, typically to migrate."""
+        if self._setup_command is not None:
+            raise ValueError("there can be only one setup command")
+        self._setup_command = _child.Function(program) if callable(program) else program
+        return self
+
+    def process(
+        self,
+        program: Callable[..., object] | Command,
+        *,
+        count: int = 1,
+        name: str | None = None,
+        may_fail: bool = False,
+    ) -> Explorer:
+        """Adds `count` identical processes.
+
+        Args:
+            program: A function or coroutine function, which runs in a fork of this process and
+                gets the database URL if it takes an argument. Or a command.
+            count: The number of processes, at most 16.
+            name: Their name in reports. The default is the name of the function.
+            may_fail: Whether to accept an uncaught exception or a nonzero exit status.
+        """
+        if name is None:
+            name = self._unused_name(program)
+        elif name in self._processes:
+            raise ValueError(f"there is already a process named {name!r}")
+        keys: dict[str, object] = {"name": name, "count": count, "may_fail": may_fail}
+        self._processes[name] = (_child.Function(program) if callable(program) else program, keys)
+        return self
+
+    def never(self, name: str, sql: str) -> Explorer:
+        """Requires that the query returns no row in any committed state."""
+        return self._add_property("never", name, sql)
+
+    def at_end(self, name: str, sql: str) -> Explorer:
+        """Requires that the query returns no row once all processes have finished or crashed."""
+        return self._add_property("at_end", name, sql)
+
+    def sometimes(self, name: str, sql: str) -> Explorer:
+        """Makes the verdict ``vacuous`` unless the query returns a row in some state."""
+        return self._add_property("sometimes", name, sql)
+
+    def guarantees(self, *names: str) -> Explorer:
+        """Adds built-in checks, such as ``"no deadlock"``, ``"serializable"`` and ``"no leak"``.
+
+        Those three apply by default if there is no guarantee, `never` or `at_end`.
+        """
+        self._guarantees += names
+        return self
+
+    def crashes(self, count: int) -> Explorer:
+        """Lets up to `count` processes crash in each run."""
+        self._bounds["crashes"] = count
+        return self
+
+    def drops(self, count: int) -> Explorer:
+        """Lets up to `count` connections be lost in each run, with a statement in flight."""
+        self._bounds["losses"] = count
+        return self
+
+    def clock(self, count: int) -> Explorer:
+        """Lets the server's clock jump to a stored deadline up to `count` times in each run."""
+        self._bounds["clock"] = count
+        return self
+
+    def isolation(self, level: str) -> Explorer:
+        """Sets the default isolation level, such as ``"repeatable read"``."""
+        self._keys["isolation"] = [level.lower()]
+        return self
+
+    def allow_no_contention(self) -> Explorer:
+        """Accepts processes that never conflict, which otherwise makes the verdict ``vacuous``."""
+        self._keys["contention"] = "none"
+        return self
+
+    def on(self, database: str) -> Explorer:
+        """Selects the server.
+
+        Args:
+            database: ``"sim:postgres:16"`` for a version of the simulator, ``"postgres"`` for a
+                temporary real server, or the URL of a disposable database.
+        """
+        self._options["--on"] = database
+        return self
+
+    def confirm(self) -> Explorer:
+        """Also reruns any counterexample on a temporary real server."""
+        self._confirms = True
+        return self
+
+    def max_time(self, seconds: float) -> Explorer:
+        """Ends the search with the verdict ``incomplete`` after this time."""
+        self._options["--max-time"] = f"{round(seconds * 1000)}ms"
+        return self
+
+    def options(self, *arguments: str) -> Explorer:
+        """Passes further arguments to ``rowlock check``, such as ``"--verbose"``."""
+        self._arguments += arguments
+        return self
+
+    def after_fork(self, hook: Callable[[], object]) -> Explorer:
+        """Calls `hook` in each fork before its function, when ``DATABASE_URL`` is already set."""
+        self._hooks.append(hook)
+        return self
+
+    def check(self) -> Result:
+        """Explores the interleavings and returns the result, whatever the verdict.
+
+        Raises:
+            RowlockError: If the scenario is invalid, or a program or server cannot be started.
+        """
+        __tracebackhide__ = True
+        if not self._processes:
+            raise RowlockError("there is nothing to check; add a process")
+        binary = find_binary()
+        programs = {name: program for name, (program, _) in self._processes.items()}
+        if self._setup_command is not None:
+            programs[_SETUP_FUNCTION] = self._setup_command
+        functions = {name: p for name, p in programs.items() if isinstance(p, _child.Function)}
+        _django.preload()
+        with tempfile.TemporaryDirectory(prefix="rowlock-") as temporary:
+            socket = Path(temporary, "fork")
+            file = Path(temporary, re.sub(r"\W+", "_", self._title)[:100] + ".toml")
+            file.write_text(self._scenario(socket), encoding="utf-8")
+            command = [str(binary), "check", file.name, *self._arguments]
+            command += [f"{option}={value}" for option, value in self._options.items()]
+            with ForkServer(socket, functions, self._hooks) as server:
+                confirm = ["--confirm"] if self._confirms else []
+                run = server.run([*command, "--format=json", *confirm], file.parent)
+                objects = parse_objects(run.stdout)
+                if run.returncode not in _VERDICT_EXIT_CODES or "case" not in objects:
+                    raise RowlockError(f"rowlock exited with status {run.returncode}\n{run.stderr}")
+                counterexample = None
+                if objects["case"]["verdict"] == "violated":
+                    # Only the text format draws the schedule. The search repeats deterministically,
+                    # except on a real server.
+                    rerun = server.run(command, file.parent)
+                    counterexample = rerun.stdout if rerun.returncode == _VIOLATED else None
+        return make_result(objects, run.stderr, counterexample)
+
+    def assert_holds(self) -> Result:
+        """Checks, prints the scope of the verdict, and returns the result.
+
+        Raises:
+            AssertionError: With the report, unless the verdict is ``holds`` or, on a real
+                server, ``no violation``.
+        """
+        __tracebackhide__ = True
+        result = self.check()
+        if not result:
+            raise AssertionError(f"expected holds, found {_summary(result)}\n\n{result}")
+        print(result)
+        return result
+
+    def assert_violated(self, name: str | None = None) -> Result:
+        """Checks, prints the counterexample, and returns the result.
+
+        Raises:
+            AssertionError: With the report, unless the property `name` is violated. Without a
+                name, any violation is accepted, including an uncaught exception. After
+                `confirm`, the real server must show the violation too.
+        """
+        __tracebackhide__ = True
+        result = self.check()
+        if result.verdict != "violated" or name not in (None, result.property):
+            expected = "a violation" if name is None else f"violated: {name}"
+            raise AssertionError(f"expected {expected}, found {_summary(result)}\n\n{result}")
+        if result.confirmation not in (None, "confirmed", "reproduced"):
+            raise AssertionError(f"the real server did not confirm the violation\n\n{result}")
+        print(result)
+        return result
+
+    def _add_property(self, kind: str, name: str, sql: str) -> Explorer:
+        self._properties.append((kind, {"name": name, "sql": sql}))
+        return self
+
+    def _unused_name(self, program: object) -> str:
+        function = getattr(program, "func", program)  # looks inside a functools.partial
+        stem = getattr(function, "__name__", "").lstrip("_")
+        if not re.fullmatch(r"[A-Za-z]\w*", stem, re.ASCII):
+            stem = "worker"
+        candidates = [stem] + [f"{stem}{n + 2}" for n in range(len(self._processes))]
+        return next(name for name in candidates if name not in self._processes)
+
+    def _scenario(self, socket: Path) -> str:
+        keys: dict[str, object] = {"title": self._title, "databases": ["postgres"], **self._keys}
+        has_invariant = any(kind != "sometimes" for kind, _ in self._properties)
+        keys["guarantees"] = self._guarantees or ([] if has_invariant else _DEFAULT_GUARANTEES)
+        if self._bounds:
+            keys["bounds"] = self._bounds
+        if isinstance(self._setup_command, _child.Function):
+            relay = str(Path(__file__).with_name("_relay.py"))
+            keys["setup_command"] = [sys.executable, "-IS", relay, str(socket), _SETUP_FUNCTION]
+        elif self._setup_command is not None:
+            keys["setup_command"] = _in_current_directory(self._setup_command)
+        if self._setup:
+            keys["setup"] = "\n;\n".join(self._setup)
+        tables = []
+        for name, (program, process) in self._processes.items():
+            if isinstance(program, _child.Function):
+                process = {**process, "fork": {"socket": str(socket), "function": name}}
+            else:
+                process = {**process, "command": _in_current_directory(program)}
+            tables.append(("process", process))
+        return _toml.dumps(keys, tables + self._properties)
+
+
+def _in_current_directory(command: Command) -> list[str]:
+    """Wraps a command, which would otherwise run in the directory of the scenario file."""
+    argv = ["sh", "-c", command] if isinstance(command, str) else [os.fspath(a) for a in command]
+    return ["sh", "-c", 'cd "$1" && shift && exec "$@"', "sh", os.getcwd(), *argv]
+
+
+def _summary(result: Result) -> str:
+    return f"{result.verdict}: {result.property}" if result.property else result.verdict

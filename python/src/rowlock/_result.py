@@ -1,0 +1,88 @@
+"""The result of a check."""
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+Verdict = Literal["holds", "no violation", "violated", "vacuous", "incomplete", "unsupported"]
+
+
+class RowlockError(Exception):
+    """The check could not be run, for example because the setup script is invalid."""
+
+
+@dataclass(frozen=True)
+class Result:
+    """The result of `Explorer.check`. Its string form is the report."""
+
+    verdict: Verdict
+    """``holds`` is a pass, and so is the weaker ``no violation`` of a search on a real server."""
+    property: str | None
+    """The name of the violated property."""
+    detail: str | None
+    """How the property was violated, or why the result is inconclusive."""
+    confirmation: str | None
+    """With `Explorer.confirm`: ``confirmed``, ``reproduced``, or why the violation was neither."""
+    program_runs: int | None
+    """How many times a function or command was started. Not counted on a real server."""
+    counts: Mapping[str, int] = field(repr=False)
+    """The size of the search: ``states``, ``transitions``, ``statements``, ``waits`` and others."""
+    notes: tuple[str, ...] = field(repr=False)
+    """Remarks about what the check did not cover."""
+    report: str = field(repr=False)
+    """The verdict with its scope and notes, or the counterexample with the programs' output."""
+
+    def __str__(self) -> str:
+        return self.report
+
+    def __bool__(self) -> bool:
+        """Returns whether the verdict is a pass."""
+        return self.verdict in ("holds", "no violation")
+
+
+def parse_objects(output: str) -> dict[str, Any]:
+    """Returns the JSON objects that the command printed for one case, by type."""
+    objects: dict[str, Any] = {}
+    for each in map(json.loads, filter(None, output.split("\n"))):
+        if each["type"] == "case" and "case" in objects:
+            raise RowlockError("the options select several cases, but a check has one result")
+        objects[each["type"]] = each
+    return objects
+
+
+def make_result(objects: Mapping[str, Any], diagnostics: str, counterexample: str | None) -> Result:
+    """Combines the JSON objects with standard error and, if there is one, the text report."""
+    case, confirmation = objects["case"], objects.get("confirmation", {})
+    counts = case.get("counts", {})
+    lines = _describe(case) if counterexample is None else _without_footer(counterexample)
+    parts = (diagnostics.strip(), "\n".join(lines).strip(), confirmation.get("message"))
+    return Result(
+        verdict=case["verdict"],
+        property=case.get("property"),
+        detail=case.get("detail"),
+        confirmation=confirmation.get("verdict"),
+        program_runs=case.get("program_runs"),
+        counts={name: int(count) for name, count in counts.items() if str(count).isdigit()},
+        notes=tuple(case.get("notes", ())),
+        report="\n\n".join(filter(None, parts)),
+    )
+
+
+def _describe(case: Mapping[str, Any]) -> list[str]:
+    lines = [case["found"]]
+    if case.get("detail", "") not in case["found"]:
+        lines.append(case["detail"])
+    if "counts" in case and "program_runs" in case:
+        lines.append(f"states: {case['counts']['states']}, program runs: {case['program_runs']}")
+    if "scope" in case:
+        lines.append(f"scope: {case['scope']}")
+    lines += [f"note: {note}" for note in case.get("notes", ())]
+    for warning in case.get("warnings", ()):
+        lines.append(f"warning: with another query plan, violated: {warning['property']}")
+    return lines
+
+
+def _without_footer(report: str) -> list[str]:
+    """Drops the summary of all cases, and the advice that applies only to the command line."""
+    return [line for line in report.splitlines()[:-1] if not line.startswith("replay it:")]

@@ -1,0 +1,15 @@
+"""The pytest plugin, which provides the fixture ``rowlock``."""
+
+import pytest
+
+from rowlock import Explorer
+
+
+@pytest.fixture
+def rowlock(request: pytest.FixtureRequest) -> Explorer:
+    """An empty `rowlock.Explorer`, which checks every interleaving of the given processes."""
+    explorer = Explorer(request.node.name)
+    if request.config.pluginmanager.hasplugin("django"):
+        # pytest-django forbids database access to protect real databases, which a child never uses.
+        explorer.after_fork(request.getfixturevalue("django_db_blocker").unblock)
+    return explorer
