@@ -236,6 +236,7 @@ pub(super) static CATALOGS: &[Definition] = &[
         action_timing: VARCHAR = match modeled(name, *trigger)?.timing {
             Timing::Before => "BEFORE",
             Timing::After => "AFTER",
+            Timing::InsteadOf => "INSTEAD OF",
         },
     }),
     catalog!("information_schema.views", 13_019, Partial, |schema| of_kind(schema, "v"), |view| {
