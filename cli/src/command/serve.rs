@@ -1,12 +1,11 @@
 //! `rowlock serve`: runs a simulated PostgreSQL that ordinary clients can connect to.
 
-use std::ops::Range;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{self, Command};
 
 use rowlock::internals::engine::database::BoxedEngine;
-use rowlock::internals::model::sql_text;
+use rowlock::internals::model::{psql_script, sql_text};
 use rowlock::internals::wire::serve::{Listener, Observation, ServeError, Server};
 use rowlock::report::Diagnostic;
 use rowlock::{DatabaseName, DbError, Dialect, ServerVersion};
@@ -27,7 +26,7 @@ pub(crate) fn run(args: &args::Serve, output: &Output) -> Result<Exit, Failure> 
     let url = listener.url();
     let observer = |observation| {
         if let Observation::Unsupported(sql, error) = observation {
-            let problem = diagnostic("statement", &sql, 0..sql.len(), &error);
+            let problem = diagnostic("statement", &sql, error.position.unwrap_or(0), &error);
             output.report_failure(&Failure::Files(vec![problem]));
         }
     };
@@ -65,25 +64,32 @@ fn engine(on: &str) -> Result<BoxedEngine, Failure> {
 
 fn set_up(server: &mut Server<'_>, file: &Path) -> Result<(), Failure> {
     let source = input::read_source(file).map_err(|problem| Failure::Files(vec![*problem]))?;
-    let ranges = sql_text::statements(&source.text, Dialect::Postgres);
+    let script = psql_script::translate(&source.text, &[source.text.to_string()]);
+    let problem = |error: &DbError, at: usize| diagnostic(&source.path, &source.text, at, error);
+    if !script.problems.is_empty() {
+        let problems = script.problems.iter();
+        let problems = problems.map(|error| problem(error, error.position.unwrap_or(0)));
+        return Err(Failure::Files(problems.collect()));
+    }
+    let ranges = sql_text::statements(&script.sql, Dialect::Postgres);
     let statements: Vec<&str> = ranges
         .iter()
-        .map(|range| &source.text[range.clone()])
+        .map(|range| &script.sql[range.clone()])
         .collect();
     server.set_up(&statements).map_err(|errors| {
         let problems = errors.iter().map(|(index, error)| {
-            diagnostic(&source.path, &source.text, ranges[*index].clone(), error)
+            let at = ranges[*index].start + error.position.unwrap_or(0);
+            problem(error, script.source_offset(at))
         });
         Failure::Files(problems.collect())
     })
 }
 
-/// Describes the error of the statement that occupies `statement` in `text`.
-fn diagnostic(path: &str, text: &str, statement: Range<usize>, error: &DbError) -> Diagnostic {
-    let position = error.position.map(|at| statement.start + at);
+/// Describes an error at byte `at` of `text`.
+fn diagnostic(path: &str, text: &str, at: usize, error: &DbError) -> Diagnostic {
     Diagnostic {
         source: text.to_owned(),
-        span: Some(position.map_or(statement, |at| at..at + 1)),
-        ..Diagnostic::file(path, &*error.message)
+        span: Some(at..at + 1),
+        ..Diagnostic::file(path, error.full_message())
     }
 }

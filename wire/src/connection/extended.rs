@@ -59,6 +59,10 @@ pub(super) struct Statement {
 
 impl Statement {
     pub(super) fn new(sql: Arc<str>, declared_types: &[Oid]) -> Result<Statement, DbError> {
+        // The JDBC driver marks the output parameters of a function call in this way.
+        if declared_types.contains(&postgres_types::Type::VOID.oid()) {
+            return Err(DbError::unsupported("a parameter of type void", None));
+        }
         let kind = Kind::of(&sql)?;
         let description = (!matches!(kind, Kind::Ordinary)).then(Arc::default);
         Ok(Statement {
@@ -120,6 +124,8 @@ pub(super) struct Portal {
     /// The complete result, once the portal has been executed.
     result: Option<QueryResult>,
     rows_sent: usize,
+    /// Whether another statement was executed after the `Bind` message.
+    is_overtaken: bool,
 }
 
 impl Portal {
@@ -164,6 +170,7 @@ impl Portal {
             formats: Formats::from_codes(&bind.result_column_format_codes)?,
             result: None,
             rows_sent: 0,
+            is_overtaken: false,
         })
     }
 }
@@ -204,6 +211,21 @@ impl Connection {
         })
     }
 
+    /// Fails if `sql` uses a portal or a prepared statement that only the connection knows.
+    pub(super) fn check_references(&self, sql: &str) -> Result<(), DbError> {
+        let feature = if lexer::cursor_name(sql)
+            .is_some_and(|name| self.portals.contains_key(&name))
+        {
+            "FETCH, MOVE or CLOSE of a portal that a Bind message created"
+        } else if lexer::executed_name(sql).is_some_and(|name| self.statements.contains_key(&name))
+        {
+            "EXECUTE of a statement that a Parse message created"
+        } else {
+            return Ok(());
+        };
+        Err(DbError::unsupported(feature, None))
+    }
+
     pub(super) fn parse(&mut self, message: Parse) -> Result<(), DbError> {
         let name = message.name.unwrap_or_default();
         if name.is_empty() {
@@ -213,7 +235,8 @@ impl Connection {
             return Err(DbError::postgres("42P05", message));
         }
         let sql: Arc<str> = message.query.into();
-        let statement = match Statement::new(Arc::clone(&sql), &message.type_oids) {
+        let statement = Statement::new(Arc::clone(&sql), &message.type_oids);
+        let statement = match self.check_references(&sql).and(statement) {
             Ok(statement) => statement,
             Err(error) => {
                 self.raise(&error, &sql);
@@ -411,6 +434,13 @@ impl Connection {
         Ok(true)
     }
 
+    /// Records that the server has executed a statement while the stored portals were open.
+    pub(super) fn overtake_portals(&mut self) {
+        for portal in self.portals.values_mut() {
+            portal.is_overtaken = true;
+        }
+    }
+
     fn submit_execution(&mut self, execution: Execution) {
         let Portal {
             statement, args, ..
@@ -447,6 +477,11 @@ impl Connection {
                     DbError::unsupported("a prepared write whose result type has changed", None)
                 }
             });
+        }
+        // PostgreSQL takes the snapshot of a query when it is bound.
+        if portal.is_overtaken && &*result.tag == "SELECT" {
+            let feature = "another statement between opening a portal and its first fetch";
+            return Err(DbError::unsupported(feature, None));
         }
         // PostgreSQL would lock only the rows that it returns, but the query has locked them all.
         if limit.is_some_and(|limit| limit < result.rows.len())

@@ -118,6 +118,29 @@ pub(super) fn deallocated_name(sql: &str) -> Option<String> {
     }
 }
 
+/// Returns the cursor in `FETCH`, `MOVE` or `CLOSE`, if `sql` is such a statement.
+pub(super) fn cursor_name(sql: &str) -> Option<String> {
+    let mut tokens = Lexer::new(sql).filter(|token| *token != Token::Symbol(';'));
+    let first = tokens.next()?;
+    let is_cursor_command = ["fetch", "move", "close"]
+        .iter()
+        .any(|word| first.is_word(word));
+    is_cursor_command
+        .then(|| tokens.last())??
+        .text()
+        .map(str::to_owned)
+}
+
+/// Returns the prepared statement in `EXECUTE`, if `sql` is such a statement.
+pub(super) fn executed_name(sql: &str) -> Option<String> {
+    let mut tokens = Lexer::new(sql);
+    let is_execute = tokens.next()?.is_word("execute");
+    is_execute
+        .then(|| tokens.next())??
+        .text()
+        .map(str::to_owned)
+}
+
 /// Returns whether a query has a locking clause or calls an advisory lock function.
 pub(super) fn locks_per_row(sql: &str) -> bool {
     let mut follows_for = false;

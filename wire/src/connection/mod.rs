@@ -294,6 +294,12 @@ impl Connection {
     }
 
     fn dispatch_answer(&mut self, purpose: Purpose, answer: &Answer<'_>) {
+        if matches!(
+            purpose,
+            Purpose::Query | Purpose::Execute(_) | Purpose::FinishCopyIn
+        ) {
+            self.overtake_portals();
+        }
         let outcome = match (purpose, answer.error) {
             (Purpose::Abort, _) => return,
             (Purpose::Settings(_), Some(error)) => return self.terminate(error),

@@ -17,7 +17,7 @@ impl Connection {
         self.portals.remove("");
         let ranges = sql_text::statements(&sql, Dialect::Postgres);
         let is_local = |range: &std::ops::Range<usize>| match Kind::of(&sql[range.clone()]) {
-            Ok(Kind::Ordinary) => false,
+            Ok(Kind::Ordinary) => self.check_references(&sql[range.clone()]).is_err(),
             Ok(Kind::Deallocate(name)) => self.statements.contains_key(&name),
             _ => true,
         };
@@ -59,6 +59,7 @@ impl Connection {
     }
 
     fn run_script_statement(&mut self, sql: &Arc<str>) -> Result<(), DbError> {
+        self.check_references(sql)?;
         let statement = Statement::new(Arc::clone(sql), &[])?;
         if !self.execute_special(&statement)? {
             let syncs = self.is_sync_next();

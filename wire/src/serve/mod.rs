@@ -170,10 +170,10 @@ impl<'a> Server<'a> {
             };
             let Some(error) = error else { continue };
             // Errors after the first are mostly its consequences.
-            if errors.is_empty() || error.class == ErrorClass::Unsupported {
+            if errors.is_empty() || is_not_modeled(&error) {
                 errors.push((index, error.clone()));
             }
-            if error.class != ErrorClass::Unsupported || self.engine.is_busy(session) {
+            if !is_not_modeled(&error) || self.engine.is_busy(session) {
                 break;
             }
         }
@@ -447,10 +447,7 @@ impl<'a> Server<'a> {
 
     fn complete(&mut self, index: usize, session: SessionId, response: Response) {
         if let Some(request) = self.clients[index].request.take() {
-            if let Some(error) = response
-                .error()
-                .filter(|e| e.class == ErrorClass::Unsupported)
-            {
+            if let Some(error) = response.error().filter(|error| is_not_modeled(error)) {
                 match &request {
                     ClientRequest::Query(sql) => self.report_unsupported(sql, error),
                     ClientRequest::Extended(step, _) => self.report_unsupported(&step.sql, error),
@@ -488,4 +485,9 @@ impl<'a> Server<'a> {
             client.write();
         }
     }
+}
+
+/// Returns whether a real server might have executed the statement that failed with `error`.
+fn is_not_modeled(error: &DbError) -> bool {
+    error.class == ErrorClass::Unsupported || error.is_parser_failure()
 }

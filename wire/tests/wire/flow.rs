@@ -15,7 +15,7 @@ fn with_table() -> (TestServer, Raw) {
 
 #[test]
 fn startup_refuses_encryption_and_negotiates_the_version() {
-    let server = TestServer::start();
+    let server = TestServer::simulated();
     let mut client = server.socket();
     for code in [80_877_104_u32, 80_877_103] {
         client.send(&[packet(&code.to_be_bytes())]);
@@ -233,6 +233,24 @@ fn fetching_part_of_a_locking_query_is_unsupported() {
     let error = fields(&client.message().unwrap().1);
     assert_eq!(error[2], ('C', "0A000".to_owned()));
     assert!(error[3].1.starts_with("rowlock: not modeled"), "{error:?}");
+}
+
+#[test]
+fn portal_uses_that_would_differ_from_the_server_are_unsupported() {
+    let server = TestServer::simulated();
+    let mut client = server.connect();
+    client.run(TABLE);
+    client.exchange(&[parse("s", "SELECT id FROM t", &[]), sync()]);
+    for (statement, messages) in [
+        ("", query("MOVE FORWARD 1 p")),
+        ("", query("EXECUTE s")),
+        ("DELETE FROM t", [execute("p", 0), sync()].concat()),
+    ] {
+        client.run("ROLLBACK; BEGIN");
+        assert_eq!(client.exchange(&[bind("p", "s", &[]), sync()]), "2 Z(T)");
+        client.run(statement);
+        assert_eq!(client.exchange(&[messages]), "E(0A000) Z(E)");
+    }
 }
 
 #[test]

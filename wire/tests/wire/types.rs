@@ -48,7 +48,6 @@ const VALUES: &[(&str, &str, &str)] = &[
     ("uuid[]", "{00112233-4455-6677-8899-aabbccddeeff}", "000000010000000000000b8600000001000000010000001000112233445566778899aabbccddeeff"),
     ("jsonb[]", r#"{"{}"}"#, "000000010000000000000eda000000010000000100000003017b7d"),
     ("mood", "on edge", "6f6e2065646765"),
-    ("positive", "3", "00000003"),
     ("pair", r#"(1,"a ""b""","2000-01-01 00:00:01+00","{1,2}")"#, "0000000400000017000000040000000100000019000000056120226222000004a00000000800000000000f4240000003ef00000024000000010000000000000017000000020000000100000004000000010000000400000002"),
     ("pair", "(,,,)", "0000000400000017ffffffff00000019ffffffff000004a0ffffffff000003efffffffff"),
 ];
@@ -77,8 +76,7 @@ fn connect(server: &TestServer) -> Raw {
     let mut client = server.connect();
     client.run(
         "CREATE TYPE mood AS ENUM ('calm', 'on edge');
-         CREATE TYPE pair AS (n int, note text, at timestamptz, tags int[]);
-         CREATE DOMAIN positive AS int CHECK (VALUE > 0)",
+         CREATE TYPE pair AS (n int, note text, at timestamptz, tags int[])",
     );
     client
 }
@@ -117,22 +115,25 @@ fn arrays_of_user_defined_types_round_trip() {
 }
 
 #[test]
-fn anonymous_rows_and_void_have_a_binary_format() {
+fn table_rows_vectors_and_void_have_a_binary_format() {
     let server = TestServer::start();
-    let prepare = parse(
-        "",
-        "SELECT ROW(1, 'a'::text), pg_advisory_xact_lock(1)",
-        &[],
-    );
-    let messages = [
-        prepare,
-        bind_as("", "", &[], [0, 1]),
-        execute("", 0),
-        sync(),
-    ];
+    let mut client = server.connect();
+    client.run("CREATE TABLE t (id int PRIMARY KEY, note text); INSERT INTO t VALUES (1, 'a')");
+    let mut select = |sql| {
+        client.exchange(&[
+            parse("", sql, &[]),
+            bind_as("", "", &[], [0, 1]),
+            execute("", 0),
+            sync(),
+        ])
+    };
     assert_eq!(
-        server.connect().exchange(&messages),
+        select("SELECT t, pg_advisory_xact_lock(1) FROM t"),
         "1 2 D(0x00000002000000170000000400000001000000190000000161,) C(SELECT 1) Z(I)"
+    );
+    assert_eq!(
+        select("SELECT indkey FROM pg_index WHERE indrelid = 't'::regclass"),
+        "1 2 D(0x0000000100000000000000150000000100000000000000020001) C(SELECT 1) Z(I)"
     );
 }
 

@@ -1,0 +1,2 @@
+CREATE TABLE job (id int);
+INSERT INTO jobs VALUES (1);
