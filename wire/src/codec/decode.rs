@@ -174,7 +174,9 @@ fn range(mut bytes: &[u8], element: &TypeInfo) -> Result<Value, DbError> {
     let flags = bytes.try_get_u8().map_err(|_| invalid())?;
     let has = |flag: u8| flags & flag != 0;
     if has(range_flags::EMPTY) {
-        return Ok("empty".into());
+        return exactly(bytes, 0)
+            .map(|_| "empty".into())
+            .ok_or_else(invalid);
     }
     let mut bound = |infinite: u8| match has(infinite) {
         true => Ok(String::new()),

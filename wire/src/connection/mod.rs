@@ -334,6 +334,10 @@ impl Connection {
             match &*result.tag {
                 "BEGIN" | "START TRANSACTION" => has_begun = true,
                 "COMMIT" | "CLOSE CURSOR ALL" => self.portals.clear(),
+                // `ROLLBACK TO SAVEPOINT` has the same tag, but does not end the transaction.
+                "ROLLBACK" if !lexer::Lexer::new(sql).any(|token| token.is_word("to")) => {
+                    self.portals.clear();
+                }
                 "DEALLOCATE ALL" => self.statements.retain(|name, _| name.is_empty()),
                 "DISCARD ALL" => {
                     self.statements.retain(|name, _| name.is_empty());
