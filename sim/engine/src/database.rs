@@ -377,6 +377,10 @@ pub trait Audit {
     /// Returns a version of the committed state visible to [`query`](Self::query). It stays the
     /// same until a commit or a clock advance, so callers can skip repeated queries.
     fn committed_version(&self) -> u64;
+
+    /// Returns whether the clock has ever failed to tick after a statement that stored the time,
+    /// because the server bounds such ticks to keep the state space finite. Not affected by undo.
+    fn has_clock_stopped(&self) -> bool;
 }
 
 /// The operations that a depth-first search needs: undo, state fingerprints and step footprints.

@@ -624,6 +624,10 @@ impl<D: Poolable> Audit for Pooler<D> {
     fn committed_version(&self) -> u64 {
         self.db.committed_version()
     }
+
+    fn has_clock_stopped(&self) -> bool {
+        self.db.has_clock_stopped()
+    }
 }
 
 impl<D: Poolable> Backtrack for Pooler<D> {

@@ -160,10 +160,6 @@ pub trait Protocol {
     /// makes the clock advance without limit. Must be called before the first statement.
     fn start_clock(&mut self, now_micros: i64);
 
-    /// Returns whether the clock has ever failed to advance after a statement that stored the time.
-    /// This only happens without [`start_clock`](Self::start_clock). Not affected by undo.
-    fn has_clock_stopped(&self) -> bool;
-
     /// Opens a session for a new connection of a long-running server. `closed` is a terminated
     /// session that the caller no longer uses, whose ID is then reused.
     ///

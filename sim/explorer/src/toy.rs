@@ -647,6 +647,10 @@ impl Audit for Toy {
     fn committed_version(&self) -> u64 {
         self.version
     }
+
+    fn has_clock_stopped(&self) -> bool {
+        false
+    }
 }
 
 impl Backtrack for Toy {

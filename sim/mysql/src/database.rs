@@ -874,6 +874,10 @@ impl Audit for MySql {
     fn committed_version(&self) -> u64 {
         self.store.committed_version()
     }
+
+    fn has_clock_stopped(&self) -> bool {
+        false
+    }
 }
 
 impl Backtrack for MySql {

@@ -496,6 +496,10 @@ impl Audit for Sqlite {
     fn committed_version(&self) -> u64 {
         self.world.counters().committed
     }
+
+    fn has_clock_stopped(&self) -> bool {
+        false
+    }
 }
 
 impl Backtrack for Sqlite {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::database::{Backtrack, Database, Progress, Response, ServerEvent};
+use rowlock_engine::database::{Audit, Backtrack, Database, Progress, Response, ServerEvent};
 use rowlock_engine::protocol::{
     ClientReply, ClientRequest, Description, ExtendedAction, ExtendedStatement, Protocol, TypeInfo,
 };

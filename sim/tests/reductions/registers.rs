@@ -218,6 +218,10 @@ impl Audit for Registers {
     fn committed_version(&self) -> u64 {
         0
     }
+
+    fn has_clock_stopped(&self) -> bool {
+        false
+    }
 }
 
 impl Backtrack for Registers {

@@ -77,6 +77,13 @@ impl ActiveExploration {
                 notes.extend(coverage.frozen_clock_note(has_slept));
             }
         }
+        if self.global.db.has_clock_stopped() {
+            notes.push(
+                "the clock stops in some runs, because they store the time too often; \
+                 later statements then see the same `now()`"
+                    .to_owned(),
+            );
+        }
         notes
     }
 }

@@ -289,6 +289,10 @@ impl Audit for Memoized {
             false => server.db.committed_version(),
         }
     }
+
+    fn has_clock_stopped(&self) -> bool {
+        self.0.borrow().db.has_clock_stopped()
+    }
 }
 
 impl Backtrack for Memoized {

@@ -56,4 +56,8 @@ impl Audit for Postgres {
     fn committed_version(&self) -> u64 {
         self.store.committed_version()
     }
+
+    fn has_clock_stopped(&self) -> bool {
+        self.store.has_clock_stopped
+    }
 }

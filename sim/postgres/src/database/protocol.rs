@@ -120,10 +120,6 @@ impl Protocol for Postgres {
         self.store.set_now_micros(now_micros);
     }
 
-    fn has_clock_stopped(&self) -> bool {
-        self.store.has_clock_stopped
-    }
-
     fn accept(&mut self, closed: Option<SessionId>) -> Result<SessionId, DbError> {
         if let Some(session) = closed.filter(|session| self.is_terminated(*session)) {
             let settings = SettingStack::new(self.default_settings());

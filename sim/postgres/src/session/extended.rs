@@ -149,7 +149,7 @@ impl Postgres {
             }
             _ => {}
         }
-        let result = match &statement.kind {
+        let mut result = match &statement.kind {
             StatementKind::Data(_) => self.run_bound(session, attempt, |schema, stamp| {
                 parsed.bound_plan(arguments, schema, stamp)
             }),
@@ -171,7 +171,7 @@ impl Postgres {
             }
             _ => self.statement(session, parsed, &[], attempt, syncs),
         }?;
-        self.complete_description(session, 0, &result);
+        self.report_result(session, 0, &mut result);
         Ok(result)
     }
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use rowlock_engine::protocol::{Description, Notification, SessionReport};
 use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{PostgresVersion, QueryResult};
-use rowlock_sql_postgres::plan::types::Type;
+use rowlock_model::{PostgresVersion, QueryResult, Value};
+use rowlock_sql_postgres::plan::types::{Type, output};
 
 use super::describe::text_columns;
 use super::notify::Message;
@@ -48,7 +48,11 @@ impl Unreported {
 
 /// Returns the reported settings (`GUC_REPORT`) that a session can change.
 fn changeable_settings(settings: &Settings, is_superuser: bool) -> SettingValues {
-    let names = ["application_name", "default_transaction_read_only"];
+    let names = [
+        "application_name",
+        "default_transaction_read_only",
+        "IntervalStyle",
+    ];
     let path = (settings.server_version >= PostgresVersion::V18).then_some("search_path");
     let value = |name: &str| Some((name.into(), settings.show(name).ok()?));
     let mut values: SettingValues = names.into_iter().chain(path).filter_map(value).collect();
@@ -66,7 +70,6 @@ pub(crate) fn startup_settings(settings: &Settings) -> SettingValues {
         ("DateStyle", "ISO, MDY"),
         ("in_hot_standby", "off"),
         ("integer_datetimes", "on"),
-        ("IntervalStyle", "postgres"),
         ("server_encoding", "UTF8"),
         ("server_version", version::release(version).0),
         ("session_authorization", SUPERUSER),
@@ -79,6 +82,20 @@ pub(crate) fn startup_settings(settings: &Settings) -> SettingValues {
     values.extend(fixed.map(|(name, value)| (name.into(), value.into())));
     values.sort_by_key(|(name, _)| name.to_ascii_lowercase());
     values
+}
+
+/// Replaces intervals by their text in `IntervalStyle = iso_8601`, because the wire protocol only
+/// knows the default style.
+fn with_iso_intervals(value: &Value) -> Value {
+    match value {
+        Value::Interval {
+            months,
+            days,
+            micros,
+        } => Value::text(output::iso_interval(*months, *days, *micros)),
+        Value::Array(items) => Value::Array(items.iter().map(with_iso_intervals).collect()),
+        other => other.clone(),
+    }
 }
 
 impl Postgres {
@@ -134,20 +151,33 @@ impl Postgres {
         }
     }
 
-    /// Makes sure that the request's statement number `at`, which has succeeded, has a description
-    /// that covers its result.
-    pub(crate) fn complete_description(
+    /// Prepares the result of the request's statement number `at` for an attached session, and makes
+    /// sure that it has a description.
+    pub(crate) fn report_result(
         &mut self,
         session: SessionId,
         at: usize,
-        result: &QueryResult,
+        result: &mut QueryResult,
     ) {
-        if let Some(unreported) = self.unreported_mut(session) {
-            let descriptions = &mut unreported.descriptions;
-            descriptions.resize_with(at + 1, Description::default);
-            if descriptions[at].columns.is_none() && !result.columns.is_empty() {
-                descriptions[at].columns = Some(text_columns(&result.columns));
-            }
+        let Some(unreported) = self.unreported_mut(session) else {
+            return;
+        };
+        let descriptions = &mut unreported.descriptions;
+        descriptions.resize_with(at + 1, Description::default);
+        if descriptions[at].columns.is_none() && !result.columns.is_empty() {
+            descriptions[at].columns = Some(text_columns(&result.columns));
+        }
+        if self
+            .store
+            .session(session)
+            .settings
+            .get()
+            .has_iso_intervals()
+        {
+            let rows = result.rows.iter();
+            result.rows = rows
+                .map(|row| row.iter().map(with_iso_intervals).collect())
+                .collect();
         }
     }
 

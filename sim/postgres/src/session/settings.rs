@@ -90,14 +90,13 @@ const PLANNER_SWITCHES: [&str; 16] = [
 
 /// Settings that can only be set to their current value. Each entry has the name, the value as
 /// `SHOW` prints it, and the accepted spellings.
-const FIXED: [(&str, &str, &[&str]); 19] = [
+const FIXED: [(&str, &str, &[&str]); 21] = [
     (
         "timezone",
         "UTC",
         &["utc", "etc/utc", "gmt", "0", "+00:00", "-00:00"],
     ),
     ("datestyle", "ISO, MDY", &["iso", "iso, mdy", "iso,mdy"]),
-    ("intervalstyle", "postgres", &["postgres"]),
     ("bytea_output", "hex", &["hex"]),
     ("client_encoding", "UTF8", &["utf8", "utf-8", "unicode"]),
     ("standard_conforming_strings", "on", &["on", "true", "1"]),
@@ -107,6 +106,9 @@ const FIXED: [(&str, &str, &[&str]); 19] = [
     ("server_version", "", &[]),
     ("server_version_num", "", &[]),
     ("server_encoding", "UTF8", &[]),
+    ("block_size", "8192", &[]),
+    ("in_hot_standby", "off", &[]),
+    ("session_authorization", "postgres", &[]),
     ("integer_datetimes", "on", &[]),
     ("max_identifier_length", "63", &[]),
     ("max_index_keys", "32", &[]),
@@ -120,9 +122,10 @@ const FIXED: [(&str, &str, &[&str]); 19] = [
 ];
 
 /// The settings that take effect but have no field of their own, with their defaults.
-const STORED: [(&str, &str); 4] = [
+const STORED: [(&str, &str); 5] = [
     ("application_name", ""),
     ("force_parallel_mode", "off"),
+    ("intervalstyle", "postgres"),
     ("role", "none"),
     ("search_path", "\"$user\", public"),
 ];
@@ -243,6 +246,9 @@ impl Settings {
             self.store(&name, &value.to_ascii_lowercase());
             return Ok(());
         }
+        if name == "intervalstyle" {
+            return self.set_interval_style(&value.to_ascii_lowercase());
+        }
         if let Some((_, spellings)) = fixed(&name) {
             return if spellings.contains(&value.to_ascii_lowercase().as_str()) {
                 Ok(())
@@ -260,6 +266,24 @@ impl Settings {
         Err(errors::unknown_setting(&name))
     }
 
+    fn set_interval_style(&mut self, style: &str) -> Result<(), DbError> {
+        match style {
+            "postgres" => drop(self.other.remove("intervalstyle")),
+            "iso_8601" => self.store("intervalstyle", style),
+            "postgres_verbose" | "sql_standard" => {
+                let feature = format!("setting intervalstyle to {style}");
+                return Err(DbError::unsupported(feature, None));
+            }
+            _ => return Err(errors::invalid_setting("IntervalStyle", style)),
+        }
+        Ok(())
+    }
+
+    /// Returns whether `IntervalStyle` is `iso_8601`.
+    pub(crate) fn has_iso_intervals(&self) -> bool {
+        self.other.contains_key("intervalstyle")
+    }
+
     /// Returns the role selected by `SET ROLE`, if any.
     pub(crate) fn role(&self) -> Option<Arc<str>> {
         let role = self.other.get("role")?;
@@ -267,7 +291,10 @@ impl Settings {
     }
 
     fn is_plain(&self) -> bool {
-        self.role().is_none() && self.search_path().is_none() && !self.has_timeouts()
+        self.role().is_none()
+            && self.search_path().is_none()
+            && !self.has_timeouts()
+            && !self.has_iso_intervals()
     }
 
     fn planner(&self) -> PlannerSettings {
@@ -310,6 +337,8 @@ impl Settings {
             *to = *from;
         } else if name == "default_transaction_isolation" {
             self.default_isolation = start.default_isolation;
+        } else if name == "session_authorization" {
+            self.other.remove("role");
         } else {
             self.show(&name)?;
             match start.other.get(name.as_str()) {
@@ -595,8 +624,8 @@ impl SettingStack {
         &self.current.values
     }
 
-    /// Returns whether no role, search path or timeout is set. Every statement checks all three,
-    /// and they are usually unset.
+    /// Returns whether no role, search path, timeout or interval style is set. Every statement
+    /// checks all of them, and they are usually unset.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.current.is_plain

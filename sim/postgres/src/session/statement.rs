@@ -13,6 +13,7 @@ use rowlock_model::{Column, DbError, Isolation, QueryResult, Value};
 use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::types::output::IsoIntervals;
 use rowlock_sql_postgres::plan::variables::Variables;
 use rowlock_sql_postgres::plan::{
     Plan, PlanError, PlanKind, TableLock, argument_type, bind_in_routine, bind_with_values,
@@ -488,9 +489,18 @@ impl Postgres {
                 return Err(Interrupt::Error(error));
             }
         };
-        if begins && !self.store.session(session).settings.is_plain() {
+        let is_plain = self.store.session(session).settings.is_plain();
+        if begins && !is_plain {
             self.check_privileges(session, &planned)?;
         }
+        let _style = (!is_plain
+            && self
+                .store
+                .session(session)
+                .settings
+                .get()
+                .has_iso_intervals())
+        .then(IsoIntervals::select);
         if self.runs_property && planned.info.writes {
             return Err(DbError::unsupported("a property that changes data", None).into());
         }

@@ -8,7 +8,9 @@ use super::{Binder, Typed, error};
 use crate::plan::catalog::EnumType;
 use crate::plan::expr::{Comparison, Expr, HostFunction};
 use crate::plan::qualified;
-use crate::plan::types::coerce::{Context, can_coerce, common_type, is_binary_coercible};
+use crate::plan::types::coerce::{
+    Category, Context, can_coerce, category, common_type, is_binary_coercible,
+};
 use crate::plan::types::convert::{Conversion, convert};
 use crate::plan::types::{DeclaredType, Type};
 
@@ -116,7 +118,12 @@ impl Binder<'_> {
             return Ok(result(host));
         }
         let labels = self.enum_of(target.ty);
-        if let Expr::Const(value) = &typed.expr {
+        // The text of an interval depends on the session's `IntervalStyle`.
+        let is_stable = matches!(typed.ty, Type::Interval | Type::Array(Type::Interval))
+            && category(target.ty) == Category::String;
+        if let Expr::Const(value) = &typed.expr
+            && !is_stable
+        {
             let conversion = Conversion {
                 from: typed.ty,
                 to: target.ty,

@@ -167,6 +167,11 @@ impl Binder<'_> {
         }
         let types: Vec<Type> = all.iter().map(|t| t.ty).collect();
         if let Ok(common) = crate::plan::types::coerce::common_type(&types) {
+            // The server compares a single item with `=`, which `varchar` borrows from `text`.
+            let common = match (common, list.len()) {
+                (Type::Varchar, 1) => Type::Text,
+                _ => common,
+            };
             let mut items = Vec::with_capacity(list.len());
             for item in list {
                 let item = self.require_type(item, common, "IN")?;

@@ -256,6 +256,13 @@ fn set(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
             tokens.advance();
             return role::set(tokens, local);
         }
+        Some("SESSION") if tokens.eat_words(&["SESSION", "AUTHORIZATION", "DEFAULT"]) => {
+            return Ok(Control::Set {
+                local,
+                name: "session_authorization".into(),
+                value: Setting::Default,
+            });
+        }
         Some("SESSION") => {
             return Err(DbError::unsupported(
                 "SET SESSION AUTHORIZATION",

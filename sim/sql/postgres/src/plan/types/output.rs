@@ -1,12 +1,37 @@
 //! Output functions: format values as PostgreSQL prints them with `TimeZone = UTC` and
 //! `DateStyle = ISO`.
 
+use std::cell::Cell;
+
 use rowlock_engine::clock;
 use rowlock_model::Value;
 use rowlock_model::value::civil;
 
 use super::Type;
 use super::datetime::{DAY, INFINITY};
+
+thread_local! {
+    /// Thread-local because output functions have no reference to the session.
+    static HAS_ISO_INTERVALS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Selects `IntervalStyle = iso_8601` for [`text`] on this thread until it is dropped.
+#[derive(Debug)]
+pub struct IsoIntervals(());
+
+impl IsoIntervals {
+    /// Selects the style.
+    pub fn select() -> IsoIntervals {
+        HAS_ISO_INTERVALS.set(true);
+        IsoIntervals(())
+    }
+}
+
+impl Drop for IsoIntervals {
+    fn drop(&mut self) {
+        HAS_ISO_INTERVALS.set(false);
+    }
+}
 
 /// Returns the output text of a non-NULL value (`t` and `f` for booleans).
 pub fn text(value: &Value, ty: Type) -> String {
@@ -21,7 +46,10 @@ pub fn text(value: &Value, ty: Type) -> String {
             months,
             days,
             micros,
-        } => interval(*months, *days, *micros),
+        } => match HAS_ISO_INTERVALS.get() {
+            true => iso_interval(*months, *days, *micros),
+            false => interval(*months, *days, *micros),
+        },
         Value::Bytes(bytes) => format!("\\x{}", hex::encode(bytes)),
         Value::Array(items) => array(items, ty),
         Value::Decimal(d) => d.to_string(),
@@ -75,6 +103,35 @@ pub fn interval(months: i32, days: i32, micros: i64) -> String {
             out.push('+');
         }
         out.push_str(&civil::time(micros.unsigned_abs() as i64));
+    }
+    out
+}
+
+/// Formats an interval in `IntervalStyle = iso_8601`, such as `P1Y2M-3DT4H5M6.5S`.
+pub fn iso_interval(months: i32, days: i32, micros: i64) -> String {
+    const MINUTE: i64 = 60_000_000;
+    let field = |n: i64, unit: char| match n {
+        0 => String::new(),
+        n => format!("{n}{unit}"),
+    };
+    let (months, days) = (i64::from(months), i64::from(days));
+    let mut out = String::from("P");
+    out.extend([
+        field(months / 12, 'Y'),
+        field(months % 12, 'M'),
+        field(days, 'D'),
+    ]);
+    if micros == 0 {
+        return if out == "P" { "PT0S".to_owned() } else { out };
+    }
+    out.push('T');
+    out.extend([
+        field(micros / MINUTE / 60, 'H'),
+        field(micros / MINUTE % 60, 'M'),
+    ]);
+    let rest = micros % MINUTE;
+    if rest != 0 {
+        out.push_str(&format!("{}S", rest as f64 / 1e6));
     }
     out
 }
