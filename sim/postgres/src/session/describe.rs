@@ -209,6 +209,10 @@ impl Postgres {
                 let planned = self.plan_copy(session, copy);
                 Analysis::of_plan(planned, &self.schema(session))
             }
+            // `CREATE TABLE AS` is the one utility statement whose query is analyzed in advance.
+            _ if declared.is_some() && parsed.statement.is_create_table_as() => {
+                plan(self, Ok(parsed))
+            }
             _ => Analysis {
                 planned: None,
                 description: self.describe_utility(session, parsed, declared.unwrap_or_default()),

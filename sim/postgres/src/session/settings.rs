@@ -94,7 +94,9 @@ const FIXED: [(&str, &str, &[&str]); 21] = [
     (
         "timezone",
         "UTC",
-        &["utc", "etc/utc", "gmt", "0", "+00:00", "-00:00"],
+        &[
+            "utc", "etc/utc", "gmt", "0", "+00", "-00", "+00:00", "-00:00",
+        ],
     ),
     ("datestyle", "ISO, MDY", &["iso", "iso, mdy", "iso,mdy"]),
     ("bytea_output", "hex", &["hex"]),
@@ -373,6 +375,10 @@ impl Settings {
             }
             "idle_session_timeout" => format_milliseconds(self.idle_session_timeout_ms),
             "deadlock_timeout" => format_milliseconds(self.deadlock_timeout_ms),
+            "is_superuser" if self.role().is_none() => on_off(true),
+            "is_superuser" => {
+                return Err(DbError::unsupported("is_superuser after SET ROLE", None));
+            }
             "default_transaction_isolation" => self.default_isolation.name().into(),
             "default_transaction_read_only" => on_off(self.default_read_only),
             "default_transaction_deferrable" => on_off(self.default_deferrable),

@@ -234,4 +234,10 @@ impl Statement {
         matches!(&self.kind, StatementKind::Data(tree)
             if matches!(**tree, Query(_) | Insert(_) | Update(_) | Delete(_) | Merge(_)))
     }
+
+    /// Returns whether this is `CREATE TABLE AS`.
+    pub fn is_create_table_as(&self) -> bool {
+        matches!(&self.kind, StatementKind::Data(tree)
+            if matches!(&**tree, ast::Statement::CreateTable(create) if create.query.is_some()))
+    }
 }
