@@ -270,6 +270,24 @@ fn copy_applies_defaults_and_constraints() {
 }
 
 #[test]
+fn a_deadlock_is_found_among_many_waiters() {
+    let (mut server, sessions) = Server::with_sessions::<12>();
+    let [a, b, others @ ..] = sessions;
+    let lock = |key: u8| query(&format!("SELECT pg_advisory_lock({key})"));
+    server.ok(a, &lock(1));
+    server.ok(b, &lock(2));
+    for session in [b].into_iter().chain(others) {
+        assert_eq!(server.submit(session, &lock(1)), Progress::Blocked);
+    }
+    let mut events = Vec::new();
+    server.0.pending(&mut events);
+    assert_eq!(events, []);
+    assert_eq!(server.submit(a, &lock(2)), Progress::Blocked);
+    server.0.pending(&mut events);
+    assert_eq!(events, [a, b].map(ServerEvent::Deadlock));
+}
+
+#[test]
 fn a_started_clock_never_stops() {
     let (mut server, [a]) = Server::with_sessions();
     server.0.start_clock(1_000_000);

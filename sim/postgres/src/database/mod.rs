@@ -82,6 +82,10 @@ pub struct DeadlockTimer {
 /// The initial clock value of a new server: 2030-01-01 00:00:00 UTC.
 const START_MICROS: i64 = 1_893_456_000_000_000;
 
+/// The number of blocked sessions up to which each one's deadlock check is run without first looking
+/// for any cycle.
+const FEW_WAITERS: u32 = 6;
+
 impl Default for Postgres {
     fn default() -> Postgres {
         Postgres::new(START_MICROS)
@@ -470,6 +474,8 @@ impl Database for Postgres {
             return;
         }
         let now = self.now_micros();
+        let may_deadlock =
+            self.store.world.counters().busy <= FEW_WAITERS || self.store.has_wait_cycle();
         let mut deadlocks = Vec::new();
         let mut expired = Vec::new();
         for session in self.sessions() {
@@ -491,6 +497,7 @@ impl Database for Postgres {
                 if ready {
                     out.push(ServerEvent::Resume(session));
                 } else if matches!(pending.waiting, WaitReason::Lock)
+                    && may_deadlock
                     && self.store.check_deadlock(session) != DeadlockCheck::None
                 {
                     deadlocks.push(ServerEvent::Deadlock(session));

@@ -87,6 +87,29 @@ impl Store {
         }
     }
 
+    /// Returns whether the waits-for graph has a cycle. With many waiters, this is much cheaper
+    /// than running the check of each.
+    pub(crate) fn has_wait_cycle(&self) -> bool {
+        let waiting = self.sessions().filter(|session| self.is_waiting(*session));
+        let mut stuck: Vec<_> = waiting.map(|s| (s, self.blockers(s))).collect();
+        let mut is_stuck = [false; 256];
+        for (session, _) in &stuck {
+            is_stuck[usize::from(session.0)] = true;
+        }
+        // Remove the sessions that can proceed eventually, until only cycles and their tails remain.
+        loop {
+            let before = stuck.len();
+            stuck.retain(|(session, blockers)| {
+                let stays = blockers.iter().any(|other| is_stuck[usize::from(other.0)]);
+                is_stuck[usize::from(session.0)] = stays;
+                stays
+            });
+            if stuck.len() == before {
+                return before > 0;
+            }
+        }
+    }
+
     /// Returns the hard deadlock that the check of a waiting session would report now, if any.
     pub fn deadlock(&self, session: SessionId) -> Option<Deadlock> {
         match self.check_deadlock(session) {
