@@ -145,7 +145,7 @@ impl Exec<'_> {
                 let (release, _) = crate::session::version::release(self.store.server_version);
                 Ok(Value::text(format!("PostgreSQL {release} (simulated)")))
             }
-            F::CurrentDatabase => Ok(Value::text("rowlock")),
+            F::CurrentDatabase => Ok(Value::text(super::view::DATABASE)),
             F::CurrentUser => Ok(Value::Text(self.role())),
             F::SessionUser => Ok(Value::text(SUPERUSER)),
             F::CurrentSchema => Ok(match self.schema.creation_schema() {

@@ -3,7 +3,7 @@
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
-use super::DATABASE_OID;
+use super::{DATABASE, DATABASE_OID};
 use crate::session::state::{BlockState, SessionState, WaitReason};
 use crate::txn::two_phase::is_dummy_session;
 use crate::{Store, Tag, pid};
@@ -27,7 +27,7 @@ fn row(store: &Store, session: SessionId, is_reader: bool) -> Value {
     let active = is_reader || state.pending.is_some();
     let mut row = vec![Value::Null; 22];
     row[0] = Value::Int(DATABASE_OID);
-    row[1] = Value::text("rowlock");
+    row[1] = Value::text(DATABASE);
     row[2] = Value::Int(pid(session));
     row[4] = Value::Int(10);
     row[5] = Value::text("postgres");

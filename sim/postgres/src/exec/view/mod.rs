@@ -90,6 +90,9 @@ const VIEWS: [Definition; 3] = [
     ),
 ];
 
+/// The name of the only database.
+pub(super) const DATABASE: &str = "postgres";
+
 /// The OID of the only database, as shown in `pg_locks.database`.
 const DATABASE_OID: i64 = 5;
 
@@ -174,7 +177,7 @@ fn prepared_row(prepared: &Prepared) -> Value {
         Value::Text(Arc::clone(&prepared.identifier)),
         Value::TimestampTz(prepared.at_micros),
         Value::text("postgres"),
-        Value::text("rowlock"),
+        Value::text(DATABASE),
     ];
     Value::Array(row.into())
 }

@@ -60,6 +60,7 @@ use rowlock_model::{DbError, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::plan::catalog::VirtualTable;
 use rowlock_sql_postgres::plan::types::{RegKind, Type};
 
+use super::DATABASE;
 use crate::exec::bound::OuterScope;
 use crate::exec::{Exec, Stop};
 use crate::storage::catalog::Schema;
@@ -88,9 +89,6 @@ const VARCHAR: Type = Type::Varchar;
 
 /// SQL `NULL`.
 const NULL: Value = Value::Null;
-
-/// The name of the only database.
-const DATABASE: &str = "rowlock";
 
 /// Whether a definition has all the columns of the server's catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
