@@ -127,7 +127,8 @@ def main():
         name = f"frontrun {metadata.version('frontrun')}, {mode} mode"
         print(f"{name:32}{result['seconds']:7.2f} s  {outcome}, {result['executions']} executions")
         if result["failure"]:
-            print(textwrap.indent(textwrap.fill(result["failure"], 96), "    "))
+            reason = textwrap.fill(result["failure"], 96, max_lines=3)
+            print(textwrap.indent(reason, "    "))
     times = [result["seconds"] for result in results.values() if not result["failure"]]
     if not times:
         sys.exit("frontrun failed in both modes, so there is no ratio")
