@@ -2,5 +2,6 @@
 
 mod cmd;
 mod plans;
+mod programs;
 mod search_modes;
 mod versions;

@@ -1,0 +1,189 @@
+//! Tests `rowlock run` and programs in scenario files, on the simulator.
+//!
+//! The program under test is this test binary, which runs [`program`] if it is asked to.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{env, fs, process};
+
+use rowlock::internals::model::value::civil;
+use tempfile::TempDir;
+use tokio_postgres::{NoTls, SimpleQueryMessage};
+
+const SCHEMA: &str = "CREATE TABLE counter (n int, owner uuid, due timestamptz);
+INSERT INTO counter VALUES (0);
+";
+
+const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = :last + 1; COMMIT";
+
+/// Sends the statements of the variable `STATEMENTS` one by one. `:last` stands for the last value
+/// received, `:uuid` for a new UUID, and `:due` for the time in a minute.
+#[tokio::test]
+#[ignore = "a helper that the other tests start as a program"]
+async fn program() {
+    let Ok(statements) = env::var("STATEMENTS") else {
+        return;
+    };
+    let url = env::var("DATABASE_URL").unwrap();
+    let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+    tokio::spawn(connection);
+    let mut last = String::new();
+    for statement in statements.split("; ") {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        let due = civil::timestamp((now + Duration::from_secs(60)).as_micros() as i64);
+        let uuid = format!(
+            "{:08x}-0000-4000-8000-{:012x}",
+            process::id(),
+            now.subsec_nanos()
+        );
+        let sql = (statement.replace(":last", &last))
+            .replace(":due", &format!("'{due}+00'"))
+            .replace(":uuid", &format!("'{uuid}'"));
+        for message in client.simple_query(&sql).await.unwrap() {
+            if let SimpleQueryMessage::Row(row) = message {
+                last = row.get(0).unwrap().to_owned();
+                println!("received {last}");
+            }
+        }
+    }
+    // The test harness would print the elapsed time.
+    process::exit(0);
+}
+
+/// Returns the shell command that runs [`program`] with these statements.
+fn shell_command(statements: &str) -> String {
+    let binary = env::current_exe().unwrap();
+    format!(
+        "STATEMENTS=\"{statements}\" exec \"{}\" --ignored --exact programs::program --nocapture",
+        binary.display()
+    )
+}
+
+fn directory() -> TempDir {
+    let directory = TempDir::new().unwrap();
+    fs::write(directory.path().join("schema.sql"), SCHEMA).unwrap();
+    directory
+}
+
+/// Runs `rowlock` and returns its exit code and everything that it printed.
+fn rowlock(directory: &Path, args: &[&str]) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_rowlock"));
+    let output = command.current_dir(directory).args(args).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+/// Runs `rowlock run` on `SCHEMA` and a shell command.
+fn run(directory: &Path, options: &[&str], command: &str) -> (i32, String) {
+    let args = [
+        &["run", "--setup", "schema.sql"],
+        options,
+        &["--", "sh", "-c", command],
+    ];
+    rowlock(directory, &args.concat())
+}
+
+#[track_caller]
+fn assert_reports((code, text): &(i32, String), expected_code: i32, expected: &[&str]) {
+    assert_eq!(*code, expected_code, "{text}");
+    for part in expected {
+        assert!(text.contains(part), "`{part}` is missing from:\n{text}");
+    }
+}
+
+#[test]
+fn built_in_checks_apply_without_a_property() {
+    let directory = directory();
+    let racy = run(directory.path(), &[], &shell_command(LOST_UPDATE));
+    assert_reports(
+        &racy,
+        1,
+        &["violated: serializable", "output of sh-2:", "received 0"],
+    );
+    let locked = LOST_UPDATE.replace("FROM counter", "FROM counter FOR UPDATE");
+    let fixed = run(directory.path(), &[], &shell_command(&locked));
+    assert_reports(
+        &fixed,
+        0,
+        &[" holds ", "timers and threads of programs not explored"],
+    );
+}
+
+#[test]
+fn generated_values_do_not_change_the_report() {
+    let directory = directory();
+    let command =
+        shell_command("UPDATE counter SET n = n + 1, owner = :uuid, due = :due RETURNING owner");
+    let options = ["--never", "SELECT owner, due FROM counter WHERE n = 2"];
+    let first = run(directory.path(), &options, &command);
+    assert_reports(&first, 1, &["start+00:01:00"]);
+    // The start of the clock is a whole number of seconds.
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(run(directory.path(), &options, &command), first);
+}
+
+#[test]
+fn a_failing_program_is_reported_with_its_output() {
+    let directory = directory();
+    let failed = run(directory.path(), &[], "echo no configuration >&2; exit 7");
+    assert_reports(
+        &failed,
+        1,
+        &["violated: failed", "exit status 7", "no configuration"],
+    );
+    let missing = rowlock(directory.path(), &["run", "--", "./no-such-program"]);
+    assert_reports(&missing, 3, &["could not be run", "no-such-program"]);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_hanging_program_is_incomplete_and_leaves_no_child() {
+    let directory = directory();
+    let command = "sleep 600 & echo $! >> children; wait";
+    let hung = run(directory.path(), &["--program-timeout", "300ms"], command);
+    assert_reports(&hung, 3, &["incomplete: `sh` hangs"]);
+    let children = fs::read_to_string(directory.path().join("children")).unwrap();
+    for pid in children.lines() {
+        // An orphan stays a zombie until its new parent reaps it.
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        assert!(!stat.contains("(sleep) S"), "{stat}");
+    }
+}
+
+#[test]
+fn errors_point_into_the_setup_file() {
+    let directory = directory();
+    let broken = format!("{SCHEMA}INSERT INTO countr VALUES (1);\n");
+    fs::write(directory.path().join("schema.sql"), broken).unwrap();
+    assert_reports(
+        &run(directory.path(), &[], "true"),
+        2,
+        &["schema.sql:3", "countr"],
+    );
+}
+
+#[test]
+fn a_scenario_mixes_a_setup_command_a_program_and_steps() {
+    let directory = directory();
+    let migrate = shell_command("CREATE TABLE counter (n int)");
+    let increment = shell_command(LOST_UPDATE);
+    let scenario = format!(
+        "title = 'a program and a step'
+         databases = ['postgres']
+         setup_command = ['sh', '-c', '{migrate}']
+         setup = 'INSERT INTO counter VALUES (0)'
+         process = [
+             {{ name = 'program', command = ['sh', '-c', '{increment}'] }},
+             {{ name = 'steps', step = [{{ sql = 'UPDATE counter SET n = n + 1' }}] }},
+         ]
+         at_end = [{{ name = 'no update is lost', sql = 'SELECT n FROM counter WHERE n <> 2' }}]"
+    );
+    fs::write(directory.path().join("mixed.toml"), scenario).unwrap();
+    let checked = rowlock(directory.path(), &["check", "mixed.toml"]);
+    assert_reports(
+        &checked,
+        1,
+        &["violated: no update is lost", "output of program:"],
+    );
+}
