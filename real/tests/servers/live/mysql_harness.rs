@@ -31,6 +31,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("stage_leaves_lost_clients_open", lost_client),
     ("stage_waits_for_lock_timeouts", lock_timeout),
     ("stage_resets_everything", reset),
+    ("dumps_load", dumps_load),
 ];
 
 /// The idle harnesses.
@@ -312,6 +313,28 @@ fn reset(flavor: Flavor) -> TestResult {
             error.message.starts_with("setup failed: error 1064"),
             "{error}"
         );
+        Ok(())
+    })
+}
+
+/// Runs the cases of the simulator's test of dumps. The server supports all of their statements.
+fn dumps_load(flavor: Flavor) -> TestResult {
+    let dump = match flavor {
+        Flavor::MySql => include_str!("../../../../sim/tests/dumps/mysql.sql"),
+        Flavor::MariaDb => include_str!("../../../../sim/tests/dumps/mariadb.sql"),
+    };
+    with_harness(flavor, 0, |harness, _| {
+        harness.reset(&[dump.to_owned()])?;
+        for line in include_str!("../../../../sim/tests/dumps/cases.txt").lines() {
+            let (sql, expected) = line.split_once(" =>").expect("an arrow");
+            let result = harness.query(sql)??;
+            let values = result.rows.iter().flat_map(|row| row.iter());
+            let values: Vec<String> = values.map(ToString::to_string).collect();
+            assert!(
+                expected.contains("unsupported") || values.join("|") == expected.trim(),
+                "{line}: {values:?}"
+            );
+        }
         Ok(())
     })
 }

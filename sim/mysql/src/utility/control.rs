@@ -609,6 +609,8 @@ impl MySql {
         let mut requested: BTreeMap<Arc<str>, bool> = BTreeMap::new();
         for lock in locks {
             let name = &lock.name.name.name;
+            let unmodeled = &self.store.schema().unmodeled;
+            unmodeled.check(super::unmodeled::Object::Relation, name)?;
             if self.store.schema().table(name).is_none() {
                 return Err(self.no_such_table(name).into());
             }

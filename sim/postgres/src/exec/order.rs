@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rowlock_model::Value;
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, EnumType};
+use rowlock_sql_postgres::plan::expr::{Comparison, compare};
 use rowlock_sql_postgres::plan::query::SortKey;
 use rowlock_sql_postgres::plan::types::Type;
 
@@ -24,6 +25,8 @@ struct Key {
     nulls_first: bool,
     /// The enum definition, if the key is an enum.
     labels: Option<Arc<EnumType>>,
+    /// How the fields are compared, if the key is a composite value or an array of them.
+    fields: Option<Comparison>,
 }
 
 impl RowComparator {
@@ -34,6 +37,7 @@ impl RowComparator {
             descending,
             nulls_first: false,
             labels: None,
+            fields: None,
         };
         RowComparator { keys: vec![key] }
     }
@@ -65,9 +69,10 @@ impl Key {
             (false, true) => return Ordering::Less,
             (false, false) => {}
         }
-        let ordering = match &self.labels {
-            Some(labels) => label_position(labels, a).cmp(&label_position(labels, b)),
-            None => compare_values(a, b),
+        let ordering = match (&self.labels, &self.fields) {
+            (Some(labels), _) => label_position(labels, a).cmp(&label_position(labels, b)),
+            (None, Some(by)) => compare::order(a, b, by),
+            (None, None) => compare_values(a, b),
         };
         if self.descending {
             ordering.reverse()
@@ -96,6 +101,7 @@ impl Exec<'_> {
                     Type::Enum(id) => self.schema().enum_by_id(id),
                     _ => None,
                 },
+                fields: matches!(key.by, Comparison::Row(_)).then(|| key.by.clone()),
             })
             .collect();
         RowComparator { keys }

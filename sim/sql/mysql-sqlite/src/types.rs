@@ -210,6 +210,10 @@ pub enum Collation {
     AsciiGeneralCi,
     /// `ascii_bin`.
     AsciiBin,
+    /// `utf8mb4_uca1400_ai_ci` (MariaDB): like `utf8mb4_0900_ai_ci`, but ignores trailing spaces.
+    Utf8mb4Uca1400AiCi,
+    /// `utf8mb3_uca1400_ai_ci` (MariaDB).
+    Utf8mb3Uca1400AiCi,
 }
 
 /// The algorithm by which a collation orders strings.
@@ -236,7 +240,7 @@ pub enum CollationOrder {
 }
 
 /// The collations of MySQL and MariaDB with their character sets.
-const NAMES: [(Collation, &str, &str); 13] = {
+const NAMES: [(Collation, &str, &str); 15] = {
     use Collation as C;
     [
         (C::Binary, "binary", "binary"),
@@ -252,6 +256,8 @@ const NAMES: [(Collation, &str, &str); 13] = {
         (C::Latin1Bin, "latin1", "latin1_bin"),
         (C::AsciiGeneralCi, "ascii", "ascii_general_ci"),
         (C::AsciiBin, "ascii", "ascii_bin"),
+        (C::Utf8mb4Uca1400AiCi, "utf8mb4", "utf8mb4_uca1400_ai_ci"),
+        (C::Utf8mb3Uca1400AiCi, "utf8mb3", "utf8mb3_uca1400_ai_ci"),
     ]
 };
 
@@ -302,6 +308,12 @@ impl Collation {
                 old: false,
                 padded: false,
             },
+            Collation::Utf8mb4Uca1400AiCi | Collation::Utf8mb3Uca1400AiCi => {
+                CollationOrder::Unicode {
+                    old: false,
+                    padded: true,
+                }
+            }
             Collation::Utf8mb4UnicodeCi
             | Collation::Utf8mb4Unicode520Ci
             | Collation::Utf8mb3UnicodeCi => CollationOrder::Unicode {
@@ -343,7 +355,11 @@ impl Collation {
             None => name,
         };
         let found = NAMES.iter().find(|(_, _, candidate)| *candidate == name)?.0;
-        let only_mysql = found == Collation::Utf8mb40900AiCi;
-        (dialect == Dialect::MySql || !only_mysql).then_some(found)
+        let only = match found {
+            Collation::Utf8mb40900AiCi => Dialect::MySql,
+            Collation::Utf8mb4Uca1400AiCi | Collation::Utf8mb3Uca1400AiCi => Dialect::MariaDb,
+            _ => dialect,
+        };
+        (dialect == only).then_some(found)
     }
 }

@@ -151,7 +151,13 @@ impl<'e, S: Storage> Executor<'e, S> {
             };
             if table.columns[c].generated.is_some() && !matches!(expr, Expr::Default) {
                 let name = &table.columns[c].name;
-                return Err(errors::generated_column_value(self.dialect, &table.name, name).into());
+                let error = errors::generated_column_value(self.dialect, &table.name, name);
+                // `mariadb-dump` relies on the value being ignored outside strict mode.
+                if strict || self.dialect != Dialect::MariaDb {
+                    return Err(error.into());
+                }
+                self.storage.warn(1906, error.message.to_string());
+                continue;
             }
             let value = match (expr, &table.columns[c].default) {
                 (Expr::Default, Some(default)) => {

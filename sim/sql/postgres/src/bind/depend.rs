@@ -148,8 +148,16 @@ impl Binder<'_> {
     /// Records the dependencies that follow from using the statement's tables in any way.
     pub(super) fn depend_on_tables(&self) {
         for lock in &self.locks {
-            let kinds = [ObjectKind::Relation, ObjectKind::Policy];
-            self.depend_on_family(&lock.table, |object| kinds.contains(&object.kind));
+            // Row security without a policy hides every row from the roles that it applies to, so
+            // an application that enables it is one that bypasses it, as a superuser does.
+            let is_policy =
+                |object: &Unmodeled| object.kind == ObjectKind::Policy && !object.name.is_empty();
+            let is_enforced = self.catalog.has_ordinary_roles()
+                || lock.table.unmodeled.iter().any(|o| is_policy(o));
+            self.depend_on_family(&lock.table, |object| match object.kind {
+                ObjectKind::Policy => is_enforced || is_policy(object),
+                kind => kind == ObjectKind::Relation,
+            });
         }
     }
 

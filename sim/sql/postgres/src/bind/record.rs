@@ -82,22 +82,15 @@ impl Binder<'_> {
         let Some(outline) = outline else {
             return Err(error);
         };
-        let table = outline
-            .table
-            .as_ref()
-            .and_then(|name| self.find_relation(name));
-        let reason = match table {
-            Some(view) if view.view.is_some() && outline.kind == ObjectKind::Trigger => {
-                "triggers on views"
-            }
-            _ if error.class == ErrorClass::Unsupported => reason_of(&error),
-            _ if error.is_parser_failure()
-                && outline.kind == ObjectKind::Function
-                && self.catalog.is_loading() =>
-            {
-                "a body that is invalid or unsupported"
-            }
-            _ => return Err(error),
+        let is_unparsed_body = error.is_parser_failure()
+            && outline.kind == ObjectKind::Function
+            && self.catalog.is_loading();
+        let reason = if error.class == ErrorClass::Unsupported {
+            reason_of(&error)
+        } else if is_unparsed_body {
+            "a body that is invalid or unsupported"
+        } else {
+            return Err(error);
         };
         let Some(ddl) = self.record(&outline, reason) else {
             return Err(error);
