@@ -21,6 +21,7 @@ pub(crate) fn install_handler() {
                 REQUESTED.store(true, Ordering::Relaxed);
             }
             if tokio::signal::ctrl_c().await.is_ok() {
+                rowlock::internals::program::kill_all();
                 std::process::exit(SIGINT_EXIT_CODE);
             }
         });

@@ -1,29 +1,16 @@
 //! Tests the exploration of scenario files on the toy database.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
+use rowlock_explorer::ExploreError;
 use rowlock_explorer::toy::{Mutant, Toy};
-use rowlock_explorer::{ExploreError, ProcessSpec};
-use rowlock_model::Value;
 use rowlock_model::verdict::{Exploration, Verdict};
-use rowlock_scenarios::scenario::Process;
 use rowlock_scenarios::{Scenario, Source};
 use rowlock_sim::scenario::explorer;
-
-fn no_actors(
-    _: &Process,
-    _: &str,
-    _: &BTreeMap<Arc<str>, Value>,
-) -> Option<Result<ProcessSpec, String>> {
-    None
-}
 
 fn explore(toml: &str, toy: Toy) -> Result<Exploration, ExploreError> {
     let source = Source::new("test.toml", toml);
     let scenario = Scenario::parse(source).unwrap_or_else(|error| panic!("{error}"));
     let explorer =
-        explorer(&scenario.cases[0], Box::new(toy), &no_actors).expect("there is no actor");
+        explorer(&scenario.cases[0], Box::new(toy), &|_| None).expect("there is no actor");
     explorer.run()
 }
 

@@ -101,11 +101,14 @@ fn run_setup_command(
     if let Some(directory) = &line.directory {
         command.current_dir(directory);
     }
+    db.set_loading(true);
     let served = serve_command(db, &mut command).map_err(|error| not_run(&error))?;
+    db.set_loading(false);
     // A command may catch the error and succeed, but it would have done more on a real server.
     if !served.unsupported.is_empty() {
         let statements = served.unsupported.iter();
-        let list = statements.map(|(sql, error)| format!("\n  {}, in: {sql}", error.message));
+        let list =
+            statements.map(|(sql, error)| format!("\n  {}, in: {sql}", error.full_message()));
         let message = format!(
             "the setup command `{line}` uses unsupported SQL; `--on postgres` runs it on a real \
              server{}",

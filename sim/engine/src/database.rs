@@ -304,7 +304,7 @@ pub trait Configure {
     /// Declares whether the following statements belong to the setup. The server then assumes that
     /// their rows satisfy the types and constraints that it does not model, where it would report a
     /// checked statement as unsupported.
-    fn set_loading(&mut self, _is_loading: bool) {}
+    fn set_loading(&mut self, is_loading: bool);
 
     /// Returns whether statements have preemption points.
     fn is_preemptible(&self) -> bool;

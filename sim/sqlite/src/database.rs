@@ -414,6 +414,8 @@ impl Configure for Sqlite {
 
     fn enable_system_views(&mut self) {}
 
+    fn set_loading(&mut self, _is_loading: bool) {}
+
     fn is_preemptible(&self) -> bool {
         false
     }

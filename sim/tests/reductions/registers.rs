@@ -169,6 +169,8 @@ impl Configure for Registers {
 
     fn enable_system_views(&mut self) {}
 
+    fn set_loading(&mut self, _is_loading: bool) {}
+
     fn is_preemptible(&self) -> bool {
         false
     }

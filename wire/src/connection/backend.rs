@@ -56,7 +56,7 @@ impl Outbox {
             ErrorClass::Unsupported => {
                 report_fields(severity, "0A000", &format!("rowlock: {}", error.message))
             }
-            _ => report_fields(severity, error.sqlstate(), &error.message),
+            _ => report_fields(severity, error.sqlstate(), &error.full_message()),
         };
         fields.extend(error.detail.iter().map(|text| field(b'D', text)));
         if let Some(before) = error.position.and_then(|at| sql.get(..at)) {

@@ -429,7 +429,9 @@ impl GlobalState {
             );
             // A deadlock error names the sessions in the cycle, which breaks symmetry.
             self.identity_observed |= error.class == ErrorClass::Deadlock;
-            if error.class == ErrorClass::Unsupported {
+            // An external program that works on a real server is unlikely to have a syntax error.
+            let is_unparsed = self.actors[process].is_external && error.is_parser_failure();
+            if error.class == ErrorClass::Unsupported || is_unparsed {
                 return Err(PathAbort::Unsupported(
                     self.describe_unsupported(process, request, error),
                 ));
@@ -478,7 +480,7 @@ impl GlobalState {
         let node = self.node(process);
         let sql = (node.find(request)).and_then(|(at, _)| node.host_request(at).sql().cloned());
         Unsupported {
-            what: error.message.to_string(),
+            what: error.full_message().into_owned(),
             sql,
             position: error.position,
         }

@@ -48,7 +48,7 @@ impl Exec<'_> {
         let done = match &plan.kind {
             PlanKind::Query(query) => self.top_query(query, outer_ctx)?,
             PlanKind::Write(write) => self.top_write(write, outer_ctx)?,
-            PlanKind::Ddl(ddl) => self.atomically(|exec| exec.ddl(ddl))?,
+            PlanKind::Ddl(ddl) => self.atomically(|exec| exec.ddl(ddl, params))?,
             PlanKind::Do(routine) => {
                 self.run_do(routine)?;
                 ExecResult::default()

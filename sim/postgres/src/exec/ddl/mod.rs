@@ -65,7 +65,7 @@ const PUBLIC_OID: u32 = 2_200;
 
 impl Exec<'_> {
     /// Executes a DDL statement.
-    pub(super) fn ddl(&mut self, ddl: &Ddl) -> Result<ExecResult, Stop> {
+    pub(super) fn ddl(&mut self, ddl: &Ddl, params: &[Value]) -> Result<ExecResult, Stop> {
         self.check_not_in_use(ddl)?;
         match ddl {
             Ddl::CreateTable {
@@ -78,7 +78,8 @@ impl Exec<'_> {
                 if self.check_relation_exists(&table.schema, &table.name, *if_not_exists)? {
                     return Ok(ExecResult::default());
                 }
-                return self.create_table(table, foreign_keys, sequences, fill.as_deref());
+                let fill = fill.as_deref().map(|query| (query, params));
+                return self.create_table(table, foreign_keys, sequences, fill);
             }
             Ddl::CreateIndex {
                 table,
@@ -129,7 +130,7 @@ impl Exec<'_> {
             }
             Ddl::Group(steps) => {
                 for step in steps {
-                    self.ddl(step)?;
+                    self.ddl(step, params)?;
                 }
             }
             Ddl::RenameSequence { sequence, tables } => self.rename_sequence(sequence, tables)?,

@@ -3,13 +3,14 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, Value};
 use rowlock_sql_postgres::plan::catalog::{ForeignKey, Sequence, Table};
 use rowlock_sql_postgres::plan::ddl::NewForeignKey;
 use rowlock_sql_postgres::plan::descendants;
 use rowlock_sql_postgres::plan::query::Query;
 
 use super::{EMPTY_SCOPE, index_shape, resolve_foreign_key};
+use crate::exec::bound::OuterScope;
 use crate::exec::run::ExecResult;
 use crate::exec::{Exec, Stop};
 use crate::storage::catalog::{Edit, NewName};
@@ -39,10 +40,16 @@ impl Exec<'_> {
         new: &Table,
         foreign_keys: &[NewForeignKey],
         sequences: &[Sequence],
-        fill: Option<&Query>,
+        fill: Option<(&Query, &[Value])>,
     ) -> Result<ExecResult, Stop> {
         let rows = match fill {
-            Some(query) => self.all_rows(query, EMPTY_SCOPE)?,
+            Some((query, params)) => self.all_rows(
+                query,
+                OuterScope {
+                    params,
+                    outer: None,
+                },
+            )?,
             None => Vec::new(),
         };
         for sequence in sequences {

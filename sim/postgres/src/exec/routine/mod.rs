@@ -512,7 +512,7 @@ impl Exec<'_> {
                 .check_function_privileges(self.session, planned)?;
         }
         if let PlanKind::Ddl(ddl) = &plan.kind {
-            return self.nested_ddl(planned, ddl);
+            return self.nested_ddl(planned, ddl, params);
         }
         self.lock_tables(&planned.plan.locks)?;
         if matches!(mode, SnapshotMode::Own) && !plan.locks.is_empty() {
@@ -559,7 +559,7 @@ impl Exec<'_> {
     }
 
     /// Executes DDL inside a function. It is a frame, so that it runs only once.
-    fn nested_ddl(&mut self, planned: &Planned, ddl: &Ddl) -> Result<u64, Stop> {
+    fn nested_ddl(&mut self, planned: &Planned, ddl: &Ddl, params: &[Value]) -> Result<u64, Stop> {
         // The statement may have had no plan, and so no frame, when it started waiting.
         self.retry_table_locks(self.run.frame_position());
         let start = match self.open_frame() {
@@ -572,7 +572,7 @@ impl Exec<'_> {
         }
         self.nested_ran = true;
         self.in_statement(Rc::clone(&planned.info), |exec| {
-            exec.nested(false, |exec| exec.atomically(|exec| exec.ddl(ddl)))
+            exec.nested(false, |exec| exec.atomically(|exec| exec.ddl(ddl, params)))
         })?;
         self.close_frame(&start, FrameResult::Value(Value::Null));
         Ok(0)
