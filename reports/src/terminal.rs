@@ -479,6 +479,10 @@ mod tests {
             "3 cases, 2 as expected (2 hold, 1 violated, 0 inconclusive); 1 pinned schedule, 1 \
          as pinned; 2.0 s"
         ]
-        .assert_eq(&summary(&tally, Duration::from_secs(2), &render_options()));
+        .assert_eq(&summary(
+            &tally,
+            Some(Duration::from_secs(2)),
+            &render_options(),
+        ));
     }
 }

@@ -60,7 +60,7 @@ fn a_mariadb_dump_loads() {
 #[test]
 fn a_mistake_in_the_setup_is_reported_with_its_position() {
     let script = "CREATE TABLE t (id int);\nCREATE TABLE u (id int NOT NUL);";
-    let error = load(Flavor::MYSQL, script).err().expect("an error");
+    let error = load(Flavor::MYSQL, script).expect_err("an error");
     assert!(error.is_parser_failure(), "{error}");
     assert_eq!(error.position, script.find("NOT"));
 }
@@ -70,7 +70,7 @@ fn an_insert_that_fires_an_unmodeled_trigger_ends_the_setup() {
     let script = "CREATE TABLE t (id int) ENGINE = MyISAM; CREATE TABLE log (id int);
         CREATE TRIGGER copy AFTER INSERT ON t FOR EACH ROW INSERT INTO log VALUES (NEW.id);
         INSERT INTO t VALUES (1)";
-    let error = load(Flavor::MYSQL, script).err().expect("an error");
+    let error = load(Flavor::MYSQL, script).expect_err("an error");
     assert_eq!(error.class, ErrorClass::Unsupported);
 }
 

@@ -9,7 +9,7 @@ use rowlock_postgres::Postgres;
 const DUMP: &str = include_str!("schemas/dump.sql");
 
 fn load(script: &str) -> Result<BoxedEngine, DbError> {
-    let mut db: BoxedEngine = Box::new(Postgres::default());
+    let mut db: BoxedEngine = Box::<Postgres>::default();
     setup::run(&mut db, script, &[script.to_owned()])?;
     Ok(db)
 }

@@ -488,6 +488,7 @@ impl Explorer {
             occurred: Vec::new(),
             allow_blocked_forever: self.allow_blocked_forever,
             left_asleep: vec![false; self.specs.len()],
+            left_to_server_timer: false,
         };
         checks.prepare(&mut self.db);
         // SQLite has no server. The operating system releases the locks of a dead process.
@@ -849,6 +850,13 @@ impl ActiveExploration {
             || (self.global.no_leak && self.global.db.pool_size() > 0);
         if ends == 0 && checks_terminal_states {
             return Some(NO_END.to_owned());
+        }
+        if self.checks.left_to_server_timer && self.bounds.clock == 0 {
+            return Some(
+                "some runs end with a statement that waits for a sleep in SQL or for a server \
+                 timeout, but the clock never advances; set `bounds.clock`"
+                    .to_owned(),
+            );
         }
         if self.contention_expected && !self.global.contention.found {
             return Some(NO_CONTENTION.to_owned());

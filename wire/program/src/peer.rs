@@ -60,7 +60,9 @@ impl Diagnostics {
 
     /// Looks up the loopback socket that connects `client_port` to `server_port`.
     pub(crate) fn peer(&self, client_port: u16, server_port: u16) -> Option<Peer> {
-        (&self.0).write(&request(client_port, server_port)).ok()?;
+        (&self.0)
+            .write_all(&request(client_port, server_port))
+            .ok()?;
         let mut response = [0; 1024];
         let length = (&self.0).read(&mut response).ok()?;
         parse(&response[..length])

@@ -84,6 +84,13 @@ impl ActiveExploration {
                     .to_owned(),
             );
         }
+        if self.checks.left_to_server_timer && bounds.clock > 0 {
+            notes.push(format!(
+                "some runs are cut off while a statement waits for a sleep in SQL or for a server \
+                 timeout, so their end is not checked; `bounds.clock` is {}",
+                bounds.clock
+            ));
+        }
         notes
     }
 }

@@ -32,6 +32,9 @@ pub(crate) struct PropertyChecker {
     pub(crate) allow_blocked_forever: bool,
     /// For each process specification, whether a run was cut off while an instance was asleep.
     pub(crate) left_asleep: Vec<bool>,
+    /// Whether a run ended with a statement that only the passing of time could complete: one that
+    /// sleeps in SQL, or whose lock wait would time out.
+    pub(crate) left_to_server_timer: bool,
 }
 
 impl PropertyChecker {
@@ -91,6 +94,7 @@ impl PropertyChecker {
                 *flag = true;
             }
         }
+        self.left_to_server_timer |= end == TerminalKind::Truncated && global.timers.is_empty();
         match end {
             TerminalKind::Finished => {
                 self.check(global, |property| property.kind == PropertyKind::AtEnd)?;

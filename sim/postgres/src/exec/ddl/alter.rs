@@ -286,7 +286,11 @@ impl Exec<'_> {
                 .into());
             }
             if column.domain.is_some() && self.store.live(Some(self.session), version) {
-                self.check_domains(&table, &[&row[..], &[value.clone()]].concat(), true)?;
+                self.check_domains(
+                    &table,
+                    &[&row[..], std::slice::from_ref(&value)].concat(),
+                    true,
+                )?;
             }
             values.push(value);
         }

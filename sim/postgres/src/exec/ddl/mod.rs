@@ -90,9 +90,7 @@ impl Exec<'_> {
             Ddl::CreateSequence {
                 sequence,
                 if_not_exists,
-            } => {
-                self.create_free_sequence(sequence, *if_not_exists)?;
-            }
+            } => self.create_free_sequence(sequence, *if_not_exists)?,
             Ddl::Comment {
                 table,
                 number,
@@ -155,11 +153,8 @@ impl Exec<'_> {
                 missing,
                 cascade,
             } => {
-                let missing: Vec<Arc<str>> = missing
-                    .iter()
-                    .map(|f| format!("function {f}").into())
-                    .collect();
-                self.report_missing(&missing);
+                let missing = missing.iter().map(|f| format!("function {f}").into());
+                self.report_missing(&missing.collect::<Vec<_>>());
                 self.drop_routines(routines, *cascade)?;
             }
             Ddl::CreateExtension {

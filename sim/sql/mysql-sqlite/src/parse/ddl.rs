@@ -492,6 +492,11 @@ impl Parser<'_> {
             }
             return Ok(AlterAction::SetDefault(column, Some(self.default_value()?)));
         }
+        self.alter_option()
+    }
+
+    /// Parses an `ALTER TABLE` action that concerns the table as a whole.
+    fn alter_option(&mut self) -> Result<AlterAction, DbError> {
         let word = self.word_ahead(0).map(str::to_ascii_uppercase);
         match word.as_deref() {
             Some(name @ ("ENGINE" | "AUTO_INCREMENT" | "ALGORITHM" | "LOCK" | "COMMENT")) => {

@@ -317,9 +317,9 @@ impl IntervalBuilder {
 /// Returns 22007 for invalid syntax and 22015 if a field is out of range.
 pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
     let lower = text.trim().to_ascii_lowercase();
-    if lower.starts_with('p') {
+    if let Some(rest) = lower.strip_prefix('p') {
         let unsupported = || DbError::unsupported("this ISO 8601 interval", None);
-        return parse_iso_interval(&lower[1..])
+        return parse_iso_interval(rest)
             .ok_or_else(unsupported)?
             .finish(text);
     }
