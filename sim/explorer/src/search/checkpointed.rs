@@ -377,6 +377,7 @@ impl<'a> CheckpointedSearch<'a> {
         out.flags(&self.global.occurred);
         out.flags(&self.checks.occurred);
         out.flags(&self.checks.left_asleep);
+        out.flags(&[self.checks.left_to_server_timer]);
         out.flags(&Vec::from_iter(
             self.checks.properties.iter().map(|p| p.reads_uncommitted),
         ));
@@ -428,6 +429,7 @@ impl<'a> CheckpointedSearch<'a> {
         self.global.occurred = reader.flags().ok_or_else(corrupt)?;
         self.checks.occurred = reader.flags().ok_or_else(corrupt)?;
         self.checks.left_asleep = reader.flags().ok_or_else(corrupt)?;
+        self.checks.left_to_server_timer = reader.flags().ok_or_else(corrupt)? == [true];
         let live = reader.flags().ok_or_else(corrupt)?;
         for (property, live) in self.checks.properties.iter_mut().zip(live) {
             property.reads_uncommitted = live;
