@@ -136,6 +136,12 @@ fn a_failing_program_is_reported_with_its_output() {
     assert_reports(&missing, 3, &["could not be run", "no-such-program"]);
 }
 
+#[test]
+fn a_program_that_never_connects_is_inconclusive() {
+    let silent = run(directory().path(), &["--count", "1"], "true");
+    assert_reports(&silent, 3, &["exited without sending a statement"]);
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn a_hanging_program_is_incomplete_and_leaves_no_child() {

@@ -24,10 +24,10 @@ use std::time::{Duration, Instant};
 use rowlock_engine::protocol::{ClientRequest, Protocol};
 use rowlock_explorer::{ExternalProgram, ProcessSpec};
 use rowlock_model::DbError;
-use rowlock_program::Program;
+use rowlock_program::{Exit, Program};
 
 pub use self::clock::StartTime;
-use self::recording::Recording;
+use self::recording::{Recording, Step};
 use self::symbols::Symbol;
 use crate::Greeting;
 
@@ -174,7 +174,19 @@ impl ExternalProgram for SharedRecording {
     }
 
     fn cutoff(&self) -> Option<String> {
-        self.recording.borrow().cutoff.clone()
+        let recording = self.recording.borrow();
+        let is_silent = recording
+            .steps()
+            .all(|step| step.behavior.requests.is_empty());
+        recording.cutoff.clone().or_else(|| {
+            is_silent.then(|| {
+                format!(
+                    "`{}` exited without sending a statement\n\
+                     a program must connect to DATABASE_URL, or to PGHOST and PGPORT",
+                    self.name
+                )
+            })
+        })
     }
 
     fn notes(&self) -> Vec<String> {
@@ -187,6 +199,7 @@ impl ExternalProgram for SharedRecording {
                     is_time_ordered: false,
                 }
         };
+        let has_failed = |step: &Step| matches!(step.behavior.exit, Some(Exit::Failure(_)));
         let assumptions = [
             (
                 symbols().any(is_random),
@@ -201,6 +214,10 @@ impl ExternalProgram for SharedRecording {
                 requests.any(|(_, request)| listens(request)),
                 "listens for notifications; it got them only together with the next reply on the \
                  listening connection",
+            ),
+            (
+                recording.steps().any(has_failed),
+                "exited unsuccessfully in some runs, which was accepted",
             ),
             (
                 !rowlock_program::has_exact_idle_detection(),
