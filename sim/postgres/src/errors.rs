@@ -558,12 +558,13 @@ pub(crate) fn multiple_commands() -> DbError {
     )
 }
 
-/// 42601: `EXECUTE` with fewer arguments than the statement has parameters.
-pub(crate) fn wrong_parameter_count(name: &str) -> DbError {
+/// 42601: `EXECUTE` with more or fewer arguments than the statement has parameters.
+pub(crate) fn wrong_parameter_count(name: &str, expected: usize, found: usize) -> DbError {
     DbError::postgres(
         "42601",
         format!("wrong number of parameters for prepared statement \"{name}\""),
     )
+    .with_detail(format!("Expected {expected} parameters but got {found}."))
 }
 
 /// 2F005: a PL/pgSQL function ended without `RETURN`.

@@ -242,6 +242,8 @@ fn session_resumes_before_or_after_a_sibling_sessions_request() {
             )
             .add(ProcessSpec::new("both", both).sessions(2))
             .process("holds", holds)
+            // With preemptions, the same outcome can be reached in another way.
+            .granularity(Granularity::Statement)
             .allow_blocked_forever()
     };
     assert_eq!(lost_outcome(explorer, InjectedBug::Nothing), None);

@@ -531,7 +531,7 @@ fn reductions_preserve_outcomes_of_claim_workers() {
 /// A search that stops at an unsupported statement must not look like one that found no violation.
 #[test]
 fn outcomes_reports_unsupported_statements() {
-    const UNSUPPORTED_SQL: &str = "CREATE PUBLICATION p";
+    const UNSUPPORTED_SQL: &str = "EXPLAIN ANALYZE SELECT 1";
     let actor = |mut worker: Worker| async move {
         let _ = worker.session().execute(UNSUPPORTED_SQL, &[]).await;
     };

@@ -233,7 +233,8 @@ impl Postgres {
         };
         // The server ignores the arguments of a statement without parameters.
         if args.len() != prepared.types.len() && !prepared.types.is_empty() {
-            return Err(errors::wrong_parameter_count(name).into());
+            let error = errors::wrong_parameter_count(name, prepared.types.len(), args.len());
+            return Err(error.into());
         }
         let mut values = Vec::with_capacity(args.len());
         for (index, (arg, ty)) in args.iter().zip(&prepared.types).enumerate() {

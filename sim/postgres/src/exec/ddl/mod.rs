@@ -27,7 +27,7 @@ use rowlock_sql_postgres::plan::types::{EnumId, Type};
 use crate::exec::bound::OuterScope;
 use crate::exec::run::ExecResult;
 use crate::exec::{Exec, Stop};
-use crate::storage::catalog::{Edit, NewName, Schema, temporary_schema};
+use crate::storage::catalog::{CatalogRow, Edit, NewName, Schema, temporary_schema};
 use crate::{IndexSpec, LockMode, RelId, Tag, VersionId, errors};
 
 /// The scope for expressions that have no parameters and no outer levels.
@@ -289,6 +289,17 @@ impl Exec<'_> {
         };
         let state = self.store.session(self.session);
         for table in tables {
+            // The server waits if it has to update the table's row in `pg_class`.
+            let row = CatalogRow::Privileges(table.id);
+            if self
+                .store
+                .catalog_unrecorded()
+                .concurrent_updater(row, self.session)
+                .is_some()
+            {
+                let feature = format!("{command} during another transaction's GRANT or REVOKE");
+                return Err(DbError::unsupported(feature, None));
+            }
             let reason = if state.cursors.values().any(|cursor| cursor.reads(table.id)) {
                 "is being used by active queries in this session"
             } else if state.deferred.iter().any(|check| check.changed == table.id) {
