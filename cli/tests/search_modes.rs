@@ -35,6 +35,7 @@ fn cases(arguments: &[&str]) -> Vec<serde_json::Value> {
 const SCENARIO: &str = "
 title = 'workers that count'
 databases = ['postgres']
+bounds = { preemptions = 1 }
 setup = '''
 CREATE TABLE job (id INT PRIMARY KEY, runs INT NOT NULL);
 INSERT INTO job VALUES (1, 0);

@@ -339,6 +339,11 @@ impl Binder<'_> {
                     let table = Arc::clone(table);
                     self.record_table_use(&table, TableUse::Write);
                 }
+                // Views are expanded to subqueries, but the server can write through them.
+                RangeKind::Subquery(_) if !self.views.is_empty() => {
+                    let feature = "a view as the target of a statement";
+                    return errors::unsupported(feature, entry.position);
+                }
                 _ => {
                     let display_name = &entry.alias;
                     return Err(errors::mysql(
