@@ -340,7 +340,7 @@ impl Binder<'_> {
                     self.record_table_use(&table, TableUse::Write);
                 }
                 // Views are expanded to subqueries, but the server can write through them.
-                RangeKind::Subquery(_) if !self.views.is_empty() => {
+                _ if !self.views.is_empty() => {
                     let feature = "a view as the target of a statement";
                     return errors::unsupported(feature, entry.position);
                 }
