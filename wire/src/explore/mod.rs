@@ -207,8 +207,8 @@ impl ExternalProgram for SharedRecording {
             ),
             (
                 symbols().any(|symbol| matches!(symbol, Symbol::Timestamp { .. })),
-                "reads its clock; each reading was taken to be made just before the request that \
-                 first contains it",
+                "reads its clock; readings were taken to be all different, even if it rounds them, \
+                 and to be made just before they are sent, with no time passing in its sleeps",
             ),
             (
                 requests.any(|(_, request)| listens(request)),
