@@ -14,6 +14,7 @@
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
 //! * [`plan`] describes the alternative query plans of a statement.
 //! * [`preemption`] names the points inside a statement at which other sessions can run.
+//! * [`inspection`] describes the rows and locks of a server for display.
 //! * [`outcome`] is the one-line result of a step, as written in scenario and schedule files.
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
 //!   claim library maintains.
@@ -27,6 +28,7 @@
 pub mod dialect;
 pub mod error;
 pub mod guarantee;
+pub mod inspection;
 pub mod invariants;
 pub mod mysql_script;
 pub mod outcome;

@@ -92,6 +92,9 @@ pub struct Violation {
     /// The label of each external program that printed something in this run, with its output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub output: Vec<(String, String)>,
+    /// The server's state at each step, if the explorer was asked to record it.
+    #[serde(skip)]
+    pub trace: Option<Box<crate::inspection::Trace>>,
 }
 
 /// Statistics of an exploration. They are exact and identical on every run.

@@ -277,6 +277,7 @@ fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
         schedule: replayed.schedule,
         relevant_events: replayed.relevant_events,
         output: replayed.output,
+        trace: None,
     };
     let text = terminal::violation(
         &file.title,

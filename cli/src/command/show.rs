@@ -52,6 +52,7 @@ fn print_schedule(path: &str, file: &ScheduleFile, output: &Output) -> Result<()
         schedule: file.schedule.clone(),
         relevant_events: file.relevant_events.clone(),
         output: Vec::new(),
+        trace: None,
     };
     let replay = format!("rowlock replay {path} --on {}", file.database);
     output.write(&terminal::violation(

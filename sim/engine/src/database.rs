@@ -7,6 +7,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
@@ -381,6 +382,10 @@ pub trait Audit {
     /// Returns whether the clock has ever failed to tick after a statement that stored the time,
     /// because the server bounds such ticks to keep the state space finite. Not affected by undo.
     fn has_clock_stopped(&self) -> bool;
+
+    /// Describes the current rows, transactions and locks, for a report. The call has no effect on
+    /// the state, its fingerprint or any footprint.
+    fn inspect(&mut self) -> ServerState;
 }
 
 /// The operations that a depth-first search needs: undo, state fingerprints and step footprints.

@@ -628,6 +628,10 @@ impl<D: Poolable> Audit for Pooler<D> {
     fn has_clock_stopped(&self) -> bool {
         self.db.has_clock_stopped()
     }
+
+    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
+        rowlock_model::inspection::ServerState::default()
+    }
 }
 
 impl<D: Poolable> Backtrack for Pooler<D> {

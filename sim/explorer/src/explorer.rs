@@ -473,6 +473,7 @@ impl Explorer {
                         schedule: Schedule::default(),
                         relevant_events: Vec::new(),
                         output: Vec::new(),
+                        trace: None,
                     }))
                 }
             };
@@ -818,6 +819,7 @@ impl ActiveExploration {
             schedule: replayed.schedule,
             relevant_events: replayed.relevant_events,
             output: replayed.output,
+            trace: None,
         })
     }
 

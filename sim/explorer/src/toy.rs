@@ -653,6 +653,10 @@ impl Audit for Toy {
     fn has_clock_stopped(&self) -> bool {
         false
     }
+
+    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
+        rowlock_model::inspection::ServerState::default()
+    }
 }
 
 impl Backtrack for Toy {

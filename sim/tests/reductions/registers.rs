@@ -224,6 +224,10 @@ impl Audit for Registers {
     fn has_clock_stopped(&self) -> bool {
         false
     }
+
+    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
+        rowlock_model::inspection::ServerState::default()
+    }
 }
 
 impl Backtrack for Registers {

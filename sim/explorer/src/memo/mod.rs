@@ -293,6 +293,10 @@ impl Audit for Memoized {
     fn has_clock_stopped(&self) -> bool {
         self.0.borrow().db.has_clock_stopped()
     }
+
+    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
+        rowlock_model::inspection::ServerState::default()
+    }
 }
 
 impl Backtrack for Memoized {

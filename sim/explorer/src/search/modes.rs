@@ -333,6 +333,7 @@ impl ActiveExploration {
                     detail,
                     schedule: replayed.schedule,
                     relevant_events,
+                    trace: None,
                 })))
             }
         })

@@ -60,4 +60,8 @@ impl Audit for Postgres {
     fn has_clock_stopped(&self) -> bool {
         self.store.has_clock_stopped
     }
+
+    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
+        rowlock_model::inspection::ServerState::default()
+    }
 }

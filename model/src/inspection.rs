@@ -1,0 +1,187 @@
+//! The internal state of a simulated server in a form for display: row versions, locks and waits.
+//!
+//! Nothing here influences a verdict. Values and names are already formatted as the server would
+//! print them, so a report needs no knowledge of a particular engine.
+
+use serde::{Deserialize, Serialize};
+
+use crate::schedule::SessionId;
+
+/// The states that a server passes through during one schedule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trace {
+    /// The label of each session, such as `worker-1`, in ascending order of session.
+    pub sessions: Vec<(SessionId, String)>,
+    /// The state after the setup, followed by the state after each step of the schedule.
+    pub states: Vec<ServerState>,
+    /// The cycle of dependencies that makes the run an anomaly, or empty if there is none. Each
+    /// edge ends at the transaction where the next one starts.
+    pub cycle: Vec<Dependency>,
+}
+
+/// An edge of the direct serialization graph (Adya, "Weak Consistency", 1999, section 3.1).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dependency {
+    /// The label of the transaction that must come first in a serial order.
+    pub from: String,
+    /// The label of the transaction that must come later.
+    pub to: String,
+    /// The kind of conflict.
+    pub kind: DependencyKind,
+    /// The row or predicate on which they conflict.
+    pub object: String,
+}
+
+/// The kind of a [`Dependency`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DependencyKind {
+    /// The later transaction overwrote a version that the earlier one wrote.
+    WriteWrite,
+    /// The later transaction read a version that the earlier one wrote.
+    WriteRead,
+    /// The later transaction overwrote a version that the earlier one read.
+    ReadWrite,
+}
+
+/// The state of a server between two steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerState {
+    /// The user tables, in a fixed order.
+    pub tables: Vec<TableState>,
+    /// The transactions in progress, in ascending order of session.
+    pub transactions: Vec<OpenTransaction>,
+    /// The held and requested locks. The entries of one object are adjacent: first the granted
+    /// ones, then the waiting ones in the order of the queue.
+    pub locks: Vec<LockEntry>,
+    /// The edges of the wait-for graph, in ascending order.
+    pub waits: Vec<WaitEdge>,
+}
+
+/// The contents of a table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableState {
+    /// The name of the table.
+    pub name: String,
+    /// The names of its columns.
+    pub columns: Vec<String>,
+    /// The stored row versions. The versions of one row are adjacent, oldest first.
+    pub versions: Vec<RowVersion>,
+    /// The indexes whose records and gaps can be locked. Only InnoDB has any.
+    pub indexes: Vec<IndexState>,
+}
+
+/// One version of a row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowVersion {
+    /// Identifies the row. It is the same in all versions of the row and in all states of a run.
+    pub row: u64,
+    /// The physical location, such as the `ctid` `(0,1)`, if the server has one.
+    pub location: Option<String>,
+    /// The value of each column as text, or `None` for NULL.
+    pub values: Vec<Option<String>>,
+    /// Whether a new snapshot would see this version.
+    pub status: VersionStatus,
+    /// The transaction that created the version: PostgreSQL's `xmin` or InnoDB's `DB_TRX_ID`.
+    pub xmin: Option<TransactionRef>,
+    /// The transactions that deleted, updated or locked the version: PostgreSQL's `xmax`. Several
+    /// members form a multixact.
+    pub xmax: Vec<XmaxMember>,
+}
+
+/// The visibility of a [`RowVersion`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VersionStatus {
+    /// It is the latest committed version of its row.
+    Live,
+    /// A transaction in progress created it.
+    Uncommitted,
+    /// It is the latest committed version, and a transaction in progress updated or deleted it.
+    Deleting,
+    /// It was superseded or deleted, or its transaction rolled back.
+    Dead,
+}
+
+/// A transaction, as a row version refers to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransactionRef {
+    /// The transaction ID. It is unique within a run.
+    pub id: String,
+    /// The session that runs the transaction, while it is in progress.
+    pub session: Option<SessionId>,
+}
+
+/// A transaction in the `xmax` of a row version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct XmaxMember {
+    /// The transaction.
+    pub transaction: TransactionRef,
+    /// What it did, in the words of the `pgrowlocks` extension, such as `For Share` or `Update`.
+    pub mode: String,
+}
+
+/// The records of an InnoDB index.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexState {
+    /// The name of the index, such as `PRIMARY`.
+    pub name: String,
+    /// The key of each record in index order, as in `data_locks.LOCK_DATA`, with whether the record
+    /// is delete-marked. The supremum is not included.
+    pub records: Vec<(String, bool)>,
+}
+
+/// A transaction in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenTransaction {
+    /// The session that runs it.
+    pub session: SessionId,
+    /// Its ID, if one has been assigned.
+    pub id: Option<String>,
+}
+
+/// A lock that a session holds or waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockEntry {
+    /// The session, or `None` for a prepared transaction.
+    pub session: Option<SessionId>,
+    /// The type of the object in the server's terms, such as `relation`, `tuple`, `transactionid`,
+    /// `advisory`, `RECORD` or `METADATA`. A PostgreSQL row lock stored in `xmax` has type `row`.
+    pub kind: String,
+    /// The locked object, such as `job`, `job (0,1)` or `job.PRIMARY 5`.
+    pub object: String,
+    /// The lock mode in the server's terms, such as `RowExclusiveLock` or `X,GAP`.
+    pub mode: String,
+    /// Whether the lock is held. Otherwise the session waits for it.
+    pub is_granted: bool,
+    /// The position of an InnoDB record lock.
+    pub range: Option<IndexRange>,
+}
+
+/// The part of an index that an InnoDB record lock covers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexRange {
+    /// The name of the [`TableState`].
+    pub table: String,
+    /// The name of the [`IndexState`].
+    pub index: String,
+    /// The position in [`IndexState::records`]. The length of that list denotes the supremum.
+    pub record: usize,
+    /// Whether the lock covers the record.
+    pub covers_record: bool,
+    /// Whether the lock covers the gap before the record.
+    pub covers_gap: bool,
+    /// Whether it is an insert intention lock on that gap.
+    pub is_insert_intention: bool,
+}
+
+/// States that one session waits for another.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WaitEdge {
+    /// The blocked session.
+    pub waiter: SessionId,
+    /// A session that holds a conflicting lock or is ahead in the queue.
+    pub blocker: SessionId,
+    /// The object of the requested lock.
+    pub object: String,
+}
