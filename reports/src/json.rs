@@ -482,6 +482,7 @@ mod tests {
             },
             relevant_events: vec![0],
             output: Vec::new(),
+            trace: None,
         };
         let text = [
             case(&case_of(Some(Verdict::Violated(Box::new(violation))))),

@@ -413,6 +413,7 @@ mod tests {
             },
             relevant_events: vec![0, 1],
             output: Vec::new(),
+            trace: None,
         }
     }
 

@@ -341,6 +341,7 @@ impl<'a> Explorer<'a> {
                     ..Schedule::default()
                 },
                 relevant_events: Vec::new(),
+                trace: None,
             }));
         }
         // Parsing takes a weak table lock and reads the schema, so now its order matters.
