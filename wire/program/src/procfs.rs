@@ -6,6 +6,9 @@ use std::sync::{OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
+/// How often to read the environment of a process that is in `execve`, a millisecond apart.
+const EXEC_RETRIES: u32 = 1_000;
+
 /// Identifies a thread by its process ID and thread ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ThreadId {
@@ -89,8 +92,35 @@ pub(crate) fn stat(pid: i32) -> Option<Stat> {
 
 /// Returns whether the process was started with `entry`, of the form `NAME=value`.
 pub(crate) fn has_in_environment(pid: i32, entry: &str) -> bool {
-    fs::read(format!("/proc/{pid}/environ"))
-        .is_ok_and(|bytes| bytes.split(|&b| b == 0).any(|e| e == entry.as_bytes()))
+    // A read that overlaps `execve` is empty or cut short, so repeat it until it is complete.
+    for _ in 0..EXEC_RETRIES {
+        let Ok(bytes) = fs::read(format!("/proc/{pid}/environ")) else {
+            return false;
+        };
+        if bytes.split(|&b| b == 0).any(|e| e == entry.as_bytes()) {
+            return true;
+        }
+        if bytes.ends_with(&[0]) || environment_size(pid) == Some(bytes.len() as u64) {
+            break;
+        }
+        thread::sleep(Duration::from_millis(1));
+    }
+    false
+}
+
+/// Returns the size of a process's environment in bytes, or `None` while `execve` replaces it.
+fn environment_size(pid: i32) -> Option<u64> {
+    let text = read(&format!("/proc/{pid}/stat")).unwrap_or_default();
+    let fields = text.rsplit_once(") ").unwrap_or_default().1;
+    // proc(5) numbers the fields from 1, and the third is the first after the name.
+    let field = |number: usize| fields.split(' ').nth(number - 3)?.parse::<u64>().ok();
+    match (field(23), field(27), field(50), field(51)) {
+        // `execve` sets the end of the code after it has set up the environment.
+        (Some(1..), Some(0), ..) => None,
+        (Some(1..), _, Some(start), Some(end)) => Some(end.saturating_sub(start)),
+        // Kernel threads and processes that have exited have no memory.
+        _ => Some(0),
+    }
 }
 
 /// Returns the IDs of all processes in ascending order.

@@ -18,6 +18,10 @@ use crate::tree::Tree;
 const MARKER_VARIABLE: &str = "ROWLOCK_INSTANCE";
 
 /// `$1` is the prefix that all markers of this process share.
+///
+/// One scan of `/proc` can miss a process that was forked after the list was read, or whose
+/// environment reads as empty because it is in the middle of `execve`. The shell therefore stops
+/// only after five consecutive scans have found nothing, or after fifty scans in total.
 const SCRIPT: &str = r#"
 trap '' HUP INT TERM
 while read -r line; do groups=$line; done
@@ -25,9 +29,14 @@ while read -r line; do groups=$line; done
 for group in $groups; do
     [ "$group" = starting ] || kill -s KILL -- "-$group"
 done
-for file in $(grep -lsF "$1" /proc/[0-9]*/environ); do
-    file=${file#/proc/}
-    kill -s KILL "${file%/environ}"
+scans=0 empty=0
+while [ $((scans += 1)) -le 50 ] && [ $((empty += 1)) -le 5 ]; do
+    for file in $(grep -lsF "$1" /proc/[0-9]*/environ); do
+        file=${file#/proc/}
+        kill -s KILL "${file%/environ}"
+        empty=0
+    done
+    sleep 0.1
 done
 "#;
 
