@@ -10,4 +10,4 @@ pub mod explore;
 pub mod serve;
 
 pub use self::connection::{Connection, Demand, Greeting};
-pub use self::serve::{LoggedRequest, ServeError, Served, serve_command};
+pub use self::serve::{ServeError, Served, serve_command};

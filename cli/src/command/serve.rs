@@ -6,7 +6,7 @@ use std::process::{self, Command};
 
 use rowlock::internals::engine::database::BoxedEngine;
 use rowlock::internals::model::{psql_script, sql_text};
-use rowlock::internals::wire::serve::{Listener, Observation, ServeError, Server};
+use rowlock::internals::wire::serve::{Listener, ServeError, Server};
 use rowlock::report::Diagnostic;
 use rowlock::{DatabaseName, DbError, Dialect, ServerVersion};
 
@@ -24,13 +24,11 @@ pub(crate) fn run(args: &args::Serve, output: &Output) -> Result<Exit, Failure> 
     };
     let listener = listener.map_err(|error| failure(ServeError::Socket(error)))?;
     let url = listener.url();
-    let observer = |observation| {
-        if let Observation::Unsupported(sql, error) = observation {
-            let problem = diagnostic("statement", &sql, error.position.unwrap_or(0), &error);
-            output.report_failure(&Failure::Files(vec![problem]));
-        }
-    };
-    let mut server = Server::new(&mut engine, listener, observer).map_err(failure)?;
+    let server = Server::new(&mut engine, listener, |sql, error| {
+        let problem = diagnostic("statement", sql, error.position.unwrap_or(0), error);
+        output.report_failure(&Failure::Files(vec![problem]));
+    });
+    let mut server = server.map_err(failure)?;
     if let Some(file) = &args.setup {
         set_up(&mut server, file)?;
     }

@@ -338,8 +338,8 @@ pub trait Audit {
     /// nor rolled back.
     fn has_transaction(&self, session: SessionId) -> bool;
 
-    /// Describes the resources that a finished session still holds, such as an open transaction or
-    /// session-level locks.
+    /// Describes the resources that a finished session still holds: first its open transaction, if
+    /// it [has one](Self::has_transaction), and then its session-level locks.
     fn held_resources(&self, session: SessionId) -> Vec<String>;
 
     /// Describes the resources still held by the pooler's idle server connections.

@@ -20,8 +20,6 @@ const MAX_UNSENT_BYTES: usize = 64 << 20;
 pub(super) struct Client {
     stream: Box<dyn Stream>,
     pub(super) connection: Connection,
-    /// The position of the connection in the order of acceptance.
-    pub(super) number: u32,
     /// `None` once the session has ended. The socket stays open until the output is sent.
     pub(super) session: Option<SessionId>,
     /// The process ID and the secret that a cancel request must name.
@@ -41,14 +39,12 @@ impl Client {
     pub(super) fn new(
         stream: Box<dyn Stream>,
         connection: Connection,
-        number: u32,
         session: Option<SessionId>,
         key: (i32, i32),
     ) -> Client {
         Client {
             stream,
             connection,
-            number,
             session,
             key,
             request: None,

@@ -46,17 +46,6 @@ pub enum ServeError {
     Panic(String),
 }
 
-/// A request that the server has completed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LoggedRequest {
-    /// The connection, numbered from 0 in the order of acceptance.
-    pub connection: u32,
-    /// The request.
-    pub request: ClientRequest,
-    /// The server's time at completion, in microseconds since 1970-01-01 UTC.
-    pub now_micros: i64,
-}
-
 /// What happened while a command ran.
 #[derive(Clone, Debug)]
 pub struct Served {
@@ -64,18 +53,10 @@ pub struct Served {
     pub status: ExitStatus,
     /// Each distinct statement that was answered with `unsupported`, and its error.
     pub unsupported: Vec<(Arc<str>, DbError)>,
-    /// All requests, in order of completion.
-    pub log: Vec<LoggedRequest>,
 }
 
-/// Something that a [`Server`] reports while it runs.
-#[derive(Clone, Debug)]
-pub enum Observation {
-    /// A request has completed, successfully or not.
-    Completed(LoggedRequest),
-    /// This statement was answered with `unsupported` for the first time.
-    Unsupported(Arc<str>, DbError),
-}
+/// Receives a statement and its error when it is first answered with `unsupported`.
+type OnUnsupported<'a> = dyn FnMut(&Arc<str>, &DbError) + 'a;
 
 /// Serves `engine` on loopback while `command` runs, then terminates the remaining sessions. The
 /// command finds the server through [`Listener::configure`].
@@ -87,16 +68,14 @@ pub fn serve_command(
     command: &mut Command,
 ) -> Result<Served, ServeError> {
     let listener = Listener::tcp(0).map_err(ServeError::Socket)?;
-    let (mut unsupported, mut log) = (Vec::new(), Vec::new());
-    let server = Server::new(engine, listener, |observation| match observation {
-        Observation::Completed(request) => log.push(request),
-        Observation::Unsupported(sql, error) => unsupported.push((sql, error)),
+    let mut unsupported = Vec::new();
+    let server = Server::new(engine, listener, |sql, error| {
+        unsupported.push((Arc::clone(sql), error.clone()));
     })?;
     let status = server.run_command(command)?;
     Ok(Served {
         status,
         unsupported,
-        log,
     })
 }
 
@@ -104,7 +83,7 @@ pub fn serve_command(
 pub struct Server<'a> {
     engine: &'a mut BoxedEngine,
     listener: Listener,
-    observer: Box<dyn FnMut(Observation) + 'a>,
+    on_unsupported: Box<OnUnsupported<'a>>,
     clients: Vec<Client>,
     /// The sessions that have ended, whose IDs are reused.
     closed_sessions: VecDeque<SessionId>,
@@ -126,14 +105,15 @@ impl fmt::Debug for Server<'_> {
 
 impl<'a> Server<'a> {
     /// Creates a server, and starts the clock of `engine` at the current time. The engine must not
-    /// have executed a statement. Running the server invalidates its marks.
+    /// have executed a statement. Running the server invalidates its marks. `on_unsupported` is
+    /// called once for each distinct statement that is answered with `unsupported`.
     ///
     /// # Errors
     /// Fails if the engine does not implement the protocol.
     pub fn new(
         engine: &'a mut BoxedEngine,
         listener: Listener,
-        observer: impl FnMut(Observation) + 'a,
+        on_unsupported: impl FnMut(&Arc<str>, &DbError) + 'a,
     ) -> Result<Server<'a>, ServeError> {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         let now_micros = since_epoch.unwrap_or_default().as_micros() as i64;
@@ -144,7 +124,7 @@ impl<'a> Server<'a> {
         Ok(Server {
             engine,
             listener,
-            observer: Box::new(observer),
+            on_unsupported: Box::new(on_unsupported),
             clients: Vec::new(),
             closed_sessions: VecDeque::new(),
             accepted: 0,
@@ -318,13 +298,7 @@ impl<'a> Server<'a> {
                 Ok(session) => protocol.attach(*session),
                 Err(error) => connection.terminate(error),
             }
-            let client = Client::new(
-                stream,
-                connection,
-                self.accepted,
-                session.ok(),
-                (pid, secret),
-            );
+            let client = Client::new(stream, connection, session.ok(), (pid, secret));
             self.clients.push(client);
             self.accepted += 1;
         }
@@ -446,18 +420,13 @@ impl<'a> Server<'a> {
     }
 
     fn complete(&mut self, index: usize, session: SessionId, response: Response) {
-        if let Some(request) = self.clients[index].request.take() {
-            if let Some(error) = response.error().filter(|error| is_not_modeled(error)) {
-                match &request {
-                    ClientRequest::Query(sql) => self.report_unsupported(sql, error),
-                    ClientRequest::Extended(step, _) => self.report_unsupported(&step.sql, error),
-                }
+        if let Some(request) = self.clients[index].request.take()
+            && let Some(error) = response.error().filter(|error| is_not_modeled(error))
+        {
+            match &request {
+                ClientRequest::Query(sql) => self.report_unsupported(sql, error),
+                ClientRequest::Extended(step, _) => self.report_unsupported(&step.sql, error),
             }
-            (self.observer)(Observation::Completed(LoggedRequest {
-                connection: self.clients[index].number,
-                request,
-                now_micros: self.engine.now_micros(),
-            }));
         }
         let report = self.protocol().take_report(session);
         self.clients[index]
@@ -467,7 +436,7 @@ impl<'a> Server<'a> {
 
     fn report_unsupported(&mut self, sql: &Arc<str>, error: &DbError) {
         if self.reported.insert(Arc::clone(sql)) {
-            (self.observer)(Observation::Unsupported(Arc::clone(sql), error.clone()));
+            (self.on_unsupported)(sql, error);
         }
     }
 

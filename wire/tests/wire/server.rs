@@ -151,10 +151,10 @@ fn a_panic_is_reported_to_the_client_of_a_unix_socket() {
     let file = directory.path().join(".s.PGSQL.5432");
     let mut client = UnixStream::connect(&file).unwrap();
     client
-        .write_all(&[startup(0, &[]), query("SELECT 1")].concat())
+        .write_all(&[startup(0, &[]), query("SELECT pg_switch_wal()")].concat())
         .unwrap();
     let mut engine = engine();
-    let server = Server::new(&mut engine, listener, |_| {
+    let server = Server::new(&mut engine, listener, |_, _| {
         resume_unwind(Box::new("injected"))
     });
     let error = server.unwrap().run(|| false).unwrap_err();

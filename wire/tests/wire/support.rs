@@ -52,7 +52,7 @@ impl TestServer {
         let is_stopped = Arc::clone(&stop);
         let thread = thread::Builder::new().stack_size(8 << 20).spawn(move || {
             let mut engine = engine();
-            let server = Server::new(&mut engine, listener, |_| {}).unwrap();
+            let server = Server::new(&mut engine, listener, |_, _| {}).unwrap();
             server.run(|| is_stopped.load(Ordering::Relaxed)).unwrap();
         });
         TestServer {
