@@ -159,6 +159,33 @@ fn timestamps_keep_their_order() {
 }
 
 #[test]
+fn timestamps_in_whole_seconds_may_be_equal_or_different() {
+    let visits = || {
+        Explorer::new(rowlock::postgres())
+            .setup("CREATE TABLE visit (at timestamptz)")
+            .client("visitor", |url| {
+                let seconds = SystemTime::now()
+                    .duration_since(UNIX_EPOCH)
+                    .unwrap()
+                    .as_secs();
+                let at = civil::timestamp(seconds as i64 * 1_000_000);
+                send_all(url, vec![format!("INSERT INTO visit VALUES ('{at}+00')")])
+            })
+            .count(2)
+    };
+    let equal = "SELECT at FROM visit GROUP BY at HAVING count(*) > 1";
+    visits().never("equal", equal).assert_violated("equal");
+    let apart = "SELECT 1 FROM visit a, visit b WHERE a.at + interval '1 s' = b.at";
+    visits().never("apart", apart).assert_violated("apart");
+    let fraction =
+        "SELECT 1 FROM visit a, visit b WHERE a.at < b.at AND a.at + interval '1 s' > b.at";
+    let visits = visits()
+        .never("fraction", fraction)
+        .sometimes("equal", equal);
+    visits.assert_holds();
+}
+
+#[test]
 fn a_random_token_is_nondeterminism() {
     let exploration = jobs()
         .client("worker", |url| {

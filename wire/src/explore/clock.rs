@@ -24,6 +24,11 @@ pub(super) fn real_time_micros() -> i64 {
     since.map_or(0, |since| since.as_micros() as i64)
 }
 
+/// Rounds a time down to a second of the simulated clock, whose seconds begin at [`START_FRACTION`].
+pub(super) fn start_of_second(micros: i64) -> i64 {
+    (micros - START_FRACTION) / SECOND * SECOND + START_FRACTION
+}
+
 /// The time at which an exploration of programs starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StartTime {
@@ -35,7 +40,7 @@ pub struct StartTime {
 impl StartTime {
     /// Returns a time that is at most one second in the past.
     pub fn now() -> StartTime {
-        let micros = (real_time_micros() - START_FRACTION) / SECOND * SECOND + START_FRACTION;
+        let micros = start_of_second(real_time_micros());
         StartTime {
             setup_micros: micros,
             micros,

@@ -192,6 +192,7 @@ impl ExternalProgram for SharedRecording {
     fn notes(&self) -> Vec<String> {
         let (name, recording) = (&self.name, self.recording.borrow());
         let symbols = || recording.steps().flat_map(|step| &step.symbols);
+        let readings = || recording.steps().flat_map(|step| &step.readings);
         let mut requests = recording.steps().flat_map(|step| &step.behavior.requests);
         let is_random = |symbol: &Symbol| {
             *symbol
@@ -206,9 +207,14 @@ impl ExternalProgram for SharedRecording {
                 "generates random UUIDs; only one sort order of them was explored",
             ),
             (
-                symbols().any(|symbol| matches!(symbol, Symbol::Timestamp { .. })),
-                "reads its clock; readings were taken to be all different, even if it rounds them, \
-                 and to be made just before they are sent, with no time passing in its sleeps",
+                readings().next().is_some(),
+                "reads its clock; no time was taken to pass in its sleeps, or between a reply and \
+                 the next reading",
+            ),
+            (
+                readings().any(|reading| !reading.is_in_seconds),
+                "sends fractions of seconds; its readings were taken to differ from all others, \
+                 even if it rounds them to milliseconds",
             ),
             (
                 requests.any(|(_, request)| listens(request)),

@@ -13,12 +13,14 @@ use futures_util::stream::FuturesUnordered;
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_explorer::runtime::{SimHost, SimSession};
 use rowlock_explorer::{ProcessResult, Worker};
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::{ErrorClass, Host, Session};
 use rowlock_program::Exit;
 
+use super::clock::start_of_second;
 use super::recording::{Recording, Step};
 use super::symbols::{Bindings, Symbol};
-use super::tokens::{Token, Tokens};
+use super::tokens::{SECOND, Token, Tokens};
 
 /// The reason why a program failed, if it did.
 pub(super) struct Ended(Option<String>);
@@ -47,7 +49,7 @@ pub(super) async fn act(
             host.sleep(Duration::MAX).await;
             unreachable!("the clock never advances that far");
         };
-        bind_symbols(&step, &mut bindings, host);
+        bind_symbols(&step, &mut bindings, host).await;
         let output = Arc::<str>::from(step.behavior.output.as_str());
         host.print(&output.map_tokens(&mut |token| bindings.value_of(token)));
         for session in step.behavior.closed.iter().filter_map(|at| idle.remove(at)) {
@@ -94,11 +96,27 @@ async fn send(
     (at, session, reply)
 }
 
+/// Reads the clock for a program that rounds to whole seconds. Such readings are usually equal, but
+/// a second can end between any two of them, so the explorer tries both.
+async fn read_seconds(host: &SimHost) -> i64 {
+    let options = ["the same second", "the next second"];
+    let options = options.map(|option| ClientAction::Choose(option.into()));
+    if host.perform_one("clock", &options).await == Some(1) {
+        host.tick(SECOND as u32);
+    }
+    start_of_second(host.tick(1))
+}
+
 /// Chooses the values of the symbols that a step introduces.
-fn bind_symbols(step: &Step, bindings: &mut Bindings, host: &SimHost) {
-    let new_readings: BTreeMap<usize, i64> = (step.readings.iter())
-        .map(|reading| (*reading, host.tick()))
-        .collect();
+async fn bind_symbols(step: &Step, bindings: &mut Bindings, host: &SimHost) {
+    let mut new_readings = BTreeMap::new();
+    for reading in &step.readings {
+        let micros = match reading.is_in_seconds {
+            true => read_seconds(host).await,
+            false => host.tick(1),
+        };
+        new_readings.insert(reading.number, micros);
+    }
     for symbol in &step.symbols {
         let value = match *symbol {
             Symbol::Timestamp {
@@ -115,7 +133,7 @@ fn bind_symbols(step: &Step, bindings: &mut Bindings, host: &SimHost) {
                 is_time_ordered: true,
             } => {
                 // The time orders the UUIDs of all processes. A report does not show it.
-                let micros = host.tick() as u64;
+                let micros = host.tick(1) as u64;
                 uuid(7, ((micros / 1_000) << 16) | (micros % 1_000), 0)
             }
         };

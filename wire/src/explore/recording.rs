@@ -17,7 +17,7 @@ use rowlock_program::{Exit, Program};
 
 use super::run::{Behavior, Run};
 use super::symbols::{Side, Symbol, unify};
-use super::tokens::Tokens;
+use super::tokens::{SECOND, Tokens};
 use super::{ProgramLimits, Stop};
 use crate::Greeting;
 
@@ -43,8 +43,17 @@ pub(super) struct Step {
     pub(super) behavior: Behavior,
     /// The symbols that the requests introduce.
     pub(super) symbols: Vec<Symbol>,
-    /// The numbers of the clock readings that the requests introduce, in the order of time.
-    pub(super) readings: Vec<usize>,
+    /// The clock readings that the requests introduce, in the order of time.
+    pub(super) readings: Vec<Reading>,
+}
+
+/// A reading of the clock by the program.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    /// The number by which symbols refer to it.
+    pub(super) number: usize,
+    /// Whether the program rounded it to whole seconds.
+    pub(super) is_in_seconds: bool,
 }
 
 struct Node {
@@ -310,8 +319,14 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
     behavior.output = output
         .map_tokens(&mut |token| bindings.placeholder_of(token))
         .to_string();
-    let mut readings: Vec<usize> = (known_readings..bindings.readings().len()).collect();
-    readings.sort_by_key(|at| pair.each_ref().map(|run| run.bindings.readings()[*at]));
+    let times = |number: usize| pair.each_ref().map(|run| run.bindings.readings()[number]);
+    let mut readings: Vec<Reading> = (known_readings..bindings.readings().len())
+        .map(|number| Reading {
+            number,
+            is_in_seconds: times(number).iter().all(|time| time % SECOND == 0),
+        })
+        .collect();
+    readings.sort_by_key(|reading| times(reading.number));
     Ok(Step {
         behavior,
         symbols: bindings.symbols_from(known_symbols),

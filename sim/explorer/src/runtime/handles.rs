@@ -156,13 +156,14 @@ impl SimSession {
 
 #[doc(hidden)]
 impl SimHost {
-    /// Reads the clock and advances it by a microsecond, so that every later reading by any process
-    /// or by the server is greater.
-    pub fn tick(&self) -> i64 {
+    /// Reads the clock and advances it by `micros`, so that every later reading by any process or by
+    /// the server is greater.
+    pub fn tick(&self, micros: u32) -> i64 {
         mailbox::with_current(|mailbox| {
             mailbox.observed.clock = true;
-            mailbox.ticks += 1;
-            mailbox.now_micros + i64::from(mailbox.ticks) - 1
+            let now_micros = mailbox.now_micros + i64::from(mailbox.ticks);
+            mailbox.ticks += micros;
+            now_micros
         })
     }
 
