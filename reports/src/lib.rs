@@ -6,11 +6,13 @@
 //! * [`timeline`]: a schedule as a timeline with one column per session.
 //! * [`terminal`]: exploration results for people.
 //! * [`json`]: the same results as deterministic JSON lines.
+//! * [`html`]: the same results as a web page with a step player.
 //! * [`plans`]: the findings under alternative query plans.
 //! * [`diagnose`]: rustc-style errors that point into a file.
 
 pub mod diagnose;
 pub mod frame;
+pub mod html;
 pub mod json;
 pub mod layout;
 pub mod pinned;

@@ -1,0 +1,178 @@
+//! The input of the HTML report.
+
+use rowlock_model::inspection::Trace;
+use rowlock_model::schedule::Event;
+use rowlock_model::verdict::{Counts, Violation};
+
+use crate::frame::{Frame, OutcomeText};
+
+/// Everything that one command or test has checked.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The cases, in the order in which they were checked.
+    pub cases: Vec<Case>,
+}
+
+/// A scenario variant on one database at one isolation level, or a file that could not be loaded.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Case {
+    /// The path of the scenario file, or the name of the test.
+    pub file: String,
+    /// The scenario's title. It may be empty.
+    pub title: String,
+    /// The variant, if it has a name.
+    pub variant: Option<String>,
+    /// The database, such as `postgres`. It is empty if the file could not be loaded.
+    pub database: String,
+    /// The isolation level, such as `read committed`. It may be empty.
+    pub isolation: String,
+    /// How the verdict compares with the expectation.
+    pub status: Status,
+    /// The verdict, such as `holds`, `violated: one owner` or `confirmed`.
+    pub verdict: String,
+    /// The expected verdict, if the file states one.
+    pub expected: Option<String>,
+    /// What the verdict depends on besides the program.
+    pub scope: Option<String>,
+    /// Remarks on the verdict, one sentence each.
+    pub notes: Vec<String>,
+    /// The statistics of the search.
+    pub counts: Option<Counts>,
+    /// The message, without color codes, of an error that prevented loading or checking the case.
+    pub error: Option<String>,
+    /// The schedules to step through.
+    pub runs: Vec<Run>,
+}
+
+/// The result of a [`Case`] in the terms of a test runner.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Status {
+    /// The case could not be loaded or checked.
+    Error,
+    /// The verdict is not the expected one.
+    Fail,
+    /// The case does not hold, as the file expects.
+    ExpectedFailure,
+    /// The case holds, or the replay matched.
+    #[default]
+    Pass,
+}
+
+/// One schedule with its results.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Run {
+    /// Where the schedule comes from.
+    pub kind: RunKind,
+    /// The name of a pinned schedule. If it is empty, the violated property is shown instead.
+    pub title: String,
+    /// Paragraphs that describe the run, such as a pinned schedule's note or the plans it needs.
+    pub description: Vec<String>,
+    /// The steps, in order.
+    pub steps: Vec<Step>,
+    /// The simulated server's states. State 0 precedes the first step, and state `n` follows
+    /// `steps[n - 1]`. Steps without a state are shown without one.
+    pub trace: Option<Trace>,
+    /// The property that the run violates, if any.
+    pub violation: Option<Finding>,
+    /// The label of each external program that printed something, with its output.
+    pub output: Vec<(String, String)>,
+    /// The replay on a real server, if there was one.
+    pub real: Option<RealRun>,
+    /// The command that replays the run, if there is one.
+    pub command: Option<String>,
+}
+
+/// The origin of a [`Run`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RunKind {
+    /// The search found it, and it violates a property.
+    #[default]
+    Counterexample,
+    /// It violates a property, but only with a query plan other than the default one.
+    PlanWarning,
+    /// The scenario file lists its steps.
+    Pinned,
+}
+
+/// The events between two consecutive states of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Step {
+    /// One event, followed by those of the sessions that it unblocked if no state separates them.
+    pub actions: Vec<Action>,
+    /// Whether the step is part of the violation.
+    pub is_relevant: bool,
+}
+
+/// One event of a [`Step`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Action {
+    /// The event, with the simulator's outcome.
+    pub frame: Frame,
+    /// The outcome on the real server, if the replay reached this event.
+    pub real: Option<RealOutcome>,
+}
+
+/// The outcome of an [`Action`] on a real server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RealOutcome {
+    /// The outcome.
+    pub outcome: OutcomeText,
+    /// Whether it agrees with the simulator's. The texts can differ in generated values.
+    pub matches: bool,
+}
+
+/// The overall result of replaying a [`Run`] on a real server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RealRun {
+    /// The name and version of the server, such as `PostgreSQL 18.1`.
+    pub server: String,
+    /// Whether the server reproduced the run.
+    pub is_confirmed: bool,
+    /// The result in a few words, such as `confirmed` or `differs at step 3`.
+    pub summary: String,
+}
+
+/// A violated property.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Finding {
+    /// The name of the property.
+    pub property: String,
+    /// A description of the violation, such as the rows that the invariant's query returned.
+    pub detail: String,
+    /// The invariant's query, if it has one.
+    pub sql: Option<String>,
+}
+
+impl Step {
+    /// Creates a step from the events between two states.
+    pub fn from_events(events: &[Event]) -> Step {
+        let action = |frame| Action { frame, real: None };
+        Step {
+            actions: Frame::from_events(events).into_iter().map(action).collect(),
+            is_relevant: false,
+        }
+    }
+}
+
+impl Run {
+    /// Creates the run of a counterexample, with one step per event.
+    pub fn from_violation(violation: &Violation) -> Run {
+        let events = violation.schedule.events.chunks(1).enumerate();
+        let steps = events.map(|(index, event)| Step {
+            is_relevant: violation.relevant_events.contains(&index),
+            ..Step::from_events(event)
+        });
+        Run {
+            description: crate::plans::describe(&violation.schedule.plans),
+            steps: steps.collect(),
+            trace: violation.trace.as_deref().cloned(),
+            violation: Some(Finding {
+                property: violation.property.clone(),
+                detail: violation.detail.clone(),
+                sql: None,
+            }),
+            output: violation.output.clone(),
+            ..Run::default()
+        }
+    }
+}
