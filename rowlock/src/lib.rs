@@ -1,8 +1,244 @@
-#![doc = include_str!("../../README.md")]
+//! Rowlock is a model checker for code that talks to a database.
+//!
+//! It runs your code against a simulated PostgreSQL, MySQL, MariaDB or SQLite, explores every
+//! interleaving of its statements, and checks your invariants in each state. A check is an ordinary
+//! `#[test]` that needs no database server. A failure prints a short counterexample, which the
+//! `rowlock` command can replay on a real server.
+//!
+//! # Setup
+//!
+//! ```toml
+//! [dev-dependencies]
+//! rowlock = { path = "../rowlock/rowlock", default-features = false, features = ["postgres"] }
+//!
+//! # Without optimization, a search is more than ten times slower. A single code generation unit
+//! # keeps the first build short.
+//! [profile.dev.package."*"]
+//! opt-level = 2
+//! codegen-units = 1
+//! ```
+//!
+//! | Feature | Default | Provides |
+//! | --- | --- | --- |
+//! | `postgres` | yes | The simulated PostgreSQL, and `Clients` |
+//! | `mysql` | yes | The simulated MySQL and MariaDB |
+//! | `sqlite` | yes | The simulated SQLite |
+//! | `live` | no | Sessions on real servers, through sqlx and Tokio |
+//!
+//! # A first test
+//!
+//! An [`Explorer`] takes a database, a setup script, the processes that run concurrently, and the
+//! properties to check. [`Clients::client`] adds a process that uses its own PostgreSQL driver,
+//! such as sqlx or tokio-postgres, so the code under test needs no change:
+//!
+//! ```
+//! use rowlock::{Clients, Explorer, Verify};
+//! use sqlx::PgPool;
+//!
+//! async fn deposit(pool: &PgPool) -> sqlx::Result<()> {
+//!     let read = sqlx::query_scalar::<_, i32>("SELECT balance FROM account WHERE id = 1");
+//!     let balance = read.fetch_one(pool).await?;
+//!     let write = sqlx::query("UPDATE account SET balance = $1 WHERE id = 1");
+//!     write.bind(balance + 10).execute(pool).await?;
+//!     Ok(())
+//! }
+//!
+//! Explorer::new(rowlock::postgres())
+//!     .setup("CREATE TABLE account (id int PRIMARY KEY, balance int);")
+//!     .setup("INSERT INTO account VALUES (1, 0);")
+//!     .client("teller", |url| async move { deposit(&PgPool::connect(&url).await?).await })
+//!     .count(2)
+//!     .at_end("no deposit is lost", "SELECT balance FROM account WHERE balance <> 20")
+//!     .assert_violated("no deposit is lost");
+//! ```
+//!
+//! Both tellers can read the balance before either writes it, so this example expects a violation.
+//! Your own test would call [`Verify::assert_holds`], which panics with the counterexample.
+//!
+//! # Properties
+//!
+//! | Method | Requirement |
+//! | --- | --- |
+//! | [`never`](Explorer::never) | The query returns no row in any committed state. |
+//! | [`at_end`](Explorer::at_end) | The query returns no row once all processes have finished. |
+//! | [`sometimes`](Explorer::sometimes) | The query returns a row in some state, which shows that the test reaches it. |
+//! | [`guarantee`](Explorer::guarantee) | A built-in [`Guarantee`], such as serializability or the absence of deadlocks. |
+//! | [`check_effects`](CheckEffects::check_effects) | A closure accepts the [side effects](#side-effects) so far. |
+//! | [`monitor`](Explorer::monitor) | A [`Monitor`], a state machine of your own, accepts every event. |
+//!
+//! A process that returns an error or panics is a violation too, so `assert!` works inside it.
+//!
+//! # The `Session` trait
+//!
+//! Code that is written against [`Session`] and [`Host`] runs on every simulator. The explorer also
+//! controls its sleeps, timeouts, tasks and cancellation. Add it with [`Explorer::process`]:
+//!
+//! ```
+//! use rowlock::{DbError, Explorer, Session, Verify};
+//!
+//! /// Claims one ready job.
+//! async fn claim(session: &mut impl Session) -> Result<(), DbError> {
+//!     let found = session.execute("SELECT id FROM job WHERE state = 'ready' LIMIT 1", &[]).await?;
+//!     let Some(id) = found.first("id").cloned() else { return Ok(()) };
+//!     let start = "UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1";
+//!     session.execute(start, &[id]).await?;
+//!     Ok(())
+//! }
+//!
+//! let violation = Explorer::new(rowlock::postgres())
+//!     .setup("CREATE TABLE job (id int PRIMARY KEY, state text, runs int);")
+//!     .setup("INSERT INTO job VALUES (1, 'ready', 0);")
+//!     .process("worker", |mut worker| async move { claim(&mut worker.session()).await })
+//!     .count(2)
+//!     .never("a job runs once", "SELECT id FROM job WHERE runs > 1")
+//!     .assert_violated("a job runs once");
+//! assert_eq!(violation.schedule.events.len(), 4);
+//! ```
+//!
+//! # Reading a failure
+//!
+//! With `assert_holds()` in a test named `no_job_runs_twice`, the previous example fails as
+//! follows. Each session has a column, and time runs downward.
+//!
+//! ```text
+//! violated: a job runs once  (postgres)
+//!          no_job_runs_twice
+//!          1 row: (1)
+//!
+//!       worker-1                                        worker-2
+//!    1  SELECT id FROM job WHERE state = 'ready' LIMI…
+//!       → 1 row (1)
+//!    2                                                  SELECT id FROM job WHERE state = 'ready' LIMI…
+//!                                                       → 1 row (1)
+//! ●  3                                                  UPDATE job SET … WHERE id = $1
+//!                                                       → 1 affected
+//! ●  4  UPDATE job SET … WHERE id = $1
+//!       → 1 affected
+//!
+//!   1, 2  SELECT id FROM job WHERE state = 'ready' LIMIT 1
+//!   3, 4  UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1
+//!         arguments: 1
+//!
+//! ● changed rows
+//! ```
+//!
+//! The message ends with two commands. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule
+//! alone, for example in a debugger. The other, `rowlock replay`, runs the same statements on a
+//! real server. The message also names an HTML report that shows the rows and locks at each step.
+//!
+//! # Side effects
+//!
+//! **Do not count side effects in a shared variable**, such as an `Arc<Mutex<_>>` or a mock. The
+//! explorer does not run your code once per interleaving. It records what a process does after each
+//! sequence of results, reuses the recording in every interleaving and for identical processes, and
+//! reruns the code from the start when it needs to extend it. A shared counter therefore counts
+//! those runs, and says nothing about any one interleaving.
+//!
+//! Instead, call [`Effect::record`] where the code would send an email, call a service or write to
+//! a cache, typically from the test double of that service. The closures of [`CheckEffects`]
+//! receive the effects of one interleaving, in order:
+//!
+//! ```
+//! use rowlock::{CheckEffects, DbError, Effect, Explorer, Session, Verify, Worker};
+//!
+//! async fn send_receipt(mut worker: Worker) -> Result<(), DbError> {
+//!     let mut session = worker.session();
+//!     let mark = "UPDATE receipt SET sent = true WHERE NOT sent RETURNING id";
+//!     for row in &session.execute(mark, &[]).await?.rows {
+//!         Effect::record(&worker.host, "email", row).await;
+//!     }
+//!     Ok(())
+//! }
+//!
+//! let mailers = || {
+//!     Explorer::new(rowlock::postgres())
+//!         .setup("CREATE TABLE receipt (id int PRIMARY KEY, sent boolean);")
+//!         .setup("INSERT INTO receipt VALUES (1, false);")
+//!         .process("mailer", send_receipt)
+//!         .count(2)
+//!         .check_effects("at most one email", |emails| emails.len() <= 1)
+//!         .check_effects_at_end("the email is sent", |emails| !emails.is_empty())
+//! };
+//! mailers().assert_holds();
+//!
+//! // If a process crashes between the update and the email, the email is lost.
+//! let one_crash = rowlock::Bounds { crashes: 1, ..Default::default() };
+//! mailers().bounds(one_crash).assert_violated("the email is sent");
+//! ```
+//!
+//! A process added with `client` has no [`Host`]. Let its test double insert a row into a table of
+//! effects, on a separate connection so that a rollback does not undo it, and check that table with
+//! `never` or `at_end`. Memory that belongs to one run of one process, such as a local variable,
+//! needs no special treatment.
+//!
+//! # Faults and time
+//!
+//! By default, nothing fails, and time passes only when a process sleeps. [`Bounds`] sets how many
+//! crashes, terminated sessions, lost connections, cancellations and clock advances each run may
+//! contain. The explorer tries them at every point:
+//!
+//! ```
+//! use rowlock::{Bounds, DbError, Explorer, Session, Verify, Worker};
+//!
+//! /// Leases the job for 30 seconds and finishes it, without checking that the lease is still valid.
+//! async fn work(mut worker: Worker) -> Result<(), DbError> {
+//!     let mut session = worker.session();
+//!     let lease = "UPDATE job SET lease = now() + interval '30 seconds'
+//!                  WHERE runs = 0 AND (lease IS NULL OR lease < now())";
+//!     if session.execute(lease, &[]).await?.affected == 1 {
+//!         session.execute("UPDATE job SET runs = runs + 1", &[]).await?;
+//!     }
+//!     Ok(())
+//! }
+//!
+//! Explorer::new(rowlock::postgres())
+//!     .setup("CREATE TABLE job (lease timestamptz, runs int); INSERT INTO job VALUES (NULL, 0)")
+//!     .process("worker", work)
+//!     .count(2)
+//!     .bounds(Bounds { clock: 2, ..Bounds::default() })
+//!     .never("a job runs once", "SELECT runs FROM job WHERE runs > 1")
+//!     .assert_violated("a job runs once");
+//! ```
+//!
+//! # Running in production
+//!
+//! With the `live` feature, the same `Session` code runs on a real connection, and no simulator
+//! needs to be compiled:
+//!
+//! ```no_run
+//! # #[cfg(feature = "live")]
+//! # mod example {
+//! use rowlock::live::{LiveHost, PostgresTarget};
+//! use rowlock::{Host, Session};
+//!
+//! async fn work(url: &str) -> Result<(), Box<dyn std::error::Error>> {
+//!     let host = LiveHost::new("worker", PostgresTarget::from_url(url)?);
+//!     let mut session = host.connect().await?;
+//!     session.execute("SELECT 1", &[]).await?; // or claim(&mut session)
+//!     Ok(())
+//! }
+//! # }
+//! ```
+//!
+//! The module [`claims`] has job queues, advisory-lock guards and transaction retries that are
+//! written and checked in this way.
+//!
+//! # Limitations
+//!
+//! - A [`Verdict`] applies only within its [`Scope`]: these processes, these rows and these bounds.
+//!   A search that reaches one of its [`Limits`], uses SQL that is not modeled, or finds no
+//!   conflict between processes is inconclusive, and `assert_holds` fails.
+//! - The code under test must be deterministic, and processes may share nothing but the database.
+//!   Nondeterminism, such as iterating over a `HashMap`, is reported when it is detected.
+//! - A `process` may await only its sessions, its host and its own tasks. A `client` may await
+//!   anything, but its timers and threads are not explored.
+//! - The number of states grows exponentially. Start with two processes and two rows.
+//!   [`Explorer::random`] samples interleavings when an exhaustive search is too large.
 
 #[cfg(feature = "postgres")]
 mod client;
 mod database;
+mod effects;
 mod plans;
 pub mod run;
 mod verify;
@@ -15,6 +251,7 @@ pub use database::sqlite;
 pub use database::{mariadb, mariadb_version, mysql};
 #[cfg(feature = "postgres")]
 pub use database::{pooled_postgres, postgres, postgres_version};
+pub use effects::{CheckEffects, Effect};
 pub use rowlock_engine::database::{BoxedEngine, Engine, Response};
 pub use rowlock_explorer::runtime::{SimHost, SimSession, SimTask};
 pub use rowlock_explorer::{
@@ -105,3 +342,8 @@ pub mod internals {
     #[cfg(feature = "postgres")]
     pub use rowlock_wire as wire;
 }
+
+/// Runs the examples in the README, which has a different path in the repository and in a package.
+#[cfg(doctest)]
+#[doc = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/", env!("CARGO_PKG_README")))]
+struct Readme;

@@ -1,7 +1,8 @@
-//! Tests the library as a user would use it: the README example, its failure message, the replay
-//! of the schedule that the failure writes, and the reports of code that never ran.
+//! Tests the library as a user would use it: the documented example, its failure message, the
+//! replay of the schedule that the failure writes, and the reports of code that never ran.
 
 mod clients;
+mod effects;
 
 use std::ops::ControlFlow;
 use std::panic::catch_unwind;
@@ -11,9 +12,9 @@ use std::time::Duration;
 use rowlock::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock::{Bounds, DbError, Explorer, Host, Session, Verify};
 
-const README: &str = include_str!("../../../README.md");
+const FRONT_PAGE: &str = include_str!("../../src/lib.rs");
 
-/// The example from the README.
+/// The example from the crate's documentation.
 async fn claim(session: &mut impl Session) -> Result<(), DbError> {
     let found = session
         .execute("SELECT id FROM job WHERE state = 'ready' LIMIT 1", &[])
@@ -69,25 +70,22 @@ fn panic_text(run: impl FnOnce() + std::panic::UnwindSafe) -> String {
     *text
 }
 
-/// The failure message matches the one in the README.
+/// The failure message matches the one in the crate's documentation.
 #[test]
 fn no_job_runs_twice() {
     let text = panic_text(|| {
         broken().assert_holds();
     });
-    let documented = README
-        .split("```text\n")
-        .nth(1)
-        .and_then(|rest| rest.split("```").next())
-        .expect("the README shows a failure");
-    // The path of the schedule file depends on the machine.
+    let documented: Vec<_> = FRONT_PAGE
+        .lines()
+        .map(|line| line.strip_prefix("//! ").unwrap_or_default())
+        .skip_while(|line| *line != "```text")
+        .skip(1)
+        .take_while(|line| *line != "```")
+        .collect();
+    // The paths that follow the timeline depend on the machine.
     let timeline = text.split("replay it:").next().unwrap_or_default().trim();
-    let readme_timeline = documented
-        .split("replay it:")
-        .next()
-        .unwrap_or_default()
-        .trim();
-    assert_eq!(timeline, readme_timeline, "the failure is:\n{text}");
+    assert_eq!(timeline, documented.join("\n"), "the failure is:\n{text}");
     let file = text
         .split("ROWLOCK_REPLAY=")
         .nth(1)

@@ -1,9 +1,9 @@
-//! Checks the crate graph, the size of source files, and the vocabulary.
+//! Checks the crate graph, the packages, the size of source files, and the vocabulary.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::{files, read, report, with_extension};
+use crate::{files, read, report, root, with_extension};
 
 /// The workspace crates that each crate may depend on outside its tests, without the `rowlock-`
 /// prefix. ARCHITECTURE.md describes the layers.
@@ -86,6 +86,29 @@ fn crates_depend_only_on_lower_layers() {
                     "{}: may not depend on {dependency}",
                     file.display()
                 ));
+            }
+        }
+    }
+    report(&problems);
+}
+
+/// A package contains only its `src` directory, its README and the licenses.
+#[test]
+fn packaged_sources_include_only_packaged_files() {
+    let mut problems = Vec::new();
+    for file in with_extension("rs") {
+        let Some(sources) = file.ancestors().find(|path| path.ends_with("src")) else {
+            continue;
+        };
+        let sources = root().join(sources).canonicalize().unwrap();
+        let text = read(&file);
+        let macros = ["include_str!(", "include_bytes!("];
+        let arguments = macros.iter().flat_map(|name| text.split(name).skip(1));
+        for path in arguments.filter_map(|a| a.trim_start().strip_prefix('"')?.split('"').next()) {
+            let included = root().join(&file).with_file_name(path).canonicalize();
+            let readme = sources.with_file_name("README.md");
+            if !included.is_ok_and(|path| path.starts_with(&sources) || path == readme) {
+                problems.push(format!("{}: {path} is not in the package", file.display()));
             }
         }
     }
