@@ -385,6 +385,18 @@ pub trait Audit {
 
     /// Describes the current rows, transactions and locks, for a report. The call has no effect on
     /// the state, its fingerprint or any footprint.
+    ///
+    /// Call [`Configure::enable_system_views`] before the statements of interest. Otherwise
+    /// PostgreSQL omits what can never block a session: locks on indexes and on new relations, and
+    /// the `xmax` of transactions that have ended.
+    ///
+    /// * A dead version is listed only while a snapshot or a lock needs it, as if `VACUUM` or the
+    ///   purge ran continuously. A rollback removes its versions at once.
+    /// * Temporary tables are not listed.
+    /// * PostgreSQL's `virtualxid` locks are listed only while a session waits for them.
+    /// * InnoDB's lock on an uncommitted record has the kind `IMPLICIT` until a conflict makes it
+    ///   explicit. Its transaction IDs count the writing transactions from 1.
+    /// * A lock on an idle server connection of the pooler belongs to no session.
     fn inspect(&mut self) -> ServerState;
 }
 

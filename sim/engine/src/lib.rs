@@ -7,6 +7,7 @@
 //! * [`uncommitted`] tracks whether a statement observes uncommitted state.
 //! * [`preemption`] decides where a statement pauses.
 //! * [`trace`] records the rows that statements read and write.
+//! * [`inspection`] helps to describe a server's rows and locks for reports.
 //! * [`server_ids`] defines the ranges of server-assigned identifiers and random values.
 //! * [`setting`] classifies the settings that a server accepts.
 //! * [`hash`] implements the SQL hash functions whose exact values programs rely on.
@@ -20,6 +21,7 @@ pub mod calendar;
 pub mod clock;
 pub mod database;
 pub mod hash;
+pub mod inspection;
 pub mod json;
 pub mod like;
 pub mod pooler;

@@ -14,6 +14,7 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
@@ -25,6 +26,7 @@ use crate::database::{
     Plans, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult,
     Wait,
 };
+use crate::inspection::{rename_sessions, wait_edges};
 use crate::protocol::Protocol;
 use crate::trace::{TraceEvent, Tracer, VolatileInputs};
 
@@ -629,8 +631,11 @@ impl<D: Poolable> Audit for Pooler<D> {
         self.db.has_clock_stopped()
     }
 
-    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
-        rowlock_model::inspection::ServerState::default()
+    fn inspect(&mut self) -> ServerState {
+        let mut state = self.db.inspect();
+        rename_sessions(&mut state, |inner| self.client_session(inner));
+        state.waits = wait_edges(&self.waits(), &state.locks);
+        state
     }
 }
 

@@ -8,6 +8,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_model::inspection::LockEntry;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
 
@@ -181,6 +182,8 @@ pub enum TraceLevel {
 pub struct Tracer {
     level: TraceLevel,
     events: Vec<(SessionId, TraceEvent)>,
+    /// The locks that existed when transactions ended, if they are being recorded.
+    locks: Option<Vec<LockEntry>>,
 }
 
 impl Tracer {
@@ -212,6 +215,30 @@ impl Tracer {
     pub fn push(&mut self, session: SessionId, event: TraceEvent) {
         if self.level != TraceLevel::Off {
             self.events.push((session, event));
+        }
+    }
+
+    /// Starts recording the locks of all sessions just before each commit. This reveals the locks of
+    /// a statement that commits by itself, which are gone when it returns.
+    pub fn begin_locks(&mut self) {
+        self.locks = Some(Vec::new());
+    }
+
+    /// Stops recording locks and returns them. A lock may be listed more than once.
+    pub fn end_locks(&mut self) -> Vec<LockEntry> {
+        self.locks.take().unwrap_or_default()
+    }
+
+    /// Returns whether locks are being recorded.
+    #[inline]
+    pub fn traces_locks(&self) -> bool {
+        self.locks.is_some()
+    }
+
+    /// Records locks if [`traces_locks`](Self::traces_locks) is true.
+    pub fn push_locks(&mut self, locks: Vec<LockEntry>) {
+        if let Some(recorded) = &mut self.locks {
+            recorded.extend(locks);
         }
     }
 }

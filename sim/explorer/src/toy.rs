@@ -21,8 +21,10 @@ use rowlock_engine::database::{
     Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
 };
+use rowlock_engine::inspection::wait_edges;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::inspection::{LockEntry, ServerState};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
@@ -654,8 +656,27 @@ impl Audit for Toy {
         false
     }
 
-    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
-        rowlock_model::inspection::ServerState::default()
+    fn inspect(&mut self) -> ServerState {
+        let entry = |session: u8, row: usize, is_granted| LockEntry {
+            session: Some(SessionId(session)),
+            kind: "row".to_owned(),
+            object: format!("row {row}"),
+            mode: "exclusive".to_owned(),
+            is_granted,
+            range: None,
+        };
+        let mut locks = Vec::new();
+        for (row, job) in self.jobs.iter().enumerate() {
+            locks.extend(job.lock.checked_sub(1).map(|s| entry(s, row, true)));
+            let clients = self.clients.iter().zip(0u8..);
+            let waiters = clients.filter(|(client, _)| usize::from(client.waits_for) == row + 1);
+            locks.extend(waiters.map(|(_, session)| entry(session, row, false)));
+        }
+        ServerState {
+            waits: wait_edges(&self.waits(), &locks),
+            locks,
+            ..ServerState::default()
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PointKind, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
@@ -879,8 +880,8 @@ impl Audit for MySql {
         false
     }
 
-    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
-        rowlock_model::inspection::ServerState::default()
+    fn inspect(&mut self) -> ServerState {
+        self.server_state()
     }
 }
 

@@ -15,6 +15,7 @@
 //! | [`lock`] | Record and table locks: modes, kinds and conflict rules |
 //! | [`storage`] | Table layouts, index records and their versions, scans and writes |
 //! | `audit` | Introspection of open transactions, held resources and tables |
+//! | `inspect` | Row versions, index records and locks in the form that reports show |
 //! | [`errors`] | Errors with the servers' codes and messages |
 
 mod audit;
@@ -22,6 +23,7 @@ mod database;
 pub mod errors;
 pub mod exec;
 pub mod flavor;
+mod inspect;
 pub mod lock;
 pub mod optimizer;
 pub mod session;

@@ -14,12 +14,14 @@
 //! | `lock` | Heavyweight locks: tags, modes, holders and wait queues |
 //! | `storage` | Heap tables, indexes, tuple versions and the catalog |
 //! | `audit` | Introspection of open transactions, held resources and tables |
+//! | `inspect` | Row versions and locks in the form that reports show |
 //! | `errors` | Errors with the server's codes and messages |
 
 mod audit;
 mod database;
 mod errors;
 mod exec;
+mod inspect;
 mod lock;
 mod optimizer;
 mod session;

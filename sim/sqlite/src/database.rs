@@ -9,6 +9,7 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
@@ -503,8 +504,8 @@ impl Audit for Sqlite {
         false
     }
 
-    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
-        rowlock_model::inspection::ServerState::default()
+    fn inspect(&mut self) -> ServerState {
+        self.server_state()
     }
 }
 

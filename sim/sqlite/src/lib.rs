@@ -4,7 +4,7 @@
 //!
 //! | Modules | Responsibility |
 //! | --- | --- |
-//! | `database`, `audit` | The interface to the explorer |
+//! | `database`, `audit`, `inspect` | The interface to the explorer |
 //! | `object`, `image`, `session` | The state: the file, its contents and the connections |
 //! | `lock`, `wal`, `transaction` | File locks, the write-ahead log, transactions and savepoints |
 //! | `statement`, `optimizer`, `exec` | Running a statement and choosing its access paths |
@@ -22,6 +22,7 @@ mod exec;
 mod footprint;
 mod foreign_key;
 mod image;
+mod inspect;
 mod lock;
 mod object;
 mod optimizer;

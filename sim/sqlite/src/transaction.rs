@@ -193,6 +193,7 @@ impl Sqlite {
         if held != Lock::None {
             self.record_release(session, held >= Lock::Reserved);
         }
+        self.trace_locks();
         self.session_mut(session).release();
     }
 

@@ -24,6 +24,7 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
@@ -294,8 +295,8 @@ impl Audit for Memoized {
         self.0.borrow().db.has_clock_stopped()
     }
 
-    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
-        rowlock_model::inspection::ServerState::default()
+    fn inspect(&mut self) -> ServerState {
+        self.0.get_mut().catch_up().inspect()
     }
 }
 

@@ -13,7 +13,8 @@ use crate::storage::key::{Key, Pos};
 use crate::storage::layout::TableLayout;
 use crate::storage::store::Store;
 
-fn queue_position() -> Pos {
+/// Returns the position in the clustered index under which the lock's queue is stored.
+pub(crate) fn queue_position() -> Pos {
     Pos::Record(Key([].into()))
 }
 

@@ -269,6 +269,7 @@ impl Store {
     /// Releases the session's metadata locks. Those from `LOCK TABLES` are kept unless
     /// `explicit_too` is set.
     pub fn release_metadata(&mut self, session: SessionId, explicit_too: bool) {
+        self.trace_locks();
         let should_release = |l: &MdlLock| l.owner == session && (explicit_too || !l.explicit);
         let queues = &self.metadata().queues;
         let tables = queues

@@ -5,7 +5,7 @@
 //! other transactions. The supremum pseudo-record has only a gap.
 
 mod acquire;
-mod auto_inc;
+pub(crate) mod auto_inc;
 mod deadlock;
 pub(crate) mod global_read;
 pub(crate) mod mdl;
@@ -84,7 +84,7 @@ pub fn must_wait(mode: Mode, kind: LockKind, supremum: bool, other: &RecordLock)
 
 impl RecordLock {
     /// Returns whether this lock is granted and already satisfies the request.
-    pub(super) fn covers(&self, mode: Mode, kind: LockKind, supremum: bool) -> bool {
+    pub(crate) fn covers(&self, mode: Mode, kind: LockKind, supremum: bool) -> bool {
         !self.waiting
             && self.kind != LockKind::InsertIntention
             && self.mode >= mode

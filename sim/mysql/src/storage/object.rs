@@ -80,6 +80,8 @@ pub enum Key {
 pub struct Counters {
     /// The last commit number.
     pub commit: u64,
+    /// The last transaction ID assigned.
+    pub trx: u32,
     /// The last table ID assigned.
     pub table: u32,
     /// The last index ID assigned.

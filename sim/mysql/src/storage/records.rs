@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
+use std::num::NonZeroU32;
 use std::ops::Bound;
 
 use rowlock_engine::world::Digest;
@@ -30,6 +31,9 @@ pub struct Version {
     pub deleted: bool,
     /// The transaction that wrote this version.
     pub writer: Writer,
+    /// Its ID (`DB_TRX_ID`), which only reports use. `None` in a secondary index and in a row that
+    /// DDL copied.
+    pub trx_id: Option<NonZeroU32>,
 }
 
 /// An index record. Only clustered index records have older versions.

@@ -176,6 +176,7 @@ impl Store {
             row: row.clone(),
             deleted: false,
             writer: Writer::Active(session),
+            trx_id: self.ensure_trx_id(session),
         };
         self.record_newest_read(index.id, &record_pos);
         if self.record(index.id, &key).is_some() {
@@ -280,6 +281,7 @@ impl Store {
                 row: layout.index_values(index, row).into(),
                 deleted: false,
                 writer: Writer::Active(session),
+                trx_id: None,
             },
             older: Vec::new(),
             row_key: Some(layout.key(layout.clustered(), row)),
@@ -455,6 +457,7 @@ impl Store {
             },
             deleted: key_changes,
             writer: Writer::Active(session),
+            trx_id: self.ensure_trx_id(session),
         };
         self.push_version(session, layout, &key, version);
         Ok(())
@@ -560,6 +563,7 @@ impl Store {
             row: old.clone(),
             deleted: true,
             writer: Writer::Active(session),
+            trx_id: self.ensure_trx_id(session),
         };
         self.push_version(session, layout, &key, version);
         Ok(())

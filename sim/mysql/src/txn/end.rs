@@ -1,5 +1,7 @@
 //! Commit, rollback and rollback to a savepoint, read view lifetime, and the purge of old versions.
 
+use std::num::NonZeroU32;
+
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
@@ -20,6 +22,17 @@ impl Store {
             trx.joined = true;
             trx.level = level;
         }
+    }
+
+    /// Returns the ID of the session's transaction, assigning one if necessary.
+    pub(crate) fn ensure_trx_id(&mut self, session: SessionId) -> Option<NonZeroU32> {
+        if self.trx(session).id.is_none() {
+            let counters = self.world.counters_mut();
+            counters.trx = counters.trx.wrapping_add(1);
+            let id = NonZeroU32::new(counters.trx);
+            self.trx_mut(session).id = id;
+        }
+        self.trx(session).id
     }
 
     /// Opens the transaction's read view if it has none, and returns it.
@@ -63,6 +76,7 @@ impl Store {
 
     /// Commits the transaction: makes its changes visible and releases its locks.
     pub fn commit(&mut self, session: SessionId) {
+        self.trace_locks();
         let undo = std::mem::take(&mut self.trx_mut(session).undo);
         if undo.is_empty() {
             self.world.trace.push(session, TraceEvent::Committed(None));
@@ -117,6 +131,7 @@ impl Store {
         self.close_view(session);
         let trx = self.trx_mut(session);
         trx.joined = false;
+        trx.id = None;
         trx.handles_duplicates = false;
         trx.has_checked_duplicate = false;
     }

@@ -1,6 +1,7 @@
 //! InnoDB transactions: their read view, locks and undo log.
 
 use std::hash::Hash;
+use std::num::NonZeroU32;
 
 use rowlock_engine::world::Digest;
 use rowlock_model::Isolation;
@@ -57,6 +58,8 @@ pub struct Trx {
     pub session: SessionId,
     /// Whether InnoDB has joined, that is, the transaction has read or locked something.
     pub joined: bool,
+    /// The ID, assigned at the first write. Only reports use it, so it is not hashed.
+    pub id: Option<NonZeroU32>,
     /// The isolation level.
     pub level: Isolation,
     /// The last commit number that the read view sees, if one is open.
@@ -92,6 +95,7 @@ impl Trx {
         Trx {
             session,
             joined: false,
+            id: None,
             level: Isolation::RepeatableRead,
             view: None,
             keeps_view: false,

@@ -557,6 +557,7 @@ impl MySql {
                 },
                 deleted: false,
                 writer: Writer::Committed(number),
+                trx_id: None,
             },
             older: Vec::new(),
             row_key: (!clustered).then(|| layout.key(layout.clustered(), row)),

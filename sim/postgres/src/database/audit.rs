@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use rowlock_engine::database::{Audit, StatementId, query_committed};
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::inspection::ServerState;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 
@@ -61,7 +62,7 @@ impl Audit for Postgres {
         self.store.has_clock_stopped
     }
 
-    fn inspect(&mut self) -> rowlock_model::inspection::ServerState {
-        rowlock_model::inspection::ServerState::default()
+    fn inspect(&mut self) -> ServerState {
+        self.server_state()
     }
 }

@@ -432,6 +432,7 @@ impl Store {
             heap: self.heap_slot(rel),
             position,
             root: position,
+            origin: prev.map_or(position, |old| self.version(old).origin),
             row_digest: OnceCell::new(),
             size,
             row,

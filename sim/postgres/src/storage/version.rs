@@ -103,6 +103,8 @@ pub struct Version {
     /// The position of the first version of its HOT chain, a chain of updates that changed no
     /// indexed column. Index scans find the row at this position.
     pub root: u64,
+    /// The position of the row's first version, which identifies the row in reports. Not canonical.
+    pub origin: u64,
     /// The stored columns.
     pub row: Row,
     /// The digest of `row` and the contribution of its timestamps. Computed lazily, because many
@@ -354,6 +356,14 @@ impl Store {
         match self.world.read(version) {
             Object::Version(version) => version,
             other => other.panic_wrong_kind("a version"),
+        }
+    }
+
+    /// Returns a version of `table` that a lock refers to, unless it has been removed since.
+    pub(crate) fn existing_version(&self, table: RelId, id: VersionId) -> Option<&Version> {
+        match self.world.is_present(id).then(|| self.world.read(id)) {
+            Some(Object::Version(version)) if version.table == table => Some(version),
+            _ => None,
         }
     }
 

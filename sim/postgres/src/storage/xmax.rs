@@ -27,7 +27,7 @@ pub enum MultiXactStatus {
 }
 
 impl MultiXactStatus {
-    fn from_hold(hold: Hold) -> MultiXactStatus {
+    pub(crate) fn from_hold(hold: Hold) -> MultiXactStatus {
         match hold {
             Hold::Lock(strength) => MultiXactStatus::Lock(strength),
             Hold::Update(RowLock::Update, _) | Hold::Delete(_) | Hold::Move(_) => {
@@ -62,7 +62,7 @@ impl MultiXactStatus {
 
     /// Returns the mode name that `pgrowlocks` shows. A shared lock is prefixed with `For` if a
     /// single transaction holds it, and always since PostgreSQL 17.
-    fn name(self, single: bool, version: PostgresVersion) -> &'static str {
+    pub(crate) fn name(self, single: bool, version: PostgresVersion) -> &'static str {
         match (self, single || version >= PostgresVersion::V17) {
             (MultiXactStatus::Lock(RowLock::KeyShare), true) => "For Key Share",
             (MultiXactStatus::Lock(RowLock::KeyShare), false) => "Key Share",
@@ -94,7 +94,7 @@ impl Xmax {
         }
     }
 
-    fn members(&self) -> Vec<(Xid, MultiXactStatus)> {
+    pub(crate) fn members(&self) -> Vec<(Xid, MultiXactStatus)> {
         match self {
             Xmax::Single(xid, status) => vec![(*xid, *status)],
             Xmax::Multi(_, members) => members.clone(),

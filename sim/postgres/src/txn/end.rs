@@ -17,9 +17,16 @@ pub fn pid(session: SessionId) -> i64 {
     server_ids::POSTGRES_PROCESS.start + i64::from(session.0)
 }
 
+/// Returns the virtual transaction ID. On a real server its second part counts the session's
+/// transactions. Here it is always 1, so that states can repeat.
+pub(crate) fn virtual_xid(session: SessionId) -> String {
+    format!("{}/1", u32::from(session.0) + 3)
+}
+
 impl Store {
     /// Commits the open transaction of a session.
     pub(crate) fn commit_block(&mut self, session: SessionId) {
+        self.trace_locks();
         self.record_start_time_dependency(session);
         self.commit_temporary(session);
         self.commit_catalog(session);

@@ -6,8 +6,8 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use rowlock_model::Value;
 use rowlock_model::value::civil;
+use rowlock_model::{Dialect, Value};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::{FromPrimitive, ToPrimitive};
 
@@ -256,6 +256,17 @@ pub fn mysql_text(value: &Value) -> Arc<str> {
         Value::Time(t) => temporal::time_text(*t, 0).into(),
         other => other.to_string().into(),
     }
+}
+
+/// Formats a stored value for a report, or returns `None` for NULL. A binary string is written as a
+/// hexadecimal literal.
+pub fn display_text(value: &Value, dialect: Dialect) -> Option<String> {
+    Some(match value {
+        Value::Null => return None,
+        Value::Bytes(bytes) => format!("x'{}'", hex::encode_upper(bytes)),
+        _ if dialect == Dialect::Sqlite => sqlite_text(value).to_string(),
+        _ => mysql_text(value).to_string(),
+    })
 }
 
 /// Applies a SQLite type affinity to a value, as happens when it is stored or compared.

@@ -5,6 +5,7 @@ use rowlock_model::schedule::SessionId;
 
 use super::DATABASE_OID;
 use crate::lock::{is_shared, mode_name};
+use crate::txn::end::virtual_xid;
 use crate::txn::two_phase::is_dummy_session;
 use crate::{AdvisoryKey, HeldLock, ReadLock, Store, Tag, pid};
 
@@ -42,7 +43,7 @@ fn heavyweight_lock_row(store: &Store, lock: &HeldLock) -> Value {
             "transactionid"
         }
         Tag::Virtual(session) => {
-            row[5] = virtual_xid(session);
+            row[5] = Value::text(virtual_xid(session));
             "virtualxid"
         }
         Tag::Advisory(key) => {
@@ -57,7 +58,7 @@ fn heavyweight_lock_row(store: &Store, lock: &HeldLock) -> Value {
             "advisory"
         }
     });
-    row[10] = virtual_xid(store.originating_session(lock.session));
+    row[10] = Value::text(virtual_xid(store.originating_session(lock.session)));
     row[11] = pid_value(lock.session, is_dummy_session(lock.session));
     row[12] = Value::text(mode_name(lock.mode));
     row[13] = Value::Bool(lock.granted);
@@ -81,7 +82,7 @@ fn predicate_lock_row(lock: &ReadLock) -> Value {
     row[2] = int(lock.relation.0);
     row[3] = lock.page.map_or(Value::Null, int);
     row[4] = lock.item.map_or(Value::Null, int);
-    row[10] = virtual_xid(lock.session);
+    row[10] = Value::text(virtual_xid(lock.session));
     row[11] = pid_value(lock.session, lock.is_prepared);
     row[12] = Value::text("SIReadLock");
     row[13] = Value::Bool(true);
@@ -95,10 +96,4 @@ fn pid_value(session: SessionId, is_prepared: bool) -> Value {
         true => Value::Null,
         false => Value::Int(pid(session)),
     }
-}
-
-/// Returns the virtual transaction ID. On a real server its second part counts the session's
-/// transactions. Here it is always 1, so that states can repeat.
-fn virtual_xid(session: SessionId) -> Value {
-    Value::text(format!("{}/1", u32::from(session.0) + 3))
 }

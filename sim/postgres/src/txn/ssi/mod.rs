@@ -385,10 +385,10 @@ impl Store {
                 let (page, item) = match target {
                     Target::Relation(_) => (None, None),
                     Target::Page(rel, page) => (Some(self.page_number(*rel, *page)), None),
-                    Target::Tuple(_, version) => {
-                        let (page, item) = self.ctid(*version);
-                        (Some(page), Some(item))
-                    }
+                    Target::Tuple(table, id) => match self.existing_version(*table, *id) {
+                        Some(version) => (Some(version.ctid.0), Some(version.ctid.1)),
+                        None => continue,
+                    },
                 };
                 locks.push(ReadLock {
                     session: xact.origin_session,
