@@ -7,10 +7,12 @@
 //! * [`terminal`]: exploration results for people.
 //! * [`json`]: the same results as deterministic JSON lines.
 //! * [`html`]: the same results as a web page with a step player.
+//! * [`explain`]: why a run violates its property, in a few sentences.
 //! * [`plans`]: the findings under alternative query plans.
 //! * [`diagnose`]: rustc-style errors that point into a file.
 
 pub mod diagnose;
+pub mod explain;
 pub mod frame;
 pub mod html;
 pub mod json;

@@ -1,21 +1,77 @@
 //! Renders a [`Report`] as one self-contained HTML page.
+//!
+//! The page contains the markup of every step of every run. An element that belongs to some steps
+//! only lists them in its `data-at` attribute, and `player.js` does little more than show and hide
+//! these elements. Without JavaScript, the page shows the last step of each run.
 
+mod graph;
+mod index;
 mod input;
+mod layers;
+mod locks;
+mod overview;
+mod player;
+mod run;
+mod tables;
+mod text;
+mod timeline;
 
-use maud::{DOCTYPE, html};
+use base64::Engine;
+use maud::{DOCTYPE, PreEscaped, html};
+use sha2::{Digest, Sha256};
 
 pub use input::{Action, Case, Finding, RealOutcome, RealRun, Report, Run, RunKind, Status, Step};
 
+const STYLE: &str = include_str!("report.css");
+const SCRIPT: &str = include_str!("player.js");
+
 /// Renders the report. The page loads no other resource, and all text from the input is escaped.
 pub fn render(report: &Report) -> String {
+    let policy = format!(
+        "default-src 'none'; style-src '{}'; script-src '{}'; img-src data:; base-uri 'none'; \
+         form-action 'none'",
+        policy_hash(STYLE),
+        policy_hash(SCRIPT),
+    );
+    let runs = (report.cases.iter()).flat_map(|case| case.runs.iter().map(move |run| (case, run)));
     let page = html! {
         (DOCTYPE)
-        title { "Rowlock report" }
-        ul {
-            @for case in &report.cases {
-                li { (case.file) ": " (case.verdict) }
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta http-equiv="Content-Security-Policy" content=(policy);
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { "Rowlock report" }
+                // Keeps the browser from requesting an icon when the page is served over HTTP.
+                link rel="icon" href="data:,";
+                style { (PreEscaped(STYLE)) }
+            }
+            body {
+                header.bar {
+                    span.brand {
+                        svg viewBox="0 0 20 20" aria-hidden="true" {
+                            path d="M6 9V6a4 4 0 0 1 8 0v3M3 9h14v9H3zM3 13.5h14" {}
+                        }
+                        "Rowlock"
+                    }
+                    a href="#cases" { "All cases (" (report.cases.len()) ")" }
+                    button #theme type="button" { "Switch theme" }
+                }
+                main {
+                    (overview::render(report))
+                    @for (number, (case, run)) in (1..).zip(runs) {
+                        (run::render(case, run, number))
+                    }
+                }
+                script { (PreEscaped(SCRIPT)) }
             }
         }
     };
     page.into_string()
+}
+
+/// Returns the Content Security Policy source that permits exactly this inline script or style.
+fn policy_hash(text: &str) -> String {
+    let digest = base64::engine::general_purpose::STANDARD.encode(Sha256::digest(text));
+    format!("sha256-{digest}")
 }

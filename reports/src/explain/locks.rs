@@ -1,0 +1,264 @@
+//! Describes who holds which lock and who waits for whom.
+//!
+//! The rules of PostgreSQL's row lock queue are from `src/backend/access/heap/README.tuplock`.
+
+use std::collections::VecDeque;
+
+use rowlock_model::inspection::{IndexRange, LockEntry, ServerState, Trace, WaitEdge};
+use rowlock_model::schedule::SessionId;
+
+use super::label;
+use super::sentence::{Phrase, Piece, code, list, phrase, session};
+
+/// Returns whether a lock is one that nearly every transaction or statement takes.
+pub(crate) fn is_routine(lock: &LockEntry) -> bool {
+    let weak_modes: &[&str] = match lock.kind.as_str() {
+        "virtualxid" | "transactionid" => &["ExclusiveLock"],
+        "relation" => &["AccessShareLock", "RowShareLock", "RowExclusiveLock"],
+        "TABLE" => &["IS", "IX"],
+        "METADATA" => &["SHARED_READ", "SHARED_WRITE", "INTENTION_EXCLUSIVE"],
+        _ => &[],
+    };
+    lock.is_granted && weak_modes.contains(&lock.mode.as_str())
+}
+
+/// Returns the edges of a cycle in the wait-for graph in order, or none if it has no cycle.
+pub(crate) fn wait_cycle(waits: &[WaitEdge]) -> Vec<&WaitEdge> {
+    for first in waits {
+        let mut paths = VecDeque::from([vec![first]]);
+        let mut reached = vec![first.blocker];
+        while let Some(path) = paths.pop_front() {
+            let end = path[path.len() - 1].blocker;
+            if end == first.waiter {
+                return path;
+            }
+            for edge in waits.iter().filter(|edge| edge.waiter == end) {
+                if !reached.contains(&edge.blocker) {
+                    reached.push(edge.blocker);
+                    paths.push_back([path.as_slice(), &[edge]].concat());
+                }
+            }
+        }
+    }
+    Vec::new()
+}
+
+/// Describes the locks that step `number` acquired and released, and every wait after it.
+pub fn describe_locks(trace: &Trace, number: usize) -> Vec<Phrase> {
+    let Some([before, after]) = trace.states.get(number.saturating_sub(1)..=number) else {
+        return Vec::new();
+    };
+    let mut sentences = Vec::new();
+    for &(id, _) in &trace.sessions {
+        let released = held_only_in(before, after, id);
+        if !released.is_empty() {
+            let locks = describe_held(before, &released);
+            sentences.push(phrase![who(trace, id), " no longer holds ", locks, "."]);
+        }
+    }
+    for &(id, _) in &trace.sessions {
+        let acquired = held_only_in(after, before, id);
+        // A waiter's tuple lock is described together with its wait.
+        let is_waiting = request(after, id).is_some();
+        let acquired: Vec<&LockEntry> = (acquired.into_iter())
+            .filter(|lock| !(is_waiting && lock.kind == "tuple" && can_block(lock)))
+            .collect();
+        if let Some(first) = acquired.first() {
+            let locks = describe_held(after, &acquired);
+            sentences.push(phrase![who(trace, id), " now holds ", locks, "."]);
+            sentences.extend(row_lock_remark(trace, before, after, first));
+        }
+    }
+    for &(id, _) in &trace.sessions {
+        sentences.extend(describe_wait(trace, after, id));
+    }
+    let cycle = wait_cycle(&after.waits);
+    if !cycle.is_empty() {
+        let members = list(cycle.iter().map(|edge| who(trace, edge.waiter)));
+        sentences.push(phrase!["The waits of ", members, " form a cycle."]);
+    }
+    sentences
+}
+
+fn who(trace: &Trace, id: SessionId) -> Piece {
+    session(label(trace, id).unwrap_or("another session"))
+}
+
+fn locks_of(state: &ServerState, id: SessionId) -> impl Iterator<Item = &LockEntry> {
+    (state.locks.iter()).filter(move |lock| lock.session == Some(id))
+}
+
+fn request(state: &ServerState, id: SessionId) -> Option<&LockEntry> {
+    locks_of(state, id).find(|lock| !lock.is_granted)
+}
+
+fn tuple_lock(state: &ServerState, id: SessionId) -> Option<&LockEntry> {
+    locks_of(state, id).find(|lock| lock.kind == "tuple" && can_block(lock))
+}
+
+/// Returns whether a lock is held and can make others wait. Predicate locks never do.
+fn can_block(lock: &LockEntry) -> bool {
+    lock.is_granted && lock.mode != "SIReadLock"
+}
+
+fn is_same_object(a: &LockEntry, b: &LockEntry) -> bool {
+    a.kind == b.kind && a.object == b.object
+}
+
+/// Returns the notable locks that a session holds in `state` but not in `other`.
+fn held_only_in<'a>(
+    state: &'a ServerState,
+    other: &ServerState,
+    id: SessionId,
+) -> Vec<&'a LockEntry> {
+    let is_in_other = |lock: &LockEntry| {
+        locks_of(other, id).any(|o| o.is_granted && o.mode == lock.mode && is_same_object(o, lock))
+    };
+    let held = locks_of(state, id).filter(|lock| lock.is_granted && !is_routine(lock));
+    held.filter(|lock| !is_in_other(lock)).collect()
+}
+
+fn describe_held(state: &ServerState, locks: &[&LockEntry]) -> Phrase {
+    list((locks.iter()).map(|lock| phrase![code(&lock.mode), " on ", target(state, lock)]))
+}
+
+/// Names what a lock protects.
+fn target(state: &ServerState, lock: &LockEntry) -> Phrase {
+    let object = code(&lock.object);
+    match (&lock.range, lock.kind.as_str()) {
+        (Some(range), _) => index_range(state, range).unwrap_or_else(|| object.into()),
+        (None, "row") => phrase!["the row ", object],
+        (None, "tuple") => phrase!["the tuple ", object],
+        (None, "advisory") => phrase!["the advisory key ", object],
+        (None, _) => object.into(),
+    }
+}
+
+fn index_range(state: &ServerState, range: &IndexRange) -> Option<Phrase> {
+    let table = state.tables.iter().find(|t| t.name == range.table)?;
+    let records = &table
+        .indexes
+        .iter()
+        .find(|i| i.name == range.index)?
+        .records;
+    let key = |at: usize| records.get(at).map(|(key, _)| code(key));
+    let is_record = range.covers_record && !range.is_insert_intention;
+    let part = match (range.record.checked_sub(1).and_then(key), key(range.record)) {
+        (_, Some(key)) if is_record && range.covers_gap => {
+            phrase!["the record ", key, " and the gap before it"]
+        }
+        (_, Some(key)) if is_record => phrase!["the record ", key],
+        (Some(low), Some(high)) => phrase!["the gap between ", low, " and ", high],
+        (None, Some(high)) => phrase!["the gap before ", high],
+        (Some(low), None) => phrase!["the gap after ", low],
+        (None, None) => "the only gap".into(),
+    };
+    let index = code(&format!("{}.{}", range.table, range.index));
+    Some(phrase![part, " in ", index])
+}
+
+/// Remarks on a new PostgreSQL row lock that is shared with others or that bypassed the queue.
+fn row_lock_remark(
+    trace: &Trace,
+    before: &ServerState,
+    after: &ServerState,
+    lock: &LockEntry,
+) -> Vec<Phrase> {
+    let (Some(id), "row") = (lock.session, lock.kind.as_str()) else {
+        return Vec::new();
+    };
+    let mut remarks = Vec::new();
+    let holders = after.locks.iter().filter(|o| is_same_object(o, lock));
+    let mut holders: Vec<SessionId> = holders.filter_map(|o| o.session).collect();
+    holders.sort_unstable();
+    holders.dedup();
+    if holders.len() > 1 {
+        let members = list(holders.iter().map(|&holder| who(trace, holder)));
+        let start = phrase!["The ", code("xmax"), " of ", code(&lock.object)];
+        remarks.push(phrase![start, " is a multixact with ", members, "."]);
+    }
+    let is_first_in_line = |state, other| {
+        tuple_lock(state, other).is_some_and(|tuple| tuple.object == lock.object)
+            && request(state, other).is_some()
+    };
+    let mut sessions = trace.sessions.iter().map(|&(other, _)| other);
+    let overtaken = sessions.find(|&o| is_first_in_line(before, o) && is_first_in_line(after, o));
+    if let Some(overtaken) = overtaken
+        && request(before, id).is_none()
+        && tuple_lock(before, id).is_none()
+    {
+        let rule = ": a request joins the queue only if it conflicts with a holder of the row.";
+        let (id, overtaken) = (who(trace, id), who(trace, overtaken));
+        remarks.push(phrase![id, " went ahead of ", overtaken, rule]);
+    }
+    remarks
+}
+
+/// Describes the wait of a session, if it has one.
+fn describe_wait(trace: &Trace, state: &ServerState, id: SessionId) -> Option<Phrase> {
+    let edges = state.waits.iter().filter(|edge| edge.waiter == id);
+    let mut blockers: Vec<SessionId> = edges.map(|edge| edge.blocker).collect();
+    blockers.dedup();
+    let waiter = who(trace, id);
+    let names = list(blockers.iter().map(|&blocker| who(trace, blocker)));
+    let Some(wanted) = request(state, id) else {
+        return (!blockers.is_empty()).then(|| phrase![waiter, " waits for ", names, "."]);
+    };
+    let reason = |&blocker: &SessionId| {
+        let held = locks_of(state, blocker).filter(|l| can_block(l) && is_same_object(l, wanted));
+        let modes: Vec<Piece> = held.map(|lock| code(&lock.mode)).collect();
+        match modes.is_empty() {
+            true => phrase![who(trace, blocker), " is ahead in the queue"],
+            false => phrase![who(trace, blocker), " holds ", list(modes)],
+        }
+    };
+    let reasons = list(blockers.iter().map(reason));
+    let (mode, object) = (code(&wanted.mode), target(state, wanted));
+    let is_insert = wanted.range.as_ref().is_some_and(|r| r.is_insert_intention);
+    Some(match (wanted.kind.as_str(), tuple_lock(state, id)) {
+        _ if blockers.is_empty() => phrase![waiter, " waits for ", mode, " on ", object, "."],
+        ("transactionid", Some(tuple)) => {
+            let first = phrase![" is first in line for ", code(&tuple.object)];
+            let wait = ": it holds the tuple lock and waits for the transaction of ";
+            phrase![waiter, first, wait, names, " to end."]
+        }
+        ("transactionid" | "virtualxid", _) => {
+            phrase![waiter, " waits for the transaction of ", names, " to end."]
+        }
+        ("tuple", _) => {
+            let lock = phrase![" for the tuple lock on ", code(&wanted.object)];
+            let rule = ", which it needs before it can wait for the row itself.";
+            phrase![waiter, " queues behind ", names, lock, rule]
+        }
+        _ if is_insert => phrase![
+            waiter,
+            " waits to insert into ",
+            object,
+            ", where ",
+            reasons,
+            "."
+        ],
+        _ => phrase![
+            waiter,
+            " waits for ",
+            mode,
+            " on ",
+            object,
+            ", where ",
+            reasons,
+            "."
+        ],
+    })
+}
+
+/// Describes one wait as a clause in the past tense.
+pub(super) fn past_wait(trace: &Trace, state: &ServerState, edge: &WaitEdge) -> Phrase {
+    let (waiter, blocker) = (who(trace, edge.waiter), who(trace, edge.blocker));
+    let object = match (request(state, edge.waiter), tuple_lock(state, edge.waiter)) {
+        (_, Some(tuple)) => phrase![" on the row ", code(&tuple.object)],
+        (Some(lock), _) if lock.kind == "transactionid" => " to end its transaction".into(),
+        (Some(lock), _) => phrase![" on ", target(state, lock)],
+        (None, None) => phrase![" on ", code(&edge.object)],
+    };
+    phrase![waiter, " was waiting for ", blocker, object]
+}

@@ -1,0 +1,151 @@
+//! The step player: the controls, the timeline, and the panels that show the current step.
+
+use maud::{Markup, html};
+
+use super::layers::Layers;
+use super::text::{self, View};
+use super::{Action, graph, index, locks, tables, timeline};
+use crate::explain::describe_locks;
+use crate::layout::truncate;
+
+/// The numbers of rows, locked objects and index records to show per list, in the order in which
+/// they are tried until the panels fit their budget.
+const LIST_LIMITS: [usize; 5] = [60, 30, 15, 8, 3];
+
+/// The size budget of the state panels per step. Shorter runs get the budget of 30 steps.
+const BUDGET_PER_STEP_BYTES: usize = 5_000;
+
+pub(super) fn render(view: &View<'_>) -> Markup {
+    let last = view.last_step();
+    let has_waits = view.states().iter().any(|state| !state.waits.is_empty());
+    html! {
+        div.player {
+            div.controls role="group" aria-label="Step player" {
+                button type="button" data-key="Home" aria-label="Initial state" { (icon("M4 3v10M12 3 7 8l5 5")) }
+                button type="button" data-key="ArrowLeft" aria-label="Previous step" { (icon("M10 3 5 8l5 5")) }
+                button type="button" data-key="ArrowRight" aria-label="Next step" { (icon("m6 3 5 5-5 5")) }
+                button type="button" data-key="End" aria-label="Last step" { (icon("M12 3v10M4 3l5 5-5 5")) }
+                input type="range" min="0" max=(last) value=(last) aria-label="Step";
+                output { "Step " (last) " of " (last) }
+                span.keys.muted aria-hidden="true" { kbd { "←" } kbd { "→" } }
+            }
+            (timeline::render(view))
+            div.panels {
+                div.now {
+                    section.card.step aria-live="polite" {
+                        (Layers::new(last, |number| step(view, number)).blocks())
+                    }
+                    @if has_waits {
+                        section.card.wait-for {
+                            h2 { "Wait-for graph" }
+                            (Layers::new(last, |n| graph::waits(view, n).into_iter().collect()).blocks())
+                        }
+                    }
+                }
+                @if view.states().is_empty() {
+                    p.muted { "The state of the server was not recorded for this run." }
+                } @else {
+                    (state_panels(view))
+                }
+            }
+        }
+    }
+}
+
+fn icon(path: &str) -> Markup {
+    html! { svg viewBox="0 0 16 16" aria-hidden="true" { path d=(path) {} } }
+}
+
+/// Renders the tables and locks in as much detail as the size budget allows.
+fn state_panels(view: &View<'_>) -> Markup {
+    let budget = BUDGET_PER_STEP_BYTES * view.last_step().max(30);
+    let mut panels = Markup::default();
+    for limit in LIST_LIMITS {
+        panels = html! {
+            (index::render(view, limit))
+            (tables::render(view, limit))
+            (locks::render(view, limit))
+        };
+        if panels.0.len() <= budget {
+            break;
+        }
+    }
+    panels
+}
+
+/// Returns the fragments that describe a step: its statements, its results and its effect on locks.
+fn step(view: &View<'_>, number: usize) -> Vec<Markup> {
+    let Some(step) = number.checked_sub(1).map(|at| &view.run.steps[at]) else {
+        return vec![html! {
+            h2 { "Initial state" }
+            p.muted { "The setup has run, and no session has taken a step." }
+        }];
+    };
+    let mut fragments = vec![html! {
+        h2 { "Step " (number) @if step.is_relevant { " " span.failed { "· part of the violation" } } }
+    }];
+    for action in &step.actions {
+        fragments.extend(action_details(view, number, action));
+    }
+    let sentences = view
+        .run
+        .trace
+        .iter()
+        .flat_map(|t| describe_locks(t, number));
+    fragments.extend(sentences.map(|sentence| html! { p.note { (view.phrase(&sentence)) } }));
+    fragments
+}
+
+fn action_details(view: &View<'_>, number: usize, action: &Action) -> [Markup; 3] {
+    let frame = &action.frame;
+    // A step that resumes a statement does not repeat its text.
+    let earlier = view.run.steps[..number].iter().flat_map(|s| &s.actions);
+    let mut earlier = earlier.filter(|other| other.frame.actor == frame.actor);
+    let statement = match &frame.statement {
+        None if timeline::continues_statement(frame) => (earlier
+            .rfind(|other| other.frame.statement.is_some()))
+        .and_then(|other| other.frame.statement.as_ref()),
+        statement => statement.as_ref(),
+    };
+    let heading = html! {
+        p.actor {
+            @if !frame.actor.is_empty() { (view.session(&frame.actor)) " " }
+            (timeline::caption(frame))
+        }
+    };
+    let sql = html! {
+        @if let Some(statement) = statement {
+            pre.sql { (text::sql(&truncate(&text::unindent(&statement.sql), 4_000))) }
+            @if !statement.args.is_empty() {
+                p.muted {
+                    "Arguments:"
+                    @for argument in statement.args.iter().take(20) {
+                        " " code { (truncate(&argument.to_string(), 80)) }
+                    }
+                    @if statement.args.len() > 20 { " and " (statement.args.len() - 20) " more" }
+                }
+            }
+        }
+    };
+    let results = html! {
+        @if let Some(outcome) = &frame.outcome {
+            dl.results {
+                div { dt { "Simulator" } dd { (text::outcome(outcome, 1_500)) } }
+                @if let Some(run) = &view.run.real {
+                    @if let Some(real) = &action.real {
+                        div.differs[!real.matches] {
+                            dt {
+                                (run.server)
+                                @if real.matches { span.agrees { " ✓ agrees" } } @else { span.failed { " ✗ differs" } }
+                            }
+                            dd { (text::outcome(&real.outcome, 1_500)) }
+                        }
+                    } @else {
+                        div { dt { (run.server) } dd.muted { "no result for this step" } }
+                    }
+                }
+            }
+        }
+    };
+    [heading, sql, results]
+}

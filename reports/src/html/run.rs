@@ -1,0 +1,102 @@
+//! The page of one run: its heading, its explanation and its player.
+
+use maud::{Markup, html};
+
+use super::text::{self, View};
+use super::{Case, Run, RunKind, graph, overview, player};
+use crate::explain::explain;
+use crate::layout::truncate;
+
+pub(super) fn kind(run: &Run) -> &'static str {
+    match run.kind {
+        RunKind::Counterexample => "Counterexample",
+        RunKind::PlanWarning => "Plan-dependent warning",
+        RunKind::Pinned => "Pinned schedule",
+    }
+}
+
+pub(super) fn title(run: &Run) -> &str {
+    match &run.violation {
+        _ if !run.title.is_empty() => &run.title,
+        Some(finding) => &finding.property,
+        None => "schedule",
+    }
+}
+
+pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
+    let view = View::new(run, number);
+    let (tone, first_step) = match run.kind {
+        RunKind::Counterexample => ("bad", view.last_step()),
+        RunKind::PlanWarning => ("warn", view.last_step()),
+        RunKind::Pinned => ("info", 0),
+    };
+    html! {
+        section.run data-run=(number) data-start=(first_step) {
+            header {
+                div.headline {
+                    span class={ "badge " (tone) } { (kind(run)) }
+                    h1 tabindex="-1" {
+                        @if run.title.is_empty() && run.violation.is_some() {
+                            span.muted { "Violated: " }
+                        }
+                        (title(run))
+                    }
+                    @if let Some(real) = &run.real {
+                        span.badge.real.good[real.is_confirmed].warn[!real.is_confirmed] {
+                            (real.server) ": " (real.summary)
+                        }
+                    }
+                }
+                p.muted {
+                    @if !case.title.is_empty() { (case.title) " · " }
+                    (case.file)
+                    @if let Some(variant) = &case.variant { " (" (variant) ")" }
+                    " · " (overview::target(case))
+                }
+            }
+            (summary(&view))
+            (player::render(&view))
+            @for (process, output) in &run.output {
+                section.card.output {
+                    h2 { "Output of " (view.session(process)) }
+                    pre { (output) }
+                }
+            }
+            @if let Some(command) = &run.command {
+                section.card.output { h2 { "Replay this run" } pre { (command) } }
+            }
+        }
+    }
+}
+
+/// Renders the explanation, the violated property and the dependency cycle.
+fn summary(view: &View<'_>) -> Markup {
+    let run = view.run;
+    let sentences = explain(run);
+    let cycle = run.trace.as_ref().map_or(&[][..], |trace| &trace.cycle);
+    html! {
+        div.summary {
+            @if !sentences.is_empty() || !run.description.is_empty() {
+                section.card.why {
+                    h2 { @if sentences.is_empty() { "About this schedule" } @else { "What went wrong" } }
+                    @if !sentences.is_empty() {
+                        p.explanation { @for sentence in &sentences { (view.phrase(sentence)) " " } }
+                    }
+                    @for paragraph in &run.description { p { (paragraph) } }
+                }
+            }
+            @if let Some(finding) = &run.violation {
+                @if finding.sql.is_some() || !finding.detail.is_empty() {
+                    section.card.finding {
+                        h2 { "Violation" }
+                        @if let Some(sql) = &finding.sql { pre.sql { (text::sql(&text::unindent(sql))) } }
+                        pre.failed { (truncate(&finding.detail, 4_000)) }
+                    }
+                }
+            }
+            @if !cycle.is_empty() {
+                section.card.cycle { h2 { "Dependency cycle" } (graph::dependencies(view, cycle)) }
+            }
+        }
+    }
+}
