@@ -239,6 +239,7 @@
 mod client;
 mod database;
 mod effects;
+mod html;
 mod plans;
 pub mod run;
 mod verify;
@@ -322,6 +323,7 @@ pub mod report {
 /// The workspace's own crates, for the command-line tool, tests and benchmarks. Not a stable API.
 #[doc(hidden)]
 pub mod internals {
+    pub use crate::html::write_html_report;
     pub use rowlock_claims as claims;
     pub use rowlock_engine as engine;
     pub use rowlock_explorer as explorer;

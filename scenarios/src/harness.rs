@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use rowlock_model::inspection::Trace;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PreemptionPoint};
 use rowlock_model::schedule::{SessionId, Statement};
@@ -332,6 +333,17 @@ pub trait Harness {
 
     /// Runs a query on the committed state, outside the scheduled sessions.
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError>;
+
+    /// Starts recording a [`Trace`] of the next run. A live harness ignores this.
+    fn start_trace(&mut self) {}
+
+    /// Appends the server's current state to the trace, if one is being recorded.
+    fn trace_state(&mut self) {}
+
+    /// Stops recording and returns the trace, if one was being recorded.
+    fn finish_trace(&mut self) -> Option<Trace> {
+        None
+    }
 
     /// Returns the interface for running sessions concurrently, which only a live harness has.
     fn free(&mut self) -> Option<&mut dyn FreeHarness> {

@@ -4,6 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use rowlock_engine::database::{self, BoxedEngine, Engine, Progress, Request, ServerEvent};
+use rowlock_engine::trace::{TraceLevel, Tracer};
+use rowlock_explorer::Recorder;
+use rowlock_model::inspection::Trace;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{SessionId, Statement};
@@ -18,6 +21,7 @@ use rowlock_scenarios::harness::{
 struct SessionSlot {
     /// Its session id in the database, where setup scripts and queries also consume ids.
     id: SessionId,
+    label: String,
     /// Whether one of its statements is in flight.
     running: bool,
 }
@@ -46,6 +50,7 @@ pub struct SimHarness {
     holds_waiters: bool,
     /// The query plans to use after each reset, once the caller has set any.
     plans: Option<Vec<PlanChoice>>,
+    recorder: Option<Recorder>,
 }
 
 impl fmt::Debug for SimHarness {
@@ -92,6 +97,7 @@ impl SimHarness {
             pauses: Vec::new(),
             holds_waiters: true,
             plans: None,
+            recorder: None,
         }
     }
 
@@ -116,9 +122,22 @@ impl SimHarness {
     fn step(&mut self, session: SessionId, run: impl FnOnce(&mut BoxedEngine) -> Progress) {
         let selected = self.pauses.iter().find(|(other, _)| *other == session);
         self.db.set_pause(selected.map(|(_, at)| at.clone()));
-        let progress = run(&mut self.db);
+        let progress = self.traced(run);
         self.db.set_pause(None);
         self.handle_progress(session, progress);
+    }
+
+    /// Runs an operation on the database, and passes its reads and writes to the recorder.
+    fn traced<R>(&mut self, run: impl FnOnce(&mut BoxedEngine) -> R) -> R {
+        let Some(recorder) = &mut self.recorder else {
+            return run(&mut self.db);
+        };
+        if let Some(tracer) = self.db.tracer() {
+            tracer.begin(TraceLevel::Rows);
+        }
+        let result = run(&mut self.db);
+        recorder.add_events(&self.db.tracer().map(Tracer::end).unwrap_or_default());
+        result
     }
 
     fn handle_progress(&mut self, session: SessionId, progress: Progress) {
@@ -284,12 +303,16 @@ impl Harness for SimHarness {
     ) -> Result<SessionId, HarnessError> {
         let id = self.db.connect_client(isolation, label);
         let session = SessionId(self.sessions.len() as u8);
-        self.sessions.push(SessionSlot { id, running: false });
+        self.sessions.push(SessionSlot {
+            id,
+            label: label.to_owned(),
+            running: false,
+        });
         Ok(session)
     }
 
     fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError> {
-        let SessionSlot { id, running } = *self.slot(session)?;
+        let SessionSlot { id, running, .. } = *self.slot(session)?;
         if running {
             return Err(failure(format!("session {} is busy", session.0)));
         }
@@ -475,7 +498,7 @@ impl Harness for SimHarness {
         if self.db.is_terminated(id) {
             return Ok(());
         }
-        self.db.terminate(id);
+        self.traced(|db| db.terminate(id));
         let error = DbError::postgres(
             "57P01",
             "terminating connection due to administrator command",
@@ -497,6 +520,25 @@ impl Harness for SimHarness {
 
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError> {
         Ok(self.run_query(sql))
+    }
+
+    fn start_trace(&mut self) {
+        self.recorder = Some(Recorder::default());
+    }
+
+    fn trace_state(&mut self) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.add_state(&mut self.db);
+        }
+    }
+
+    fn finish_trace(&mut self) -> Option<Trace> {
+        let recorder = self.recorder.take()?;
+        let sessions = self
+            .sessions
+            .iter()
+            .map(|slot| (slot.id, slot.label.clone()));
+        Some(recorder.finish(&self.db, sessions.collect()))
     }
 }
 

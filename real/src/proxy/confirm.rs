@@ -13,8 +13,8 @@ use rowlock_model::schedule::{Choice, Event, Statement};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{ErrorClass, Guarantee, Outcome, Value};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::replay::free::Evidence;
+use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 use super::checks::{Checks, FAILURE, OBSERVABLE};
 use super::connection::{PARSE_STEP, SYNC_STEP};
@@ -72,14 +72,17 @@ pub(super) fn confirm(
     case: &Case,
     violation: &Violation,
     interrupt: Interrupt<'_>,
-) -> Result<Confirmation, ProxyError> {
-    match try_confirm(database, case, violation, interrupt) {
-        Ok(confirmation) => Ok(confirmation),
-        Err(Halt::Limit(reason)) => Ok(Confirmation::Inconclusive(reason)),
-        Err(Halt::Error(ProxyError::Unsupported(reason))) => Ok(Confirmation::Inconclusive(reason)),
-        Err(Halt::Error(error)) => Err(error),
+) -> Result<(Confirmation, Vec<Option<ObservedOutcome>>), ProxyError> {
+    let mut outcomes = Vec::new();
+    let confirmation = match try_confirm(database, case, violation, interrupt, &mut outcomes) {
+        Ok(confirmation) => confirmation,
+        Err(Halt::Limit(reason) | Halt::Error(ProxyError::Unsupported(reason))) => {
+            Confirmation::Inconclusive(reason)
+        }
+        Err(Halt::Error(error)) => return Err(error),
         Err(Halt::Restart) => unreachable!("a confirmation reuses no reactions"),
-    }
+    };
+    Ok((confirmation, outcomes))
 }
 
 fn try_confirm(
@@ -87,6 +90,7 @@ fn try_confirm(
     case: &Case,
     violation: &Violation,
     interrupt: Interrupt<'_>,
+    outcomes: &mut Vec<Option<ObservedOutcome>>,
 ) -> Result<Confirmation, Halt> {
     let events = &violation.schedule.events;
     if case.pooler > 0
@@ -101,7 +105,14 @@ fn try_confirm(
     let mut difference = None;
     if points.iter().all(can_pause) {
         for timeout in VICTIM_TIMEOUTS {
-            match attempt(database, case, violation, Mode::Forced(timeout), interrupt)? {
+            match attempt(
+                database,
+                case,
+                violation,
+                Mode::Forced(timeout),
+                interrupt,
+                outcomes,
+            )? {
                 Attempt::Violated => return Ok(Confirmation::Confirmed(evidence(case, violation))),
                 Attempt::Passed(found) => difference = found,
             }
@@ -116,13 +127,15 @@ fn try_confirm(
         let same = "every statement had the same result, but the property was not violated";
         return Ok(Confirmation::Refuted(difference.unwrap_or(same.into())));
     }
+    // The following rounds do not keep to the order of the events.
+    outcomes.clear();
     let (mut reproduced, mut rounds, start) = (0, 0, Instant::now());
     while rounds < MAX_ROUNDS
         && reproduced < ENOUGH_REPRODUCTIONS
         && start.elapsed() < ROUNDS_TIMEOUT
     {
         let mode = Mode::Racing(Duration::from_micros(u64::from(rounds) * 370 % 2_000));
-        let result = attempt(database, case, violation, mode, interrupt)?;
+        let result = attempt(database, case, violation, mode, interrupt, &mut Vec::new())?;
         reproduced += u32::from(matches!(result, Attempt::Violated));
         rounds += 1;
     }
@@ -150,12 +163,14 @@ fn belongs_to(actor: &str, process: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+/// Runs the programs once, and stores the outcome of each event that it observes in `outcomes`.
 fn attempt(
     database: &mut Database,
     case: &Case,
     violation: &Violation,
     mode: Mode,
     interrupt: Interrupt<'_>,
+    outcomes: &mut Vec<Option<ObservedOutcome>>,
 ) -> Result<Attempt, Halt> {
     database.reset(case, interrupt)?;
     let events = &violation.schedule.events[..];
@@ -190,6 +205,7 @@ fn attempt(
         holds_waiters: database.is_throwaway(),
         sessions: BTreeMap::new(),
         difference: None,
+        outcomes: vec![None; events.len()],
         compares_values: evidence(case, violation) == Evidence::Outcomes,
     };
     let mut checks = Checks::new(case, Some(&violation.property));
@@ -205,6 +221,7 @@ fn attempt(
     } else if !is_violated {
         is_violated = follower.drain(&mut checks)?;
     }
+    *outcomes = follower.outcomes;
     // A program that took another path may fail for an unrelated reason.
     let is_unrelated = violation.property == FAILURE && follower.difference.is_some();
     Ok(match is_violated && !is_unrelated {
@@ -224,6 +241,7 @@ struct Follower<'a> {
     /// The connection that each session label of the schedule has been matched with.
     sessions: BTreeMap<Arc<str>, usize>,
     difference: Option<String>,
+    outcomes: Vec<Option<ObservedOutcome>>,
     compares_values: bool,
 }
 
@@ -513,6 +531,14 @@ impl Follower<'_> {
             let text = format!("{actor} got `{actual}`, but `{expected}` on the simulator");
             self.differ(number, text);
         }
+        self.outcomes[number] = event.outcome.as_ref().map(|expected| ObservedOutcome {
+            outcome: match (expected, actual) {
+                // A statement is paused by making it wait.
+                (Outcome::Pauses(_), Outcome::Waits(_)) => Outcome::Pauses(String::new()),
+                (_, actual) => actual,
+            },
+            matches: is_same,
+        });
     }
 
     /// Lets the processes run to their ends. Returns whether that violates the property.

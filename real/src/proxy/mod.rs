@@ -25,7 +25,7 @@ use rowlock_model::DbError;
 use rowlock_model::verdict::{Counts, Exploration, Violation};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::harness::HarnessError;
-use rowlock_scenarios::replay::Confirmation;
+use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 use crate::target::Target;
 use database::Database;
@@ -147,7 +147,7 @@ impl Proxy {
         case: &Case,
         violation: &Violation,
         interrupt: Interrupt<'_>,
-    ) -> Result<Confirmation, ProxyError> {
+    ) -> Result<(Confirmation, Vec<Option<ObservedOutcome>>), ProxyError> {
         self.database.forget_setup()?;
         confirm::confirm(&mut self.database, case, violation, interrupt)
     }

@@ -92,6 +92,9 @@ pub struct ExploreOptions {
     /// The treatment of alternative query plans. If `None`, the case's `plans` key applies, then
     /// the environment variable `ROWLOCK_PLANS`, and finally [`PlanMode::Warn`].
     pub plans: Option<PlanMode>,
+    /// Whether to record the server's state at each step of a counterexample. See
+    /// [`Explorer::record_traces`].
+    pub record_traces: bool,
     /// When to stop following an external program.
     #[cfg(feature = "postgres")]
     pub programs: ProgramLimits,
@@ -169,6 +172,9 @@ fn check_on(
     let mut explorer = explorer.limits(options.limits.clone());
     if let Some(granularity) = options.granularity {
         explorer = explorer.granularity(granularity);
+    }
+    if options.record_traces {
+        explorer = explorer.record_traces();
     }
     for guarantee in &options.guarantees {
         explorer = explorer.guarantee(*guarantee);

@@ -1,5 +1,7 @@
 //! The result of rerunning a counterexample on a real server.
 
+use rowlock_model::Outcome;
+
 use super::free::Evidence;
 
 /// Whether a real server shows a violation that the simulator found.
@@ -18,4 +20,13 @@ pub enum Confirmation {
     Refuted(String),
     /// The counterexample could not be run, for this reason.
     Inconclusive(String),
+}
+
+/// The outcome of one event of a schedule on a real server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObservedOutcome {
+    /// The outcome.
+    pub outcome: Outcome,
+    /// Whether it agrees with the simulator's, apart from generated values such as timestamps.
+    pub matches: bool,
 }

@@ -58,6 +58,7 @@ pub(super) fn run_file(
         ids: IdMap::new(&file.server_ids),
     };
     let mut steps = Vec::new();
+    run.session_table.harness.trace_state();
     for number in 0..file.schedule.events.len() {
         let step = match run.run_event(number) {
             Ok(step) => step,
@@ -68,6 +69,7 @@ pub(super) fn run_file(
         };
         let stop = step.verdict != StepVerdict::Same && stop_at_difference;
         steps.push(step);
+        run.session_table.harness.trace_state();
         if stop {
             return Ok(Replay::conclude(server, steps, Vec::new()));
         }

@@ -15,6 +15,7 @@ mod pinned_run;
 mod plans;
 mod server_ids;
 mod session_table;
+mod trace;
 mod unforced;
 mod uuid;
 
@@ -31,10 +32,11 @@ use crate::scenario::Case;
 use crate::schedule::ScheduleFile;
 
 pub use branch::{BranchMatch, find_matching_branch};
-pub use confirmation::Confirmation;
+pub use confirmation::{Confirmation, ObservedOutcome};
 pub use mirror::{Agreement, Difference, Mirror, mirror};
 pub use plans::replay_with_any_plans;
 use rowlock_model::server_id::collect_server_ids;
+pub use trace::{observed_outcomes, replay_with_trace};
 pub use unforced::{check_forced, mirror_forced};
 
 /// An error that prevented a replay from running. It says nothing about the scenario's verdict.

@@ -102,6 +102,7 @@ pub(super) fn run_pinned(
         elapsed_micros: 0,
     };
     let mut steps = Vec::new();
+    run.session_table.harness.trace_state();
     for number in 0..pinned.events.len() {
         let step = match run.run_event(number) {
             Ok(step) => step,
@@ -112,6 +113,7 @@ pub(super) fn run_pinned(
         };
         let stop = step.verdict != StepVerdict::Same && stop_at_difference;
         steps.push(step);
+        run.session_table.harness.trace_state();
         if stop {
             return Ok(Replay::conclude(server, steps, Vec::new()));
         }

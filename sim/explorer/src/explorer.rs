@@ -64,6 +64,7 @@ pub struct Explorer {
     guarantees: Vec<Guarantee>,
     /// The plan mode, if the caller chose one.
     pub(crate) plan_mode: Option<PlanMode>,
+    pub(crate) records_traces: bool,
 }
 
 /// The result of an exploration, with additional statistics.
@@ -123,6 +124,7 @@ impl Explorer {
             verifies_memoization: false,
             guarantees: Vec::new(),
             plan_mode: None,
+            records_traces: false,
         }
     }
 
@@ -429,7 +431,9 @@ impl Explorer {
                 }
             },
         };
-        Ok(run.exploration(verdict, counts))
+        let mut exploration = run.exploration(verdict, counts);
+        run.add_traces(&mut exploration);
+        Ok(exploration)
     }
 
     /// Replays a schedule.
@@ -441,7 +445,9 @@ impl Explorer {
         match self.start()? {
             Ok(mut run) => {
                 run.global.use_plans(&schedule.plans);
-                let mut replayed = run.global.replay_schedule(&mut run.checks, schedule)?;
+                let recorder = run.records_traces.then(|| run.global.start_recording());
+                let checks = &mut run.checks;
+                let mut replayed = run.global.replay_schedule(checks, schedule, recorder)?;
                 replayed.schedule.plans.clone_from(&schedule.plans);
                 Ok(replayed)
             }
@@ -528,6 +534,7 @@ impl Explorer {
                 reductions: self.reductions,
                 injected_bug: self.injected_bug,
                 plan_mode: self.plan_mode.unwrap_or_default(),
+                records_traces: self.records_traces,
             })),
             Err(abort) => conclude(abort, scope),
         }
@@ -617,6 +624,7 @@ pub(crate) struct ActiveExploration {
     pub(crate) reductions: Reductions,
     injected_bug: InjectedBug,
     pub(crate) plan_mode: PlanMode,
+    pub(crate) records_traces: bool,
 }
 
 impl ActiveExploration {

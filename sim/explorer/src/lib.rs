@@ -14,6 +14,7 @@
 //! * [`memo`] memoizes the steps of a simulated server.
 //! * `search` contains the exhaustive, delay-bounded, checkpointed, DPOR and random searches, and
 //!   replays and shrinks counterexamples.
+//! * `recorder` records the rows and locks at each step of a run, for reports.
 //! * `coverage` finds the parts of a program that a search never exercised.
 //! * `selfcheck` tests the assumptions behind the reductions. It requires the `selfcheck` feature.
 //! * [`toy`] is a minimal database for testing and benchmarking the explorer without an SQL engine.
@@ -38,6 +39,7 @@ mod explorer;
 pub mod memo;
 mod program;
 mod property;
+mod recorder;
 mod reduction;
 pub mod runtime;
 mod search;
@@ -55,6 +57,7 @@ pub use program::{
 pub use property::monitor::{
     CommittedState, FnMonitor, Monitor, MonitorResult, NoDeadlock, Observation, ObservationKind,
 };
+pub use recorder::Recorder;
 pub use reduction::reduce::Reductions;
 pub use search::checkpointed::Checkpoints;
 pub use search::dfs::{OnProgress, Progress};

@@ -86,6 +86,14 @@ impl StartTime {
                 _ => {}
             }
         }
+        if let Some(trace) = &mut violation.trace {
+            let tables = trace.states.iter_mut().flat_map(|state| &mut state.tables);
+            let versions = tables.flat_map(|table| &mut table.versions);
+            let values = versions.flat_map(|version| version.values.iter_mut().flatten());
+            for text in values.chain(trace.cycle.iter_mut().map(|edge| &mut edge.object)) {
+                *text = self.in_text(text);
+            }
+        }
     }
 
     fn relative(self, micros: i64) -> Option<String> {

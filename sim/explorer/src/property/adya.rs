@@ -38,6 +38,8 @@ pub(crate) struct Edge {
     pub(crate) from: usize,
     pub(crate) to: usize,
     pub(crate) kind: DependencyKind,
+    /// The index of the version chain of the row on which the transactions conflict.
+    pub(crate) chain: usize,
     /// The events at the source and the target of the edge.
     pub(crate) events: (u32, u32),
 }
@@ -51,10 +53,10 @@ pub(crate) struct Anomaly {
 impl HistoryState {
     /// Returns the dependencies between committed transactions, and any aborted or intermediate
     /// reads (G1a, G1b).
-    fn dependencies(&self) -> (Vec<Edge>, Vec<Anomaly>) {
+    pub(crate) fn dependencies(&self) -> (Vec<Edge>, Vec<Anomaly>) {
         let mut edges = Vec::new();
         let mut dirty = Vec::new();
-        for chain in &self.chains {
+        for (number, chain) in self.chains.iter().enumerate() {
             let mut before: Option<&Version> = None;
             for version in chain.versions.iter().filter(|v| self.is_installed(v)) {
                 if let Some(old) = before {
@@ -64,6 +66,7 @@ impl HistoryState {
                         old.writer,
                         version.writer,
                         DependencyKind::Ww,
+                        number,
                         events,
                     );
                 }
@@ -102,6 +105,7 @@ impl HistoryState {
                 from: by,
                 to: at,
                 kind: DependencyKind::Wr,
+                chain,
                 events: (observed.event, event),
             };
             let later = versions[version + 1..]
@@ -124,6 +128,7 @@ impl HistoryState {
                             from: at,
                             to: by,
                             kind: DependencyKind::RwItem,
+                            chain,
                             events: (event, later.event),
                         },
                     ],
@@ -138,7 +143,14 @@ impl HistoryState {
         let next = later.find(|v| self.is_installed(v) && v.writer != observed.writer);
         if let Some(next) = next.filter(|_| self.is_installed(observed)) {
             let events = (event, next.event);
-            add_edge(edges, Some(at), next.writer, DependencyKind::RwItem, events);
+            add_edge(
+                edges,
+                Some(at),
+                next.writer,
+                DependencyKind::RwItem,
+                chain,
+                events,
+            );
         }
     }
 
@@ -189,12 +201,14 @@ impl HistoryState {
                         from: by,
                         to: at,
                         kind: DependencyKind::Wr,
+                        chain: number,
                         events: (version.event, scan.event),
                     },
                     false => Edge {
                         from: at,
                         to: by,
                         kind: DependencyKind::RwPredicate,
+                        chain: number,
                         events: (scan.event, version.event),
                     },
                 });
@@ -252,6 +266,7 @@ fn add_edge(
     from: Option<usize>,
     to: Option<usize>,
     kind: DependencyKind,
+    chain: usize,
     events: (u32, u32),
 ) {
     if let (Some(from), Some(to)) = (from, to)
@@ -261,6 +276,7 @@ fn add_edge(
             from,
             to,
             kind,
+            chain,
             events,
         });
     }

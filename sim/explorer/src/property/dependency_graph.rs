@@ -147,6 +147,10 @@ impl History {
         }
     }
 
+    pub(crate) fn state(&self) -> &HistoryState {
+        &self.state
+    }
+
     pub(crate) fn mark(&self) -> usize {
         self.undo_stack.len()
     }
@@ -172,7 +176,7 @@ impl History {
     }
 
     /// Applies the traces of a step. Returns whether a transaction ended.
-    fn add(&mut self, traces: &[(SessionId, TraceEvent)], base: u8) -> bool {
+    pub(crate) fn add(&mut self, traces: &[(SessionId, TraceEvent)], base: u8) -> bool {
         self.undo_stack.push(Rc::clone(&self.state));
         self.hashes.push(self.hash);
         let state = Rc::make_mut(&mut self.state);

@@ -20,8 +20,8 @@ impl GlobalState {
 }
 
 impl ActiveExploration {
-    /// Runs `search` [in passes](Self::in_passes) with the default plans, and then explores the
-    /// alternative plans.
+    /// Runs `search` [in passes](Self::in_passes) with the default plans, explores the alternative
+    /// plans, and records the counterexamples if that was requested.
     pub(crate) fn in_passes_and_plans<T: AsMut<Exploration>>(
         &mut self,
         first: u32,
@@ -31,6 +31,7 @@ impl ActiveExploration {
     ) -> Result<T, ExploreError> {
         let mut found = self.in_passes(first, &mut |run| search(run, progress))?;
         self.explore_plans(found.as_mut(), limits, progress)?;
+        self.add_traces(found.as_mut());
         Ok(found)
     }
 

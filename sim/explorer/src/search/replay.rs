@@ -1,11 +1,13 @@
 //! Replays a sequence of choices and records the effect of each.
 
 use rowlock_engine::database::Response;
+use rowlock_model::inspection::Trace;
 use rowlock_model::schedule::{Choice, Event, Schedule};
 use rowlock_model::{Outcome, QueryResult};
 
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
+use crate::recorder::Recorder;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::trie::NodeId;
 
@@ -22,6 +24,8 @@ pub struct ReplayResult {
     pub output: Vec<(String, String)>,
     /// Whether all processes had finished at the end.
     pub finished: bool,
+    /// The server's state at each step, if the explorer was asked to record it.
+    pub trace: Option<Box<Trace>>,
 }
 
 impl GlobalState {
@@ -32,7 +36,7 @@ impl GlobalState {
         choices: &[Choice],
     ) -> Result<ReplayResult, ExploreError> {
         let steps: Vec<_> = choices.iter().map(|choice| (*choice, None)).collect();
-        self.replay_steps(checks, &steps)
+        self.replay_steps(checks, &steps, None)
     }
 
     /// Like [`replay`](Self::replay), for a schedule, which names its preemption points.
@@ -40,23 +44,25 @@ impl GlobalState {
         &mut self,
         checks: &mut PropertyChecker,
         schedule: &Schedule,
+        recorder: Option<Recorder>,
     ) -> Result<ReplayResult, ExploreError> {
         let steps = schedule.events.iter().map(|event| match &event.outcome {
             Some(Outcome::Pauses(point)) => (event.choice, Some(point.as_str())),
             _ => (event.choice, None),
         });
         self.set_preemptions(self.budget.preemptions.max(schedule.preemptions()));
-        self.replay_steps(checks, &steps.collect::<Vec<_>>())
+        self.replay_steps(checks, &steps.collect::<Vec<_>>(), recorder)
     }
 
     fn replay_steps(
         &mut self,
         checks: &mut PropertyChecker,
         choices: &[(Choice, Option<&str>)],
+        recorder: Option<Recorder>,
     ) -> Result<ReplayResult, ExploreError> {
         let mark = self.mark();
         self.recording = true;
-        let result = self.replay_from_here(checks, choices);
+        let result = self.replay_from_here(checks, choices, recorder);
         self.recording = false;
         self.undo_to(mark);
         match result {
@@ -76,7 +82,11 @@ impl GlobalState {
         &mut self,
         checks: &mut PropertyChecker,
         choices: &[(Choice, Option<&str>)],
+        mut recorder: Option<Recorder>,
     ) -> Result<ReplayResult, PathAbort> {
+        if let Some(recorder) = &mut recorder {
+            recorder.add_state(&mut self.db);
+        }
         let mut replayed = ReplayResult::default();
         let mut histories = vec![self.monitor_states.clone()];
         let mut enabled = Vec::new();
@@ -103,6 +113,10 @@ impl GlobalState {
                 .schedule
                 .events
                 .push(self.last_event(choice.uninterrupted()));
+            if let Some(recorder) = &mut recorder {
+                recorder.add_events(&self.traces);
+                recorder.add_state(&mut self.db);
+            }
             histories.push(self.monitor_states.clone());
             visited.extend(&self.effects.entered);
             if abort.is_none() {
@@ -110,6 +124,7 @@ impl GlobalState {
             }
         }
         replayed.output = self.program_output(&visited);
+        replayed.trace = recorder.map(|recorder| self.finish_recording(recorder));
         let was_aborted = abort.is_some();
         if abort.is_none() {
             enabled.clear();

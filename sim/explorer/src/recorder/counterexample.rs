@@ -1,0 +1,70 @@
+//! Replays the counterexamples of an exploration with a [`Recorder`].
+
+use rowlock_engine::trace::TraceLevel;
+use rowlock_model::Guarantee;
+use rowlock_model::inspection::Trace;
+use rowlock_model::verdict::{Exploration, Verdict, Violation};
+
+use super::Recorder;
+use crate::explorer::{ActiveExploration, Explorer};
+use crate::state::global::GlobalState;
+
+impl Explorer {
+    /// Records the server's rows and locks at each step of a counterexample in
+    /// [`Violation::trace`], for an HTML report. This takes one replay of each counterexample after
+    /// the search, and has no effect on the verdict or the counts.
+    #[must_use]
+    pub fn record_traces(mut self) -> Explorer {
+        self.records_traces = true;
+        self
+    }
+}
+
+impl ActiveExploration {
+    /// Adds a trace to each counterexample, if traces were requested. No search may follow, because
+    /// the server keeps the additional state that recording needs.
+    pub(crate) fn add_traces(&mut self, exploration: &mut Exploration) {
+        if !self.records_traces {
+            return;
+        }
+        if let Verdict::Violated(violation) = &mut exploration.verdict {
+            violation.trace = self.record(violation);
+        }
+        for warning in &mut exploration.plans.warnings {
+            warning.trace = self.record(warning);
+        }
+    }
+
+    /// Returns the trace of a counterexample, or `None` if the replay does not repeat it exactly.
+    fn record(&mut self, violation: &Violation) -> Option<Box<Trace>> {
+        let schedule = &violation.schedule;
+        if !schedule.plans.is_empty() {
+            self.global.use_plans(&schedule.plans);
+        }
+        let mut recorder = self.global.start_recording();
+        let mut anomalies = Guarantee::ANOMALIES.into_iter();
+        recorder.anomaly = anomalies.find(|anomaly| anomaly.name() == violation.property);
+        let replayed = (self.global)
+            .replay_schedule(&mut self.checks, schedule, Some(recorder))
+            .ok()?;
+        let is_same = replayed.schedule.events == schedule.events;
+        replayed.trace.filter(|_| is_same)
+    }
+}
+
+impl GlobalState {
+    /// Makes the server report what a recorder needs, from now on.
+    pub(crate) fn start_recording(&mut self) -> Recorder {
+        self.db.enable_system_views();
+        self.trace_level = TraceLevel::Rows;
+        self.rules.prunes_preemptions = false;
+        Recorder::default()
+    }
+
+    /// Returns the trace of the run that led to the current state.
+    pub(crate) fn finish_recording(&self, recorder: Recorder) -> Box<Trace> {
+        let label = |conn| (self.server_id(conn), self.session_name(conn).to_string());
+        let sessions = (0..self.connections.len()).map(label).collect();
+        Box::new(recorder.finish(&self.db, sessions))
+    }
+}
