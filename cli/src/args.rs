@@ -280,6 +280,9 @@ pub(crate) struct CheckOptions {
     /// Write each counterexample to a schedule file in this directory
     #[arg(long, value_name = "DIR")]
     pub(crate) write_schedules: Option<PathBuf>,
+    /// With --format json, also print the text of each counterexample, for the pytest fixture
+    #[arg(long, hide = true)]
+    pub(crate) draw: bool,
     #[command(flatten)]
     pub(crate) limits: Limits,
     #[command(flatten)]
@@ -331,6 +334,9 @@ pub(crate) struct Report {
     /// Also report every step of each reported schedule
     #[arg(long)]
     pub(crate) steps: bool,
+    /// Also write an HTML report that steps through each counterexample and pinned schedule
+    #[arg(long, value_name = "FILE")]
+    pub(crate) html: Option<PathBuf>,
 }
 
 /// Run a schedule, or the pinned schedules of a scenario, and check the outcome of every step
@@ -377,6 +383,7 @@ pub(crate) struct Replay {
 #[command(after_help = "\
 Example:
   rowlock mirror scenarios --on postgres")]
+#[command(mut_arg("html", |arg| arg.hide(true)))]
 pub(crate) struct Mirror {
     #[command(flatten)]
     pub(crate) replay: Replay,

@@ -14,6 +14,7 @@ use rowlock::{
 
 use crate::args;
 use crate::exit::Failure;
+use crate::html::HtmlReport;
 
 /// The configuration of `rowlock check` and `rowlock run`.
 #[derive(Clone, Debug)]
@@ -41,6 +42,9 @@ pub(crate) struct Check {
     pub(crate) jobs: usize,
     pub(crate) plans: Option<PlanMode>,
     pub(crate) write_schedules: Option<PathBuf>,
+    /// Whether JSON output includes each counterexample as text.
+    pub(crate) draw: bool,
+    pub(crate) html: HtmlReport,
     pub(crate) report: args::Report,
 }
 
@@ -103,6 +107,8 @@ impl Check {
             guarantees: Guarantee::parse_list(args.guarantee.as_deref().unwrap_or_default())
                 .map_err(|e| Failure::Usage(format!("--guarantee: {e}")))?,
             write_schedules: args.write_schedules,
+            draw: args.draw,
+            html: HtmlReport::new(&args.report),
             report: args.report,
         })
     }
@@ -235,6 +241,7 @@ pub(crate) struct Replay {
     pub(crate) pinned: Vec<String>,
     pub(crate) tries: u32,
     pub(crate) rounds: u32,
+    pub(crate) html: HtmlReport,
     pub(crate) report: args::Report,
 }
 
@@ -255,6 +262,7 @@ impl Replay {
             pinned: args.pinned,
             tries: args.tries.max(1),
             rounds: args.rounds,
+            html: HtmlReport::new(&args.report),
             report: args.report,
         })
     }

@@ -9,6 +9,7 @@ mod command;
 mod config;
 mod exit;
 mod harnesses;
+mod html;
 mod input;
 mod interrupt;
 mod output;

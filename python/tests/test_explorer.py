@@ -44,13 +44,27 @@ def two(explorer, program, **keywords):
     return explorer.setup(SCHEMA).process(program, count=2, **keywords).at_end(*LOST_UPDATE)
 
 
-def test_a_failure_shows_the_report(rowlock):
+def test_a_failure_shows_the_report(rowlock, tmp_path):
+    page = tmp_path / "reports" / "failure.html"
     with pytest.raises(AssertionError) as failure:
-        two(rowlock, read_then_write).assert_holds()
+        two(rowlock, read_then_write).html(page).assert_holds()
     message = str(failure.value)
     assert message.startswith("expected holds, found violated: an increment is lost\n")
     for part in ["read_then_write-2", "SELECT n FROM counter", "read 0"]:
         assert part in message
+    assert message.endswith(f"HTML report: {page}") and message.count("HTML report") == 1
+    for part in ["an increment is lost", "read_then_write-2", "read 0"]:
+        assert part in page.read_text(encoding="utf-8")
+
+
+def test_a_violation_is_searched_once(rowlock, tmp_path):
+    def worker(url):
+        (tmp_path / secrets.token_hex()).touch()
+        read_then_write(url)
+
+    result = two(rowlock, worker).check()
+    assert result.html_report.is_file()
+    assert len(list(tmp_path.iterdir())) == result.program_runs
 
 
 def test_check_returns_the_result(rowlock):
@@ -59,6 +73,7 @@ def test_check_returns_the_result(rowlock):
     assert 1 <= result.program_runs <= 4
     assert result.counts["states"] > 1
     assert "scope:" in result.report
+    assert result.html_report is None and "HTML" not in result.report
 
 
 def test_assert_violated_needs_the_named_violation():

@@ -399,6 +399,29 @@ struct StartObject<'a> {
     seed: u64,
 }
 
+#[derive(Serialize)]
+struct CounterexampleObject<'a> {
+    schema: u32,
+    r#type: &'static str,
+    #[serde(flatten)]
+    case: CaseKeys<'a>,
+    text: String,
+}
+
+/// Renders a counterexample as the terminal would show it (`"type": "counterexample"`).
+pub fn counterexample(
+    case: &Case,
+    violation: &rowlock_model::verdict::Violation,
+    options: &crate::RenderOptions,
+) -> String {
+    line(&CounterexampleObject {
+        schema: SCHEMA,
+        r#type: "counterexample",
+        case: CaseKeys::from_case(case),
+        text: crate::terminal::violation(&case.title, &case.target(), violation, "", options),
+    })
+}
+
 /// Renders the first object of a run (`"type": "start"`), with the program version and the seed.
 pub fn start(version: &str, seed: u64) -> String {
     line(&StartObject {

@@ -8,7 +8,7 @@ use crate::shorten::one_line;
 use crate::style::{Palette, paint};
 
 /// Returns the lines that give the name and the statement of each plan.
-pub(crate) fn describe(plans: &[PlanChoice]) -> Vec<String> {
+pub fn describe(plans: &[PlanChoice]) -> Vec<String> {
     let lines = plans.iter().flat_map(|plan| match plan.is_delayed_purge() {
         true => vec![format!(
             "{}: InnoDB does not remove deleted records immediately",

@@ -36,7 +36,8 @@ struct ConfirmationObject<'a> {
 }
 
 impl ConfirmationReport {
-    fn verdict(&self) -> &'static str {
+    /// Returns the result in a word or two, such as `confirmed`.
+    pub fn verdict(&self) -> &'static str {
         match self.confirmation {
             Confirmation::Confirmed(_) => "confirmed",
             Confirmation::Unforced { reproduced: 0, .. } => "not reproduced",
@@ -47,7 +48,7 @@ impl ConfirmationReport {
     }
 
     /// Returns the result as a sentence, such as `confirmed on PostgreSQL 18.1`.
-    fn message(&self) -> String {
+    pub fn message(&self) -> String {
         let place = match self.has_programs {
             true => format!("on {} with the real programs", self.server),
             false => format!("on {}", self.server),
@@ -128,7 +129,8 @@ struct NoViolationObject<'a> {
 }
 
 impl NoViolationReport {
-    fn found(&self) -> String {
+    /// Returns the verdict as a sentence.
+    pub fn found(&self) -> String {
         let orders = match self.orders {
             1 => "the only order".to_owned(),
             orders => format!("all {} orders", with_separators(orders)),
@@ -139,7 +141,8 @@ impl NoViolationReport {
         )
     }
 
-    fn scope(&self) -> String {
+    /// Returns what the verdict depends on besides the program.
+    pub fn scope(&self) -> String {
         let faults = match (self.bounds.crashes, self.bounds.losses) {
             (0, 0) => "no faults".to_owned(),
             (crashes, losses) => format!(

@@ -10,9 +10,12 @@ use rowlock_explorer::Explorer;
 use rowlock_model::plan::PlanCoverage;
 use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_reports::html::{self, Report, Run, Status};
 use rowlock_reports::{Palette, RenderOptions, plans, terminal};
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
+
+use crate::html::write_html_report;
 
 /// The environment variable that names a schedule file. The test that wrote the file replays it
 /// instead of exploring.
@@ -34,7 +37,8 @@ pub trait Verify: Sized {
     ///
     /// # Panics
     /// Panics if a property is violated. The message shows the counterexample, with one column per
-    /// session, and ends with the commands that replay it. Also panics if the result is
+    /// session, and ends with the commands that replay it and the path of an HTML report, which
+    /// shows the rows and locks at each step. Also panics if the result is
     /// inconclusive (no two processes conflicted, a sleep never ended, a process ignored the error
     /// of invalid SQL, or a limit was reached) or if the exploration
     /// fails to run.
@@ -56,9 +60,9 @@ impl Verify for Explorer {
         let test = TestName::current();
         let metadata = ScheduleMetadata::new(&self, &test);
         if let Some(file) = replay_file(&test) {
-            return replay(self, &file);
+            return replay(self.record_traces(), &file, &test);
         }
-        let exploration = match with_default_plan_mode(self).run() {
+        let exploration = match with_default_plan_mode(self).record_traces().run() {
             Ok(exploration) => exploration,
             Err(error) => panic!("could not run the exploration: {error}"),
         };
@@ -71,7 +75,9 @@ impl Verify for Explorer {
             Verdict::Violated(violation) => {
                 let notes = exploration.notes.iter();
                 let notes: String = notes.map(|note| ["note: ", note, "\n"].concat()).collect();
-                panic!("{}{notes}", metadata.failure_message(violation, &test))
+                let report = html_report(&metadata.file, violation, Some(&exploration), &test);
+                let message = metadata.failure_message(violation, &test);
+                panic!("{message}{notes}{report}")
             }
             _ => panic!("the result is inconclusive: {exploration}"),
         }
@@ -216,6 +222,41 @@ impl ScheduleMetadata {
     }
 }
 
+/// Writes the HTML report of a failure next to its schedule file, and returns the line that names
+/// it.
+fn html_report(
+    file: &ScheduleFile,
+    violation: &Violation,
+    exploration: Option<&Exploration>,
+    test: &TestName,
+) -> String {
+    let schedule = schedule_directory().join(test.file_name());
+    let command = format!(
+        "rowlock replay {} --on {}",
+        schedule.display(),
+        file.database
+    );
+    let case = html::Case {
+        file: test.0.clone(),
+        database: file.database.to_string(),
+        status: Status::Fail,
+        verdict: format!("violated: {}", violation.property),
+        scope: exploration.map(|e| e.scope.to_string()),
+        notes: exploration.map(|e| e.notes.clone()).unwrap_or_default(),
+        counts: exploration.map(|e| e.counts.clone()),
+        runs: vec![Run {
+            command: Some(command),
+            ..Run::from_violation(violation)
+        }],
+        ..html::Case::default()
+    };
+    let path = schedule.with_extension("html");
+    match write_html_report(&path, Report { cases: vec![case] }) {
+        Ok(()) => format!("HTML report: {}\n", path.display()),
+        Err(error) => format!("could not write {}: {error}\n", path.display()),
+    }
+}
+
 fn render_options() -> RenderOptions {
     RenderOptions {
         width: WIDTH,
@@ -259,7 +300,7 @@ fn replay_file(test: &TestName) -> Option<ScheduleFile> {
 }
 
 /// Runs the code under test along a single schedule.
-fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
+fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Exploration {
     let scope = explorer.scope();
     let replayed = match explorer.replay(&file.schedule) {
         Ok(replayed) => replayed,
@@ -277,7 +318,7 @@ fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
         schedule: replayed.schedule,
         relevant_events: replayed.relevant_events,
         output: replayed.output,
-        trace: None,
+        trace: replayed.trace,
     };
     let text = terminal::violation(
         &file.title,
@@ -286,5 +327,5 @@ fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
         "",
         &render_options(),
     );
-    panic!("\n{text}");
+    panic!("\n{text}{}", html_report(file, &violation, None, test));
 }

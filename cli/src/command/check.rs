@@ -30,8 +30,10 @@ use crate::{config, harnesses, input, interrupt};
 /// Checks every selected case.
 pub(crate) fn run(args: args::Check, output: &Output) -> Result<Exit, Failure> {
     let config = config::Check::from_args(args.options)?;
-    let scenarios = input::load_scenarios(&args.paths, &config.filter)?;
-    check_scenarios(&scenarios, &config, output)
+    config.html.write_after(output, || {
+        let scenarios = input::load_scenarios(&args.paths, &config.filter)?;
+        check_scenarios(&scenarios, &config, output)
+    })
 }
 
 /// Checks the selected cases of `scenarios` and prints the results.
@@ -158,6 +160,7 @@ fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
         granularity: config.granularity,
         checkpoint: config.checkpoint.clone(),
         plans: config.plans,
+        record_traces: config.html.is_requested(),
         programs: config.programs.clone(),
     }
 }
@@ -247,7 +250,7 @@ impl Check<'_> {
         let run = match run {
             Ok(run) => run,
             Err(error) => {
-                let exit = report_replay_error(item, error, self.output)?;
+                let exit = report_replay_error(item, error, &self.config.html, self.output)?;
                 self.exit = self.exit.combine(exit);
                 return Ok(());
             }
@@ -258,6 +261,7 @@ impl Check<'_> {
             replay: run,
             tries: 1,
         };
+        self.config.html.add_replay(item, &replayed, false);
         let same = replayed.summary() == Summary::Confirmed;
         self.tally.pinned_same += u64::from(same);
         self.exit = self.exit.combine(match (same, replayed.is_unsupported()) {
@@ -353,6 +357,7 @@ impl Check<'_> {
                 self.handle_unsupported(selected, &problem, elapsed)
             }
             CaseOutcome::Invalid(problem) => {
+                self.config.html.add_error(&selected.named, &problem);
                 self.output.report_failure(&Failure::Files(vec![problem]));
                 self.exit = self.exit.combine(Exit::Usage);
                 self.tally.cases += 1;
@@ -434,6 +439,7 @@ impl Check<'_> {
     ) -> Result<(), Failure> {
         let as_expected = selected.case.expect == Expectation::Unsupported;
         if !as_expected {
+            self.config.html.add_error(&selected.named, problem);
             let problem = problem.clone();
             self.output.report_failure(&Failure::Files(vec![problem]));
         }
@@ -466,12 +472,17 @@ impl Check<'_> {
     }
 
     fn report(&self, selected: &SelectedCase<'_>, result: &CaseResult) -> Result<(), Failure> {
+        (self.config.html).add_result(selected.scenario, selected.case, result);
         let violation = match result.exploration.as_ref().map(|e| &e.verdict) {
             Some(Verdict::Violated(violation)) => Some(&**violation),
             _ => None,
         };
         if self.json() {
             self.output.line(&json::case(result))?;
+            if let Some(violation) = violation.filter(|_| self.config.draw) {
+                let options = &self.output.render_options;
+                (self.output).line(&json::counterexample(&result.case, violation, options))?;
+            }
             if let Some(violation) = violation.filter(|_| self.config.report.steps) {
                 let events = &violation.schedule.events;
                 let steps = json::steps(

@@ -16,6 +16,10 @@ use crate::scripts::select_items;
 
 /// Runs every selected schedule on the simulator and on the live server.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
+    if config.html.is_requested() {
+        let message = "--html: `mirror` writes no report; use `rowlock replay --html`";
+        return Err(Failure::Usage(message.to_owned()));
+    }
     if matches!(config.target, Target::Simulator(_)) {
         return Err(Failure::Usage(
             "--on sim: `mirror` compares the simulator with a live server; specify one, \

@@ -15,14 +15,23 @@ use crate::command::unforced::Fallback;
 use crate::config::{self, CaseFilter, Target};
 use crate::exit::{Exit, Failure};
 use crate::harnesses::{self, HarnessCache};
+use crate::html::HtmlReport;
 use crate::input::InputFile;
+use crate::interrupt;
 use crate::output::Output;
 use crate::scripts::{ReplayFailure, ReplayItem, select_items};
 
 /// Runs every selected schedule.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
+    if config.html.is_requested() {
+        interrupt::install_handler();
+    }
+    (config.html).write_after(output, || replay_all(&config, output))
+}
+
+fn replay_all(config: &config::Replay, output: &Output) -> Result<Exit, Failure> {
     let mut harnesses = HarnessCache::new(&config.target, output);
-    let loaded = harnesses.load_schedules(&config)?;
+    let loaded = harnesses.load_schedules(config)?;
     let items = select_items(&loaded, &config.filter, &config.pinned);
     if items.is_empty() {
         return Err(no_schedule_error(&loaded));
@@ -30,8 +39,13 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     let columns = Columns::fitting(items.iter().map(|item| &item.case));
     let mut exit = Exit::Passed;
     let mut confirmed: u64 = 0;
-    let mut fallback = Fallback::new("replay", &config, columns, output);
+    let mut fallback = Fallback::new("replay", config, columns, output);
     for item in &items {
+        if interrupt::is_requested() {
+            output.error_line("interrupted: the remaining schedules were not replayed");
+            exit = exit.combine(Exit::Inconclusive);
+            break;
+        }
         let Some((harness, _)) = harnesses.get_or_open(item)? else {
             exit = exit.combine(Exit::Inconclusive);
             continue;
@@ -60,8 +74,10 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
             Summary::Differs if replayed.is_unsupported() => Exit::Inconclusive,
             Summary::Refuted | Summary::Differs => Exit::Failed,
         });
+        let is_real = matches!(config.target, Target::Live(_));
+        config.html.add_replay(item, &replayed, is_real);
         confirmed += u64::from(replayed.summary() == Summary::Confirmed);
-        print_result(&replayed, columns, &config, output)?;
+        print_result(&replayed, columns, config, output)?;
     }
     let all = items.len() as u64;
     match config.report.format {
@@ -101,6 +117,7 @@ pub(crate) fn no_schedule_error(loaded: &[InputFile]) -> Failure {
 pub(crate) fn report_replay_error(
     item: &ReplayItem<'_>,
     error: ReplayError,
+    html: &HtmlReport,
     output: &Output,
 ) -> Result<Exit, Failure> {
     let (diagnostic, exit) = match item.classify_error(error) {
@@ -108,6 +125,7 @@ pub(crate) fn report_replay_error(
         ReplayFailure::Unsupported(diagnostic) => (diagnostic, Exit::Inconclusive),
         ReplayFailure::Invalid(diagnostic) => (diagnostic, Exit::Usage),
     };
+    html.add_error(&item.case, &diagnostic);
     output.report_failure(&Failure::Files(vec![diagnostic]));
     Ok(exit)
 }

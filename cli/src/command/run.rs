@@ -18,14 +18,16 @@ const BUILT_IN_CHECKS: [&str; 3] = ["no deadlock", "serializable", "no leak"];
 /// Checks the program.
 pub(crate) fn run(args: args::Run, output: &Output) -> Result<Exit, Failure> {
     let source = Source::new("the command line", scenario_table(&args).to_string());
-    let setup = read_setup(&args)?;
+    let setup = read_setup(&args);
     let config = config::Check::from_args(args.options)?;
-    let parse = |defaults| Scenario::parse_with(source.clone(), defaults);
-    let mut scenario =
-        input::on_versions(&config.filter.databases, config::default_versions()?, parse)
-            .map_err(|error| Failure::Files(input::diagnostics(&error)))?;
-    attach_setup(&mut scenario, setup);
-    check_scenarios(&[scenario], &config, output)
+    config.html.write_after(output, || {
+        let parse = |defaults| Scenario::parse_with(source.clone(), defaults);
+        let mut scenario =
+            input::on_versions(&config.filter.databases, config::default_versions()?, parse)
+                .map_err(|error| Failure::Files(input::diagnostics(&error)))?;
+        attach_setup(&mut scenario, setup?);
+        check_scenarios(&[scenario], &config, output)
+    })
 }
 
 /// Returns the scenario file that is equivalent to the command line, apart from `--setup`.

@@ -55,7 +55,7 @@ impl<'a> Fallback<'a> {
         error: ReplayError,
     ) -> Result<Exit, Failure> {
         let (ReplayError::CannotForce(reason), Some(harness)) = (&error, harness.free()) else {
-            return report_replay_error(item, error, self.output);
+            return report_replay_error(item, error, &self.config.html, self.output);
         };
         let case = original_case(item.script);
         let result = reproduce(harness, item.script, case.as_ref(), self.config.rounds);
@@ -63,9 +63,9 @@ impl<'a> Fallback<'a> {
         let (reproduction, server) = match result {
             Ok(result) => result,
             Err(ReplayError::CannotForce(_)) => {
-                return report_replay_error(item, error, self.output);
+                return report_replay_error(item, error, &self.config.html, self.output);
             }
-            Err(error) => return report_replay_error(item, error, self.output),
+            Err(error) => return report_replay_error(item, error, &self.config.html, self.output),
         };
         let unforced = UnforcedReport {
             case: item.case.clone(),
@@ -74,6 +74,7 @@ impl<'a> Fallback<'a> {
             reason: reason.clone(),
             reproduction,
         };
+        self.config.html.add_unforced(item, &unforced);
         self.output.line(&match self.config.report.format {
             Format::Human => report::text(&unforced, self.columns, &self.output.render_options),
             Format::Json => report::json(&unforced, self.command),

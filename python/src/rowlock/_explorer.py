@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import sys
 import tempfile
+import warnings
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -21,7 +23,6 @@ _DEFAULT_GUARANTEES = ["no deadlock", "serializable", "no leak"]
 _SETUP_FUNCTION = "(setup)"
 # Passed, failed and inconclusive. The other exit codes mean that the check did not run.
 _VERDICT_EXIT_CODES = (0, 1, 3)
-_VIOLATED = 1
 
 
 class Explorer:
@@ -33,6 +34,7 @@ class Explorer:
 
     def __init__(self, title: str = "scenario") -> None:
         self._title = title
+        self._html = Path(tempfile.gettempdir(), "rowlock", file_stem(title) + ".html")
         self._setup: list[str] = []
         self._setup_command: Command | _child.Function | None = None
         self._processes: dict[str, tuple[Command | _child.Function, dict[str, object]]] = {}
@@ -147,6 +149,11 @@ class Explorer:
         self._options["--max-time"] = f"{round(seconds * 1000)}ms"
         return self
 
+    def html(self, path: str | os.PathLike[str]) -> Explorer:
+        """Sets the file to which the HTML report of a violation is written."""
+        self._html = Path(path).absolute()
+        return self
+
     def options(self, *arguments: str) -> Explorer:
         """Passes further arguments to ``rowlock check``, such as ``"--verbose"``."""
         self._arguments += arguments
@@ -174,23 +181,23 @@ class Explorer:
         _django.preload()
         with tempfile.TemporaryDirectory(prefix="rowlock-") as temporary:
             socket = Path(temporary, "fork")
-            file = Path(temporary, re.sub(r"\W+", "_", self._title)[:100] + ".toml")
+            file = Path(temporary, file_stem(self._title) + ".toml")
+            report = Path(temporary, "report.html")
             file.write_text(self._scenario(socket), encoding="utf-8")
             command = [str(binary), "check", file.name, *self._arguments]
+            command += ["--draw", f"--html={report}"]
             command += [f"{option}={value}" for option, value in self._options.items()]
             with ForkServer(socket, functions, self._hooks) as server:
                 confirm = ["--confirm"] if self._confirms else []
                 run = server.run([*command, "--format=json", *confirm], file.parent)
-                objects = parse_objects(run.stdout)
-                if run.returncode not in _VERDICT_EXIT_CODES or "case" not in objects:
-                    raise RowlockError(f"rowlock exited with status {run.returncode}\n{run.stderr}")
-                counterexample = None
-                if objects["case"]["verdict"] == "violated":
-                    # Only the text format draws the schedule. The search repeats deterministically,
-                    # except on a real server.
-                    rerun = server.run(command, file.parent)
-                    counterexample = rerun.stdout if rerun.returncode == _VIOLATED else None
-        return make_result(objects, run.stderr, counterexample)
+            objects = parse_objects(run.stdout)
+            # The command names its temporary copy of the report.
+            stderr = run.stderr.replace(f"HTML report: {report}\n", "")
+            if run.returncode not in _VERDICT_EXIT_CODES or "case" not in objects:
+                raise RowlockError(f"rowlock exited with status {run.returncode}\n{stderr}")
+            is_violated = objects["case"]["verdict"] == "violated"
+            html_report = _keep(report, self._html) if is_violated else None
+        return make_result(objects, stderr, html_report)
 
     def assert_holds(self) -> Result:
         """Checks, prints the scope of the verdict, and returns the result.
@@ -257,6 +264,23 @@ class Explorer:
                 process = {**process, "command": _in_current_directory(program)}
             tables.append(("process", process))
         return _toml.dumps(keys, tables + self._properties)
+
+
+def file_stem(title: str) -> str:
+    """Returns a file name without an extension that identifies a check."""
+    return re.sub(r"\W+", "_", title)[-100:]
+
+
+def _keep(report: Path, destination: Path) -> Path | None:
+    """Copies the HTML report out of the temporary directory, and returns its new path."""
+    try:
+        destination.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(report, destination)
+    except OSError as error:
+        # The verdict matters more than the report.
+        warnings.warn(f"could not save the HTML report: {error}", stacklevel=3)
+        return None
+    return destination
 
 
 def _in_current_directory(command: Command) -> list[str]:

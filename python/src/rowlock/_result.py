@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Literal
 
 Verdict = Literal["holds", "no violation", "violated", "vacuous", "incomplete", "unsupported"]
@@ -32,6 +33,8 @@ class Result:
     """Remarks about what the check did not cover."""
     report: str = field(repr=False)
     """The verdict with its scope and notes, or the counterexample with the programs' output."""
+    html_report: Path | None = field(default=None, repr=False)
+    """The HTML report of a violation, which shows the rows and locks at each step."""
 
     def __str__(self) -> str:
         return self.report
@@ -51,12 +54,21 @@ def parse_objects(output: str) -> dict[str, Any]:
     return objects
 
 
-def make_result(objects: Mapping[str, Any], diagnostics: str, counterexample: str | None) -> Result:
-    """Combines the JSON objects with standard error and, if there is one, the text report."""
+def make_result(objects: Mapping[str, Any], diagnostics: str, html_report: Path | None) -> Result:
+    """Combines the JSON objects with standard error and the path of the HTML report, if any."""
     case, confirmation = objects["case"], objects.get("confirmation", {})
     counts = case.get("counts", {})
-    lines = _describe(case) if counterexample is None else _without_footer(counterexample)
-    parts = (diagnostics.strip(), "\n".join(lines).strip(), confirmation.get("message"))
+    if "counterexample" in objects:
+        notes = (f"note: {note}" for note in case.get("notes", ()))
+        lines = [objects["counterexample"]["text"], *notes]
+    else:
+        lines = _describe(case)
+    parts = (
+        diagnostics.strip(),
+        "\n".join(lines).strip(),
+        confirmation.get("message"),
+        html_report and f"HTML report: {html_report}",
+    )
     return Result(
         verdict=case["verdict"],
         property=case.get("property"),
@@ -66,6 +78,7 @@ def make_result(objects: Mapping[str, Any], diagnostics: str, counterexample: st
         counts={name: int(count) for name, count in counts.items() if str(count).isdigit()},
         notes=tuple(case.get("notes", ())),
         report="\n\n".join(filter(None, parts)),
+        html_report=html_report,
     )
 
 
@@ -81,8 +94,3 @@ def _describe(case: Mapping[str, Any]) -> list[str]:
     for warning in case.get("warnings", ()):
         lines.append(f"warning: with another query plan, violated: {warning['property']}")
     return lines
-
-
-def _without_footer(report: str) -> list[str]:
-    """Drops the summary of all cases, and the advice that applies only to the command line."""
-    return [line for line in report.splitlines()[:-1] if not line.startswith("replay it:")]

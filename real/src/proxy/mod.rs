@@ -138,7 +138,8 @@ impl Proxy {
     }
 
     /// Runs the processes of `case` together in the order of a counterexample, and checks whether
-    /// they violate the same property.
+    /// they violate the same property. Also returns the outcome of each event, as far as it was
+    /// observed in the order of the schedule.
     ///
     /// # Errors
     /// See [`ProxyError`].

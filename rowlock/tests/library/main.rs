@@ -3,6 +3,7 @@
 
 mod clients;
 mod effects;
+mod traces;
 
 use std::ops::ControlFlow;
 use std::panic::catch_unwind;

@@ -11,7 +11,9 @@ use rowlock::internals::reports::real::{ConfirmationReport, NoViolationReport};
 use rowlock::internals::reports::replay::{ReplayReport, Summary};
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::replay::free::{Evidence, reproduce};
-use rowlock::internals::scenarios::replay::{Confirmation, ReplayError, ReplaySource};
+use rowlock::internals::scenarios::replay::{
+    Confirmation, ObservedOutcome, ReplayError, ReplaySource, StepVerdict,
+};
 use rowlock::internals::scenarios::scenario::Expectation;
 use rowlock::live::{LiveHarness, Target as LiveTarget};
 use rowlock::report::Diagnostic;
@@ -116,6 +118,7 @@ impl Check<'_> {
                     orders,
                     counts,
                 };
+                config.html.add_no_violation(&report);
                 self.tally.no_violation += 1;
                 self.count(report.as_expected, false);
                 return self.output.line(&match self.json() {
@@ -141,12 +144,12 @@ impl Check<'_> {
     ) -> Result<(), Failure> {
         let case = selected.case;
         let target = target_for(case, None)?;
-        let (server, confirmation) = if case.has_programs() {
+        let (server, (confirmation, outcomes)) = if case.has_programs() {
             let proxy = get_or_open(&mut self.servers.proxies, &target, Proxy::open)?;
             let confirmation = match proxy.confirm(case, violation, &interruption(Duration::ZERO)) {
                 Ok(confirmation) => confirmation,
                 Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
-                Err(error) => Confirmation::Inconclusive(error.to_string()),
+                Err(error) => (Confirmation::Inconclusive(error.to_string()), Vec::new()),
             };
             (proxy.version(), confirmation)
         } else {
@@ -156,7 +159,7 @@ impl Check<'_> {
                 Err(ReplayError::Harness(error)) => {
                     return Err(Failure::Environment(error.message));
                 }
-                Err(error) => Confirmation::Inconclusive(error.to_string()),
+                Err(error) => (Confirmation::Inconclusive(error.to_string()), Vec::new()),
             };
             let server = harness.version();
             let server = server.map_err(|error| Failure::Environment(error.message))?;
@@ -175,6 +178,7 @@ impl Check<'_> {
             has_programs: case.has_programs(),
             confirmation,
         };
+        self.config.html.add_confirmation(&report, &outcomes);
         self.output.line(&match self.json() {
             true => report.json(),
             false => format!("        {}", report.text(&self.output.render_options)),
@@ -182,12 +186,13 @@ impl Check<'_> {
     }
 }
 
-/// Replays the statements of a counterexample, as `rowlock replay` does.
+/// Replays the statements of a counterexample, as `rowlock replay` does. Also returns the outcome of
+/// each event that ran.
 fn replay_violation(
     harness: &mut LiveHarness,
     selected: &SelectedCase<'_>,
     violation: &Violation,
-) -> Result<Confirmation, ReplayError> {
+) -> Result<(Confirmation, Vec<Option<ObservedOutcome>>), ReplayError> {
     let file = schedule_file(selected.scenario, selected.case, violation);
     let script = ReplaySource::File(&file);
     let simulated = Some(harnesses::simulated(selected.case.version));
@@ -195,7 +200,7 @@ fn replay_violation(
         Err(ReplayError::CannotForce(_)) => {
             let result = reproduce(harness, script, Some(selected.case), MAX_TRIES)?;
             let (reproduced, rounds) = (result.reproduced, result.rounds);
-            return Ok(Confirmation::Unforced { reproduced, rounds });
+            return Ok((Confirmation::Unforced { reproduced, rounds }, Vec::new()));
         }
         result => result?,
     };
@@ -210,11 +215,18 @@ fn replay_violation(
         Some((expected, actual)) => format!("expected {expected}, but got {actual}"),
         None => summary.name().to_owned(),
     };
-    Ok(match summary {
+    let outcomes = report.replay.steps.iter().map(|step| {
+        Some(ObservedOutcome {
+            outcome: step.events.first()?.outcome.clone()?,
+            matches: step.verdict == StepVerdict::Same,
+        })
+    });
+    let confirmation = match summary {
         Summary::Confirmed => Confirmation::Confirmed(Evidence::Property),
         Summary::Refuted | Summary::Differs => Confirmation::Refuted(description),
         Summary::OtherBranch | Summary::PlanNotForced => {
             Confirmation::Inconclusive(format!("{}: {description}", summary.name()))
         }
-    })
+    };
+    Ok((confirmation, outcomes.collect()))
 }

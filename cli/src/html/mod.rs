@@ -1,0 +1,294 @@
+//! `--html FILE`: collects the results of a command and writes them as an HTML report.
+
+mod runs;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use rowlock::Verdict;
+use rowlock::internals::reports::html::{self, RealRun, Report, Status};
+use rowlock::internals::reports::real::{ConfirmationReport, NoViolationReport};
+use rowlock::internals::reports::replay::{ReplayReport, Summary};
+use rowlock::internals::reports::unforced::UnforcedReport;
+use rowlock::internals::scenarios::replay::{Confirmation, ObservedOutcome};
+use rowlock::internals::write_html_report;
+use rowlock::report::{Case as ReportCase, CaseResult, Diagnostic};
+use rowlock::run::{Case, Scenario};
+
+use crate::args::{self, Format};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::scripts::ReplayItem;
+
+/// The width of a diagnostic in the report, in characters.
+const DIAGNOSTIC_WIDTH: usize = 100;
+
+/// The minimum time between two writes of the file while the command runs.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The report of one command. Without `--html`, every method does nothing.
+#[derive(Clone, Debug)]
+pub(crate) struct HtmlReport(Option<Arc<Mutex<Draft>>>);
+
+#[derive(Debug)]
+struct Draft {
+    path: PathBuf,
+    /// Whether standard output is read by people, so that it can name the file.
+    is_human: bool,
+    report: Report,
+    /// The case that the last entry of the report belongs to.
+    last: Option<ReportCase>,
+    next_save: Instant,
+}
+
+impl HtmlReport {
+    pub(crate) fn new(args: &args::Report) -> HtmlReport {
+        HtmlReport(args.html.clone().map(|path| {
+            Arc::new(Mutex::new(Draft {
+                path,
+                is_human: args.format == Format::Human,
+                report: Report::default(),
+                last: None,
+                next_save: Instant::now(),
+            }))
+        }))
+    }
+
+    pub(crate) fn is_requested(&self) -> bool {
+        self.0.is_some()
+    }
+
+    fn draft(&self) -> Option<MutexGuard<'_, Draft>> {
+        let draft = self.0.as_ref()?;
+        Some(draft.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Runs a command and then writes the report and prints its path, even if the command fails.
+    pub(crate) fn write_after(
+        &self,
+        output: &Output,
+        command: impl FnOnce() -> Result<Exit, Failure>,
+    ) -> Result<Exit, Failure> {
+        // This replaces the report of an earlier run, and detects a wrong path before a long search.
+        self.draft().map_or(Ok(()), |draft| draft.save())?;
+        let result = command();
+        let Some(mut draft) = self.draft() else {
+            return result;
+        };
+        let exit = match result {
+            Ok(exit) => exit,
+            Err(Failure::BrokenPipe) => return draft.save().and(Err(Failure::BrokenPipe)),
+            Err(failure) => {
+                output.report_failure(&failure);
+                draft.add_failure(&failure);
+                failure.exit()
+            }
+        };
+        draft.save()?;
+        let line = format!("HTML report: {}", draft.path.display());
+        match draft.is_human {
+            true => output.line(&line)?,
+            false => output.error_line(&line),
+        }
+        Ok(exit)
+    }
+
+    /// Changes the report. The file is updated from time to time, so that a command that is killed
+    /// leaves the results that it had.
+    fn update(&self, change: impl FnOnce(&mut Draft)) {
+        let Some(mut draft) = self.draft() else {
+            return;
+        };
+        change(&mut draft);
+        let start = Instant::now();
+        if start >= draft.next_save {
+            // The final write reports any error.
+            let _ = draft.save();
+            draft.next_save = Instant::now() + SAVE_INTERVAL.max(start.elapsed() * 20);
+        }
+    }
+
+    /// Adds an error that is not specific to a case, such as a file that cannot be loaded.
+    pub(crate) fn add_failure(&self, failure: &Failure) {
+        self.update(|draft| draft.add_failure(failure));
+    }
+
+    /// Adds an error that prevented checking a case or running one of its schedules.
+    pub(crate) fn add_error(&self, case: &ReportCase, problem: &Diagnostic) {
+        self.update(|draft| add_diagnostic(draft.entry(case), problem));
+    }
+
+    /// Adds the result of an exploration, with its counterexamples.
+    pub(crate) fn add_result(&self, scenario: &Scenario, case: &Case, result: &CaseResult) {
+        self.update(|draft| {
+            let entry = draft.entry(&result.case);
+            let exploration = result.exploration.as_ref();
+            entry.status = entry.status.min(match result.as_expected {
+                true if result.expected == Verdict::Holds.to_string() => Status::Pass,
+                true => Status::ExpectedFailure,
+                false => Status::Fail,
+            });
+            entry.verdict.clone_from(&result.found);
+            entry.expected = Some(result.expected.clone());
+            entry.scope = exploration.map(|e| e.scope.to_string());
+            entry.counts = exploration.map(|e| e.counts.clone());
+            (entry.notes).extend(result.reason.iter().chain(&result.notes).cloned());
+            entry.runs = runs::counterexamples(scenario, case, result);
+        });
+    }
+
+    /// Adds a search on a real server that found no violation.
+    pub(crate) fn add_no_violation(&self, result: &NoViolationReport) {
+        self.update(|draft| {
+            let entry = draft.entry(&result.case);
+            entry.status = pass_if(result.as_expected);
+            entry.verdict = result.found();
+            entry.expected = Some(result.expected.clone());
+            entry.scope = Some(result.scope());
+            entry.counts = Some(result.counts.clone());
+        });
+    }
+
+    /// Adds the real server's results to the counterexample of a case. `outcomes` has one element
+    /// per event that the server ran.
+    pub(crate) fn add_confirmation(
+        &self,
+        result: &ConfirmationReport,
+        outcomes: &[Option<ObservedOutcome>],
+    ) {
+        self.update(|draft| {
+            let entry = draft.entry(&result.case);
+            let is_confirmed = matches!(
+                result.confirmation,
+                Confirmation::Confirmed(_)
+                    | Confirmation::Unforced {
+                        reproduced: 1..,
+                        ..
+                    }
+            );
+            entry.status = entry.status.min(pass_if(is_confirmed));
+            if !matches!(result.confirmation, Confirmation::Confirmed(_)) {
+                entry.notes.push(result.message());
+            }
+            let Some(run) = entry.runs.first_mut() else {
+                return;
+            };
+            runs::set_real_outcomes(run, outcomes.chunks(1));
+            run.real = Some(RealRun {
+                server: result.server.clone(),
+                is_confirmed,
+                summary: result.verdict().to_owned(),
+            });
+        });
+    }
+
+    /// Adds a replay of a schedule on the simulator or, if `is_real`, on a real server.
+    pub(crate) fn add_replay(&self, item: &ReplayItem<'_>, result: &ReplayReport, is_real: bool) {
+        self.update(|draft| {
+            let run = match is_real {
+                true => runs::real_replay(item, result),
+                false => runs::simulated_replay(item, result),
+            };
+            let entry = draft.entry(&item.case);
+            if let Some((expected, actual)) = result.difference() {
+                let (name, summary) = (&item.name, runs::summary(result));
+                (entry.notes).push(format!(
+                    "{name}: {summary}: expected {expected}, got {actual}"
+                ));
+            }
+            let summary = result.summary();
+            add_schedule(entry, run, summary == Summary::Confirmed, summary.name());
+        });
+    }
+
+    /// Adds a schedule whose order could not be forced on a real server.
+    pub(crate) fn add_unforced(&self, item: &ReplayItem<'_>, result: &UnforcedReport) {
+        self.update(|draft| {
+            let (count, rounds) = (result.reproduction.reproduced, result.reproduction.rounds);
+            let summary = format!("reproduced in {count} of {rounds} rounds");
+            let mut run = runs::simulate(item).map(|(run, _)| run).unwrap_or_default();
+            run.real = Some(RealRun {
+                server: result.server.clone(),
+                is_confirmed: result.is_reproduced(),
+                summary: summary.clone(),
+            });
+            let entry = draft.entry(&item.case);
+            let (name, reason) = (&item.name, &result.reason);
+            (entry.notes).push(format!("{name}: the order cannot be forced: {reason}"));
+            add_schedule(entry, run, result.is_reproduced(), &summary);
+        });
+    }
+}
+
+impl Draft {
+    fn save(&self) -> Result<(), Failure> {
+        write_html_report(&self.path, self.report.clone())
+            .map_err(|error| Failure::Io(format!("{}: {error}", self.path.display())))
+    }
+
+    /// Returns the entry of a case. The results of one case arrive together, so it is the last entry
+    /// or a new one.
+    fn entry(&mut self, case: &ReportCase) -> &mut html::Case {
+        if self.last.as_ref() != Some(case) {
+            self.last = Some(case.clone());
+            let seed = case.seed.map(|seed| format!("seed {seed}"));
+            let parts: Vec<String> = case.variant.clone().into_iter().chain(seed).collect();
+            self.report.cases.push(html::Case {
+                file: case.file.clone(),
+                title: case.title.clone(),
+                variant: (!parts.is_empty()).then(|| parts.join(", ")),
+                database: case.database_name().to_string(),
+                isolation: case.isolation.to_string(),
+                ..html::Case::default()
+            });
+        }
+        self.report.cases.last_mut().expect("the case has an entry")
+    }
+
+    fn add_failure(&mut self, failure: &Failure) {
+        self.last = None;
+        let general = [Diagnostic::file("rowlock", failure.to_string())];
+        let problems = match failure {
+            Failure::Files(problems) => &problems[..],
+            _ => &general[..],
+        };
+        for problems in problems.chunk_by(|a, b| a.path == b.path) {
+            let mut entry = html::Case {
+                file: problems[0].path.clone(),
+                ..html::Case::default()
+            };
+            for problem in problems {
+                add_diagnostic(&mut entry, problem);
+            }
+            self.report.cases.push(entry);
+        }
+    }
+}
+
+fn pass_if(passed: bool) -> Status {
+    if passed { Status::Pass } else { Status::Fail }
+}
+
+fn add_diagnostic(entry: &mut html::Case, problem: &Diagnostic) {
+    let text = problem.render(false, DIAGNOSTIC_WIDTH);
+    entry.error = Some(match entry.error.take() {
+        Some(earlier) => format!("{earlier}\n\n{text}"),
+        None => text,
+    });
+    entry.status = Status::Error;
+    if entry.verdict.is_empty() {
+        "error".clone_into(&mut entry.verdict);
+    }
+}
+
+/// Adds the run of a schedule to its case. A case that was not explored takes the verdict of its
+/// first failing schedule, or else of its first schedule.
+fn add_schedule(entry: &mut html::Case, run: html::Run, passed: bool, verdict: &str) {
+    let is_first_failure = !passed && entry.expected.is_none() && entry.status == Status::Pass;
+    if entry.verdict.is_empty() || is_first_failure {
+        verdict.clone_into(&mut entry.verdict);
+    }
+    entry.status = entry.status.min(pass_if(passed));
+    entry.runs.push(run);
+}

@@ -1,0 +1,1 @@
+//! Tests which results `--html` puts into the report.
