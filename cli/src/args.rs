@@ -168,8 +168,8 @@ Examples:
   rowlock run --setup-command 'python manage.py migrate' --setup jobs.sql --count 3 -- ./worker
   rowlock run --setup schema.sql --confirm -- node transfer.js")]
 pub(crate) struct Run {
-    /// SQL file that creates the initial state (repeatable)
-    #[arg(long, value_name = "FILE")]
+    /// SQL file or migrations directory that creates the initial state (repeatable)
+    #[arg(long, value_name = "PATH")]
     pub(crate) setup: Vec<PathBuf>,
     /// Shell command that runs once before --setup, such as the application's migrations
     #[arg(long, value_name = "COMMAND")]
@@ -512,9 +512,9 @@ pub(crate) struct Serve {
     /// Listen on a Unix socket in this directory instead
     #[arg(long, value_name = "DIR", conflicts_with = "port")]
     pub(crate) socket: Option<PathBuf>,
-    /// SQL file to execute before clients connect
-    #[arg(long, value_name = "FILE")]
-    pub(crate) setup: Option<PathBuf>,
+    /// SQL file or migrations directory to execute before clients connect (repeatable)
+    #[arg(long, value_name = "PATH")]
+    pub(crate) setup: Vec<PathBuf>,
     /// Version to simulate, such as sim:postgres:16
     #[arg(long, value_name = "DATABASE", default_value = "sim:postgres")]
     pub(crate) on: String,

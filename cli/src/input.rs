@@ -5,10 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rowlock::internals::scenarios::scenario::default_isolation;
+use rowlock::internals::scenarios::setup::{self, Setup};
 use rowlock::internals::scenarios::spec::Spec;
 use rowlock::report::Diagnostic;
 use rowlock::run::{Case, FileError, Scenario, ScheduleFile, Source};
-use rowlock::{DatabaseName, DefaultVersions, Dialect, ServerVersion};
+use rowlock::{DatabaseName, DbError, DefaultVersions, Dialect, ServerVersion};
 
 use crate::config::{CaseFilter, default_versions};
 use crate::exit::Failure;
@@ -216,6 +217,33 @@ pub(crate) fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
     match fs::read_to_string(file) {
         Ok(text) => Ok(Source::new(path, text)),
         Err(error) => Err(Box::new(Diagnostic::file(path, error.to_string()))),
+    }
+}
+
+/// Reads SQL files and migrations directories as one setup. Returns `None` if `paths` is empty.
+pub(crate) fn read_setup(paths: &[PathBuf], dialect: Dialect) -> Result<Option<Setup>, Failure> {
+    let mut files = Vec::new();
+    for path in paths {
+        files.extend(read_setup_files(path)?);
+    }
+    Ok(Setup::from_files(&files, dialect))
+}
+
+/// Reads an SQL file or the migrations in a directory.
+pub(crate) fn read_setup_files(path: &Path) -> Result<Vec<Source>, Failure> {
+    setup::read(path).map_err(|error| {
+        let problem = Diagnostic::file(error.path.display().to_string(), error.message);
+        Failure::Files(vec![problem])
+    })
+}
+
+/// Describes an error at byte `at` of a setup, in the file that contains it.
+pub(crate) fn setup_diagnostic(setup: &Setup, at: Option<usize>, error: &DbError) -> Diagnostic {
+    let (source, span) = setup.locate(at);
+    Diagnostic {
+        source: source.text.to_string(),
+        span: Some(span),
+        ..Diagnostic::file(&*source.path, error.full_message())
     }
 }
 

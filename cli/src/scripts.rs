@@ -124,12 +124,14 @@ impl ReplayItem<'_> {
             ReplayError::Harness(error) => {
                 ReplayFailure::Fatal(Failure::Environment(error.message))
             }
-            ReplayError::ScriptFailed { error, .. } => {
-                if let (Some((scenario, case)), Some(at)) = (self.scenario, error.position)
-                    && let Some(setup) = &case.setup
+            ReplayError::ScriptFailed { description, error } => {
+                if let (Some((_, case)), Some(at)) = (self.scenario, error.position)
+                    && let Some(setup) = case.setup.as_ref().filter(|_| description == "the setup")
                 {
-                    diagnostic.source = scenario.source.text.to_string();
-                    diagnostic.span = Some(setup.locate(at..at + 1));
+                    let (source, span) = setup.locate(Some(at));
+                    diagnostic.path = source.path.to_string();
+                    diagnostic.source = source.text.to_string();
+                    diagnostic.span = Some(span);
                 }
                 match error.class {
                     ErrorClass::Unsupported => ReplayFailure::Unsupported(diagnostic),

@@ -19,6 +19,7 @@
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
 //!   claim library maintains.
 //! * [`mysql_script`] translates a script written for the `mysql` client into plain SQL.
+//! * [`setup_script`] marks the files of which a setup script consists.
 //! * [`server_id`] describes the identifiers that a server assigns, such as process IDs.
 //! * [`sql_text`] splits a script into statements without parsing it, and [`psql_script`]
 //!   translates a script written for `psql` into plain SQL.
@@ -39,6 +40,7 @@ pub mod schedule;
 pub mod scope;
 pub mod server_id;
 pub mod session;
+pub mod setup_script;
 pub mod sql_text;
 pub mod value;
 pub mod verdict;

@@ -14,8 +14,8 @@
 
 use std::ops::Range;
 
-use crate::sql_text::{first_statement, skip_quoted_or_comment};
-use crate::{DbError, Dialect};
+use crate::sql_text::{first_statement, skip_quoted_or_comment, statements};
+use crate::{DbError, Dialect, setup_script};
 
 /// The SQL translation of a script.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +45,29 @@ impl Translation {
             Some((new, old)) => old.end + (at - new.end),
             None => at,
         }
+    }
+
+    /// Returns the ranges of [`sql`](Self::sql) that are sent as one message, and so run as one
+    /// transaction. As with a migration tool, each [file](setup_script) is a message of its own,
+    /// and a file is sent statement by statement if one of them cannot run in a transaction.
+    pub fn messages(&self) -> Vec<Range<usize>> {
+        let files = setup_script::files(&self.sql);
+        let first = files.first().map_or(self.sql.len(), |(_, r)| r.start);
+        let mut messages = Vec::new();
+        if files.is_empty() || !statements(&self.sql[..first], Dialect::Postgres).is_empty() {
+            messages.push(0..first);
+        }
+        for (_, file) in files {
+            let text = &self.sql[file.clone()];
+            let found = statements(text, Dialect::Postgres);
+            if found.iter().any(|r| is_nontransactional(&text[r.clone()])) {
+                let start = file.start;
+                messages.extend(found.iter().map(|r| start + r.start..start + r.end));
+            } else if !found.is_empty() {
+                messages.push(file);
+            }
+        }
+        messages
     }
 
     fn blank(&mut self, length: usize) {
@@ -100,6 +123,14 @@ pub fn translate(script: &str, setup: &[String]) -> Translation {
             out.sql.push_str(statement);
         }
     }
+}
+
+/// Returns whether a statement fails inside a transaction block.
+fn is_nontransactional(statement: &str) -> bool {
+    let words = words(statement);
+    let is_ddl = ["create", "drop", "alter", "reindex"].map(|verb| starts_with(&words, &[verb]));
+    starts_with(&words, &["vacuum"])
+        || (is_ddl.contains(&true) && after(&words, &["concurrently"]).is_some())
 }
 
 /// The properties of a whole setup that determine which statements are removed.

@@ -242,6 +242,7 @@ mod effects;
 mod html;
 mod plans;
 pub mod run;
+mod setup;
 mod verify;
 
 #[cfg(feature = "postgres")]
@@ -275,6 +276,7 @@ pub use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Guarantee, Host, Isolation, Notice,
     Outcome, QueryResult, Row, Session, Task, TransactionStatus, Value,
 };
+pub use setup::SetupFile;
 pub use verify::Verify;
 
 /// The types of the simulated servers, for options that `postgres()` and the other constructors

@@ -166,7 +166,7 @@ impl ScheduleMetadata {
                 pooler: explorer.database().pool_size(),
                 found_rows: explorer.database().counts_found_rows(),
                 processes: processes.collect(),
-                setup: (!setup.is_empty()).then(|| setup.join("\n").into()),
+                setup: crate::setup::concatenate(setup, database),
                 schedule: Schedule::default(),
                 relevant_events: Vec::new(),
                 server_ids: Vec::new(),

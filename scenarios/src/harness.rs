@@ -24,8 +24,8 @@ pub struct HarnessError {
     pub message: String,
     /// Whether the server works, but cannot be made to follow the order of the schedule.
     pub cannot_force: bool,
-    /// The error of the setup, if it uses a feature that the simulator does not model.
-    pub unsupported_setup: Option<Box<rowlock_model::DbError>>,
+    /// The error of the setup, with its position in the script, if the script itself is at fault.
+    pub setup_error: Option<Box<rowlock_model::DbError>>,
 }
 
 impl HarnessError {
@@ -34,17 +34,16 @@ impl HarnessError {
         HarnessError {
             message: message.into(),
             cannot_force: false,
-            unsupported_setup: None,
+            setup_error: None,
         }
     }
 
     /// Creates an error for a setup script that failed.
     pub fn setup(error: rowlock_model::DbError) -> HarnessError {
-        let is_unsupported = error.class == rowlock_model::ErrorClass::Unsupported;
         HarnessError {
             message: format!("the setup failed: {error}"),
             cannot_force: false,
-            unsupported_setup: is_unsupported.then(|| Box::new(error)),
+            setup_error: Some(Box::new(error)),
         }
     }
 
@@ -55,7 +54,7 @@ impl HarnessError {
         HarnessError {
             message: reason.into(),
             cannot_force: true,
-            unsupported_setup: None,
+            setup_error: None,
         }
     }
 }

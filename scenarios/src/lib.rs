@@ -14,6 +14,7 @@ pub mod replay;
 pub mod scenario;
 pub mod schedule;
 pub mod script;
+pub mod setup;
 pub mod source;
 pub mod spec;
 pub mod versions;

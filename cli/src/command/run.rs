@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
+use rowlock::Dialect;
 use rowlock::internals::scenarios::scenario::Test;
+use rowlock::internals::scenarios::setup::Setup;
 use rowlock::internals::scenarios::source::Text;
 use rowlock::run::{Scenario, Source};
 use toml::{Table, Value, toml};
@@ -18,14 +20,15 @@ const BUILT_IN_CHECKS: [&str; 3] = ["no deadlock", "serializable", "no leak"];
 /// Checks the program.
 pub(crate) fn run(args: args::Run, output: &Output) -> Result<Exit, Failure> {
     let source = Source::new("the command line", scenario_table(&args).to_string());
-    let setup = read_setup(&args);
+    let setup = input::read_setup(&args.setup, Dialect::Postgres);
+    let name = report_name(&args);
     let config = config::Check::from_args(args.options)?;
     config.html.write_after(output, || {
         let parse = |defaults| Scenario::parse_with(source.clone(), defaults);
         let mut scenario =
             input::on_versions(&config.filter.databases, config::default_versions()?, parse)
                 .map_err(|error| Failure::Files(input::diagnostics(&error)))?;
-        attach_setup(&mut scenario, setup?);
+        attach_setup(&mut scenario, name, setup?);
         check_scenarios(&[scenario], &config, output)
     })
 }
@@ -90,23 +93,18 @@ fn process_name(command: &[String]) -> String {
     }
 }
 
-/// Reads the setup files as one script. Without any, the script is empty and has the name of the
-/// process.
-fn read_setup(args: &args::Run) -> Result<Source, Failure> {
-    let sources = args.setup.iter().map(|path| input::read_source(path));
-    let sources: Vec<Source> =
-        (sources.collect::<Result<_, _>>()).map_err(|problem| Failure::Files(vec![*problem]))?;
-    if sources.is_empty() {
-        return Ok(Source::new(process_name(&args.command), ""));
+/// Returns the name under which the check is reported: that of its setup, or else of the process.
+fn report_name(args: &args::Run) -> String {
+    let paths = args.setup.iter().map(|path| path.display().to_string());
+    match args.setup.is_empty() {
+        true => process_name(&args.command),
+        false => paths.collect::<Vec<_>>().join(" + "),
     }
-    let paths: Vec<&str> = sources.iter().map(|source| &*source.path).collect();
-    let texts: Vec<&str> = sources.iter().map(|source| &*source.text).collect();
-    Ok(Source::new(paths.join(" + "), texts.join("\n;\n")))
 }
 
-/// Adds the setup to every case, and makes it the source that diagnostics point into. The queries of
-/// the properties are appended to that source, so that errors in them can be shown as well.
-fn attach_setup(scenario: &mut Scenario, setup: Source) {
+/// Adds the setup to every case. The queries of the properties become the source that diagnostics
+/// point into, so that errors in them can be shown.
+fn attach_setup(scenario: &mut Scenario, name: String, setup: Option<Setup>) {
     let mut source = String::new();
     let mut append = |heading: &str, sql: &str| {
         source.push_str(heading);
@@ -118,9 +116,8 @@ fn attach_setup(scenario: &mut Scenario, setup: Source) {
             verbatim: Some(start),
         }
     };
-    let script = (!setup.text.is_empty()).then(|| append("", &setup.text));
     for case in &mut scenario.cases {
-        case.setup.clone_from(&script);
+        case.setup.clone_from(&setup);
         for property in &mut case.properties {
             if let Test::Sql(query) = &mut property.test {
                 *query = append("\n-- from the command line:\n", &query.text);
@@ -128,5 +125,5 @@ fn attach_setup(scenario: &mut Scenario, setup: Source) {
             }
         }
     }
-    scenario.source = Source::new(setup.path, source);
+    scenario.source = Source::new(name, source);
 }

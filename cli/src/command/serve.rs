@@ -1,11 +1,11 @@
 //! `rowlock serve`: runs a simulated PostgreSQL that ordinary clients can connect to.
 
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
 use std::process::{self, Command};
 
 use rowlock::internals::engine::database::BoxedEngine;
 use rowlock::internals::model::{psql_script, sql_text};
+use rowlock::internals::scenarios::setup::Setup;
 use rowlock::internals::wire::serve::{Listener, Observation, ServeError, Server};
 use rowlock::report::Diagnostic;
 use rowlock::{DatabaseName, DbError, Dialect, ServerVersion};
@@ -31,8 +31,8 @@ pub(crate) fn run(args: &args::Serve, output: &Output) -> Result<Exit, Failure> 
         }
     };
     let mut server = Server::new(&mut engine, listener, observer).map_err(failure)?;
-    if let Some(file) = &args.setup {
-        set_up(&mut server, file)?;
+    if let Some(setup) = input::read_setup(&args.setup, Dialect::Postgres)? {
+        set_up(&mut server, &setup)?;
     }
     // The terminal also sends Ctrl-C to the command, which may need the server to shut down.
     interrupt::install_handler();
@@ -62,10 +62,9 @@ fn engine(on: &str) -> Result<BoxedEngine, Failure> {
     }
 }
 
-fn set_up(server: &mut Server<'_>, file: &Path) -> Result<(), Failure> {
-    let source = input::read_source(file).map_err(|problem| Failure::Files(vec![*problem]))?;
-    let script = psql_script::translate(&source.text, &[source.text.to_string()]);
-    let problem = |error: &DbError, at: usize| diagnostic(&source.path, &source.text, at, error);
+fn set_up(server: &mut Server<'_>, setup: &Setup) -> Result<(), Failure> {
+    let script = psql_script::translate(&setup.text, &[setup.text.to_string()]);
+    let problem = |error: &DbError, at: usize| input::setup_diagnostic(setup, Some(at), error);
     if !script.problems.is_empty() {
         let problems = script.problems.iter();
         let problems = problems.map(|error| problem(error, error.position.unwrap_or(0)));

@@ -231,7 +231,16 @@ impl PostgresHarness {
             if let Some(problem) = translation.problems.first() {
                 return Err(HarnessError::setup(problem.clone()));
             }
-            super::run_setup_script(&mut session, &translation.sql).await?;
+            for message in translation.messages() {
+                let (file, _) =
+                    rowlock_model::setup_script::file_at(&translation.sql, message.start);
+                let result =
+                    super::run_setup_script(&mut session, &translation.sql[message.clone()]);
+                result.await.map_err(|error| match message.start {
+                    0 => error,
+                    _ => harness_error(format!("{file}: {error}")),
+                })?;
+            }
         }
         session
             .close()

@@ -102,9 +102,10 @@ impl Database {
             let session = Backend::connect(self.target(), "setup");
             let mut session = session.map_err(Halt::server("cannot connect for the setup"))?;
             let script = psql_script::translate(&setup.text, &[setup.text.to_string()]);
-            let result = match script.problems.into_iter().next() {
-                Some(problem) => Err(problem),
-                None => session.query(&script.sql, &[]),
+            let result = match script.problems.first() {
+                Some(problem) => Err(problem.clone()),
+                None => (script.messages().into_iter())
+                    .try_for_each(|message| session.query(&script.sql[message], &[]).map(drop)),
             };
             result.map_err(|error| match error.class {
                 ErrorClass::ConnectionLost => Halt::server("the setup failed")(error),

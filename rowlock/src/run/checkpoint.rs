@@ -19,13 +19,14 @@ pub struct Checkpoint {
     pub interval: Duration,
 }
 
-/// Returns the header that identifies a checkpoint. It differs for another scenario file, case, set
-/// of guarantees, symmetry setting or Rowlock version.
+/// Returns the header that identifies a checkpoint. It differs for another scenario file, setup,
+/// case, set of guarantees, symmetry setting or Rowlock version.
 pub(crate) fn header(scenario: &Scenario, case: &Case, mode: &ExploreOptions) -> String {
     let guarantees: Vec<&str> = mode.guarantees.iter().map(|g| g.name()).collect();
     let version = env!("CARGO_PKG_VERSION");
     let symmetry = mode.reductions.symmetry;
-    let text = &scenario.source.text;
+    let setup = case.setup.as_ref().map_or("", |setup| &*setup.text);
+    let text = [&*scenario.source.text, setup].concat();
     // 64-bit FNV-1a is enough to detect that the file has changed.
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)

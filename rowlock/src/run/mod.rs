@@ -290,9 +290,9 @@ fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> Cas
             context: description,
             error,
         } => {
-            diagnostic.span = locate_non_step_sql(case, description, error.position);
-            if diagnostic.span.is_some() {
-                diagnostic.source = scenario.source.text.to_string();
+            let found = locate_non_step_sql(scenario, case, description, error.position);
+            if let Some((source, span)) = found {
+                point_at(&mut diagnostic, source, span);
             }
             CaseOutcome::Invalid(diagnostic)
         }
@@ -315,13 +315,12 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
         (StepAction::Batch(text), Some(sql)) if text.text == *sql => Some(text.locate(at..at + 1)),
         _ => None,
     });
-    let span = spans.next().or_else(|| match &description.sql {
-        None => locate_non_step_sql(case, &description.what, description.position),
-        Some(_) => None,
-    });
-    if span.is_some() {
-        diagnostic.source = scenario.source.text.to_string();
-        diagnostic.span = span;
+    let found = match &description.sql {
+        None => locate_non_step_sql(scenario, case, &description.what, description.position),
+        Some(_) => spans.next().map(|span| (&scenario.source, span)),
+    };
+    if let Some((source, span)) = found {
+        point_at(&mut diagnostic, source, span);
         diagnostic.label = "not supported by the simulator".to_owned();
     } else if let Some(sql) = description.sql.as_ref().filter(|_| case.has_programs()) {
         diagnostic.path = "a statement of the program".to_owned();
@@ -335,9 +334,20 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
     diagnostic
 }
 
+fn point_at(diagnostic: &mut Diagnostic, source: &Source, span: Range<usize>) {
+    diagnostic.path = source.path.to_string();
+    diagnostic.source = source.text.to_string();
+    diagnostic.span = Some(span);
+}
+
 /// Locates SQL that is not part of a step: the setup, a property's query or a connect script. The
 /// explorer names the failing SQL at the start of `description`.
-fn locate_non_step_sql(case: &Case, description: &str, at: Option<usize>) -> Option<Range<usize>> {
+fn locate_non_step_sql<'a>(
+    scenario: &'a Scenario,
+    case: &'a Case,
+    description: &str,
+    at: Option<usize>,
+) -> Option<(&'a Source, Range<usize>)> {
     let is = |kind: &str, name: &str| description.starts_with(&format!("{kind} `{name}`"));
     let property = case
         .properties
@@ -346,15 +356,20 @@ fn locate_non_step_sql(case: &Case, description: &str, at: Option<usize>) -> Opt
     let text = match property.map(|property| &property.test) {
         Some(Test::Sql(text)) => text,
         // Bindings are rewritten to placeholders, so error positions do not match the source text.
-        Some(Test::Event(event)) => return Some(event.query.as_ref()?.text.span.clone()),
-        None if description.starts_with("the setup") => case.setup.as_ref()?,
+        Some(Test::Event(event)) => {
+            return Some((&scenario.source, event.query.as_ref()?.text.span.clone()));
+        }
+        None if description.starts_with("the setup") => {
+            return Some(case.setup.as_ref()?.locate(at));
+        }
         None => {
             let mut processes = case.processes.iter();
             let process = processes.find(|p| is("the connect script of", &p.label))?;
             process.connect.as_ref()?
         }
     };
-    Some(at.map_or(text.span.clone(), |at| text.locate(at..at + 1)))
+    let span = at.map_or(text.span.clone(), |at| text.locate(at..at + 1));
+    Some((&scenario.source, span))
 }
 
 /// A monitor that detects invalid SQL, such as syntax errors and unknown names. These errors

@@ -75,7 +75,7 @@ pub enum ReplayError {
 
 impl From<HarnessError> for ReplayError {
     fn from(error: HarnessError) -> ReplayError {
-        if let Some(error) = error.unsupported_setup {
+        if let Some(error) = error.setup_error {
             return ReplayError::ScriptFailed {
                 description: "the setup".to_owned(),
                 error: *error,

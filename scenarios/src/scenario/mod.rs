@@ -7,7 +7,9 @@ mod pinned;
 mod process;
 mod property;
 mod reader;
+mod setup;
 mod spec;
+mod step_override;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,6 +26,7 @@ use rowlock_model::{
 use crate::binding::BoundStatement;
 use crate::expr::{Expr, Layout, Name};
 use crate::pinned::Pinned;
+use crate::setup::Setup;
 use crate::source::{FileError, Problem, Source, Text};
 use crate::versions::default_versions;
 
@@ -48,7 +51,8 @@ pub struct Scenario {
 
 impl Scenario {
     /// Parses and validates a scenario. A database without a version is the newest one, unless
-    /// `ROWLOCK_POSTGRES_VERSION` or `ROWLOCK_MARIADB_VERSION` names another.
+    /// `ROWLOCK_POSTGRES_VERSION` or `ROWLOCK_MARIADB_VERSION` names another. The files of
+    /// `setup_file` are read relative to the path of `source`.
     ///
     /// # Errors
     /// Returns every problem in the file, each with its location. Also fails if one of those
@@ -103,8 +107,8 @@ pub struct Case {
     pub names_version: bool,
     /// The isolation level of sessions that do not specify their own.
     pub isolation: Isolation,
-    /// The script that creates the initial state, sent as a single batch.
-    pub setup: Option<Text>,
+    /// The script that creates the initial state: the files of `setup_file`, then `setup`.
+    pub setup: Option<Setup>,
     /// A program that runs once before `setup`, such as an application's migrations.
     pub setup_command: Option<CommandLine>,
     /// The faults that an exploration may inject.

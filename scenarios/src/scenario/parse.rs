@@ -20,10 +20,11 @@ use super::{Body, Case, Expectation, Process, Program, Property, Scenario, When,
 use crate::source::{FileError, Problem, Source};
 
 /// The keys that a variant may override.
-const VARIANT_KEYS: [&str; 19] = [
+const VARIANT_KEYS: [&str; 20] = [
     "databases",
     "isolation",
     "setup",
+    "setup_file",
     "setup_command",
     "bounds",
     "granularity",
@@ -44,7 +45,7 @@ const VARIANT_KEYS: [&str; 19] = [
 
 pub(super) fn scenario(source: Source, defaults: DefaultVersions) -> Result<Scenario, FileError> {
     let text = source.text.clone();
-    let (document, errors) = DeTable::parse_recoverable(&text);
+    let (mut document, errors) = DeTable::parse_recoverable(&text);
     if !errors.is_empty() {
         let problems = errors.iter().map(|error| {
             let span = error.span().unwrap_or(0..0);
@@ -56,6 +57,7 @@ pub(super) fn scenario(source: Source, defaults: DefaultVersions) -> Result<Scen
         source,
         problems: Vec::new(),
     };
+    super::step_override::expand(document.get_mut(), &mut reader);
     let top = Table::new("a scenario", document.get_ref(), 0..0);
     let scenario = parse_file(top, defaults, &mut reader);
     match scenario {
@@ -82,6 +84,7 @@ fn parse_file(
         // Only check for unknown keys here. The values are read from the merged table.
         let mut table_copy = variant.clone();
         table_copy.ignore(&VARIANT_KEYS);
+        table_copy.ignore(&["step"]);
         table_copy.finish(reader);
         if let Some(name) = name {
             all.push((Some((name, description)), merged, variant.has("isolation")));
@@ -162,7 +165,7 @@ fn case(
 ) -> Option<Case> {
     let database = name.dialect();
     table.ignore(&["databases", "isolation"]);
-    let setup = table.text_for_database(reader, "setup", database);
+    let setup = super::setup::setup(&mut table, database, reader);
     let setup_command = command_line(&mut table, "setup_command", database, reader);
     let bounds = bounds(&mut table, reader);
     let granularity = granularity(&mut table, reader).unwrap_or_default();

@@ -21,6 +21,9 @@ const RESERVED: [&str; 20] = [
     "resume", "continue", "late", "and", "or", "not", "is", "true", "false", "null",
 ];
 
+/// The keys of which a step has exactly one.
+pub(super) const ACTION_KEYS: [&str; 5] = ["sql", "batch", "sleep", "app", "close"];
+
 /// The case-level settings that apply to its processes.
 #[derive(Clone, Copy)]
 pub(super) struct Context {
@@ -372,7 +375,7 @@ impl Scope {
         database: Dialect,
         reader: &mut Reader,
     ) -> Option<StepAction> {
-        let present: Vec<&str> = ["sql", "batch", "sleep", "app", "close"]
+        let present: Vec<&str> = ACTION_KEYS
             .into_iter()
             .filter(|key| table.has(key))
             .collect();

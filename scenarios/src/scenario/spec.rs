@@ -18,6 +18,7 @@ use super::{
 };
 use crate::binding::BoundStatement;
 use crate::expr::{self, Attribute, Expr, Kind, Layout, Name};
+use crate::setup::Setup;
 use crate::source::{FileError, Problem, Source, Text};
 use crate::spec::{Spec, SpecSession, StepId};
 
@@ -138,7 +139,8 @@ fn case(
         version,
         names_version: false,
         isolation,
-        setup: join_setups(&spec.setups, &reader.source),
+        setup: join_setups(&spec.setups, &reader.source)
+            .map(|text| Setup::inline(&reader.source, text)),
         // Allow one clock advance so that a timeout set by the spec can expire. It has no effect
         // otherwise.
         setup_command: None,
@@ -414,7 +416,8 @@ mod tests {
             .text
             .find("u ()")
             .expect("the second setup should be present");
-        assert_eq!(&scenario.source.text[setup.locate(at..at + 4)], "u ()");
+        let (source, span) = setup.locate(Some(at));
+        assert!(source.text[span.start..].starts_with("u ()"));
     }
 
     #[test]

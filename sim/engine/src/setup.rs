@@ -2,11 +2,11 @@
 
 use rowlock_model::psql_script::{self, Translation};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, ErrorClass, sql_text};
+use rowlock_model::{DbError, Dialect, ErrorClass, setup_script, sql_text};
 
-use crate::database::{BoxedEngine, Progress, Request};
+use crate::database::{BoxedEngine, Progress, Request, Response};
 
-/// Runs `script`, which is one of the scripts of `setup`, as one message in a session of its own.
+/// Runs `script`, which is one of the scripts of `setup`, in a session of its own.
 ///
 /// # Errors
 /// Returns the first error, with its position in the script. If that is an `unsupported` error and
@@ -20,8 +20,7 @@ pub fn run(db: &mut BoxedEngine, script: &str, setup: &[String]) -> Result<(), D
     let untouched = is_postgres.then(|| db.clone());
     let error = match translation.problems.first() {
         Some(problem) => Some(problem.clone()),
-        None => in_setup_session(db, |db, session| submit(db, session, &translation.sql))
-            .map(|error| relocate(error, |at| translation.source_offset(at))),
+        None => in_setup_session(db, |db, session| submit_all(db, session, &translation)),
     };
     match (error, untouched) {
         (None, _) => Ok(()),
@@ -46,8 +45,30 @@ fn in_setup_session<T>(
     result
 }
 
+/// Sends the messages of a script until one fails.
+fn submit_all(db: &mut BoxedEngine, session: SessionId, script: &Translation) -> Option<DbError> {
+    if db.dialect() != Dialect::Postgres {
+        return submit(db, session, &script.sql);
+    }
+    script.messages().into_iter().find_map(|range| {
+        let error = submit(db, session, &script.sql[range.clone()])?;
+        Some(relocate(error, |at| script.source_offset(range.start + at)))
+    })
+}
+
+/// Sends one message. An error without a position gets that of the statement that failed.
 fn submit(db: &mut BoxedEngine, session: SessionId, sql: &str) -> Option<DbError> {
     match db.submit(session, &Request::Batch(sql.into())) {
+        Progress::Done(Response::Batch(Ok(batch))) => {
+            let mut error = batch.error?;
+            error.position = error.position.or_else(|| {
+                // A deferred constraint fails after the last statement.
+                let statements = sql_text::statements(sql, db.dialect());
+                let failed = statements.get(batch.replies.len()).or(statements.last());
+                failed.map(|range| range.start)
+            });
+            Some(error)
+        }
         Progress::Done(response) => response.error().cloned(),
         Progress::Blocked | Progress::Paused => {
             Some(DbError::unsupported("a setup script that blocks", None))
@@ -97,10 +118,9 @@ fn summarize(first: DbError, problems: &[DbError], script: &str) -> DbError {
         [leading, ..] => {
             let mut text = format!("{} statements", problems.len());
             for problem in problems {
-                let before = script.bytes().take(problem.position.unwrap_or(0));
-                let line = before.filter(|byte| *byte == b'\n').count() + 1;
+                let place = setup_script::describe_position(script, problem.position.unwrap_or(0));
                 let feature = problem.message.trim_start_matches("not modeled: ");
-                text.push_str(&format!("\n  line {line} of the setup: {feature}"));
+                text.push_str(&format!("\n  {place}: {feature}"));
             }
             DbError::unsupported(text, leading.position)
         }

@@ -142,7 +142,7 @@ impl MySql {
                     range.end = next.end;
                     continue;
                 }
-                error.position = error.position.map(|at| at + range.start);
+                error.position = Some(range.start + error.position.unwrap_or(0));
                 return Err(error);
             }
         }
@@ -151,7 +151,7 @@ impl MySql {
             .failed_settings
             .into_values()
             .next()
-            .map_or(Ok(()), Err)
+            .map_or(Ok(()), |error| Err(error.at(script.sql.len())))
     }
 
     fn load_statement<'s>(

@@ -1,0 +1,55 @@
+//! Loads the setup of an exploration from files.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rowlock_explorer::Explorer;
+use rowlock_model::Dialect;
+use rowlock_scenarios::Source;
+use rowlock_scenarios::setup::{self, Setup};
+
+/// Adds the schema of an application to an exploration.
+pub trait SetupFile: Sized {
+    /// Adds an SQL file, such as a dump, or a directory of sqlx, Flyway or Prisma migrations to the
+    /// setup. Scripts that [`Explorer::setup`] adds later run after it.
+    ///
+    /// A relative path starts at the working directory, which under `cargo test` is the root of the
+    /// package.
+    ///
+    /// ```no_run
+    /// use rowlock::{Explorer, SetupFile};
+    ///
+    /// let explorer = Explorer::new(rowlock::postgres())
+    ///     .setup_file("migrations")
+    ///     .setup("INSERT INTO job (state) VALUES ('ready')");
+    /// ```
+    ///
+    /// # Panics
+    /// Panics if a file cannot be read, or if a directory does not contain SQL migrations.
+    #[must_use]
+    #[track_caller]
+    fn setup_file(self, path: impl AsRef<Path>) -> Self;
+}
+
+impl SetupFile for Explorer {
+    fn setup_file(self, path: impl AsRef<Path>) -> Explorer {
+        let files = match setup::read(path.as_ref()) {
+            Ok(files) => files,
+            Err(error) => panic!("cannot load the setup: {error}"),
+        };
+        match Setup::from_files(&files, self.database().dialect()) {
+            Some(setup) => self.setup(&*setup.text),
+            None => self,
+        }
+    }
+}
+
+/// Combines the scripts of an explorer into the one that a schedule file stores.
+pub(crate) fn concatenate(scripts: &[String], dialect: Dialect) -> Option<Arc<str>> {
+    if let [only] = scripts {
+        return Some(only.as_str().into());
+    }
+    let source = |script: &String| Source::new("the setup", script.as_str());
+    let sources: Vec<Source> = scripts.iter().map(source).collect();
+    Setup::from_files(&sources, dialect).map(|setup| setup.text)
+}

@@ -1,0 +1,169 @@
+//! Loads the script that creates the initial state, from SQL files and migrations directories.
+//!
+//! The supported layouts are described in `docs/schemas.md`.
+
+mod migrations;
+
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rowlock_model::{Dialect, mysql_script, setup_script, sql_text};
+
+use crate::source::{Source, Text};
+
+/// The script that creates the initial state of a case, with the origin of each of its parts.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    /// The whole script. If it includes files, it has the form of [`setup_script`].
+    pub text: Arc<str>,
+    /// Never empty, and ordered by `start`.
+    parts: Arc<[Part]>,
+}
+
+#[derive(Clone, Debug)]
+struct Part {
+    /// The offset of `text` in the whole script.
+    start: usize,
+    source: Source,
+    text: Text,
+}
+
+/// The error for a setup file or a migrations directory that cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {message}", path.display())]
+pub struct LoadError {
+    /// The file or directory.
+    pub path: PathBuf,
+    /// The reason.
+    pub message: String,
+}
+
+impl LoadError {
+    fn new(path: &Path, message: impl ToString) -> LoadError {
+        LoadError {
+            path: path.to_owned(),
+            message: message.to_string(),
+        }
+    }
+}
+
+/// Reads an SQL file, or the migrations in a directory in the order in which they are applied.
+/// A migration's section that reverts it is omitted.
+///
+/// # Errors
+/// Fails if a file cannot be read or is not UTF-8, or if a directory has no migrations, has one
+/// that is not written in SQL, or does not determine their order.
+pub fn read(path: &Path) -> Result<Vec<Source>, LoadError> {
+    let files = match path.is_dir() {
+        true => migrations::in_order(path)?,
+        false => vec![path.to_owned()],
+    };
+    let read_file = |file: &PathBuf| {
+        let text = fs::read_to_string(file).map_err(|error| LoadError::new(file, error))?;
+        let text = migrations::up_section(text.trim_start_matches('\u{feff}'));
+        Ok(Source::new(file.display().to_string(), text))
+    };
+    files.iter().map(read_file).collect()
+}
+
+impl Setup {
+    /// Creates a setup from a string in `source`.
+    pub fn inline(source: &Source, text: Text) -> Setup {
+        Setup {
+            text: text.text.clone(),
+            parts: Arc::new([Part {
+                start: 0,
+                source: source.clone(),
+                text,
+            }]),
+        }
+    }
+
+    /// Creates a setup that runs `files` in order. Returns `None` if there are none.
+    pub fn from_files(files: &[Source], dialect: Dialect) -> Option<Setup> {
+        Setup::concatenate(files, Path::new(""), None, dialect)
+    }
+
+    /// Like [`from_files`](Self::from_files), followed by `inline`. The script names the files
+    /// relative to `base`, so that it does not depend on the working directory.
+    pub(crate) fn concatenate(
+        files: &[Source],
+        base: &Path,
+        inline: Option<Setup>,
+        dialect: Dialect,
+    ) -> Option<Setup> {
+        if files.is_empty() {
+            return inline;
+        }
+        let mut script = String::new();
+        let mut parts = Vec::new();
+        let mut append = |name: &str, source: &Source, text: Text| {
+            script.push_str(&setup_script::heading(name));
+            let start = script.len();
+            script.push_str(&text.text);
+            if !script.ends_with('\n') {
+                script.push('\n');
+            }
+            script.push_str(&terminator(&script[start..], dialect));
+            parts.push(Part {
+                start,
+                source: source.clone(),
+                text,
+            });
+        };
+        for file in files {
+            let path = Path::new(&*file.path);
+            let name = path.strip_prefix(base).unwrap_or(path).to_string_lossy();
+            let text = Text {
+                text: file.text.clone(),
+                span: 0..0,
+                verbatim: Some(0),
+            };
+            append(&name, file, text);
+        }
+        for part in inline.iter().flat_map(|setup| setup.parts.iter()) {
+            append("the setup", &part.source, part.text.clone());
+        }
+        Some(Setup {
+            text: script.into(),
+            parts: parts.into(),
+        })
+    }
+
+    /// Maps a byte offset in the script to a file and a range in it. Without an offset, returns the
+    /// last part.
+    pub fn locate(&self, at: Option<usize>) -> (&Source, Range<usize>) {
+        let mut parts = self.parts.iter();
+        let part = parts.rfind(|part| at.is_none_or(|at| part.start <= at));
+        let part = part.unwrap_or(&self.parts[0]);
+        let Some(at) = at else {
+            return (&part.source, part.text.span.clone());
+        };
+        // The offset can lie in the terminator, which is not part of the file.
+        let text = &part.text.text;
+        let at = text.floor_char_boundary(at.saturating_sub(part.start));
+        let end = text.ceil_char_boundary(at + 1);
+        (&part.source, part.text.locate(at..end))
+    }
+}
+
+/// Returns the text that keeps the end of a file from affecting the next one.
+fn terminator(file: &str, dialect: Dialect) -> String {
+    if !matches!(dialect, Dialect::MySql | Dialect::MariaDb) {
+        return ";\n".to_owned();
+    }
+    let mut terminator = String::new();
+    if file.to_ascii_uppercase().contains("DELIMITER ") {
+        terminator.push_str("DELIMITER ;\n");
+    }
+    // These servers reject an empty statement. A word after the file is a statement of its own
+    // only if the file ends with a semicolon.
+    let probe = mysql_script::translate(&format!("{file}{terminator}x")).sql;
+    let last = sql_text::statements(&probe, dialect).pop();
+    if last.is_none_or(|range| &probe[range] != "x") {
+        terminator.push_str(";\n");
+    }
+    terminator
+}
