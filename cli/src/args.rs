@@ -57,6 +57,7 @@ pub(crate) enum Format {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    Init(crate::command::init::Args),
     Run(Run),
     Check(Check),
     Replay(Replay),
@@ -67,6 +68,7 @@ pub(crate) enum Command {
     List(List),
     Serve(Serve),
     Servers(Servers),
+    Schema(crate::command::schema::Args),
     #[command(subcommand)]
     Bench(Bench),
 }
@@ -82,7 +84,7 @@ impl Command {
             | Command::Spec(_)
             | Command::Mysqltest(_) => true,
             Command::Show(_) | Command::List(_) | Command::Servers(_) | Command::Bench(_) => false,
-            Command::Serve(_) => false,
+            Command::Serve(_) | Command::Init(_) | Command::Schema(_) => false,
         }
     }
 }

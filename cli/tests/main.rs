@@ -5,4 +5,5 @@ mod html_option;
 mod plans;
 mod programs;
 mod search_modes;
+mod setup;
 mod versions;

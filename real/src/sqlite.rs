@@ -44,6 +44,7 @@ pub struct SqliteTarget {
     file: PathBuf,
     busy_timeout: Duration,
     synchronous: SqliteSynchronous,
+    is_read_only: bool,
 }
 
 impl SqliteTarget {
@@ -54,6 +55,7 @@ impl SqliteTarget {
             file: file.as_ref().to_owned(),
             busy_timeout: Duration::ZERO,
             synchronous: SqliteSynchronous::Full,
+            is_read_only: false,
         }
     }
 
@@ -61,6 +63,13 @@ impl SqliteTarget {
     #[must_use]
     pub fn throwaway(mut self) -> SqliteTarget {
         self.synchronous = SqliteSynchronous::Off;
+        self
+    }
+
+    /// Opens the file for reading only. It is not created if it is missing.
+    #[must_use]
+    pub fn read_only(mut self) -> SqliteTarget {
+        self.is_read_only = true;
         self
     }
 
@@ -117,7 +126,8 @@ impl SqliteTarget {
     fn options(&self) -> SqliteConnectOptions {
         SqliteConnectOptions::new()
             .filename(&self.file)
-            .create_if_missing(true)
+            .create_if_missing(!self.is_read_only)
+            .read_only(self.is_read_only)
             .busy_timeout(self.busy_timeout)
             // This is SQLite's default; sqlx would enable foreign keys.
             .foreign_keys(false)

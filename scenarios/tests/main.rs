@@ -2,6 +2,8 @@
 
 mod docs;
 mod file_errors;
+mod json_schema;
 mod replay;
 mod schedule;
 mod script;
+mod step_override;

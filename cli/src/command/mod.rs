@@ -2,11 +2,13 @@
 
 pub(crate) mod bench;
 pub(crate) mod check;
+pub(crate) mod init;
 pub(crate) mod list;
 pub(crate) mod mirror;
 pub(crate) mod mysqltest;
 pub(crate) mod replay;
 pub(crate) mod run;
+pub(crate) mod schema;
 pub(crate) mod serve;
 pub(crate) mod servers;
 pub(crate) mod show;

@@ -1,6 +1,7 @@
 //! The validated, resolved form of a scenario file. The format is described in `docs/scenario.md`.
 
 mod external;
+mod json_schema;
 mod levels;
 mod parse;
 mod pinned;
@@ -31,6 +32,7 @@ use crate::source::{FileError, Problem, Source, Text};
 use crate::versions::default_versions;
 
 pub use external::{CommandLine, External, Launch};
+pub use json_schema::json_schema;
 pub(crate) use process::unknown_name;
 pub use reader::parse_duration;
 

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rowlock_model::{Dialect, mysql_script, setup_script, sql_text};
+use rowlock_model::{Dialect, mysql_script, psql_script, setup_script, sql_text};
 
 use crate::source::{Source, Text};
 
@@ -151,16 +151,19 @@ impl Setup {
 
 /// Returns the text that keeps the end of a file from affecting the next one.
 fn terminator(file: &str, dialect: Dialect) -> String {
-    if !matches!(dialect, Dialect::MySql | Dialect::MariaDb) {
-        return ";\n".to_owned();
-    }
+    let is_mysql = matches!(dialect, Dialect::MySql | Dialect::MariaDb);
     let mut terminator = String::new();
-    if file.to_ascii_uppercase().contains("DELIMITER ") {
+    if is_mysql && file.to_ascii_uppercase().contains("DELIMITER ") {
         terminator.push_str("DELIMITER ;\n");
     }
-    // These servers reject an empty statement. A word after the file is a statement of its own
-    // only if the file ends with a semicolon.
-    let probe = mysql_script::translate(&format!("{file}{terminator}x")).sql;
+    // MySQL rejects an empty statement, so add a semicolon only if the file lacks one. A word after
+    // the file is then not a statement of its own.
+    let probe = format!("{file}{terminator}x");
+    let probe = match dialect {
+        Dialect::Postgres => psql_script::translate(&probe, &[]).sql,
+        Dialect::MySql | Dialect::MariaDb => mysql_script::translate(&probe).sql,
+        Dialect::Sqlite => probe,
+    };
     let last = sql_text::statements(&probe, dialect).pop();
     if last.is_none_or(|range| &probe[range] != "x") {
         terminator.push_str(";\n");

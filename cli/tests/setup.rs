@@ -1,0 +1,384 @@
+//! Tests of `setup_file`, of migrations directories, and of `rowlock init`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use rowlock::internals::scenarios::setup;
+use rowlock::live::{Connector, SqliteTarget};
+use rowlock::{DbError, Explorer, Session, SetupFile, Verify};
+use tempfile::TempDir;
+
+const SHOP_DUMP: &str = include_str!("setup/shop.sql");
+
+const LOST_UPDATE: &str = r#"
+[[process]]
+name = "worker"
+count = 2
+step = [
+  { name = "read", sql = "SELECT n FROM counter" },
+  { name = "write", sql = "UPDATE counter SET n = :read.n + 1" },
+]
+[[at_end]]
+name = "both count"
+sql = "SELECT n FROM counter WHERE n <> 2"
+"#;
+
+fn project(files: &[(&str, &str)]) -> TempDir {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    for (name, text) in files {
+        let path = directory.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+    directory
+}
+
+fn scenario(database: &str, setup: &str) -> String {
+    format!("title = 't'\ndatabases = ['{database}']\n{setup}\n{LOST_UPDATE}")
+}
+
+/// Runs the command with the `bin` subdirectory as its `PATH`, checks its exit code, and returns
+/// both of its output streams.
+#[track_caller]
+fn rowlock(directory: impl AsRef<Path>, arguments: &[&str], code: i32) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+        .args(arguments)
+        .current_dir(&directory)
+        .env("PATH", directory.as_ref().join("bin"))
+        .output()
+        .expect("the command runs");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    assert_eq!(output.status.code(), Some(code), "{text}");
+    text
+}
+
+#[track_caller]
+fn assert_contains(text: &str, expected: &str) {
+    assert!(text.contains(expected), "`{expected}` is not in:\n{text}");
+}
+
+fn read(directory: &TempDir, name: &str) -> String {
+    fs::read_to_string(directory.path().join(name)).expect("the file should exist")
+}
+
+/// Returns the files that are loaded from a directory with these names, or the error.
+fn order(names: &str) -> String {
+    let files: Vec<(&str, &str)> = names.split(' ').map(|name| (name, name)).collect();
+    match setup::read(project(&files).path()) {
+        Ok(files) => Vec::from_iter(files.iter().map(|file| &*file.text)).join(" "),
+        Err(error) => error.message,
+    }
+}
+
+#[test]
+fn migrations_are_ordered_as_their_tool_orders_them() {
+    let cases = [
+        (
+            "10_c.sql 2_b.up.sql 2_b.down.sql 1_a.sql notes.sql README.md",
+            "1_a.sql 2_b.up.sql 10_c.sql",
+        ),
+        (
+            "R__b.sql R__a.sql V1.10__c.sql old/V1_2__b.sql V1__a.sql U1__a.sql afterMigrate.sql",
+            "V1__a.sql old/V1_2__b.sql V1.10__c.sql R__a.sql R__b.sql afterMigrate.sql",
+        ),
+        (
+            "V1__a.sql V2__b.sql B1__a.sql B2__b.sql V3__c.sql",
+            "B2__b.sql V3__c.sql",
+        ),
+        (
+            "20240102_b/migration.sql 0_init/migration.sql 0_init/down.sql migration_lock.toml",
+            "0_init/migration.sql 20240102_b/migration.sql",
+        ),
+        ("tables.sql data.sql", "data.sql tables.sql"),
+    ];
+    for (names, expected) in cases {
+        assert_eq!(order(names), expected);
+    }
+    assert_contains(&order("V1__a.sql V1.0__b.sql"), "has the same version as");
+    assert_contains(&order("V1__a.sql V2__b.java"), "is not an SQL file");
+    assert_contains(&order("0001_initial.py __init__.py"), "is not an SQL file");
+    assert_contains(&order("1_a.sql 2_b/migration.sql"), "cannot be ordered");
+    assert_contains(&order("README.md"), "no SQL migrations");
+}
+
+/// Migrations that would fail as one transaction, or if their down sections ran.
+const MIGRATIONS: [(&str, &str); 4] = [
+    (
+        "db/1_type.sql",
+        "CREATE TYPE kind AS ENUM ('a')\n-- migrate:down\nDROP TYPE kind;",
+    ),
+    (
+        "db/2_value.sql",
+        "ALTER TYPE kind ADD VALUE 'b' -- no semicolon",
+    ),
+    (
+        "db/3_table.sql",
+        "CREATE TABLE counter (n int, kind kind DEFAULT 'b');",
+    ),
+    (
+        "db/4_index.sql",
+        "CREATE INDEX CONCURRENTLY ON counter (n); CREATE TABLE other ();",
+    ),
+];
+
+const SEEDED: &str = "setup_file = '../db'\nsetup = 'INSERT INTO counter (n) VALUES (0)'";
+
+#[test]
+fn a_schedule_includes_the_setup_files() {
+    let text = scenario("postgres:15", SEEDED);
+    let directory = project(&[&MIGRATIONS[..], &[("tests/race.toml", &text)]].concat());
+    let arguments = ["check", "tests/race.toml", "--write-schedules", "out"];
+    assert_contains(&rowlock(&directory, &arguments, 1), "violated: both count");
+    fs::remove_dir_all(directory.path().join("db")).unwrap();
+    rowlock(
+        directory.path().join("out"),
+        &["replay", ".", "--on", "sim"],
+        0,
+    );
+    assert_contains(
+        &rowlock(&directory, &["check", "tests"], 2),
+        "race.toml:3:14",
+    );
+}
+
+#[test]
+fn mysql_files_need_no_final_delimiter() {
+    let text = scenario("mysql", "setup_file = ['a.sql', 'b.sql', 'c.sql']");
+    let directory = project(&[
+        ("a.sql", "CREATE TABLE counter (n int) -- no semicolon;"),
+        (
+            "b.sql",
+            "DELIMITER //\nCREATE PROCEDURE p() BEGIN SELECT 1; END//",
+        ),
+        ("c.sql", "INSERT INTO counter VALUES (0); SELECT 1;"),
+        ("race.toml", &text),
+    ]);
+    assert_contains(
+        &rowlock(&directory, &["check", "."], 1),
+        "violated: both count",
+    );
+}
+
+#[test]
+fn errors_point_into_the_file_that_has_them() {
+    let table = "CREATE TABLE counter (n int PRIMARY KEY);";
+    let twice = "INSERT INTO counter VALUES (0);\n\nINSERT INTO counter VALUES (0);\nSELECT 1;";
+    for database in ["postgres", "mysql", "sqlite"] {
+        let pinned = format!(
+            "title = 't'\ndatabases = ['{database}']\nsetup_file = 'db'\n[[pinned]]\nname = 'p'\n\
+             schedule = 'A1'\noutcome.{database} = ['*']\nstep = [{{ process = 'A', app = '' }}]"
+        );
+        let inline = "setup_file = 'db/1_a.sql'\nsetup = '''\nSELECT 1;\nSELECT * FROM nowhere'''";
+        let directory = project(&[
+            ("db/1_a.sql", table),
+            ("db/2_b.sql", twice),
+            ("race.toml", &scenario(database, "setup_file = 'db'")),
+            ("pinned.toml", &pinned),
+            ("inline.toml", &scenario(database, inline)),
+        ]);
+        let check = |file| rowlock(&directory, &["check", file], 2);
+        assert_contains(&check("race.toml"), "db/2_b.sql:3:1");
+        assert_contains(&check("pinned.toml"), "db/2_b.sql:3:1");
+        assert_contains(&check("inline.toml"), "inline.toml:6:");
+    }
+    let directory = project(&[("db/1_a.sql", table), ("db/2_b.sql", twice)]);
+    for command in ["run", "serve"] {
+        let text = rowlock(&directory, &[command, "--setup", "db", "--", "true"], 2);
+        assert_contains(&text, "db/2_b.sql:3:1");
+    }
+}
+
+#[test]
+fn unsupported_statements_are_listed_by_file() {
+    let directory = project(&[
+        ("db/1_a.sql", "CREATE TABLE counter (n int);\n\\i other.sql"),
+        ("db/2_b.sql", "\n\n\\i other.sql"),
+        ("race.toml", &scenario("postgres", "setup_file = 'db'")),
+    ]);
+    let text = rowlock(&directory, &["check", "race.toml"], 3);
+    assert_contains(&text, "line 2 of db/1_a.sql");
+    assert_contains(&text, "line 3 of db/2_b.sql");
+}
+
+#[test]
+fn a_checkpoint_depends_on_the_setup_files() {
+    let schema = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0);";
+    let text = scenario("postgres", "setup_file = 'schema.sql'");
+    let directory = project(&[("schema.sql", schema), ("race.toml", &text)]);
+    let arguments = [
+        "check",
+        "race.toml",
+        "--checkpoint",
+        "saved",
+        "--max-states",
+        "3",
+    ];
+    rowlock(&directory, &arguments, 3);
+    rowlock(&directory, &arguments, 3);
+    fs::write(
+        directory.path().join("schema.sql"),
+        schema.replace('0', "1"),
+    )
+    .unwrap();
+    assert_contains(
+        &rowlock(&directory, &arguments, 2),
+        "belongs to a different",
+    );
+}
+
+#[test]
+fn the_library_loads_migrations() {
+    async fn increment(session: &mut impl Session) -> Result<(), DbError> {
+        session
+            .execute("UPDATE counter SET n = n + 1", &[])
+            .await
+            .map(drop)
+    }
+    Explorer::new(rowlock::postgres())
+        .setup_file(project(&MIGRATIONS).path().join("db"))
+        .setup("INSERT INTO counter (n) VALUES (0)")
+        .process("worker", |mut worker| async move {
+            increment(&mut worker.session()).await
+        })
+        .count(2)
+        .never("at most one", "SELECT n FROM counter WHERE n > 1")
+        .assert_violated("at most one");
+}
+
+#[test]
+fn init_demonstrates_a_lost_update_on_each_database() {
+    let mysql = "CREATE TABLE shop (id int AUTO_INCREMENT PRIMARY KEY, kind enum('a') NOT NULL);
+        CREATE TABLE products (id int PRIMARY KEY, shop int NOT NULL, stock int NOT NULL,
+          FOREIGN KEY (shop) REFERENCES shop (id))";
+    let sqlite = "CREATE TABLE products (id integer PRIMARY KEY AUTOINCREMENT, stock int)";
+    for (schema, database) in [
+        (SHOP_DUMP, "postgres:15"),
+        (mysql, "mysql"),
+        (sqlite, "sqlite"),
+    ] {
+        let directory = project(&[("db/1_init.sql", schema)]);
+        let arguments = ["init", "db", "--output", "tests/race.toml"];
+        assert_contains(
+            &rowlock(&directory, &arguments, 0),
+            "rowlock check tests/race.toml",
+        );
+        let text = read(&directory, "tests/race.toml");
+        assert!(text.starts_with("#:schema ./rowlock.schema.json\n"));
+        assert_contains(&text, &format!("databases = [\"{database}\"]"));
+        assert_contains(&text, "Lost update of products.stock");
+        let editor_schema = read(&directory, "tests/rowlock.schema.json");
+        assert_eq!(editor_schema, rowlock(&directory, &["schema"], 0));
+        let verdict = rowlock(&directory, &["check", "tests"], 1);
+        assert_contains(&verdict, "violated: no update is lost");
+        rowlock(&directory, &["check", "tests", "--variant", "fixed"], 0);
+
+        assert_contains(&rowlock(&directory, &arguments, 2), "already exists");
+        assert_eq!(read(&directory, "tests/race.toml"), text);
+    }
+}
+
+#[test]
+fn init_turns_a_dump_and_two_queries_into_a_counterexample() {
+    let steps = [
+        "--step=job: SELECT id FROM jobs WHERE state = 'ready' AND id = 7",
+        "--step=UPDATE jobs SET state = 'running', attempts = attempts + 1 WHERE id = :job.id",
+    ];
+    let never = "--never=SELECT id FROM jobs WHERE attempts > 1";
+    let rows = "--rows=INSERT INTO jobs (id, state, args) VALUES (7, 'ready', '[]')";
+    for (options, property) in [
+        (&[never][..], "invariant 1"),
+        (&[never, rows], "invariant 1"),
+        (&[], "no G-single"),
+    ] {
+        let directory = project(&[("schema.sql", SHOP_DUMP)]);
+        rowlock(
+            &directory,
+            &[&["init", "schema.sql"], &steps[..], options].concat(),
+            0,
+        );
+        assert_contains(
+            &read(&directory, "scenario.toml"),
+            "when = \"job.rows > 0\"",
+        );
+        let verdict = rowlock(&directory, &["check", "scenario.toml"], 1);
+        assert_contains(&verdict, &format!("violated: {property}"));
+    }
+}
+
+#[test]
+fn init_writes_nothing_for_invalid_input() {
+    let directory = project(&[
+        ("good.sql", "CREATE TABLE t (n int)"),
+        ("bad.sql", "\nCREATE t"),
+    ]);
+    assert_contains(&rowlock(&directory, &["init", "bad.sql"], 2), "bad.sql:2:");
+    let arguments = ["init", "good.sql", "--step", "UPDATE t SET n = :read.n"];
+    assert_contains(&rowlock(&directory, &arguments, 2), "unknown step `read`");
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), 2);
+}
+
+#[test]
+fn init_does_not_change_an_sqlite_database() {
+    let directory = project(&[]);
+    let file = directory.path().join("app.db");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let connector = Connector::Sqlite(SqliteTarget::file(&file));
+        let mut session = connector.connect(None).await.unwrap();
+        let table = "CREATE TABLE account (id integer PRIMARY KEY AUTOINCREMENT, balance int)";
+        session.execute(table, &[]).await.unwrap();
+    });
+    let before = fs::read(&file).unwrap();
+    rowlock(&directory, &["init", "app.db"], 0);
+    assert_eq!(fs::read(&file).unwrap(), before);
+    rowlock(
+        &directory,
+        &["check", "scenario.toml", "--variant", "fixed"],
+        0,
+    );
+    rowlock(
+        &directory,
+        &["init", "sqlite:missing.db", "-o", "other.toml"],
+        4,
+    );
+    assert!(!directory.path().join("missing.db").exists());
+}
+
+#[test]
+fn init_passes_a_password_only_through_the_environment() {
+    let url = "postgres://app:s%33cret@localhost/shop?schema=public&sslmode=disable";
+    let directory = project(&[("bin/unused", "")]);
+    assert_contains(&rowlock(&directory, &["init", url], 4), "requires pg_dump");
+    let install = |name: &str, script: &str| {
+        let path = directory.path().join("bin").join(name);
+        fs::write(&path, format!("#!/bin/sh\n{script}")).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    };
+    install("mysqldump", "echo \"denied: $MYSQL_PWD $*\" >&2; exit 1");
+    install(
+        "pg_dump",
+        "[ \"$PGPASSWORD\" = s3cret ] || exit 1
+         echo \"-- $*\"
+         echo \"CREATE USER MAPPING FOR app SERVER s OPTIONS (password 's3cret');\"
+         echo 'CREATE TABLE account (balance int);'",
+    );
+    let denied = rowlock(&directory, &["init", "mysql://app:s3cret@db/shop"], 4);
+    assert_contains(&denied, "denied: *** --user=app --host=db");
+    let texts = [
+        denied,
+        rowlock(&directory, &["init", "postgres://app:1/s3cret@db/shop"], 2),
+        rowlock(&directory, &["init", "oracle://app:s3cret@db/shop"], 2),
+        rowlock(&directory, &["init", "host=db password=s3cret"], 2),
+        rowlock(&directory, &["init", url], 0),
+        read(&directory, "scenario.toml"),
+        read(&directory, "scenario.schema.sql"),
+    ];
+    assert_contains(
+        &texts[6],
+        "=postgresql://app@localhost/shop?sslmode=disable\n",
+    );
+    for text in texts {
+        assert!(!text.contains("cret"), "{text}");
+    }
+}
