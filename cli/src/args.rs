@@ -23,14 +23,15 @@ pub(crate) struct Args {
 
 /// Options shared by all commands.
 #[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// When to use color; `auto` also respects NO_COLOR and CLICOLOR_FORCE
+    /// When to use color; `auto` respects NO_COLOR and CLICOLOR_FORCE
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
     pub(crate) color: ColorMode,
-    /// Show all statements in full instead of abbreviating them
+    /// Show a line per case, and all statements in full
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
-    /// Hide the progress line
+    /// Hide the progress bar
     #[arg(short, long, global = true)]
     pub(crate) quiet: bool,
 }
@@ -38,11 +39,8 @@ pub(crate) struct Global {
 /// The values of `--color`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ColorMode {
-    /// Use color if the output is a terminal
     Auto,
-    /// Always use color
     Always,
-    /// Never use color
     Never,
 }
 
@@ -55,6 +53,27 @@ pub(crate) enum Format {
     Json,
 }
 
+/// The values of `--format` for `check` and `run`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum CheckFormat {
+    /// Human-readable text
+    Human,
+    /// One JSON object per line
+    Json,
+    /// JUnit XML
+    Junit,
+    /// Human-readable text with annotations for GitHub Actions
+    Github,
+}
+
+impl CheckFormat {
+    /// Returns whether a CI service reads the output, which must then exist even if no file is valid.
+    pub(crate) fn is_for_ci(self) -> bool {
+        matches!(self, CheckFormat::Junit | CheckFormat::Github)
+    }
+}
+
+/// The commands. [`crate::help`] assigns them to the sections of `--help`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Init(crate::command::init::Args),
@@ -69,6 +88,7 @@ pub(crate) enum Command {
     Serve(Serve),
     Servers(Servers),
     Schema(crate::command::schema::Args),
+    Completions(crate::command::completions::Args),
     #[command(subcommand)]
     Bench(Bench),
 }
@@ -84,7 +104,9 @@ impl Command {
             | Command::Spec(_)
             | Command::Mysqltest(_) => true,
             Command::Show(_) | Command::List(_) | Command::Servers(_) | Command::Bench(_) => false,
-            Command::Serve(_) | Command::Init(_) | Command::Schema(_) => false,
+            Command::Serve(_) | Command::Init(_) | Command::Schema(_) | Command::Completions(_) => {
+                false
+            }
         }
     }
 }
@@ -137,14 +159,18 @@ pub(crate) enum BenchFormat {
     Json,
 }
 
-/// Explore all interleavings of each scenario and compare the verdict with the expected one
+/// Find race conditions in scenario files
 ///
-/// Also runs each scenario's pinned schedules on the simulator. Directories are searched for
-/// `*.toml` files.
+/// Explores all interleavings of each scenario, compares the verdict with the expected one, and runs
+/// the pinned schedules on the simulator. Directories are searched for `*.toml` and `*.spec` files.
+///
+/// A single file is reported case by case, with its counterexamples. Several files get one line
+/// each, and details only where the result is not the expected one.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  rowlock check scenarios
+  rowlock check job.toml --confirm
+  rowlock check scenarios --format junit > junit.xml
   rowlock check job.toml --on sim:postgres --isolation 'repeatable read'
   rowlock check job.toml --write-schedules out      then: rowlock replay out/... --on postgres
   rowlock check big.toml --random 100000 --seed 7")]
@@ -156,7 +182,7 @@ pub(crate) struct Check {
     pub(crate) options: CheckOptions,
 }
 
-/// Explore all interleavings of the statements of an unmodified program
+/// Find race conditions in an unmodified program
 ///
 /// Several instances of the program connect to a simulated PostgreSQL through DATABASE_URL, or
 /// through PGHOST and PGPORT. The program must exit when its work is done. It is run many times,
@@ -200,7 +226,7 @@ pub(crate) struct Run {
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
-    #[command(flatten, next_help_heading = "Search")]
+    #[command(flatten)]
     pub(crate) options: CheckOptions,
 }
 
@@ -213,10 +239,11 @@ pub(crate) struct CheckOptions {
     /// optionally with a version, such as sim:postgres:16 (repeatable). External programs can
     /// instead be explored on a real server: postgres, postgres:16 or the URL of a disposable
     /// database
-    #[arg(long, value_name = "DATABASE")]
+    #[arg(long, value_name = "DATABASE", help_heading = "Selection")]
     pub(crate) on: Vec<String>,
-    /// Rerun each counterexample on a temporary real server, or on ROWLOCK_POSTGRES_URL if it is set
-    #[arg(long)]
+    /// Rerun each counterexample on a real server: the built-in SQLite, a temporary server of the
+    /// case's database, or ROWLOCK_POSTGRES_URL if it is set
+    #[arg(long, help_heading = "Counterexamples")]
     pub(crate) confirm: bool,
     /// State-space reductions to apply: `all` (everything except `relative-times`), `none`, or a
     /// comma-separated list of `sleep-sets`, `invisible-steps`, `symmetry`, `row-order`,
@@ -225,62 +252,75 @@ pub(crate) struct CheckOptions {
         long,
         value_name = "LIST",
         default_value = "all",
-        env = "ROWLOCK_REDUCE"
+        env = "ROWLOCK_REDUCE",
+        help_heading = "Search"
     )]
     pub(crate) reduce: String,
     /// Seed for all random decisions
-    #[arg(long, value_name = "N", default_value_t = 1, env = "ROWLOCK_SEED")]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1,
+        env = "ROWLOCK_SEED",
+        help_heading = "Random search"
+    )]
     pub(crate) seed: u64,
     /// Run N random schedules instead of an exhaustive search
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Random search")]
     pub(crate) random: Option<u64>,
     /// Repeat the random search with N consecutive seeds, starting at --seed; use --jobs to run
     /// them in parallel
-    #[arg(long, value_name = "N", requires = "random", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "N", requires = "random", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
     pub(crate) seeds: Option<u16>,
     /// Scheduler for random schedules: uniform, pct (or pct:DEPTH), pos or urw
     #[arg(
         long,
         value_name = "STRATEGY",
         default_value = "uniform",
-        requires = "random"
+        requires = "random",
+        help_heading = "Random search"
     )]
     pub(crate) strategy: String,
     /// Skip the estimate of how much of the state space the random schedules covered (faster)
-    #[arg(long, requires = "random")]
+    #[arg(long, requires = "random", help_heading = "Random search")]
     pub(crate) no_coverage: bool,
     /// Search with delay bounds 0 to 3 first, then exhaustively
-    #[arg(long, conflicts_with = "random")]
+    #[arg(long, conflicts_with = "random", help_heading = "Search")]
     pub(crate) iterative: bool,
     /// Use stateless dynamic partial-order reduction (DPOR) instead of the stateful search; suited
     /// to small programs and to cross-checking
-    #[arg(long, conflicts_with_all = ["random", "iterative"])]
+    #[arg(long, conflicts_with_all = ["random", "iterative"], help_heading = "Search")]
     pub(crate) dpor: bool,
     /// Where statements can be preempted: `row` (inside statements, the default) or `statement`
     /// (only when they block, which is faster but misses races)
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, value_name = "LEVEL", help_heading = "What to check")]
     pub(crate) granularity: Option<rowlock::Granularity>,
     /// Save search progress to this file periodically, and resume from it if it exists (single case
     /// only)
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["random", "iterative", "dpor"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["random", "iterative", "dpor"], help_heading = "Search")]
     pub(crate) checkpoint: Option<PathBuf>,
     /// Interval between checkpoints
-    #[arg(long, value_name = "DURATION", default_value = "30s")]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        default_value = "30s",
+        help_heading = "Search"
+    )]
     pub(crate) checkpoint_every: String,
     /// Number of cases to explore in parallel; does not affect the output
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..), help_heading = "Search")]
     pub(crate) jobs: u16,
     /// Built-in checks to add to every case, as a comma-separated list: `serializable`, `no-leak`,
     /// `no-deadlock`, `can-finish`, `no-starvation`, a single anomaly such as `no-G1a`, or the
     /// groups `anomalies` and `all`
-    #[arg(long, value_name = "LIST")]
+    #[arg(long, value_name = "LIST", help_heading = "What to check")]
     pub(crate) guarantee: Option<String>,
     /// Alternative query plans: `default` skips them, `warn` reports a violation that needs one as
     /// a warning, and `all` as a violation [default: the file's `plans` key, ROWLOCK_PLANS, or warn]
-    #[arg(long, value_name = "MODE")]
+    #[arg(long, value_name = "MODE", help_heading = "What to check")]
     pub(crate) plans: Option<rowlock::PlanMode>,
     /// Write each counterexample to a schedule file in this directory
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", help_heading = "Counterexamples")]
     pub(crate) write_schedules: Option<PathBuf>,
     /// With --format json, also print the text of each counterexample, for the pytest fixture
     #[arg(long, hide = true)]
@@ -288,17 +328,20 @@ pub(crate) struct CheckOptions {
     #[command(flatten)]
     pub(crate) limits: Limits,
     #[command(flatten)]
-    pub(crate) report: Report,
+    pub(crate) report: Report<CheckFormat>,
+    /// Report how long each search took; the output then differs between runs
+    #[arg(long, help_heading = "Report")]
+    pub(crate) timings: bool,
 }
 
 /// Options that select the cases of a scenario.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CaseFilter {
     /// Select only this isolation level, such as 'read committed' (repeatable)
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, value_name = "LEVEL", help_heading = "Selection")]
     pub(crate) isolation: Vec<String>,
     /// Select only this variant; an empty name selects the top level of the file (repeatable)
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = "Selection")]
     pub(crate) variant: Vec<String>,
 }
 
@@ -326,13 +369,13 @@ pub(crate) struct Limits {
     pub(crate) program_repeats: u32,
 }
 
-/// Options that control how results are reported.
+/// Options that control how results are reported. `F` lists the command's formats.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Report")]
-pub(crate) struct Report {
+pub(crate) struct Report<F: ValueEnum + Clone + Send + Sync + 'static = Format> {
     /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "human")]
-    pub(crate) format: Format,
+    pub(crate) format: F,
     /// Also report every step of each reported schedule
     #[arg(long)]
     pub(crate) steps: bool,
@@ -341,7 +384,7 @@ pub(crate) struct Report {
     pub(crate) html: Option<PathBuf>,
 }
 
-/// Run a schedule, or the pinned schedules of a scenario, and check the outcome of every step
+/// Rerun a counterexample or a pinned schedule, and check every step
 ///
 /// Each step must match the file: the same rows, the same error code, and blocking at the same
 /// points on the same sessions.
@@ -366,7 +409,7 @@ pub(crate) struct Replay {
     #[command(flatten)]
     pub(crate) filter: CaseFilter,
     /// Run only pinned schedules with this name (repeatable)
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = "Selection")]
     pub(crate) pinned: Vec<String>,
     /// Maximum number of tries per schedule when the server nondeterministically produces another
     /// permitted outcome
@@ -380,7 +423,7 @@ pub(crate) struct Replay {
     pub(crate) report: Report,
 }
 
-/// Run schedules on both the simulator and a live server, and show the first difference
+/// Run schedules on the simulator and a real server, and show the first difference
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -391,7 +434,7 @@ pub(crate) struct Mirror {
     pub(crate) replay: Replay,
 }
 
-/// Run unmodified PostgreSQL isolation specs and print the output in isolationtester's format
+/// Run PostgreSQL isolation specs, as isolationtester does
 ///
 /// With `--expected`, compares the output with the files in a directory (`NAME.out`, and
 /// `NAME_0.out` to `NAME_9.out`) instead of printing it. The exit code is 0 only if every
@@ -432,7 +475,7 @@ pub(crate) struct Spec {
     pub(crate) format: Format,
 }
 
-/// Run MySQL and MariaDB mysqltest scripts and compare their output with the result files
+/// Run MySQL and MariaDB mysqltest scripts, and compare with their result files
 ///
 /// The result file of a script is NAME.result, either in the same directory or, for a script in
 /// `t`, in the sibling directory `r`. Options in NAME-master.opt are passed to a temporary server.
@@ -486,8 +529,7 @@ impl std::fmt::Debug for Target {
     }
 }
 
-/// Show schedules as timelines with one column per session, or the processes and properties of
-/// scenarios
+/// Print a scenario or draw a schedule, without running it
 #[derive(Debug, clap::Args)]
 pub(crate) struct Show {
     /// Schedule or scenario files
@@ -496,7 +538,7 @@ pub(crate) struct Show {
     #[command(flatten)]
     pub(crate) filter: CaseFilter,
     /// Show only pinned schedules with this name (repeatable)
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = "Selection")]
     pub(crate) pinned: Vec<String>,
 }
 

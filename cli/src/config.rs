@@ -45,7 +45,9 @@ pub(crate) struct Check {
     /// Whether JSON output includes each counterexample as text.
     pub(crate) draw: bool,
     pub(crate) html: HtmlReport,
-    pub(crate) report: args::Report,
+    pub(crate) report: args::Report<args::CheckFormat>,
+    /// Whether reports include wall-clock times, which differ between runs.
+    pub(crate) timings: bool,
 }
 
 fn parse_checkpoint(file: Option<PathBuf>, every: &str) -> Result<Option<Checkpoint>, Failure> {
@@ -108,8 +110,12 @@ impl Check {
                 .map_err(|e| Failure::Usage(format!("--guarantee: {e}")))?,
             write_schedules: args.write_schedules,
             draw: args.draw,
-            html: HtmlReport::new(&args.report),
+            html: HtmlReport::new(
+                args.report.html.clone(),
+                args.report.format == args::CheckFormat::Human,
+            ),
             report: args.report,
+            timings: args.timings,
         })
     }
 }
@@ -262,7 +268,10 @@ impl Replay {
             pinned: args.pinned,
             tries: args.tries.max(1),
             rounds: args.rounds,
-            html: HtmlReport::new(&args.report),
+            html: HtmlReport::new(
+                args.report.html.clone(),
+                args.report.format == args::Format::Human,
+            ),
             report: args.report,
         })
     }
@@ -363,11 +372,17 @@ fn parse_real(args: &args::CheckOptions) -> Result<Option<LiveTarget>, Failure> 
 /// Parses a simulated target such as `sim:postgres` or `sim:postgres:16`.
 fn parse_simulated(on: &str) -> Result<DatabaseName, Failure> {
     let Some(name) = on.strip_prefix("sim:") else {
+        let live = on.parse::<LiveTarget>().ok().map(|live| live.dialect());
+        let simulator = match (on.parse::<DatabaseName>(), live) {
+            (Ok(name), _) => format!("sim:{name}"),
+            (_, Some(dialect)) => format!("sim:{dialect}"),
+            _ => "sim:postgres, sim:mysql, sim:mariadb or sim:sqlite".to_owned(),
+        };
         // A URL may contain a password.
-        let on = if on.contains('@') { "URL" } else { on };
+        let on = if on.contains(['@', '/']) { "URL" } else { on };
         return Err(Failure::Usage(format!(
-            "--on {on}: `check` explores simulated databases, such as sim:postgres; for a live \
-             server use `rowlock replay` or `rowlock mirror`"
+            "--on {on}: `check` explores simulated databases; use --on {simulator}, and add \
+             --confirm to rerun the counterexamples on a real server"
         )));
     };
     name.parse()
@@ -533,7 +548,7 @@ mod tests {
         let Err(Failure::Usage(message)) = parse_simulated("postgres") else {
             panic!("accepted");
         };
-        assert!(message.contains("rowlock replay"), "{message}");
+        assert!(message.contains("use --on sim:postgres,"), "{message}");
     }
 
     #[test]

@@ -14,18 +14,26 @@ use rowlock::{DatabaseName, DbError, DefaultVersions, Dialect, ServerVersion};
 use crate::config::{CaseFilter, default_versions};
 use crate::exit::Failure;
 
+/// A file or directory that could not be loaded.
+#[derive(Debug)]
+pub(crate) struct BrokenFile {
+    pub(crate) path: String,
+    pub(crate) errors: Vec<Diagnostic>,
+}
+
+/// The result of loading one scenario file.
+pub(crate) type LoadedScenario = Result<Scenario, BrokenFile>;
+
 /// Reads the scenarios in `paths`. Directories are searched for `*.toml` and `*.spec` files.
 /// Isolation specs do not state an isolation level, so they use the levels of `filter`, or the
 /// server's default if it has none. A case that names no version gets those that `filter` names.
 ///
 /// # Errors
-/// Returns the diagnostics of all invalid files. Nothing runs if any file is invalid.
-pub(crate) fn load_scenarios(
+/// Fails if the environment names an unknown version. An invalid file is an element of the result.
+pub(crate) fn load_each_scenario(
     paths: &[PathBuf],
     filter: &CaseFilter,
-) -> Result<Vec<Scenario>, Failure> {
-    let mut problems = Vec::new();
-    let mut scenarios = Vec::new();
+) -> Result<Vec<LoadedScenario>, Failure> {
     let default = [default_isolation(Dialect::Postgres)];
     let levels = &filter.isolations[..];
     let levels = if levels.is_empty() { &default } else { levels };
@@ -42,26 +50,33 @@ pub(crate) fn load_scenarios(
             Ok(scenario)
         })
     };
-    for file in expand_paths(paths, &["toml", "spec"])? {
-        match read_source(&file).map(|source| read(&file, source)) {
-            Ok(Ok(scenario)) => scenarios.push(scenario),
-            Ok(Err(error)) if is_schedule(&error.source) => {
-                let message = "this file is a schedule, not a scenario; use `rowlock replay` to run \
-                     it or `rowlock show` to display it";
-                problems.push(Diagnostic::file(
-                    error.source.path.to_string(),
-                    message.to_owned(),
-                ));
-            }
-            Ok(Err(error)) => problems.extend(diagnostics(&error)),
-            Err(problem) => problems.push(*problem),
+    let broken = |path: &Path, errors| BrokenFile {
+        path: path.display().to_string(),
+        errors,
+    };
+    let load = |file: &PathBuf| {
+        let source = read_source(file).map_err(|problem| broken(file, vec![*problem]))?;
+        read(file, source).map_err(|error| broken(file, scenario_diagnostics(&error)))
+    };
+    let mut loaded = Vec::new();
+    for path in paths {
+        match expand_paths(std::slice::from_ref(path), &["toml", "spec"]) {
+            Ok(files) => loaded.extend(files.iter().map(load)),
+            Err(Failure::Files(errors)) => loaded.push(Err(broken(path, errors))),
+            Err(failure) => return Err(failure),
         }
     }
-    if problems.is_empty() {
-        Ok(scenarios)
-    } else {
-        Err(Failure::Files(problems))
+    Ok(loaded)
+}
+
+/// Like [`diagnostics`], but recognizes a schedule that was given in place of a scenario.
+fn scenario_diagnostics(error: &FileError) -> Vec<Diagnostic> {
+    if !is_schedule(&error.source) {
+        return diagnostics(error);
     }
+    let message = "this file is a schedule, not a scenario; use `rowlock replay` to run it or \
+                   `rowlock show` to display it";
+    vec![Diagnostic::file(&*error.source.path, message)]
 }
 
 /// Parses a scenario, and repeats each case that names no version for every version in `requested`.

@@ -2,21 +2,21 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 mod args;
 mod command;
 mod config;
 mod exit;
 mod harnesses;
+mod help;
 mod html;
 mod input;
 mod interrupt;
 mod output;
+mod progress;
 mod scripts;
 
 fn main() -> ExitCode {
-    let args = args::Args::parse();
+    let args = help::parse_args();
     let output = output::Output::new(&args.global);
     let has_verdict = args.command.is_pass_fail();
     match run(args, &output) {
@@ -37,6 +37,7 @@ fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, exit::Fa
         args::Command::Schema(_) => command::schema::run(output),
         args::Command::Run(args) => command::run::run(args, output),
         args::Command::Check(args) => command::check::run(args, output),
+        args::Command::Completions(args) => command::completions::run(&args, output),
         args::Command::Serve(args) => command::serve::run(&args, output),
         args::Command::Servers(args) => command::servers::run(args.start, output),
         args::Command::Show(args) => command::show::run(&args, output),

@@ -1,13 +1,8 @@
-//! Terminal output: width and color detection, broken pipes, and the progress line.
+//! Terminal output: width and color detection, and broken pipes.
 
-use std::cell::Cell;
 use std::io::{self, IsTerminal, Write};
-use std::time::Duration;
 
 use anstream::{AutoStream, ColorChoice};
-use indicatif::{ProgressBar, ProgressStyle};
-use rowlock::Progress;
-use rowlock::internals::reports::layout::{pluralize, with_separators};
 use rowlock::internals::reports::style::paint;
 use rowlock::report::{Palette, RenderOptions};
 
@@ -22,7 +17,7 @@ const WIDTH_WITHOUT_TERMINAL: usize = 100;
 pub(crate) struct Output {
     /// The rendering options for standard output.
     pub(crate) render_options: RenderOptions,
-    /// Whether a progress line may be drawn.
+    /// Whether a progress bar may be drawn.
     pub(crate) show_progress: bool,
     /// Whether to use color on standard error.
     color_errors: bool,
@@ -32,10 +27,9 @@ impl Output {
     /// Detects the terminal width and color support.
     pub(crate) fn new(global: &Global) -> Output {
         let color_output = use_color(global.color, || AutoStream::choice(&io::stdout()));
-        let width = terminal_size::terminal_size_of(io::stdout()).map(|(w, _)| usize::from(w.0));
         Output {
             render_options: RenderOptions {
-                width: width.unwrap_or(WIDTH_WITHOUT_TERMINAL).clamp(40, 200),
+                width: width(),
                 palette: if color_output {
                     Palette::colored()
                 } else {
@@ -87,78 +81,16 @@ impl Output {
     }
 }
 
+/// Returns the number of columns that standard output may use.
+pub(crate) fn width() -> usize {
+    let width = terminal_size::terminal_size_of(io::stdout()).map(|(w, _)| usize::from(w.0));
+    width.unwrap_or(WIDTH_WITHOUT_TERMINAL).clamp(40, 200)
+}
+
 fn use_color(color: ColorMode, auto: impl FnOnce() -> ColorChoice) -> bool {
     match color {
         ColorMode::Always => true,
         ColorMode::Never => false,
         ColorMode::Auto => auto() != ColorChoice::Never,
-    }
-}
-
-/// The minimum interval between redraws of the progress line.
-const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A progress line on standard error for long searches. Disabled by `--quiet` or if standard error
-/// is not a terminal.
-#[derive(Debug)]
-pub(crate) struct ProgressLine {
-    bar: Option<ProgressBar>,
-    last_drawn: Cell<Duration>,
-}
-
-impl ProgressLine {
-    /// Creates a progress line for the case `name`.
-    pub(crate) fn new(output: &Output, name: &str) -> ProgressLine {
-        let bar = output.show_progress.then(|| {
-            let bar = ProgressBar::new_spinner();
-            bar.set_prefix(name.to_owned());
-            // The template is constant, so parsing should not fail.
-            if let Ok(style) = ProgressStyle::with_template("{spinner} {prefix}  {msg}") {
-                bar.set_style(style);
-            }
-            bar
-        });
-        ProgressLine {
-            bar,
-            last_drawn: Cell::new(Duration::ZERO),
-        }
-    }
-
-    /// Creates a disabled progress line, for searches that run in parallel.
-    pub(crate) fn silent() -> ProgressLine {
-        ProgressLine {
-            bar: None,
-            last_drawn: Cell::new(Duration::ZERO),
-        }
-    }
-
-    /// Redraws the line with the current progress.
-    pub(crate) fn update(&self, progress: &Progress, elapsed: Duration) {
-        let Some(bar) = &self.bar else { return };
-        if elapsed.saturating_sub(self.last_drawn.get()) < REDRAW_INTERVAL {
-            return;
-        }
-        self.last_drawn.set(elapsed);
-        let rate = progress.transitions as f64 / elapsed.as_secs_f64().max(0.001);
-        let mut message = format!(
-            "{}, {} steps/s, depth {}, {} MiB",
-            pluralize(progress.states, "state"),
-            with_separators(rate as u64),
-            progress.depth,
-            progress.memory_bytes >> 20,
-        );
-        if progress.executions > 0 {
-            message = format!("{}, {message}", pluralize(progress.executions, "run"));
-        }
-        bar.set_message(message);
-        bar.tick();
-    }
-}
-
-impl Drop for ProgressLine {
-    fn drop(&mut self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the `rowlock` command that need no database server.
 
 mod cmd;
+mod formats;
 mod html_option;
 mod plans;
 mod programs;

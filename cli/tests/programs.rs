@@ -124,6 +124,14 @@ fn generated_values_do_not_change_the_report() {
 }
 
 #[test]
+fn hints_name_flags_instead_of_the_keys_of_a_file() {
+    let command = shell_command("UPDATE counter SET n = n + 1 WHERE due IS NULL OR due < now()");
+    let checked = run(directory().path(), &[], &command);
+    assert_reports(&checked, 0, &["`--clock 1`"]);
+    assert!(!checked.1.contains("bounds"), "{}", checked.1);
+}
+
+#[test]
 fn a_failing_program_is_reported_with_its_output() {
     let directory = directory();
     let failed = run(directory.path(), &[], "echo no configuration >&2; exit 7");

@@ -28,7 +28,7 @@ fn stdout(arguments: &[&str], variable: &str) -> String {
 #[test]
 fn every_version_has_its_expected_results() {
     let options = ServerVersion::ALL.map(|v| format!("--on=sim:{}", DatabaseName::Version(v)));
-    let mut arguments = vec!["check", DIRECTORY];
+    let mut arguments = vec!["check", DIRECTORY, "--verbose"];
     arguments.extend(options.iter().map(String::as_str));
     let text = stdout(&arguments, "");
     for name in [

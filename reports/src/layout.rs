@@ -29,6 +29,62 @@ pub fn truncate(text: &str, limit: usize) -> String {
     out
 }
 
+/// Like [`truncate`], but removes the start of `text`, which matters least in a path.
+pub fn truncate_start(text: &str, limit: usize) -> String {
+    if width(text) <= limit {
+        return text.to_owned();
+    }
+    let mut tails = text.char_indices().map(|(at, _)| &text[at..]);
+    let tail = tails.find(|tail| width(tail) < limit);
+    format!("…{}", tail.unwrap_or_default())
+}
+
+/// Breaks `text` into lines of at most `limit` columns, and indents the added lines by `hang` more
+/// columns than the line that they continue. Only a single word can exceed the limit.
+///
+/// A line is broken after a semicolon if that takes no additional line. Otherwise it is broken at
+/// spaces, preferably outside backticks and parentheses.
+pub fn wrap(text: &str, limit: usize, hang: usize) -> Vec<String> {
+    let wrap_line = |line: &str| {
+        let indent = " ".repeat(line.len() - line.trim_start_matches(' ').len() + hang);
+        let (mut in_code, mut depth) = (false, 0usize);
+        let phrases = line.split_inclusive(|c| {
+            match c {
+                '`' => in_code = !in_code,
+                '(' => depth += 1,
+                ')' => depth = depth.saturating_sub(1),
+                _ => {}
+            }
+            c == ' ' && !in_code && depth == 0
+        });
+        let by_phrase = fill(phrases, limit, &indent);
+        let by_clause = fill(line.split_inclusive("; "), limit, &indent);
+        match line.contains("; ") && by_clause.len() <= by_phrase.len() {
+            true => by_clause,
+            false => by_phrase,
+        }
+    };
+    text.lines().flat_map(wrap_line).collect()
+}
+
+/// Concatenates `pieces` into lines. A piece that is longer than a line is split at its spaces.
+fn fill<'a>(pieces: impl Iterator<Item = &'a str>, limit: usize, indent: &str) -> Vec<String> {
+    let pieces = pieces.flat_map(|piece| {
+        let is_long = indent.len() + width(piece.trim_end()) > limit;
+        piece.split_inclusive(move |c| is_long && c == ' ')
+    });
+    let (mut lines, mut line) = (Vec::new(), String::new());
+    for piece in pieces {
+        if !line.trim().is_empty() && width(&line) + width(piece.trim_end()) > limit {
+            lines.push(line.trim_end().to_owned());
+            indent.clone_into(&mut line);
+        }
+        line.push_str(piece);
+    }
+    lines.push(line.trim_end().to_owned());
+    lines
+}
+
 /// Returns the spaces that pad `text` to `columns` columns.
 pub fn padding(text: &str, columns: usize) -> String {
     " ".repeat(columns.saturating_sub(width(text)))

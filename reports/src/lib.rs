@@ -4,13 +4,15 @@
 //! the terminal width and whether to use color.
 //!
 //! * [`timeline`]: a schedule as a timeline with one column per session.
-//! * [`terminal`]: exploration results for people.
+//! * [`terminal`]: counterexamples for people.
+//! * [`check`]: the results of a run as text, JUnit XML or GitHub annotations.
 //! * [`json`]: the same results as deterministic JSON lines.
 //! * [`html`]: the same results as a web page with a step player.
 //! * [`explain`]: why a run violates its property, in a few sentences.
 //! * [`plans`]: the findings under alternative query plans.
 //! * [`diagnose`]: rustc-style errors that point into a file.
 
+pub mod check;
 pub mod diagnose;
 pub mod explain;
 pub mod frame;
@@ -22,6 +24,7 @@ pub mod plans;
 pub mod real;
 pub mod replay;
 pub mod shorten;
+pub mod status;
 pub mod style;
 pub mod terminal;
 pub mod timeline;

@@ -24,7 +24,7 @@ pub fn describe(plans: &[PlanChoice]) -> Vec<String> {
 
 /// Formats lines that continue a result line, each with a leading newline.
 pub(crate) fn continuation(lines: &[String]) -> String {
-    let indented = lines.iter().map(|line| format!("\n        {line}"));
+    let indented = lines.iter().map(|line| format!("\n       {line}"));
     indented.collect::<Vec<_>>().concat()
 }
 

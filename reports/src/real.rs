@@ -6,9 +6,9 @@ use rowlock_scenarios::replay::free::Evidence;
 use serde::Serialize;
 
 use crate::json::{self, CaseKeys, SCHEMA};
-use crate::layout::{padding, pluralize, with_separators};
-use crate::style::paint;
-use crate::terminal::{Case, Columns, RenderOptions};
+use crate::layout::{pluralize, with_separators};
+use crate::status::Status;
+use crate::terminal::Case;
 
 /// The result of rerunning the counterexample of one case on a real server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,16 +66,26 @@ impl ConfirmationReport {
         }
     }
 
-    /// Renders the result as one line.
-    pub fn text(&self, options: &RenderOptions) -> String {
-        let style = match self.confirmation {
-            Confirmation::Refuted(_) => options.palette.bad,
-            Confirmation::Inconclusive(_) | Confirmation::Unforced { reproduced: 0, .. } => {
-                options.palette.warn
+    /// Like [`message`](Self::message), but also says what confirming a schedule means.
+    pub(crate) fn text(&self) -> String {
+        let message = self.message();
+        match self.confirmation {
+            Confirmation::Confirmed(Evidence::Property) if !self.has_programs => {
+                format!("{message}: the real database returned the same result at every step")
             }
-            _ => options.palette.strong,
-        };
-        paint(style, &self.message())
+            _ => message,
+        }
+    }
+
+    /// Returns whether the server agreed with the simulator, disagreed, or gave no answer.
+    pub fn status(&self) -> Status {
+        match self.confirmation {
+            Confirmation::Refuted(_) => Status::Fail,
+            Confirmation::Inconclusive(_) | Confirmation::Unforced { reproduced: 0, .. } => {
+                Status::Inconclusive
+            }
+            Confirmation::Confirmed(_) | Confirmation::Unforced { .. } => Status::Pass,
+        }
     }
 
     /// Renders the result as JSON (`"type": "confirmation"`).
@@ -153,29 +163,6 @@ impl NoViolationReport {
         };
         let server = &self.server;
         format!("{server}; {faults}; timers and threads of programs not explored")
-    }
-
-    /// Renders the result line of the case, followed by its scope.
-    pub fn text(&self, columns: Columns, options: &RenderOptions) -> String {
-        let palette = &options.palette;
-        let (word, style, unmet) = match self.as_expected {
-            true => ("ok", palette.good, String::new()),
-            false => {
-                let expected = format!(" (expected: {})", self.expected);
-                ("FAILED", palette.bad, paint(palette.bad, &expected))
-            }
-        };
-        let (name, target) = (self.case.name(), self.case.target());
-        format!(
-            "{}{}  {name}{}  {target}{}  {}{unmet}  {}\n        {}",
-            paint(style, word),
-            padding(word, 6),
-            padding(&name, columns.name),
-            padding(&target, columns.target),
-            self.found(),
-            paint(palette.dim, &pluralize(self.counts.executions, "run")),
-            paint(palette.dim, &format!("scope: {}", self.scope())),
-        )
     }
 
     /// Renders the result as JSON (`"type": "case"`, `"verdict": "no violation"`).

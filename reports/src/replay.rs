@@ -9,9 +9,9 @@ use serde::Serialize;
 
 use crate::frame::Frame;
 use crate::json::{self, CaseKeys, SCHEMA};
-use crate::layout::{padding, pluralize};
+use crate::layout::pluralize;
 use crate::plans::{self, PlanObject};
-use crate::style::paint;
+use crate::status::Status;
 use crate::terminal::{Case, Columns, RenderOptions};
 use crate::timeline::Timeline;
 
@@ -80,6 +80,34 @@ impl ReplayReport {
         }
     }
 
+    /// Returns the overall result and where the run diverged, such as `differs at step 2`.
+    pub(crate) fn result(&self) -> String {
+        let name = self.summary().name();
+        match self.diverged() {
+            Some((at, _)) => format!("{name} at step {}", at + 1),
+            None => name.to_owned(),
+        }
+    }
+
+    /// Returns the status of a replay on a server that may choose among outcomes and plans.
+    pub fn status(&self) -> Status {
+        match self.summary() {
+            Summary::Confirmed => Status::Pass,
+            Summary::OtherBranch | Summary::PlanNotForced => Status::Inconclusive,
+            Summary::Differs if self.is_unsupported() => Status::Inconclusive,
+            Summary::Refuted | Summary::Differs => Status::Fail,
+        }
+    }
+
+    /// Returns the status of a replay on the simulator, which must follow the schedule exactly.
+    pub fn simulator_status(&self) -> Status {
+        match self.summary() {
+            Summary::Confirmed => Status::Pass,
+            _ if self.is_unsupported() => Status::Inconclusive,
+            _ => Status::Fail,
+        }
+    }
+
     /// Returns whether the run stopped at a feature that the simulator does not support.
     pub fn is_unsupported(&self) -> bool {
         let Some((_, step)) = self.diverged() else {
@@ -113,35 +141,15 @@ impl ReplayReport {
 
 /// Renders a one-line summary with the case, the target and the result.
 pub fn line(report: &ReplayReport, columns: Columns, options: &RenderOptions) -> String {
-    let summary = report.summary();
-    let palette = &options.palette;
-    let (word, style) = match summary {
-        Summary::Confirmed => ("ok", palette.good),
-        Summary::OtherBranch | Summary::PlanNotForced => ("open", palette.warn),
-        Summary::Refuted | Summary::Differs => ("FAILED", palette.bad),
-    };
-    let name = report.case.name();
-    let target = report.case.target();
-    let mut line = format!(
-        "{}{}  {name}{}  {target}{}  {}: {}",
-        paint(style, word),
-        padding(word, 6),
-        padding(&name, columns.name),
-        padding(&target, columns.target),
-        report.schedule,
-        summary.name(),
-    );
-    if let Some((at, _)) = report.diverged() {
-        line.push_str(&format!(" at step {}", at + 1));
-    }
     let steps = pluralize(report.replay.steps.len() as u64, "step");
     let mut cost = format!("{}, {steps}", report.replay.server);
     if report.tries > 1 {
         cost.push_str(&format!(", {} tries", report.tries));
     }
-    line.push_str(&format!("  {}", paint(palette.dim, &cost)));
+    let result = format!("{}: {}", report.schedule, report.result());
+    let mut line = columns.line(report.status(), &report.case, &result, &cost, options);
     line.push_str(&plans::continuation(&plans::describe(&report.replay.plans)));
-    if summary == Summary::PlanNotForced {
+    if report.summary() == Summary::PlanNotForced {
         let note = "note: the plan could not be forced, so the server was free to choose another";
         line.push_str(&plans::continuation(&[note.to_owned()]));
     }
@@ -150,7 +158,7 @@ pub fn line(report: &ReplayReport, columns: Columns, options: &RenderOptions) ->
 
 /// Renders the final line, with the total number of schedules and the number that passed.
 pub fn summary(all: u64, good: u64, word: &str) -> String {
-    format!("\n{}, {good} {word}", pluralize(all, "schedule"))
+    format!("\nSummary: {}, {good} {word}", pluralize(all, "schedule"))
 }
 
 /// Renders the replay as a timeline, annotating mismatches with the expected outcome.
@@ -239,40 +247,30 @@ pub struct MirrorReport {
 
 /// Renders a one-line summary with the case and whether the two runs agree.
 pub fn mirror_line(report: &MirrorReport, columns: Columns, options: &RenderOptions) -> String {
-    let palette = &options.palette;
-    let (word, style, description) = match &report.mirror.difference {
+    let (status, description) = match &report.mirror.difference {
         None if report.mirror.agreement == Agreement::OtherBranch => {
-            ("ok", palette.good, "other branch".to_owned())
+            (Status::Pass, "other branch".to_owned())
         }
         None if report.mirror.agreement == Agreement::OtherPlan => {
-            ("ok", palette.good, "other plan".to_owned())
+            (Status::Pass, "other plan".to_owned())
         }
-        None => ("ok", palette.good, "same".to_owned()),
+        None => (Status::Pass, "same".to_owned()),
         Some(Difference { step, .. }) => {
             let location = match step {
                 Some(at) => format!("at step {}", at + 1),
                 None => "at the end".to_owned(),
             };
-            ("FAILED", palette.bad, format!("differs {location}"))
+            (Status::Fail, format!("differs {location}"))
         }
     };
-    let name = report.case.name();
-    let target = report.case.target();
     let steps = pluralize(report.mirror.right.steps.len() as u64, "step");
     let mut cost = format!("{}, {steps}", report.mirror.right.server);
     if report.mirror.branches > 1 {
         cost.push_str(&format!(", {} branches", report.mirror.branches));
     }
-    format!(
-        "{}{}  {name}{}  {target}{}  {}: {description}  {}{}",
-        paint(style, word),
-        padding(word, 6),
-        padding(&name, columns.name),
-        padding(&target, columns.target),
-        report.schedule,
-        paint(palette.dim, &cost),
-        plans::continuation(&plans::describe(&report.mirror.left.plans)),
-    )
+    let result = format!("{}: {description}", report.schedule);
+    let line = columns.line(status, &report.case, &result, &cost, options);
+    line + &plans::continuation(&plans::describe(&report.mirror.left.plans))
 }
 
 /// Renders the server's timeline up to the first difference, followed by the two differing
@@ -448,13 +446,18 @@ mod tests {
         text.push_str(&timeline(&runs[1], &render_options()));
         text.push_str(&timeline(&runs[2], &render_options()));
         expect![[r#"
-            ok      a.toml  postgres/read committed  as reported: confirmed  PostgreSQL 15.18, 2 steps
+            PASS   a.toml  postgres/read committed  as reported: confirmed
+                   PostgreSQL 15.18, 2 steps
             {"schema":1,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"confirmed","steps":2}
-            FAILED  a.toml  postgres/read committed  as reported: refuted  PostgreSQL 15.18, 2 steps
+            FAIL   a.toml  postgres/read committed  as reported: refuted
+                   PostgreSQL 15.18, 2 steps
             {"schema":1,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"refuted","steps":2,"expected":"1 row (2)","got":"1 row (1)"}
-            FAILED  a.toml  postgres/read committed  as reported: differs at step 2  PostgreSQL 15.18, 2 steps
+            FAIL   a.toml  postgres/read committed  as reported: differs at step 2
+                   PostgreSQL 15.18, 2 steps
             {"schema":1,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"differs","steps":2,"diverged_at":1,"expected":"waits (b)","got":"1 affected"}
-            open    a.toml  postgres/read committed  as reported: other branch at step 2  PostgreSQL 15.18, 2 steps
+            INCONCLUSIVE  a.toml  postgres/read committed
+                   as reported: other branch at step 2
+                   PostgreSQL 15.18, 2 steps
             {"schema":1,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"other branch","steps":2,"diverged_at":1,"expected":"1 affected","got":"waits"}
                   a
                1  take: UPDATE job SET state = 'done' → 1 affected

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use anstyle::Style;
 use rowlock_model::schedule::{Event, Schedule};
-use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_model::verdict::{Exploration, Violation};
 use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
 
 use crate::frame::Frame;
-use crate::layout::{padding, pluralize, width};
+use crate::layout::{padding, width};
 use crate::plans;
+use crate::status::{Status, StatusLine};
 use crate::style::{Palette, paint};
 use crate::timeline::Timeline;
 
@@ -43,6 +43,14 @@ impl Case {
             Some(seed) => format!("{name} seed {seed}"),
             None => name,
         }
+    }
+
+    /// Returns what distinguishes the case from the others in its file, such as
+    /// `postgres/read committed (fixed)`.
+    pub fn label(&self) -> String {
+        let variant = self.variant.iter().map(|variant| format!(" ({variant})"));
+        let seed = self.seed.map(|seed| format!(" seed {seed}"));
+        variant.chain(seed).fold(self.target(), |a, b| a + &b)
     }
 
     /// Returns the database and isolation level as scenario files write them, such as
@@ -101,6 +109,33 @@ impl Columns {
                 target: widest.target.max(width(&case.target())),
             })
     }
+
+    /// Renders the result line of a schedule that was run for `case`.
+    pub(crate) fn line(
+        self,
+        status: Status,
+        case: &Case,
+        result: &str,
+        aside: &str,
+        options: &RenderOptions,
+    ) -> String {
+        let (name, target) = (case.name(), case.target());
+        let aligned = self.name + 2 + self.target;
+        // Alignment must leave room for the result.
+        let name_width = if aligned <= options.width / 2 {
+            self.name
+        } else {
+            0
+        };
+        StatusLine {
+            status,
+            label: &format!("{name}{}  {target}", padding(&name, name_width)),
+            label_width: name_width + 2 + self.target,
+            result,
+            aside,
+        }
+        .render(options)
+    }
 }
 
 /// Options for rendering terminal reports.
@@ -112,87 +147,6 @@ pub struct RenderOptions {
     pub palette: Palette,
     /// Whether to show all statements and outcomes in full.
     pub verbose: bool,
-}
-
-/// Renders the result line of a case (status, name, target, verdict and statistics), followed by
-/// the scope of a passing verdict and one line per note.
-pub fn case_line(result: &CaseResult, columns: Columns, options: &RenderOptions) -> String {
-    let palette = &options.palette;
-    let (word, style) = if result.as_expected {
-        ("ok", palette.good)
-    } else {
-        ("FAILED", palette.bad)
-    };
-    let name = result.case.name();
-    let target = result.case.target();
-    let mut line = format!("{}{}  ", paint(style, word), padding(word, 6));
-    line.push_str(&format!("{name}{}  ", padding(&name, columns.name)));
-    line.push_str(&format!("{target}{}  ", padding(&target, columns.target)));
-    line.push_str(&result.found);
-    if !result.as_expected {
-        let expected = format!(" (expected: {})", result.expected);
-        line.push_str(&paint(palette.bad, &expected));
-    }
-    let cost = match &result.exploration {
-        Some(exploration) => statistics(exploration, result.elapsed),
-        None => result.reason.clone().unwrap_or_default(),
-    };
-    if !cost.is_empty() {
-        line.push_str("  ");
-        line.push_str(&paint(palette.dim, &cost));
-    }
-    if let Some(Exploration { verdict, scope, .. }) = &result.exploration
-        && match verdict {
-            Verdict::Holds => true,
-            // A random search that finds nothing meets the expectation `holds`.
-            Verdict::Incomplete(_) => scope.random_runs.is_some(),
-            _ => false,
-        }
-    {
-        line.push_str("\n        ");
-        line.push_str(&paint(palette.dim, &format!("scope: {scope}")));
-    }
-    for note in &result.notes {
-        line.push_str(&format!(
-            "\n        {} {note}",
-            paint(palette.strong, "note:")
-        ));
-    }
-    if let Some(exploration) = &result.exploration {
-        let lines = match &exploration.verdict {
-            Verdict::Violated(violation) => plans::describe(&violation.schedule.plans),
-            _ => plans::findings(&exploration.plans, &result.warning_files, palette),
-        };
-        line.push_str(&plans::continuation(&lines));
-    }
-    line
-}
-
-/// Formats the statistics of an exploration, such as `412 states, 1,377 statements, 6 events, 0.04
-/// s`.
-fn statistics(exploration: &Exploration, elapsed: Duration) -> String {
-    let counts = &exploration.counts;
-    let mut parts = Vec::new();
-    if counts.executions > 0 {
-        parts.push(pluralize(counts.executions, "run"));
-    }
-    match (counts.states, counts.interleavings) {
-        (0, _) => {}
-        (states, None) => parts.push(pluralize(states, "state")),
-        (states, Some(paths)) => parts.push(format!("{} = {paths}", pluralize(states, "state"))),
-    }
-    parts.push(pluralize(counts.statements, "statement"));
-    if let Verdict::Violated(violation) = &exploration.verdict {
-        let n = violation.schedule.events.len() as u64;
-        parts.push(format!("schedule of {}", pluralize(n, "event")));
-    }
-    // The number of runs measures the cost of external programs, and keeps the output reproducible.
-    match counts.program_runs {
-        0 if exploration.scope.has_programs => {}
-        0 => parts.push(format!("{:.2} s", elapsed.as_secs_f64())),
-        runs => parts.push(pluralize(runs, "program run")),
-    }
-    parts.join(", ")
 }
 
 /// Renders a violation in full: the case, the property, its details, the counterexample's timeline
@@ -220,8 +174,18 @@ pub fn violation(
         out.push_str(&format!("{:9}{line}\n", ""));
     }
     out.push('\n');
+    out.push_str(&counterexample(violation, options));
+    if !replay.is_empty() {
+        out.push_str(&format!("\nreplay it: {}\n", paint(palette.strong, replay)));
+    }
+    out
+}
+
+/// Renders the timeline of a counterexample with its legend, and the output of its programs.
+pub(crate) fn counterexample(violation: &Violation, options: &RenderOptions) -> String {
+    let palette = &options.palette;
     let (marked, legend) = highlighted_events(violation);
-    out.push_str(&timeline(&violation.schedule, &marked, options));
+    let mut out = timeline(&violation.schedule, &marked, options);
     if !marked.is_empty() {
         out.push_str(&format!("\n{} {legend}\n", paint(palette.bad, "●")));
     }
@@ -233,15 +197,12 @@ pub fn violation(
             out.push('\n');
         }
     }
-    if !replay.is_empty() {
-        out.push_str(&format!("\nreplay it: {}\n", paint(palette.strong, replay)));
-    }
     out
 }
 
 /// Returns the events to highlight and the legend for them. These are the events that constitute
 /// the violation or, if those are unknown, the ones that changed rows.
-fn highlighted_events(violation: &Violation) -> (Vec<usize>, &'static str) {
+pub fn highlighted_events(violation: &Violation) -> (Vec<usize>, &'static str) {
     if !violation.relevant_events.is_empty() {
         return (violation.relevant_events.clone(), "part of the violation");
     }
@@ -291,53 +252,11 @@ pub struct Tally {
     pub pinned_same: u64,
 }
 
-/// Renders the final summary line of a run.
-pub fn summary(tally: &Tally, elapsed: Option<Duration>, options: &RenderOptions) -> String {
-    let palette = &options.palette;
-    let all_as_expected = tally.cases == tally.as_expected && tally.pinned == tally.pinned_same;
-    let style: Style = if all_as_expected {
-        palette.good
-    } else {
-        palette.bad
-    };
-    let head = format!(
-        "{}, {} as expected",
-        pluralize(tally.cases, "case"),
-        tally.as_expected
-    );
-    let mut line = paint(style, &head);
-    line.push_str(&format!(
-        " ({} hold, {} violated, {} inconclusive)",
-        tally.holds, tally.violated, tally.inconclusive
-    ));
-    if tally.no_violation > 0 {
-        let count = tally.no_violation;
-        line.push_str(&format!("; {count} without a violation on a real server"));
-    }
-    if tally.plan_warnings > 0 {
-        let warned = format!("{} with plan-dependent warnings", tally.plan_warnings);
-        line.push_str(&format!("; {}", paint(palette.warn, &warned)));
-    }
-    if tally.pinned > 0 {
-        line.push_str(&format!(
-            "; {}, {} as pinned",
-            pluralize(tally.pinned, "pinned schedule"),
-            tally.pinned_same
-        ));
-    }
-    if let Some(elapsed) = elapsed {
-        line.push_str(&format!("; {:.1} s", elapsed.as_secs_f64()));
-    }
-    line
-}
-
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
     use rowlock_model::QueryResult;
     use rowlock_model::schedule::{Choice, ProcessId, RequestId, Statement};
-    use rowlock_model::scope::Scope;
-    use rowlock_model::verdict::Counts;
 
     use super::*;
 
@@ -366,43 +285,6 @@ mod tests {
         }
     }
 
-    fn result(verdict: Verdict, expected: &str, as_expected: bool) -> CaseResult {
-        let scope = Scope {
-            server: "PostgreSQL 18".into(),
-            processes: vec![("worker".into(), 2), ("reaper".into(), 1)],
-            plans: Some(3),
-            delayed_purge: false,
-            ..Scope::default()
-        };
-        CaseResult {
-            case: Case {
-                file: "scenarios/bugs/one.toml".into(),
-                title: "two workers claim one job".into(),
-                variant: Some("fixed".into()),
-                database: Dialect::Postgres,
-                version: None,
-                isolation: Isolation::ReadCommitted,
-                seed: None,
-            },
-            expected: expected.into(),
-            found: verdict.to_string(),
-            as_expected,
-            exploration: Some(Exploration {
-                counts: Counts {
-                    states: 1234,
-                    statements: 5678,
-                    ..Counts::default()
-                },
-                ..Exploration::new(verdict, scope)
-            }),
-            reason: None,
-            notes: Vec::new(),
-            schedule_file: None,
-            warning_files: Vec::new(),
-            elapsed: Duration::from_millis(1234),
-        }
-    }
-
     fn one_owner() -> Violation {
         Violation {
             property: "one owner".into(),
@@ -415,23 +297,6 @@ mod tests {
             output: Vec::new(),
             trace: None,
         }
-    }
-
-    #[test]
-    fn one_line_per_case() {
-        let holds = result(Verdict::Holds, "holds", true);
-        let violated = result(Verdict::Violated(Box::new(one_owner())), "holds", false);
-        let columns = Columns::fitting([&holds.case, &violated.case]);
-        let lines = format!(
-            "{}\n{}\n",
-            case_line(&holds, columns, &render_options()),
-            case_line(&violated, columns, &render_options())
-        );
-        expect![[r#"
-            ok      scenarios/bugs/one.toml (fixed)  postgres/read committed  holds  1,234 states, 5,678 statements, 1.23 s
-                    scope: PostgreSQL 18; 2 worker, 1 reaper; no faults; 2 sleeps per process; 2 preemptions; 3 alternative plans
-            FAILED  scenarios/bugs/one.toml (fixed)  postgres/read committed  violated: one owner (expected: holds)  1,234 states, 5,678 statements, schedule of 2 events, 1.23 s
-        "#]].assert_eq(&lines);
     }
 
     #[test]
@@ -461,29 +326,5 @@ mod tests {
             replay it: rowlock replay one.schedule --on postgres
         "#]]
         .assert_eq(&text);
-    }
-
-    #[test]
-    fn formats_tallies() {
-        let tally = Tally {
-            cases: 3,
-            as_expected: 2,
-            violated: 1,
-            holds: 2,
-            no_violation: 0,
-            inconclusive: 0,
-            plan_warnings: 0,
-            pinned: 1,
-            pinned_same: 1,
-        };
-        expect![
-            "3 cases, 2 as expected (2 hold, 1 violated, 0 inconclusive); 1 pinned schedule, 1 \
-         as pinned; 2.0 s"
-        ]
-        .assert_eq(&summary(
-            &tally,
-            Some(Duration::from_secs(2)),
-            &render_options(),
-        ));
     }
 }

@@ -1,11 +1,12 @@
 //! Reports for a schedule whose order could not be forced, so that its processes ran freely.
 
+use anstyle::Style;
 use rowlock_scenarios::replay::free::{Evidence, Reproduction};
 use serde::Serialize;
 
 use crate::json::{self, CaseKeys, SCHEMA};
-use crate::layout::{padding, pluralize};
-use crate::style::paint;
+use crate::layout::pluralize;
+use crate::status::{Status, continuation};
 use crate::terminal::{Case, Columns, RenderOptions};
 
 /// The result of running the processes of one schedule freely.
@@ -32,19 +33,14 @@ impl UnforcedReport {
 
 /// Renders a summary line, followed by the reason and by what was run.
 pub fn text(report: &UnforcedReport, columns: Columns, options: &RenderOptions) -> String {
-    let palette = &options.palette;
     let Reproduction {
         reproduced,
         rounds,
         evidence,
     } = report.reproduction;
-    let (word, style, result) = match report.is_reproduced() {
-        true => (
-            "ok",
-            palette.good,
-            format!("reproduced {reproduced} of {rounds}"),
-        ),
-        false => ("open", palette.warn, "not reproduced".to_owned()),
+    let (status, result) = match report.is_reproduced() {
+        true => (Status::Pass, format!("reproduced {reproduced} of {rounds}")),
+        false => (Status::Inconclusive, "not reproduced".to_owned()),
     };
     let method = match evidence {
         Evidence::Property => "the scenario's processes ran freely, and the property was checked",
@@ -52,20 +48,11 @@ pub fn text(report: &UnforcedReport, columns: Columns, options: &RenderOptions) 
             "the schedule's statements ran freely, and their results were compared"
         }
     };
-    let name = report.case.name();
-    let target = report.case.target();
     let cost = format!("{}, {}", report.server, pluralize(rounds.into(), "round"));
-    format!(
-        "{}{}  {name}{}  {target}{}  {}: {result}  {}\n        \
-         the order cannot be forced: {}\n        {method}",
-        paint(style, word),
-        padding(word, 6),
-        padding(&name, columns.name),
-        padding(&target, columns.target),
-        report.schedule,
-        paint(palette.dim, &cost),
-        report.reason,
-    )
+    let result = format!("{}: {result}", report.schedule);
+    let remarks = format!("the order cannot be forced: {}\n{method}", report.reason);
+    columns.line(status, &report.case, &result, &cost, options)
+        + &continuation(&remarks, Style::new(), options)
 }
 
 /// Renders the part of a command's final line that counts these schedules. Empty if there are none.

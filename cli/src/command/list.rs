@@ -12,10 +12,17 @@ use crate::output::Output;
 
 /// Lists every case of the scenarios in `paths`.
 pub(crate) fn run(paths: &[PathBuf], output: &Output) -> Result<Exit, Failure> {
-    for scenario in input::load_scenarios(paths, &CaseFilter::default())? {
-        list(&scenario, output)?;
+    let mut exit = Exit::Passed;
+    for file in input::load_each_scenario(paths, &CaseFilter::default())? {
+        match file {
+            Ok(scenario) => list(&scenario, output)?,
+            Err(broken) => {
+                output.report_failure(&Failure::Files(broken.errors));
+                exit = Exit::Usage;
+            }
+        }
     }
-    Ok(Exit::Passed)
+    Ok(exit)
 }
 
 fn list(scenario: &Scenario, output: &Output) -> Result<(), Failure> {
@@ -32,9 +39,9 @@ fn list(scenario: &Scenario, output: &Output) -> Result<(), Failure> {
             &*case.variant
         };
         let explored = if case.processes.is_empty() {
-            "not explored".to_owned()
+            "pinned schedules only".to_owned()
         } else {
-            case.expect.to_string()
+            format!("expects `{}`", case.expect)
         };
         let key = case.key();
         output.line(&format!("  {variant:16}  {key:28}  {explored}"))?;

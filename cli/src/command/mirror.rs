@@ -20,12 +20,12 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
         let message = "--html: `mirror` writes no report; use `rowlock replay --html`";
         return Err(Failure::Usage(message.to_owned()));
     }
-    if matches!(config.target, Target::Simulator(_)) {
-        return Err(Failure::Usage(
-            "--on sim: `mirror` compares the simulator with a live server; specify one, \
-             such as --on postgres"
-                .to_owned(),
-        ));
+    if let Target::Simulator(name) = config.target {
+        let server = name.map_or("postgres".to_owned(), |name| name.to_string());
+        return Err(Failure::Usage(format!(
+            "--on: `mirror` compares the simulator with a live server; specify one, such as --on \
+             {server}"
+        )));
     }
     let mut live = HarnessCache::new(&config.target, output);
     let loaded = live.load_schedules(&config)?;

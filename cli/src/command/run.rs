@@ -9,7 +9,7 @@ use rowlock::internals::scenarios::source::Text;
 use rowlock::run::{Scenario, Source};
 use toml::{Table, Value, toml};
 
-use crate::command::check::check_scenarios;
+use crate::command::check::{Origin, check_scenarios};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::{args, config, input};
@@ -29,7 +29,7 @@ pub(crate) fn run(args: args::Run, output: &Output) -> Result<Exit, Failure> {
             input::on_versions(&config.filter.databases, config::default_versions()?, parse)
                 .map_err(|error| Failure::Files(input::diagnostics(&error)))?;
         attach_setup(&mut scenario, name, setup?);
-        check_scenarios(&[scenario], &config, output)
+        check_scenarios(&[Ok(scenario)], Origin::CommandLine, &config, output)
     })
 }
 

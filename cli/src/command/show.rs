@@ -80,8 +80,12 @@ fn print_case(case: &Case, pinned: &[String], output: &Output) -> Result<(), Fai
         "" => String::new(),
         name => format!(", {name}"),
     };
-    let title = format!("{}{variant}: {}", case.key(), case.expect);
+    let title = format!("{}{variant}", case.key());
     output.line(&format!("\n{}", paint(palette.strong, &title)))?;
+    if !case.processes.is_empty() {
+        let expectation = format!("the file expects `{}` (not checked here)", case.expect);
+        output.line(&paint(palette.dim, &expectation))?;
+    }
     if !case.description.is_empty() {
         output.line(case.description.trim())?;
     }
@@ -103,7 +107,10 @@ fn print_case(case: &Case, pinned: &[String], output: &Output) -> Result<(), Fai
     let is_selected =
         |p: &&Pinned| pinned.is_empty() || pinned.iter().any(|name| **name == *p.name);
     for pinned in case.pinned.iter().filter(is_selected) {
-        output.line(&format!("\n  pinned: {}\n", pinned.name))?;
+        let name = &pinned.name;
+        output.line(&format!(
+            "\n  pinned: {name} (with the outcomes that the file expects)\n"
+        ))?;
         output.write(&format_timeline(pinned, output))?;
     }
     Ok(())

@@ -16,7 +16,6 @@ use rowlock::internals::write_html_report;
 use rowlock::report::{Case as ReportCase, CaseResult, Diagnostic};
 use rowlock::run::{Case, Scenario};
 
-use crate::args::{self, Format};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::scripts::ReplayItem;
@@ -43,11 +42,12 @@ struct Draft {
 }
 
 impl HtmlReport {
-    pub(crate) fn new(args: &args::Report) -> HtmlReport {
-        HtmlReport(args.html.clone().map(|path| {
+    /// Creates the report for `--html`. `is_human` says whether people read standard output.
+    pub(crate) fn new(path: Option<PathBuf>, is_human: bool) -> HtmlReport {
+        HtmlReport(path.map(|path| {
             Arc::new(Mutex::new(Draft {
                 path,
-                is_human: args.format == Format::Human,
+                is_human,
                 report: Report::default(),
                 last: None,
                 next_save: Instant::now(),

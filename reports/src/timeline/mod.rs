@@ -19,7 +19,7 @@ use anstyle::Style;
 use rowlock_model::schedule::{Loss, Statement};
 
 use crate::frame::{EventKind, Frame, Tone};
-use crate::layout::{duration, padding, truncate, width};
+use crate::layout::{duration, padding, truncate, width, wrap};
 use crate::shorten::{one_line, shorten};
 use crate::style::{Palette, paint};
 
@@ -127,7 +127,7 @@ impl<'a> Timeline<'a> {
                 out.push('\n');
             }
             out.push_str(&paint(self.palette.dim, &format!("{numbers:>column$}")));
-            out.push_str(&format_statement(statement, column + 2));
+            out.push_str(&format_statement(statement, column + 2, self.width));
         }
         if self.verbose {
             out.push_str(&self.outcomes());
@@ -136,9 +136,20 @@ impl<'a> Timeline<'a> {
     }
 }
 
-/// Formats a statement as written, indented, followed by its arguments.
-fn format_statement(statement: &Statement, indent: usize) -> String {
+/// Formats a statement as written, indented, followed by its arguments. The first line continues
+/// the event numbers. Lines that would exceed `limit` columns are wrapped.
+fn format_statement(statement: &Statement, indent: usize, limit: usize) -> String {
     let mut out = String::new();
+    let mut push = |text: &str| {
+        let mut lines = wrap(text, limit.saturating_sub(indent), 2);
+        // An empty line of the statement is kept.
+        lines.resize(lines.len().max(1), String::new());
+        for line in lines {
+            let leading = if out.is_empty() { 2 } else { indent };
+            out.push_str(format!("{:leading$}{line}", "").trim_end());
+            out.push('\n');
+        }
+    };
     let lines: Vec<&str> = statement.sql.trim().lines().collect();
     // Strip the indentation common to all later lines, which comes from the source file.
     let shared = lines.iter().skip(1).filter(|l| !l.trim().is_empty());
@@ -151,13 +162,11 @@ fn format_statement(statement: &Statement, indent: usize) -> String {
         } else {
             shared.unwrap_or(0).min(line.len())
         };
-        let leading = if i == 0 { 2 } else { indent };
-        out.push_str(format!("{:leading$}{}", "", &line[cut..]).trim_end());
-        out.push('\n');
+        push(&line[cut..]);
     }
     if !statement.args.is_empty() {
         let args: Vec<String> = statement.args.iter().map(ToString::to_string).collect();
-        out.push_str(&format!("{:indent$}arguments: {}\n", "", args.join(", ")));
+        push(&format!("arguments: {}", args.join(", ")));
     }
     out
 }

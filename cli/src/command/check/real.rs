@@ -1,12 +1,12 @@
 //! The parts of `check` and `run` that use a real server: `--confirm`, and `--on postgres`.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use rowlock::internals::real::proxy::{Proxy, ProxyError, Search, SearchLimits};
 use rowlock::internals::real::server;
+use rowlock::internals::reports::check::{CaseReport, Finding};
 use rowlock::internals::reports::real::{ConfirmationReport, NoViolationReport};
 use rowlock::internals::reports::replay::{ReplayReport, Summary};
 use rowlock::internals::scenarios::harness::Harness;
@@ -20,33 +20,32 @@ use rowlock::report::Diagnostic;
 use rowlock::run::{Case, CaseOutcome, schedule_file};
 use rowlock::{Counts, Progress, Violation};
 
-use super::{Check, SelectedCase};
+use super::SelectedCase;
+use super::case::Checker;
 use crate::command::replay::replay_with_retries;
-use crate::exit::{Exit, Failure};
-use crate::output::ProgressLine;
+use crate::exit::Failure;
 use crate::{config, harnesses, interrupt};
 
 /// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
 const MAX_TRIES: u32 = 200;
 
-/// The servers of one command, by the `Debug` form of their targets. Each starts on first use.
+/// The servers of one command, by the `Debug` form of their targets. Each starts on first use, and
+/// one that fails to start is not tried again.
 #[derive(Default)]
 pub(super) struct Servers {
-    proxies: BTreeMap<String, Proxy>,
-    harnesses: BTreeMap<String, LiveHarness>,
+    proxies: BTreeMap<String, Result<Proxy, String>>,
+    harnesses: BTreeMap<String, Result<LiveHarness, String>>,
 }
 
 fn get_or_open<'a, T, E: ToString>(
-    open: &'a mut BTreeMap<String, T>,
+    open: &'a mut BTreeMap<String, Result<T, String>>,
     target: &LiveTarget,
     start: impl FnOnce(&LiveTarget) -> Result<T, E>,
 ) -> Result<&'a mut T, Failure> {
-    Ok(match open.entry(format!("{target:?}")) {
-        Entry::Occupied(entry) => entry.into_mut(),
-        Entry::Vacant(entry) => {
-            entry.insert(start(target).map_err(|error| Failure::Environment(error.to_string()))?)
-        }
-    })
+    (open.entry(format!("{target:?}")))
+        .or_insert_with(|| start(target).map_err(|error| error.to_string()))
+        .as_mut()
+        .map_err(|message| Failure::Environment(message.clone()))
 }
 
 /// Chooses the server for a case as `replay` does. If the target leaves the version open, it is that
@@ -79,9 +78,14 @@ fn interruption(time_limit: Duration) -> impl Fn() -> ControlFlow<String> {
     }
 }
 
-impl Check<'_> {
-    /// Explores the orders of a case's statements on a real server, and reports the result.
-    pub(super) fn explore_on_server(&mut self, selected: &SelectedCase<'_>) -> Result<(), Failure> {
+impl Checker<'_> {
+    /// Explores the orders of a case's statements on a real server, and adds the result to `report`.
+    pub(super) fn explore_on_server(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        report: &mut CaseReport,
+    ) -> Result<(), Failure> {
+        self.progress.announce("starting a server");
         let (config, start) = (self.config, Instant::now());
         let target = target_for(selected.case, config.real.as_ref())?;
         let proxy = get_or_open(&mut self.servers.proxies, &target, Proxy::open)?;
@@ -92,7 +96,6 @@ impl Check<'_> {
             depth: config.limits.depth,
             program_timeout: config.programs.timeout,
         };
-        let line = ProgressLine::new(self.output, &selected.named.name());
         let mut on_run = |counts: &Counts| {
             let progress = Progress {
                 states: counts.states,
@@ -100,16 +103,17 @@ impl Check<'_> {
                 executions: counts.executions,
                 ..Progress::default()
             };
-            line.update(&progress, start.elapsed());
+            self.progress
+                .update(&selected.named, &progress, start.elapsed());
         };
         let stop = interruption(Duration::from_millis(config.limits.time_ms));
         let search = proxy.explore(&case, &limits, &stop, &mut on_run);
         let server = proxy.version();
-        drop(line);
+        report.elapsed = config.timings.then(|| start.elapsed());
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
         let outcome = match search {
             Ok(Search::NoViolation { orders, counts }) => {
-                let report = NoViolationReport {
+                let result = NoViolationReport {
                     case: selected.named.clone(),
                     expected: case.expect.to_string(),
                     as_expected: case.expect == Expectation::Holds,
@@ -118,13 +122,9 @@ impl Check<'_> {
                     orders,
                     counts,
                 };
-                config.html.add_no_violation(&report);
-                self.tally.no_violation += 1;
-                self.count(report.as_expected, false);
-                return self.output.line(&match self.json() {
-                    true => report.json(),
-                    false => report.text(self.columns, &self.output.render_options),
-                });
+                config.html.add_no_violation(&result);
+                report.finding = Some(Finding::NoViolation(Box::new(result)));
+                return Ok(());
             }
             Ok(Search::Other(exploration)) => {
                 CaseOutcome::Done(*exploration, vec![format!("the programs ran on {server}")])
@@ -133,16 +133,18 @@ impl Check<'_> {
             Err(ProxyError::Invalid(message)) => CaseOutcome::Invalid(diagnostic(message)),
             Err(ProxyError::Unsupported(message)) => CaseOutcome::Unsupported(diagnostic(message)),
         };
-        self.handle_outcome(selected, outcome, start.elapsed())
+        self.add_outcome(selected, outcome, start.elapsed(), report);
+        Ok(())
     }
 
-    /// Reruns a counterexample of the simulator on a real server, and reports the result.
+    /// Reruns a counterexample of the simulator on a real server.
     pub(super) fn confirm(
         &mut self,
         selected: &SelectedCase<'_>,
         violation: &Violation,
-    ) -> Result<(), Failure> {
+    ) -> Result<ConfirmationReport, Failure> {
         let case = selected.case;
+        (self.progress).announce(&format!("confirming on {}", case.database));
         let target = target_for(case, None)?;
         let (server, (confirmation, outcomes)) = if case.has_programs() {
             let proxy = get_or_open(&mut self.servers.proxies, &target, Proxy::open)?;
@@ -165,13 +167,6 @@ impl Check<'_> {
             let server = server.map_err(|error| Failure::Environment(error.message))?;
             (server, confirmation)
         };
-        self.exit = self.exit.combine(match confirmation {
-            Confirmation::Refuted(_) => Exit::Failed,
-            Confirmation::Inconclusive(_) | Confirmation::Unforced { reproduced: 0, .. } => {
-                Exit::Inconclusive
-            }
-            Confirmation::Confirmed(_) | Confirmation::Unforced { .. } => Exit::Passed,
-        });
         let report = ConfirmationReport {
             case: selected.named.clone(),
             server,
@@ -179,10 +174,7 @@ impl Check<'_> {
             confirmation,
         };
         self.config.html.add_confirmation(&report, &outcomes);
-        self.output.line(&match self.json() {
-            true => report.json(),
-            false => format!("        {}", report.text(&self.output.render_options)),
-        })
+        Ok(report)
     }
 }
 

@@ -1,0 +1,312 @@
+//! Turns the search of one case into its report: compares the verdict with the expectation, saves
+//! and confirms the counterexample, and runs the pinned schedules.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rowlock::internals::reports::check::{CaseReport, Finding, Problem, ProblemKind};
+use rowlock::internals::reports::replay::ReplayReport;
+use rowlock::internals::reports::status::Status;
+use rowlock::internals::reports::terminal::highlighted_events;
+use rowlock::internals::scenarios::replay::{replay, replay_with_any_plans};
+use rowlock::internals::scenarios::scenario::{Expectation, StepAction, Test};
+use rowlock::internals::scenarios::source::Text;
+use rowlock::report::{CaseResult, Diagnostic};
+use rowlock::run::{Case, CaseOutcome, schedule_file, schedule_file_name};
+use rowlock::{Event, Exploration, PlanMode, Random, Verdict, Violation};
+
+use super::{Origin, Search, SelectedCase, hints, real};
+use crate::args::CheckFormat;
+use crate::exit::Failure;
+use crate::progress::ProgressBar;
+use crate::scripts::{ReplayFailure, ReplayItem, pinned_items};
+use crate::{config, harnesses};
+
+/// Completes the reports of cases, and owns the real servers that this needs.
+pub(super) struct Checker<'a> {
+    pub(super) config: &'a config::Check,
+    pub(super) progress: &'a ProgressBar,
+    pub(super) servers: real::Servers,
+    origin: Origin,
+    /// Whether a counterexample is shown even if the file expects it.
+    shows_expected: bool,
+}
+
+impl<'a> Checker<'a> {
+    /// Creates the checker for a command that reports on `file_count` files.
+    pub(super) fn new(
+        config: &'a config::Check,
+        origin: Origin,
+        progress: &'a ProgressBar,
+        file_count: usize,
+    ) -> Checker<'a> {
+        Checker {
+            config,
+            progress,
+            servers: real::Servers::default(),
+            origin,
+            shows_expected: file_count == 1 || config.report.steps,
+        }
+    }
+
+    /// Does what remains after the search of a case. A failure becomes a problem of the case, so
+    /// that a missing server neither hides the verdict nor stops the other cases.
+    pub(super) fn complete(&mut self, selected: &SelectedCase<'_>, search: Search) -> CaseReport {
+        let mut report = CaseReport::new(selected.named.clone());
+        report.is_explored = !selected.case.processes.is_empty();
+        if self.config.real.is_none() {
+            self.add_simulated(selected, search, &mut report);
+        } else if let Err(failure) = self.explore_on_server(selected, &mut report) {
+            add_failure(&mut report, failure);
+        }
+        for problem in &report.problems {
+            (self.config.html).add_error(&report.case, &problem.diagnostic);
+        }
+        report
+    }
+
+    fn add_simulated(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        search: Search,
+        report: &mut CaseReport,
+    ) {
+        if let Some((outcome, elapsed)) = search {
+            self.add_outcome(selected, outcome, elapsed, report);
+        }
+        if let Some(violation) = report.violation().filter(|_| self.config.confirm) {
+            match self.confirm(selected, violation) {
+                Ok(confirmation) => report.confirmation = Some(confirmation),
+                Err(failure) => add_failure(report, failure),
+            }
+        }
+        // Pinned schedules do not depend on the seed, so they run only once.
+        if (selected.named.seed).is_none_or(|seed| seed == self.config.seed) {
+            for item in pinned_items(selected.scenario, selected.case, &[]) {
+                self.add_pinned(&item, report);
+            }
+        }
+        report.replay_hint = self.replay_hint(selected, report);
+    }
+
+    /// Adds the outcome of a search to `report`.
+    pub(super) fn add_outcome(
+        &self,
+        selected: &SelectedCase<'_>,
+        mut outcome: CaseOutcome,
+        elapsed: Duration,
+        report: &mut CaseReport,
+    ) {
+        if self.origin == Origin::CommandLine {
+            hints::name_flags(&mut outcome);
+        }
+        let expect = &selected.case.expect;
+        let mut result = CaseResult {
+            case: selected.named.clone(),
+            expected: expect.to_string(),
+            found: "unsupported".to_owned(),
+            as_expected: *expect == Expectation::Unsupported,
+            exploration: None,
+            reason: None,
+            notes: Vec::new(),
+            schedule_file: None,
+            warning_files: Vec::new(),
+            elapsed,
+        };
+        match outcome {
+            CaseOutcome::Invalid(diagnostic) => {
+                return add_problem(report, ProblemKind::Invalid, diagnostic);
+            }
+            CaseOutcome::Unsupported(diagnostic) => {
+                result.reason = Some(diagnostic.title.clone());
+                if !result.as_expected {
+                    add_problem(report, ProblemKind::Unsupported, diagnostic);
+                }
+            }
+            CaseOutcome::Done(exploration, notes) => {
+                result.found = exploration.verdict.to_string();
+                result.as_expected = meets_expectation(expect, &exploration.verdict);
+                result.notes = notes;
+                if let Some(directory) = &self.config.write_schedules
+                    && let Err(failure) = save_all(selected, &exploration, directory, &mut result)
+                {
+                    add_failure(report, failure);
+                }
+                if let (Verdict::Violated(violation), Origin::Files) =
+                    (&exploration.verdict, self.origin)
+                {
+                    report.line = locate(selected, violation);
+                }
+                result.exploration = Some(exploration);
+            }
+        }
+        report.elapsed = self.config.timings.then_some(elapsed);
+        (self.config.html).add_result(selected.scenario, selected.case, &result);
+        report.finding = Some(Finding::Verdict(Box::new(result)));
+    }
+
+    /// Replays a pinned schedule on the simulator. The simulator is deterministic, so it is retried
+    /// only with other query plans.
+    fn add_pinned(&self, item: &ReplayItem<'_>, report: &mut CaseReport) {
+        let mut harness = harnesses::simulated(item.version);
+        let run = match self.config.plans {
+            Some(PlanMode::Default) => replay(&mut *harness, item.script),
+            _ => replay_with_any_plans(&mut *harness, item.script),
+        };
+        report.pinned_count += 1;
+        match run.map_err(|error| item.classify_error(error)) {
+            Ok(replay) => {
+                let replayed = ReplayReport {
+                    case: item.case.clone(),
+                    schedule: item.name.clone(),
+                    replay,
+                    tries: 1,
+                };
+                self.config.html.add_replay(item, &replayed, false);
+                report.pinned.push(replayed);
+            }
+            Err(ReplayFailure::Fatal(failure)) => add_failure(report, failure),
+            Err(ReplayFailure::Unsupported(diagnostic)) => {
+                add_problem(report, ProblemKind::Unsupported, diagnostic);
+            }
+            Err(ReplayFailure::Invalid(diagnostic)) => {
+                add_problem(report, ProblemKind::Invalid, diagnostic);
+            }
+        }
+    }
+
+    /// Returns the command line that replays a counterexample that will be shown, and saves the
+    /// schedule first if necessary.
+    fn replay_hint(&self, selected: &SelectedCase<'_>, report: &CaseReport) -> Option<String> {
+        let violation = report.violation()?;
+        let is_shown = self.shows_expected || !report.status().is_success();
+        if !is_shown || self.config.report.format == CheckFormat::Json {
+            return None;
+        }
+        if selected.case.has_programs() {
+            let hint = "add --confirm to run the programs on a real server";
+            return (!self.config.confirm).then(|| hint.to_owned());
+        }
+        let is_confirmed =
+            (report.confirmation.as_ref()).is_some_and(|c| c.status() == Status::Pass);
+        let file = match &report.result()?.schedule_file {
+            Some(file) => Ok(file.clone()),
+            None if is_confirmed => return None,
+            None => {
+                let directory = std::env::temp_dir().join("rowlock");
+                save(selected, violation, &schedule_path(selected, &directory))
+            }
+        };
+        let scenario = &selected.named.file;
+        Some(match file {
+            Ok(file) => format!(
+                "rowlock replay {file} --on {}",
+                selected.named.database_name()
+            ),
+            Err(_) => format!("first run rowlock check {scenario} --write-schedules DIR"),
+        })
+    }
+}
+
+fn add_problem(report: &mut CaseReport, kind: ProblemKind, diagnostic: Diagnostic) {
+    report.problems.push(Problem { kind, diagnostic });
+}
+
+fn add_failure(report: &mut CaseReport, failure: Failure) {
+    let kind = match failure {
+        Failure::Usage(_) | Failure::Files(_) => ProblemKind::Invalid,
+        _ => ProblemKind::Environment,
+    };
+    let diagnostics = match failure {
+        Failure::Files(diagnostics) => diagnostics,
+        other => vec![Diagnostic::file(&*report.case.file, other.to_string())],
+    };
+    for diagnostic in diagnostics {
+        add_problem(report, kind, diagnostic);
+    }
+}
+
+/// Returns whether a verdict meets the expectation. A random search cannot be exhaustive, so it
+/// satisfies `holds` if it finds no violation.
+fn meets_expectation(expected: &Expectation, found: &Verdict) -> bool {
+    match (expected, found) {
+        (Expectation::Holds, Verdict::Holds) => true,
+        (Expectation::Holds, Verdict::Incomplete(_)) => Random::found_nothing(found),
+        (Expectation::Violated(name), Verdict::Violated(v)) => **name == v.property,
+        (Expectation::Vacuous, Verdict::Vacuous(_)) => true,
+        (Expectation::Incomplete, Verdict::Incomplete(_)) => true,
+        _ => false,
+    }
+}
+
+/// Saves the counterexample and those of the plan-dependent warnings, and records their paths.
+fn save_all(
+    selected: &SelectedCase<'_>,
+    exploration: &Exploration,
+    directory: &Path,
+    result: &mut CaseResult,
+) -> Result<(), Failure> {
+    let path = schedule_path(selected, directory);
+    if let Verdict::Violated(violation) = &exploration.verdict {
+        result.schedule_file = Some(save(selected, violation, &path)?);
+    }
+    for (warning, number) in exploration.plans.warnings.iter().zip(1..) {
+        let path = path.with_extension(format!("plan-{number}.schedule"));
+        result.warning_files.push(save(selected, warning, &path)?);
+    }
+    Ok(())
+}
+
+fn schedule_path(selected: &SelectedCase<'_>, directory: &Path) -> PathBuf {
+    directory.join(schedule_file_name(&selected.named))
+}
+
+/// Writes a schedule file and returns its path as text.
+fn save(
+    selected: &SelectedCase<'_>,
+    violation: &Violation,
+    path: &Path,
+) -> Result<String, Failure> {
+    let text = schedule_file(selected.scenario, selected.case, violation).to_string();
+    (path.parent().map_or(Ok(()), fs::create_dir_all))
+        .and_then(|()| fs::write(path, text))
+        .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))?;
+    Ok(path.display().to_string())
+}
+
+/// Returns the line of the SQL that is most to blame for a violation: that of the last highlighted
+/// step, or else of the last step. If no step is in the file, it is the line of the property.
+fn locate(selected: &SelectedCase<'_>, violation: &Violation) -> Option<usize> {
+    let start = |sql: &Text| {
+        let indentation = sql.text.len() - sql.text.trim_start().len();
+        sql.locate(indentation..sql.text.len()).start
+    };
+    let events = &violation.schedule.events;
+    let (highlighted, _) = highlighted_events(violation);
+    let highlighted = highlighted.iter().filter_map(|at| events.get(*at));
+    let mut candidates = highlighted.rev().chain(events.iter().rev());
+    let step = candidates.find_map(|event| sql_of(selected.case, event));
+    let offset = step.map(start).or_else(|| {
+        let mut properties = selected.case.properties.iter();
+        let property = properties.find(|property| *property.name == *violation.property)?;
+        Some(match &property.test {
+            Test::Sql(sql) => start(sql),
+            _ => property.span.start,
+        })
+    })?;
+    Some(selected.scenario.source.position(offset).line)
+}
+
+/// Returns the SQL in the scenario file that an event ran.
+fn sql_of<'a>(case: &'a Case, event: &Event) -> Option<&'a Text> {
+    // The label of a process's second session is that of the process, a slash and a number.
+    let label = event.actor.split('/').next()?;
+    let process = case.processes.iter().find(|p| *p.label == *label)?;
+    let name = event.step.as_deref()?;
+    match &process.steps().iter().find(|s| *s.name == *name)?.action {
+        StepAction::Sql(bound) => Some(&bound.text),
+        StepAction::Batch(text) => Some(text),
+        _ => None,
+    }
+}

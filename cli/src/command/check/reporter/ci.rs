@@ -1,0 +1,98 @@
+//! The formats for CI services: `--format junit` and `--format github`.
+
+use std::path::Path;
+use std::{env, fs};
+
+use rowlock::internals::reports::check::{
+    CaseReport, FileReport, RunReport, github, junit, overview,
+};
+use rowlock::report::{Palette, RenderOptions};
+
+use super::human::Human;
+use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+/// Prints one XML document at the end.
+pub(super) struct Junit<'a> {
+    pub(super) output: &'a Output,
+}
+
+impl Reporter for Junit<'_> {
+    fn case(
+        &mut self,
+        _: &SelectedFile<'_>,
+        earlier: &[CaseReport],
+        report: &CaseReport,
+    ) -> Result<(), Failure> {
+        print_problems(earlier, report, self.output);
+        Ok(())
+    }
+
+    fn file(&mut self, report: &FileReport) -> Result<(), Failure> {
+        print_diagnostics(&report.errors, self.output);
+        Ok(())
+    }
+
+    /// Also prints the summary to standard error, so that the log of a job explains its exit code.
+    fn finish(&mut self, report: &RunReport, _: Exit) -> Result<(), Failure> {
+        self.output.write(&junit::render(report))?;
+        let options = RenderOptions {
+            palette: Palette::plain(),
+            ..self.output.render_options
+        };
+        (self.output).error_line(overview::summary(report, &options).trim_end());
+        Ok(())
+    }
+}
+
+/// Prints the human-readable report for the log of a job, and annotations after each file.
+pub(super) struct Github<'a> {
+    log: Human<'a>,
+    output: &'a Output,
+}
+
+impl<'a> Github<'a> {
+    pub(super) fn new(mut log: Human<'a>, output: &'a Output) -> Github<'a> {
+        log.escape = github::disarm;
+        Github { log, output }
+    }
+}
+
+impl Reporter for Github<'_> {
+    fn start(&mut self) -> Result<(), Failure> {
+        self.log.start()
+    }
+
+    fn case(
+        &mut self,
+        file: &SelectedFile<'_>,
+        earlier: &[CaseReport],
+        report: &CaseReport,
+    ) -> Result<(), Failure> {
+        self.log.case(file, earlier, report)
+    }
+
+    fn file(&mut self, report: &FileReport) -> Result<(), Failure> {
+        self.log.file(report)?;
+        for mut annotation in github::annotations(report) {
+            annotation.file = annotation.file.as_deref().and_then(repository_path);
+            self.output.line(&annotation.to_string())?;
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, report: &RunReport, exit: Exit) -> Result<(), Failure> {
+        self.log.finish(report, exit)
+    }
+}
+
+/// Returns `path` relative to the checkout, because a job can run in a subdirectory. Returns `None`
+/// if there is no such file.
+fn repository_path(path: &str) -> Option<String> {
+    let file = fs::canonicalize(path).ok()?;
+    let root = env::var_os("GITHUB_WORKSPACE").unwrap_or_else(|| ".".into());
+    let root = fs::canonicalize(root).ok();
+    let relative = root.and_then(|root| file.strip_prefix(root).ok());
+    Some(relative.unwrap_or(Path::new(path)).display().to_string())
+}

@@ -1,0 +1,152 @@
+//! `--format human`: results in the style of a test runner.
+
+use rowlock::internals::reports::check::detail::{self, Drawing};
+use rowlock::internals::reports::check::{CaseReport, FileReport, RunReport, overview};
+use rowlock::internals::reports::layout::width;
+
+use super::{Origin, Reporter, SelectedFile, print_diagnostics, print_problems};
+use crate::config;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+pub(super) struct Human<'a> {
+    config: &'a config::Check,
+    output: &'a Output,
+    origin: Origin,
+    is_single_file: bool,
+    /// Whether every case is shown. Otherwise each file has a line, and only the cases that did not
+    /// succeed are shown.
+    shows_cases: bool,
+    path_width: usize,
+    /// Is applied to all text on standard output.
+    pub(super) escape: fn(&str) -> String,
+    ends_with_empty_line: bool,
+}
+
+impl<'a> Human<'a> {
+    pub(super) fn new(
+        files: &[SelectedFile<'_>],
+        origin: Origin,
+        config: &'a config::Check,
+        output: &'a Output,
+    ) -> Human<'a> {
+        let options = &output.render_options;
+        let longest_path = files.iter().map(|file| width(file.path)).max();
+        Human {
+            config,
+            output,
+            origin,
+            is_single_file: files.len() == 1,
+            shows_cases: files.len() == 1 || options.verbose || config.report.steps,
+            path_width: longest_path.unwrap_or(0).min(options.width / 2),
+            escape: str::to_owned,
+            ends_with_empty_line: false,
+        }
+    }
+
+    fn write(&mut self, text: &str) -> Result<(), Failure> {
+        self.ends_with_empty_line = text == "\n" || text.ends_with("\n\n");
+        self.output.write(&(self.escape)(text))
+    }
+
+    fn start_paragraph(&mut self) -> Result<(), Failure> {
+        match self.ends_with_empty_line {
+            true => Ok(()),
+            false => self.write("\n"),
+        }
+    }
+
+    /// Returns whether the counterexample of a case is of interest without `--steps`.
+    fn wants_drawing(&self, report: &CaseReport) -> bool {
+        self.is_single_file || !report.status().is_success()
+    }
+
+    /// Chooses what to draw. A counterexample that several databases share is drawn once.
+    fn drawing<'r>(&self, earlier: &'r [CaseReport], report: &CaseReport) -> Drawing<'r> {
+        if self.config.report.steps || (self.is_single_file && self.output.render_options.verbose) {
+            return Drawing::Everything;
+        }
+        if !self.wants_drawing(report) {
+            return Drawing::Nothing;
+        }
+        let mut drawn = earlier.iter().filter(|other| self.wants_drawing(other));
+        match drawn.find(|other| detail::has_same_steps(other, report)) {
+            Some(other) => Drawing::SameAs(&other.case),
+            None => Drawing::Counterexample,
+        }
+    }
+
+    fn write_case(
+        &mut self,
+        earlier: &[CaseReport],
+        report: &CaseReport,
+        label_width: usize,
+    ) -> Result<(), Failure> {
+        let (drawing, options) = (self.drawing(earlier, report), &self.output.render_options);
+        self.write(&detail::case(report, label_width, drawing, options))?;
+        print_problems(earlier, report, self.output);
+        Ok(())
+    }
+}
+
+impl Reporter for Human<'_> {
+    /// Prints the header. It always includes the seed, so that the run can be reproduced.
+    fn start(&mut self) -> Result<(), Failure> {
+        let (version, seed) = (env!("CARGO_PKG_VERSION"), self.config.seed);
+        self.write(&format!("rowlock {version}, seed {seed}\n\n"))
+    }
+
+    fn case(
+        &mut self,
+        file: &SelectedFile<'_>,
+        earlier: &[CaseReport],
+        report: &CaseReport,
+    ) -> Result<(), Failure> {
+        if !self.shows_cases {
+            return Ok(());
+        }
+        if earlier.is_empty() {
+            let heading = match self.origin {
+                Origin::Files => format!("{}: {}", file.path, file.title),
+                Origin::CommandLine => file.title.to_owned(),
+            };
+            self.start_paragraph()?;
+            self.write(&(detail::heading(&heading, &self.output.render_options) + "\n"))?;
+        }
+        let labels = file.cases.iter().map(|case| width(&case.named.label()));
+        self.write_case(earlier, report, labels.max().unwrap_or(0))
+    }
+
+    fn file(&mut self, report: &FileReport) -> Result<(), Failure> {
+        if self.shows_cases {
+            if report.errors.is_empty() {
+                return Ok(());
+            }
+            self.start_paragraph()?;
+        }
+        let line = overview::file_line(report, self.path_width, &self.output.render_options);
+        self.write(&(line + "\n"))?;
+        print_diagnostics(&report.errors, self.output);
+        let cases = report.cases.iter().enumerate();
+        for (at, case) in cases.filter(|(_, case)| !case.status().is_success()) {
+            self.start_paragraph()?;
+            self.write_case(&report.cases[..at], case, 0)?;
+        }
+        match report.status().is_success() {
+            true => Ok(()),
+            false => self.start_paragraph(),
+        }
+    }
+
+    fn finish(&mut self, report: &RunReport, _: Exit) -> Result<(), Failure> {
+        let options = &self.output.render_options;
+        self.start_paragraph()?;
+        if !self.shows_cases {
+            // The details of a failure can be far above the summary, so its line is repeated.
+            let mut text = overview::failures(report, self.path_width, options);
+            text.push_str(&overview::footnotes(report, options));
+            self.write(&text)?;
+        }
+        self.write(&overview::summary(report, options))
+    }
+}

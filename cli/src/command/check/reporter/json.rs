@@ -1,0 +1,96 @@
+//! `--format json`: one JSON object per line.
+
+use rowlock::Verdict;
+use rowlock::internals::reports::check::{CaseReport, FileReport, Finding, RunReport};
+use rowlock::internals::reports::replay;
+use rowlock::report::{Tally, json};
+
+use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
+use crate::config;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+pub(super) struct Json<'a> {
+    pub(super) config: &'a config::Check,
+    pub(super) output: &'a Output,
+}
+
+impl Json<'_> {
+    /// Prints the steps of the counterexample and of the plan-dependent warnings.
+    fn steps(&self, report: &CaseReport) -> Result<(), Failure> {
+        let violation = report.violation().map(|v| ("violation".to_owned(), v));
+        let warnings = report.exploration().into_iter();
+        let warnings = (warnings.flat_map(|e| &e.plans.warnings).zip(1..))
+            .map(|(warning, number)| (format!("plan-dependent warning {number}"), warning));
+        for (name, violation) in violation.into_iter().chain(warnings) {
+            let (events, relevant) = (&violation.schedule.events, &violation.relevant_events);
+            let steps = json::steps(Some(&report.case), &name, events, relevant);
+            self.output.write(&steps)?;
+        }
+        Ok(())
+    }
+}
+
+impl Reporter for Json<'_> {
+    fn start(&mut self) -> Result<(), Failure> {
+        let version = env!("CARGO_PKG_VERSION");
+        self.output.line(&json::start(version, self.config.seed))
+    }
+
+    fn case(
+        &mut self,
+        _: &SelectedFile<'_>,
+        earlier: &[CaseReport],
+        report: &CaseReport,
+    ) -> Result<(), Failure> {
+        print_problems(earlier, report, self.output);
+        match &report.finding {
+            Some(Finding::Verdict(result)) => self.output.line(&json::case(result))?,
+            Some(Finding::NoViolation(result)) => self.output.line(&result.json())?,
+            None => {}
+        }
+        if let Some(violation) = report.violation().filter(|_| self.config.draw) {
+            let options = &self.output.render_options;
+            (self.output).line(&json::counterexample(&report.case, violation, options))?;
+        }
+        if self.config.report.steps {
+            self.steps(report)?;
+        }
+        if let Some(confirmation) = &report.confirmation {
+            self.output.line(&confirmation.json())?;
+        }
+        (report.pinned.iter()).try_for_each(|pinned| self.output.line(&replay::json(pinned)))
+    }
+
+    fn file(&mut self, report: &FileReport) -> Result<(), Failure> {
+        print_diagnostics(&report.errors, self.output);
+        Ok(())
+    }
+
+    fn finish(&mut self, report: &RunReport, exit: Exit) -> Result<(), Failure> {
+        let mut tally = Tally::default();
+        for case in report.files.iter().flat_map(|file| &file.cases) {
+            count(case, &mut tally);
+        }
+        self.output.line(&json::summary(&tally, exit.number()))
+    }
+}
+
+fn count(report: &CaseReport, tally: &mut Tally) {
+    let same = (report.pinned.iter()).filter(|pinned| pinned.simulator_status().is_success());
+    tally.pinned += report.pinned_count as u64;
+    tally.pinned_same += same.count() as u64;
+    if !report.is_explored {
+        return;
+    }
+    tally.cases += 1;
+    tally.as_expected += u64::from(report.finding.as_ref().is_some_and(Finding::is_as_expected));
+    let exploration = report.exploration();
+    tally.plan_warnings += u64::from(exploration.is_some_and(|e| !e.plans.warnings.is_empty()));
+    match (&report.finding, exploration.map(|e| &e.verdict)) {
+        (Some(Finding::NoViolation(_)), _) => tally.no_violation += 1,
+        (_, Some(Verdict::Holds)) => tally.holds += 1,
+        (_, Some(Verdict::Violated(_))) => tally.violated += 1,
+        _ => tally.inconclusive += 1,
+    }
+}

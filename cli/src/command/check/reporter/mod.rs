@@ -1,0 +1,63 @@
+//! The output formats of `rowlock check` and `rowlock run`.
+
+mod ci;
+mod human;
+mod json;
+
+use rowlock::internals::reports::check::{CaseReport, FileReport, RunReport};
+use rowlock::report::Diagnostic;
+
+use super::{Origin, SelectedFile};
+use crate::args::CheckFormat;
+use crate::config;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+/// Prints results as they arrive. Every format prints diagnostics to standard error.
+pub(super) trait Reporter {
+    /// Is called before the first case.
+    fn start(&mut self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Is called after each case. `earlier` holds the reports of the file's previous cases.
+    fn case(
+        &mut self,
+        file: &SelectedFile<'_>,
+        earlier: &[CaseReport],
+        report: &CaseReport,
+    ) -> Result<(), Failure>;
+
+    /// Is called after the last case of a file, and for a file that could not be loaded.
+    fn file(&mut self, report: &FileReport) -> Result<(), Failure>;
+
+    /// Is called after the last file.
+    fn finish(&mut self, report: &RunReport, exit: Exit) -> Result<(), Failure>;
+}
+
+/// Returns the reporter for `--format`.
+pub(super) fn for_format<'a>(
+    files: &[SelectedFile<'_>],
+    origin: Origin,
+    config: &'a config::Check,
+    output: &'a Output,
+) -> Box<dyn Reporter + 'a> {
+    let human = || human::Human::new(files, origin, config, output);
+    match config.report.format {
+        CheckFormat::Human => Box::new(human()),
+        CheckFormat::Json => Box::new(json::Json { config, output }),
+        CheckFormat::Junit => Box::new(ci::Junit { output }),
+        CheckFormat::Github => Box::new(ci::Github::new(human(), output)),
+    }
+}
+
+/// Prints the problems of a case, except for those that an earlier case of its file had too.
+fn print_problems(earlier: &[CaseReport], report: &CaseReport, output: &Output) {
+    let problems = report.problems.iter();
+    let new = problems.filter(|p| !earlier.iter().any(|case| case.problems.contains(p)));
+    print_diagnostics(new.map(|problem| &problem.diagnostic), output);
+}
+
+fn print_diagnostics<'a>(diagnostics: impl IntoIterator<Item = &'a Diagnostic>, output: &Output) {
+    output.report_failure(&Failure::Files(diagnostics.into_iter().cloned().collect()));
+}

@@ -1,0 +1,109 @@
+//! The progress bar of long checks.
+
+use std::sync::Once;
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressDrawTarget, ProgressStyle};
+use rowlock::Progress;
+use rowlock::internals::reports::layout::{pluralize, with_separators};
+use rowlock::report::Case;
+
+use crate::output::Output;
+
+/// How long a command runs before the bar appears.
+const DELAY: Duration = Duration::from_millis(500);
+
+/// The interval at which the bar is redrawn while nothing is reported.
+const TICK: Duration = Duration::from_millis(100);
+
+/// A bar on standard error that counts the cases and describes the current search. It is not drawn
+/// with `--quiet`, or if standard error is not a terminal.
+#[derive(Debug)]
+pub(crate) struct ProgressBar {
+    bar: indicatif::ProgressBar,
+    is_enabled: bool,
+    start: Instant,
+    shown: Once,
+}
+
+impl ProgressBar {
+    /// Creates a bar for this number of cases.
+    pub(crate) fn new(output: &Output, cases: usize) -> ProgressBar {
+        let template = match cases {
+            1 => "{spinner} {elapsed} {wide_msg}",
+            _ => "{spinner} {elapsed} [{bar:16}] {pos}/{len} {wide_msg}",
+        };
+        let style = ProgressStyle::with_template(template).expect("the template is valid");
+        let hidden = ProgressDrawTarget::hidden();
+        let bar = indicatif::ProgressBar::with_draw_target(Some(cases as u64), hidden);
+        ProgressBar {
+            bar: bar.with_style(style.progress_chars("=> ")),
+            is_enabled: output.show_progress,
+            start: Instant::now(),
+            shown: Once::new(),
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.is_enabled && (self.shown.is_completed() || self.start.elapsed() >= DELAY)
+    }
+
+    fn show(&self, message: String) {
+        self.bar.set_message(message);
+        self.shown.call_once(|| {
+            self.bar.set_draw_target(ProgressDrawTarget::stderr());
+            self.bar.enable_steady_tick(TICK);
+        });
+    }
+
+    /// Describes the search of `case`, which has run for `elapsed`.
+    pub(crate) fn update(&self, case: &Case, progress: &Progress, elapsed: Duration) {
+        if !self.is_due() {
+            return;
+        }
+        let rate = progress.transitions as f64 / elapsed.as_secs_f64().max(0.001);
+        let size = match progress.executions {
+            0 => pluralize(progress.states, "state"),
+            runs => pluralize(runs, "run"),
+        };
+        // The name comes last, because the end of the message is cut off to fit.
+        self.show(format!(
+            "{size}, {} steps/s, depth {}, {} MiB: {}",
+            with_separators(rate as u64),
+            progress.depth,
+            progress.memory_bytes >> 20,
+            case.name(),
+        ));
+    }
+
+    /// Shows the bar at once, before an operation that can be slow and reports no progress.
+    pub(crate) fn announce(&self, activity: &str) {
+        if self.is_enabled {
+            self.show(activity.to_owned());
+        }
+    }
+
+    /// Counts a finished case.
+    pub(crate) fn advance(&self) {
+        self.bar.inc(1);
+        if self.is_due() {
+            self.show(String::new());
+        }
+    }
+
+    /// Removes the bar while `print` runs.
+    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+        self.bar.suspend(print)
+    }
+
+    /// Removes the bar for good.
+    pub(crate) fn clear(&self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+impl Drop for ProgressBar {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}

@@ -1,0 +1,267 @@
+//! One case as text: its status and verdict, its scope, notes and warnings, and its counterexample.
+
+use anstyle::Style;
+use rowlock_model::verdict::{Exploration, Verdict, Violation};
+
+use super::{CaseReport, Finding};
+use crate::frame::EventKind;
+use crate::layout::{pluralize, wrap};
+use crate::plans;
+use crate::replay::{self, ReplayReport};
+use crate::status::{StatusLine, continuation};
+use crate::style::{Palette, paint};
+use crate::terminal::{self, Case, RenderOptions};
+
+/// Which schedules of a case are drawn. A pinned schedule that does not match always is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Drawing<'a> {
+    /// None.
+    Nothing,
+    /// None, because the counterexample has the same steps as the one drawn for this case.
+    SameAs(&'a Case),
+    /// The counterexample.
+    Counterexample,
+    /// The counterexample and those of the plan-dependent warnings. In verbose mode, also the
+    /// pinned schedules.
+    Everything,
+}
+
+/// Renders the line that introduces the cases of a file, without a final newline.
+pub fn heading(text: &str, options: &RenderOptions) -> String {
+    paragraph(text, options.palette.strong, options)
+}
+
+/// Renders a case, with its [label](Case::label) padded to `label_width`. The result ends with a
+/// newline, and with an empty line if a schedule is drawn. Problems are not included.
+pub fn case(
+    report: &CaseReport,
+    label_width: usize,
+    drawing: Drawing<'_>,
+    options: &RenderOptions,
+) -> String {
+    let mut head = StatusLine {
+        status: report.status(),
+        label: &report.case.label(),
+        label_width,
+        result: &outcome(report),
+        aside: &statistics(report, options.verbose),
+    }
+    .render(options);
+    let is_drawn = matches!(drawing, Drawing::Counterexample | Drawing::Everything);
+    if let Some(violation) = report.violation().filter(|_| is_drawn) {
+        head.push_str(&continuation(&violation.detail, Style::new(), options));
+    }
+    head.push_str(&remarks(report, options));
+
+    let mut blocks = Vec::new();
+    match report.violation() {
+        Some(violation) if is_drawn => {
+            blocks.push(terminal::counterexample(violation, options));
+            blocks.push(follow_up(report, options));
+        }
+        Some(_) => head.push_str(&undrawn_counterexample(report, drawing, options)),
+        None => {}
+    }
+    if drawing == Drawing::Everything {
+        let warnings = report.exploration().into_iter();
+        for (warning, number) in warnings.flat_map(|e| &e.plans.warnings).zip(1..) {
+            let (name, target) = (
+                format!("plan-dependent warning {number}"),
+                report.case.target(),
+            );
+            blocks.push(terminal::violation(&name, &target, warning, "", options));
+        }
+    }
+    let draws_all_pinned = drawing == Drawing::Everything && options.verbose;
+    for pinned in &report.pinned {
+        if draws_all_pinned || !pinned.simulator_status().is_success() {
+            let title = paragraph(&pinned_outcome(pinned), options.palette.strong, options);
+            blocks.push(format!("{title}\n\n{}", replay::timeline(pinned, options)));
+        }
+    }
+    blocks.retain(|block| !block.is_empty());
+    match blocks.is_empty() {
+        true => format!("{head}\n"),
+        false => format!("{head}\n\n{}\n", blocks.join("\n")),
+    }
+}
+
+/// Renders a case in full and without color, for embedding in another format.
+pub(super) fn plain(report: &CaseReport) -> String {
+    let options = RenderOptions {
+        width: EMBEDDED_WIDTH,
+        palette: Palette::plain(),
+        verbose: false,
+    };
+    let text = case(report, 0, Drawing::Counterexample, &options);
+    text.trim_end().to_owned()
+}
+
+/// The width of text that is embedded in another format.
+pub(super) const EMBEDDED_WIDTH: usize = 100;
+
+/// Returns whether two cases of one variant violate the same property with the same order of steps.
+pub fn has_same_steps(a: &CaseReport, b: &CaseReport) -> bool {
+    fn steps(violation: &Violation) -> impl Iterator<Item = (&str, EventKind, Option<&str>)> {
+        violation.schedule.events.iter().map(|event| {
+            let sql = event.statement.as_ref().map(|statement| &*statement.sql);
+            let kind = EventKind::from_choice(&event.choice);
+            (&*event.actor, kind, event.step.as_deref().or(sql))
+        })
+    }
+    let (Some(first), Some(second)) = (a.violation(), b.violation()) else {
+        return false;
+    };
+    a.case.variant == b.case.variant
+        && first.property == second.property
+        && steps(first).eq(steps(second))
+}
+
+/// Returns the verdict and how it relates to the expectation, such as `violated: one owner
+/// (expected)`.
+pub(super) fn outcome(report: &CaseReport) -> String {
+    let Some(finding) = &report.finding else {
+        let matched = (report.pinned.iter()).filter(|p| p.simulator_status().is_success());
+        let all = pluralize(report.pinned.len() as u64, "pinned schedule");
+        return match matched.count() {
+            _ if !report.problems.is_empty() => "could not be checked".to_owned(),
+            count if count == report.pinned.len() => format!("{all} matched"),
+            count => format!("{count} of {all} matched"),
+        };
+    };
+    let found = match finding {
+        Finding::Verdict(result) => match &result.reason {
+            Some(reason) => format!("{}: {reason}", result.found),
+            None => result.found.clone(),
+        },
+        Finding::NoViolation(report) => report.found(),
+    };
+    match finding.expectation() {
+        ("holds", _) => found,
+        (_, true) => format!("{found} (expected)"),
+        (expected, false) => format!("{found} (expected: {expected})"),
+    }
+}
+
+/// Returns, in one line, the reason that a case did not succeed.
+pub(super) fn failure_reason(report: &CaseReport) -> String {
+    let confirmation = (report.confirmation.iter()).filter(|c| !c.status().is_success());
+    let pinned = (report.pinned.iter()).filter(|p| !p.simulator_status().is_success());
+    let finding = (report.finding.iter()).filter(|finding| !finding.status().is_success());
+    let reason = (finding.map(|_| outcome(report)))
+        .chain(report.problems.iter().map(|p| p.diagnostic.title.clone()))
+        .chain(confirmation.map(|confirmation| confirmation.message()))
+        .chain(pinned.map(pinned_outcome))
+        .next()
+        .unwrap_or_default();
+    reason.lines().next().unwrap_or_default().to_owned()
+}
+
+fn pinned_outcome(pinned: &ReplayReport) -> String {
+    format!("pinned schedule `{}`: {}", pinned.schedule, pinned.result())
+}
+
+/// Returns the size of the search, such as `412 states, 1,377 statements`. It says little about a
+/// violation, so it is then given only in verbose mode.
+fn statistics(report: &CaseReport, verbose: bool) -> String {
+    let mut parts = match (&report.finding, report.exploration()) {
+        (Some(Finding::NoViolation(report)), _) => vec![pluralize(report.counts.executions, "run")],
+        (_, Some(exploration)) if verbose || report.violation().is_none() => counts(exploration),
+        _ => Vec::new(),
+    };
+    parts.extend((report.elapsed).map(|elapsed| format!("{:.2} s", elapsed.as_secs_f64())));
+    parts.join(", ")
+}
+
+fn counts(exploration: &Exploration) -> Vec<String> {
+    let counts = &exploration.counts;
+    let mut parts = Vec::new();
+    if counts.executions > 0 {
+        parts.push(pluralize(counts.executions, "run"));
+    }
+    match (counts.states, counts.interleavings) {
+        (0, _) => {}
+        (states, None) => parts.push(pluralize(states, "state")),
+        (states, Some(paths)) => parts.push(format!("{} = {paths}", pluralize(states, "state"))),
+    }
+    parts.push(pluralize(counts.statements, "statement"));
+    if counts.program_runs > 0 {
+        parts.push(pluralize(counts.program_runs, "program run"));
+    }
+    parts
+}
+
+/// Renders the scope, the notes and the query plans as continuation lines.
+fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
+    let palette = &options.palette;
+    let scope = report.scope().map(|scope| format!("scope: {scope}"));
+    let mut lines = Vec::from_iter(scope.map(|scope| (scope, palette.dim)));
+    let notes = report.notes().iter();
+    lines.extend(notes.map(|note| (format!("note: {note}"), palette.warn)));
+    if let Some(violation) = report.violation() {
+        let plans = plans::describe(&violation.schedule.plans).into_iter();
+        lines.extend(plans.map(|line| (line, Style::new())));
+    }
+    let warnings = plan_warnings(report).into_iter();
+    lines.extend(warnings.map(|line| (line, palette.warn)));
+    let render = |(text, style): &(String, Style)| continuation(text, *style, options);
+    lines.iter().map(render).collect()
+}
+
+/// Returns the lines that report what the search found under other query plans.
+pub(super) fn plan_warnings(report: &CaseReport) -> Vec<String> {
+    match (report.result(), report.exploration()) {
+        (Some(result), Some(Exploration { verdict, plans, .. }))
+            if !matches!(verdict, Verdict::Violated(_)) =>
+        {
+            plans::findings(plans, &result.warning_files, &Palette::plain())
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Renders what follows a drawn counterexample: its confirmation, and how to replay it.
+fn follow_up(report: &CaseReport, options: &RenderOptions) -> String {
+    let mut out = String::new();
+    if let Some(confirmation) = &report.confirmation {
+        let style = confirmation.status().style(&options.palette);
+        out.push_str(&paragraph(&confirmation.text(), style, options));
+        out.push('\n');
+    }
+    if let Some(hint) = &report.replay_hint {
+        // A command is never wrapped, so that it can be copied.
+        let hint = paint(options.palette.strong, hint);
+        out.push_str(&format!("replay it: {hint}\n"));
+    }
+    out
+}
+
+/// Renders the continuation lines that stand in for a counterexample.
+fn undrawn_counterexample(
+    report: &CaseReport,
+    drawing: Drawing<'_>,
+    options: &RenderOptions,
+) -> String {
+    let palette = &options.palette;
+    let mut out = String::new();
+    if let Drawing::SameAs(case) = drawing {
+        let text = format!("same steps as on {}", case.label());
+        out.push_str(&continuation(&text, palette.dim, options));
+    }
+    if let Some(confirmation) = &report.confirmation {
+        let style = confirmation.status().style(palette);
+        out.push_str(&continuation(&confirmation.message(), style, options));
+    }
+    if let Some(file) = report.result().and_then(|r| r.schedule_file.as_ref()) {
+        let text = format!("schedule: {file}");
+        out.push_str(&continuation(&text, Style::new(), options));
+    }
+    out
+}
+
+/// Wraps `text` to the full width. The result has no final newline.
+pub(super) fn paragraph(text: &str, style: Style, options: &RenderOptions) -> String {
+    let lines = wrap(text, options.width, 2);
+    let lines: Vec<String> = lines.iter().map(|line| paint(style, line)).collect();
+    lines.join("\n")
+}

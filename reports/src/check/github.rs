@@ -1,0 +1,108 @@
+//! Annotations for GitHub Actions, in the syntax of its [workflow commands].
+//!
+//! [workflow commands]: https://docs.github.com/actions/reference/workflow-commands-for-github-actions
+
+use std::fmt;
+
+use rowlock_scenarios::Source;
+
+use super::{CaseReport, FileReport, detail};
+use crate::diagnose::Diagnostic;
+
+/// A message that GitHub shows beside a line of a file. It is displayed as a workflow command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Annotation {
+    /// `error`, `warning` or `notice`.
+    pub level: &'static str,
+    /// The file. GitHub expects a path relative to the root of the repository.
+    pub file: Option<String>,
+    /// The one-based line.
+    pub line: Option<usize>,
+    /// The heading.
+    pub title: String,
+    /// The text, which may have several lines.
+    pub message: String,
+}
+
+impl fmt::Display for Annotation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "::{} ", self.level)?;
+        if let Some(file) = &self.file {
+            write!(f, "file={},", escape_property(file))?;
+            if let Some(line) = self.line {
+                write!(f, "line={line},")?;
+            }
+        }
+        let (title, message) = (escape_property(&self.title), escape(&self.message));
+        write!(f, "title={title}::{message}")
+    }
+}
+
+fn escape(text: &str) -> String {
+    (text.replace('%', "%25").replace('\r', "%0D")).replace('\n', "%0A")
+}
+
+fn escape_property(text: &str) -> String {
+    escape(text).replace(':', "%3A").replace(',', "%2C")
+}
+
+/// Makes text safe for the log of a job. The runner would take a line that starts with `::`, or
+/// that contains `##[`, for a command, and SQL or the output of a program can have such lines.
+pub fn disarm(text: &str) -> String {
+    let lines = text.split_inclusive('\n');
+    let lines = lines.map(|line| match line.trim_start().starts_with("::") {
+        true => line.replacen("::", ": :", 1),
+        false => line.to_owned(),
+    });
+    lines.collect::<String>().replace("##[", "## [")
+}
+
+/// Returns an error for each case that did not succeed, and a warning or notice for the plan
+/// warnings and notes of the others. What several cases have in common is reported once.
+pub fn annotations(file: &FileReport) -> Vec<Annotation> {
+    let errors = file.errors.iter().map(from_diagnostic);
+    let mut distinct = Vec::new();
+    for annotation in errors.chain(file.cases.iter().flat_map(case_annotations)) {
+        if !distinct.contains(&annotation) {
+            distinct.push(annotation);
+        }
+    }
+    distinct
+}
+
+fn case_annotations(report: &CaseReport) -> Vec<Annotation> {
+    let annotation = |level, line, title: String, message: String| Annotation {
+        level,
+        file: Some(report.case.file.clone()),
+        line,
+        title,
+        message,
+    };
+    let problems = report.problems.iter();
+    let mut all: Vec<Annotation> = problems.map(|p| from_diagnostic(&p.diagnostic)).collect();
+    if report.status().is_success() {
+        let warnings = detail::plan_warnings(report);
+        if !warnings.is_empty() {
+            let title = format!("plan-dependent result on {}", report.case.label());
+            all.push(annotation("warning", None, title, warnings.join("\n")));
+        }
+        let note = |note: &String| annotation("notice", None, "note".to_owned(), note.clone());
+        all.extend(report.notes().iter().map(note));
+    } else if all.is_empty() || report.exploration().is_some() {
+        let (title, message) = (detail::failure_reason(report), detail::plain(report));
+        all.push(annotation("error", report.line, title, message));
+    }
+    all
+}
+
+fn from_diagnostic(diagnostic: &Diagnostic) -> Annotation {
+    let source = Source::new(&*diagnostic.path, &*diagnostic.source);
+    let title = diagnostic.title.lines().next().unwrap_or_default();
+    Annotation {
+        level: "error",
+        file: Some(diagnostic.path.clone()),
+        line: (diagnostic.span.as_ref()).map(|span| source.position(span.start).line),
+        title: title.to_owned(),
+        message: diagnostic.render(false, detail::EMBEDDED_WIDTH),
+    }
+}

@@ -1,0 +1,79 @@
+//! A run as JUnit XML, with one test suite per file and one test case per case.
+
+use quick_junit::{NonSuccessKind, Report, TestCase, TestCaseStatus, TestSuite};
+
+use super::detail::{self, EMBEDDED_WIDTH};
+use super::{CaseReport, FileReport, RunReport};
+use crate::diagnose::Diagnostic;
+use crate::layout::pluralize;
+use crate::status::Status;
+
+/// Renders the XML document.
+///
+/// An expected violation is a success. An inconclusive case is an error and not a skipped test,
+/// because it makes the command fail.
+pub fn render(run: &RunReport) -> String {
+    let mut report = Report::new("rowlock");
+    report.time = run.elapsed;
+    report.add_test_suites(run.files.iter().map(test_suite));
+    if run.unchecked > 0 {
+        let cases = pluralize(run.unchecked as u64, "case");
+        let message = format!("interrupted: {cases} not checked");
+        let status = non_success(Status::Inconclusive, &message, &message);
+        let mut suite = TestSuite::new("rowlock");
+        suite.add_test_case(TestCase::new("remaining cases", status));
+        report.add_test_suite(suite);
+    }
+    report.to_string().expect("writing to memory cannot fail")
+}
+
+fn test_suite(file: &FileReport) -> TestSuite {
+    let mut cases: Vec<TestCase> = file.cases.iter().map(test_case).collect();
+    if let Some(first) = file.errors.first() {
+        let errors: Vec<String> = file.errors.iter().map(plain).collect();
+        let status = non_success(Status::Error, &first.title, &errors.join("\n"));
+        cases.push(TestCase::new("load", status));
+    }
+    let mut suite = TestSuite::new(&file.path);
+    for mut case in cases {
+        case.set_classname(&file.path);
+        case.extra.insert("file".into(), file.path.as_str().into());
+        suite.add_test_case(case);
+    }
+    suite
+}
+
+fn test_case(report: &CaseReport) -> TestCase {
+    let mut parts = vec![detail::plain(report)];
+    parts.extend(report.problems.iter().map(|p| plain(&p.diagnostic)));
+    let (text, status) = (parts.join("\n"), report.status());
+    let mut case = TestCase::new(report.case.label(), TestCaseStatus::success());
+    if status.is_success() {
+        case.set_system_out(text);
+    } else {
+        case.status = non_success(status, &detail::failure_reason(report), &text);
+    }
+    case.time = report.elapsed;
+    if let Some(line) = report.line {
+        case.extra.insert("line".into(), line.to_string().into());
+    }
+    case.add_property(("status", status.word()));
+    if let Some(scope) = report.scope() {
+        case.add_property(("scope", scope.as_str()));
+    }
+    case
+}
+
+fn non_success(status: Status, message: &str, description: &str) -> TestCaseStatus {
+    let mut result = TestCaseStatus::non_success(match status {
+        Status::Fail => NonSuccessKind::Failure,
+        _ => NonSuccessKind::Error,
+    });
+    result.set_type(status.word());
+    result.set_message(message).set_description(description);
+    result
+}
+
+fn plain(diagnostic: &Diagnostic) -> String {
+    diagnostic.render(false, EMBEDDED_WIDTH)
+}

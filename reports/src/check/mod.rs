@@ -1,0 +1,212 @@
+//! The results of `rowlock check` and `rowlock run`, grouped by file, and their renderers.
+//!
+//! * [`detail`]: one case as text, with its scope, notes and counterexample.
+//! * [`overview`]: one line per file, and the summary of a run.
+//! * [`junit`]: a run as JUnit XML.
+//! * [`github`]: annotations for GitHub Actions.
+
+pub mod detail;
+pub mod github;
+pub mod junit;
+pub mod overview;
+
+use std::time::Duration;
+
+use rowlock_model::verdict::{Exploration, Verdict, Violation};
+
+use crate::diagnose::Diagnostic;
+use crate::real::{ConfirmationReport, NoViolationReport};
+use crate::replay::ReplayReport;
+use crate::status::Status;
+use crate::terminal::{Case, CaseResult};
+
+/// The results of one command.
+#[derive(Clone, Debug, Default)]
+pub struct RunReport {
+    /// The files, in the order in which they were checked.
+    pub files: Vec<FileReport>,
+    /// The number of cases that were not checked because of an interrupt.
+    pub unchecked: usize,
+    /// The wall-clock time, if it is to be reported.
+    pub elapsed: Option<Duration>,
+}
+
+/// The results of one file.
+#[derive(Clone, Debug, Default)]
+pub struct FileReport {
+    /// The path, as the user gave it.
+    pub path: String,
+    /// The errors that prevented loading the file.
+    pub errors: Vec<Diagnostic>,
+    /// The cases that were checked.
+    pub cases: Vec<CaseReport>,
+    /// The number of cases that were not checked because of an interrupt.
+    pub unchecked: usize,
+}
+
+impl FileReport {
+    /// Returns the most severe status of the file's cases.
+    pub fn status(&self) -> Status {
+        let own = match (self.errors.is_empty(), self.unchecked) {
+            (false, _) => Status::Error,
+            (true, 1..) => Status::Inconclusive,
+            (true, 0) => Status::Pass,
+        };
+        let cases = self.cases.iter().map(CaseReport::status);
+        cases.fold(own, Status::max)
+    }
+}
+
+/// Everything that was done for one case: its search, its confirmation and its pinned schedules.
+#[derive(Clone, Debug)]
+pub struct CaseReport {
+    /// The case.
+    pub case: Case,
+    /// Whether the case has processes to explore, as opposed to only pinned schedules.
+    pub is_explored: bool,
+    /// The result of the search, or `None` if there is nothing to explore or the search failed.
+    pub finding: Option<Finding>,
+    /// The result of rerunning the counterexample on a real server.
+    pub confirmation: Option<ConfirmationReport>,
+    /// The replays of the pinned schedules on the simulator.
+    pub pinned: Vec<ReplayReport>,
+    /// The number of pinned schedules, including those that could not be run.
+    pub pinned_count: usize,
+    /// What kept a part of the case from being checked.
+    pub problems: Vec<Problem>,
+    /// How to replay the counterexample, usually a command line.
+    pub replay_hint: Option<String>,
+    /// The one-based line of the statement that completes the counterexample, if it is in the file.
+    pub line: Option<usize>,
+    /// The wall-clock time of the search, if it is to be reported.
+    pub elapsed: Option<Duration>,
+}
+
+/// The result of searching one case.
+#[derive(Clone, Debug)]
+pub enum Finding {
+    /// The search reached a verdict.
+    Verdict(Box<CaseResult>),
+    /// No order of the statements showed a violation on a real server.
+    NoViolation(Box<NoViolationReport>),
+}
+
+/// An obstacle to checking a case.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// The cause.
+    pub kind: ProblemKind,
+    /// The message and its location.
+    pub diagnostic: Diagnostic,
+}
+
+/// The cause of a [`Problem`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProblemKind {
+    /// The simulator does not support a feature.
+    Unsupported,
+    /// The input has an error that only running it reveals.
+    Invalid,
+    /// A server could not be used, or a file could not be written.
+    Environment,
+}
+
+impl Finding {
+    /// Returns whether the finding is the verdict that the file expects.
+    pub fn is_as_expected(&self) -> bool {
+        self.expectation().1
+    }
+
+    /// Returns the verdict that the file expects, and whether the finding matches it.
+    fn expectation(&self) -> (&str, bool) {
+        match self {
+            Finding::Verdict(result) => (&result.expected, result.as_expected),
+            Finding::NoViolation(report) => (&report.expected, report.as_expected),
+        }
+    }
+
+    fn status(&self) -> Status {
+        let is_conclusive = match self {
+            Finding::Verdict(result) => (result.exploration.as_ref())
+                .is_some_and(|e| matches!(e.verdict, Verdict::Holds | Verdict::Violated(_))),
+            Finding::NoViolation(_) => true,
+        };
+        match self.expectation() {
+            ("holds", true) => Status::Pass,
+            (_, true) => Status::XFail,
+            (_, false) if is_conclusive => Status::Fail,
+            (_, false) => Status::Inconclusive,
+        }
+    }
+}
+
+impl CaseReport {
+    /// Creates the report of a case for which nothing has been done yet.
+    pub fn new(case: Case) -> CaseReport {
+        CaseReport {
+            case,
+            is_explored: false,
+            finding: None,
+            confirmation: None,
+            pinned: Vec::new(),
+            pinned_count: 0,
+            problems: Vec::new(),
+            replay_hint: None,
+            line: None,
+            elapsed: None,
+        }
+    }
+
+    /// Returns the most severe status of the case's parts.
+    pub fn status(&self) -> Status {
+        let problems = self.problems.iter().map(|problem| match problem.kind {
+            ProblemKind::Unsupported => Status::Inconclusive,
+            ProblemKind::Invalid | ProblemKind::Environment => Status::Error,
+        });
+        (self.finding.iter().map(Finding::status))
+            .chain(self.confirmation.iter().map(ConfirmationReport::status))
+            .chain(self.pinned.iter().map(ReplayReport::simulator_status))
+            .chain(problems)
+            .fold(Status::Pass, Status::max)
+    }
+
+    /// Returns the result of the search, if it reached a verdict.
+    pub fn result(&self) -> Option<&CaseResult> {
+        match self.finding.as_ref()? {
+            Finding::Verdict(result) => Some(result),
+            Finding::NoViolation(_) => None,
+        }
+    }
+
+    /// Returns the exploration, if there was one.
+    pub fn exploration(&self) -> Option<&Exploration> {
+        self.result()?.exploration.as_ref()
+    }
+
+    /// Returns the violation that the search found, if any.
+    pub fn violation(&self) -> Option<&Violation> {
+        match &self.exploration()?.verdict {
+            Verdict::Violated(violation) => Some(violation),
+            _ => None,
+        }
+    }
+
+    /// Returns the scope of a search that found no violation.
+    fn scope(&self) -> Option<String> {
+        if let Some(Finding::NoViolation(report)) = &self.finding {
+            return Some(report.scope());
+        }
+        let Exploration { verdict, scope, .. } = self.exploration()?;
+        let found_nothing = match verdict {
+            Verdict::Holds => true,
+            // A random search that finds nothing meets the expectation `holds`.
+            Verdict::Incomplete(_) => scope.random_runs.is_some(),
+            _ => false,
+        };
+        found_nothing.then(|| scope.to_string())
+    }
+
+    fn notes(&self) -> &[String] {
+        self.result().map_or(&[], |result| &result.notes)
+    }
+}
