@@ -21,8 +21,8 @@ pub(crate) struct ReplayItem<'a> {
     pub(crate) name: String,
     /// The schedule to run.
     pub(crate) script: ReplaySource<'a>,
-    /// The enclosing scenario and case, used to locate errors.
-    scenario: Option<(&'a Scenario, &'a Case)>,
+    /// The enclosing scenario and case, if the schedule is pinned.
+    pub(crate) scenario: Option<(&'a Scenario, &'a Case)>,
 }
 
 /// Returns the identifier that reports use for a case.

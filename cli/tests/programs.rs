@@ -115,12 +115,17 @@ fn generated_values_do_not_change_the_report() {
     let directory = directory();
     let command =
         shell_command("UPDATE counter SET n = n + 1, owner = :uuid, due = :due RETURNING owner");
-    let options = ["--never", "SELECT owner, due FROM counter WHERE n = 2"];
+    let never = "SELECT owner, due FROM counter WHERE n = 2";
+    let options = ["--never", never, "--html", "report.html"];
+    let page = || fs::read_to_string(directory.path().join("report.html")).unwrap();
     let first = run(directory.path(), &options, &command);
+    let first_page = page();
+    assert!(first_page.contains("<caption>counter<"));
     assert_reports(&first, 1, &["start+00:01:00"]);
     // The start of the clock is a whole number of seconds.
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(run(directory.path(), &options, &command), first);
+    assert!(page() == first_page, "the HTML reports differ");
 }
 
 #[test]

@@ -111,10 +111,11 @@ pub(super) fn set_real_outcomes<'a>(
 
 fn from_replay(item: &ReplayItem<'_>, replay: &Replay, trace: Option<Trace>) -> Run {
     let mut run = Run {
-        description: plans::describe(&replay.plans),
+        description: description(item),
         trace,
         ..Run::default()
     };
+    run.description.extend(plans::describe(&replay.plans));
     for (at, step) in replay.steps.iter().enumerate() {
         let (events, is_marked) = match item.script {
             ReplaySource::Pinned(..) => (&step.events[..], false),
@@ -147,4 +148,16 @@ fn from_replay(item: &ReplayItem<'_>, replay: &Replay, trace: Option<Trace>) -> 
         }
     }
     run
+}
+
+/// Returns the paragraphs that describe the variant of a pinned schedule, or else its scenario.
+fn description(item: &ReplayItem<'_>) -> Vec<String> {
+    let text = match item.scenario {
+        Some((_, case)) if !case.description.is_empty() => &*case.description,
+        Some((scenario, _)) => &*scenario.description,
+        None => "",
+    };
+    let paragraphs = text.split("\n\n").map(str::trim);
+    let paragraphs = paragraphs.filter(|paragraph| !paragraph.is_empty());
+    paragraphs.map(str::to_owned).collect()
 }

@@ -81,7 +81,11 @@ impl Client {
 }
 
 fn confirms_a_race(client: &Client) -> TestResult {
-    let lines = client.run(&[&RUNS_ONCE, &["--confirm"]], &["-f", "racy.sql"], 1)?;
+    let report = tempfile::NamedTempFile::new()?;
+    let html = format!("--html={}", report.path().display());
+    let lines = client.run(&[&RUNS_ONCE, &["--confirm", &html]], &["-f", "racy.sql"], 1)?;
+    let page = std::fs::read_to_string(report.path())?;
+    assert!(page.contains("The real server agrees") && !page.contains("Real server: "));
     let server = lines[1]["server"].as_str().ok_or("no server")?;
     let expected = format!("confirmed on {server} with the real programs");
     assert_eq!(lines[1]["message"], expected);
@@ -204,7 +208,11 @@ fn logs_in_with_a_password(client: &Client) -> TestResult {
         "-c",
         "\\copy job (runs) FROM PROGRAM 'echo 0'",
     ];
-    let lines = client.run(&[&ids], &program, 0)?;
+    let report = tempfile::NamedTempFile::new()?;
+    let html = format!("--html={}", report.path().display());
+    let lines = client.run(&[&ids, &[&html]], &program, 0)?;
+    let page = std::fs::read_to_string(report.path())?;
+    assert!(page.contains("no violation in all 3 orders") && !page.contains("s3cret"));
     assert_eq!(lines[0]["orders"], 3);
     assert!(!format!("{lines:?}").contains("s3cret"));
     Ok(())

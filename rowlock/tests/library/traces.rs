@@ -9,7 +9,9 @@ use rowlock::internals::model::inspection::{DependencyKind, ServerState, Trace, 
 use rowlock::internals::scenarios::replay::{ReplaySource, replay_with_trace};
 use rowlock::internals::sim::harness::SimHarness;
 use rowlock::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case, schedule_file};
-use rowlock::{BoxedEngine, Choice, Exploration, Guarantee, Verdict, Verify, Violation};
+use rowlock::{
+    BoxedEngine, Choice, Control, Exploration, Guarantee, Session, Verdict, Verify, Violation,
+};
 
 use super::{broken, panic_text};
 
@@ -97,7 +99,7 @@ step = [
 ]
 ";
 
-/// The processes take two locks in opposite order. One of them has preempted the other.
+/// Two single statements lock two rows in opposite order, so a deadlock needs a preemption.
 const PREEMPTED: &str = "
 title = 'opposite orders'
 databases = ['postgres']
@@ -225,8 +227,8 @@ fn every_search_mode_records_without_changing_its_result() {
         let trace = take_trace(counterexample(&mut recorded));
         assert_eq!(recorded, plain);
         let expected = [
-            "teller-1 ww teller-2: account (id = 1)",
-            "teller-2 rw teller-1: account (id = 1)",
+            "teller-1 rw teller-2: account (id = 1)",
+            "teller-2 ww teller-1: account (id = 1)",
         ];
         assert_eq!(cycle(&trace), expected);
     }
@@ -271,6 +273,19 @@ fn deadlocks_show_their_waits_under_another_plan_and_with_preemption() {
 }
 
 #[test]
+fn a_liveness_violation_has_a_trace() {
+    let explorer = rowlock::Explorer::new(rowlock::postgres())
+        .setup("CREATE TABLE flag (id int)")
+        .steps("poller", (), |mut worker, ()| async move {
+            let polled = worker.session().execute("SELECT id FROM flag", &[]).await;
+            polled.map(|_| Control::Again(()))
+        })
+        .guarantee(Guarantee::CanFinish);
+    let mut violation = explorer.record_traces().assert_violated("can finish");
+    assert_eq!(take_trace(&mut violation).states[0].tables[0].name, "flag");
+}
+
+#[test]
 fn a_replay_has_the_trace_of_its_counterexample() {
     for text in [LOST_UPDATE, PREEMPTED] {
         let scenario = parse(text);
@@ -292,8 +307,8 @@ fn a_replay_has_the_trace_of_its_counterexample() {
 fn a_stale_read_in_autocommit_mode_is_a_cycle_between_sessions() {
     let mut exploration = broken().record_traces().run().unwrap();
     let expected = [
-        "worker-1 ww worker-2: job (id = 1)",
-        "worker-2 rw worker-1: job (id = 1)",
+        "worker-1 rw worker-2: job (id = 1)",
+        "worker-2 ww worker-1: job (id = 1)",
     ];
     let trace = take_trace(counterexample(&mut exploration));
     assert_eq!(cycle(&trace), expected);
