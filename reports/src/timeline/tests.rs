@@ -184,8 +184,10 @@ fn narrow_columns_keep_the_step_and_the_outcome() {
            9                                                              look: SELECT id F…
                                                                           → 1 row (2)
 
-        2, 3, 9  SELECT id FROM job WHERE state = 'ready' LIMIT 1
-        4, 5, 8  UPDATE job SET state = 'running', owner = 'x'
+        2, 3, 9  SELECT id FROM job WHERE state
+                   = 'ready' LIMIT 1
+        4, 5, 8  UPDATE job SET state =
+                   'running', owner = 'x'
                  WHERE id = 1
     "#]]
     .assert_eq(&render(&Timeline::new(&Frame::from_events(&events), 40)));
