@@ -151,6 +151,9 @@ fn alter_table_locks(
                 .chain(incoming.map(|(child, _)| child.id));
             others.map(|id| (id, LockMode::AccessExclusive)).collect()
         }
+        AlterTable::DropConstraint { .. } | AlterTable::DropColumn { .. } => {
+            dropped_key_locks(table, action, schema)
+        }
         AlterTable::Validate { parent, .. } => parent
             .iter()
             .map(|parent| (*parent, LockMode::RowShare))
@@ -176,6 +179,33 @@ fn alter_table_locks(
     std::iter::once((table.id, table_mode.unwrap_or(LockMode::AccessExclusive)))
         .chain(others)
         .collect()
+}
+
+/// Returns the locks on the other tables of the foreign keys that an action drops. Each of them has
+/// triggers that implement the key.
+fn dropped_key_locks(
+    table: &Table,
+    action: &AlterTable,
+    schema: &Schema,
+) -> Vec<(RelId, LockMode)> {
+    let mut others = Vec::new();
+    let own = table.foreign_keys.iter();
+    match action {
+        AlterTable::DropConstraint { name, cascade } => {
+            others.extend(own.filter(|key| key.name == *name).map(|key| key.parent));
+            let index = table.indexes.iter().find(|i| *cascade && i.name == *name);
+            let incoming = schema.references(table.id);
+            let dependent = incoming.filter(|(_, k)| index.is_some_and(|i| i.id == k.parent_index));
+            others.extend(dependent.map(|(child, _)| child.id));
+        }
+        AlterTable::DropColumn { column, .. } => {
+            let dependent = own.filter(|key| key.columns.contains(column));
+            others.extend(dependent.map(|key| key.parent));
+        }
+        _ => {}
+    }
+    let others = others.into_iter();
+    others.map(|id| (id, LockMode::AccessExclusive)).collect()
 }
 
 /// Returns the locks of `DROP INDEX`. The indexes of partitions are locked after all partitions.
