@@ -15,6 +15,7 @@ mod innodb;
 mod innodb_experiments;
 mod innodb_footprints;
 mod innodb_plans;
+mod inspection;
 mod modes;
 mod postgres_plans;
 mod protocol;
