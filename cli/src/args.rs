@@ -79,6 +79,7 @@ pub(crate) enum Command {
     Init(crate::command::init::Args),
     Run(Run),
     Check(Check),
+    Locks(crate::command::locks::Args),
     Replay(Replay),
     Mirror(Mirror),
     Spec(Spec),
@@ -107,6 +108,7 @@ impl Command {
             Command::Serve(_) | Command::Init(_) | Command::Schema(_) | Command::Completions(_) => {
                 false
             }
+            Command::Locks(_) => false,
         }
     }
 }

@@ -38,6 +38,7 @@ fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, exit::Fa
         args::Command::Run(args) => command::run::run(args, output),
         args::Command::Check(args) => command::check::run(args, output),
         args::Command::Completions(args) => command::completions::run(&args, output),
+        args::Command::Locks(args) => command::locks::run(&args, output),
         args::Command::Serve(args) => command::serve::run(&args, output),
         args::Command::Servers(args) => command::servers::run(args.start, output),
         args::Command::Show(args) => command::show::run(&args, output),

@@ -5,6 +5,7 @@ pub(crate) mod check;
 pub(crate) mod completions;
 pub(crate) mod init;
 pub(crate) mod list;
+pub(crate) mod locks;
 pub(crate) mod mirror;
 pub(crate) mod mysqltest;
 pub(crate) mod replay;

@@ -1,0 +1,141 @@
+//! `rowlock locks`: lists the locks that statements take on a simulated server.
+
+mod blocks;
+mod probe;
+mod render;
+
+use std::path::PathBuf;
+
+use clap::ValueEnum;
+use rowlock::internals::engine::setup;
+use rowlock::internals::scenarios::scenario::default_isolation;
+use rowlock::report::Diagnostic;
+use rowlock::{BoxedEngine, DatabaseName, DbError, Dialect, ErrorClass, Isolation, ServerVersion};
+
+use crate::config::default_versions;
+use crate::exit::{Exit, Failure};
+use crate::harnesses::simulated_mysql;
+use crate::input;
+use crate::output::Output;
+
+/// Show which locks a statement takes, and what they block
+///
+/// Runs the statements in one transaction on a simulated server, and lists the locks that it holds
+/// before it commits. Row and gap locks depend on the data, so the setup should insert typical rows.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  rowlock locks --setup schema.sql 'ALTER TABLE job ADD COLUMN note text'
+  rowlock locks --setup schema.sql --on sim:mysql 'DELETE FROM job WHERE id > 10'
+  rowlock locks --setup migrations \"$(cat next.sql)\"")]
+pub(crate) struct Args {
+    /// One or more statements, separated by semicolons
+    // A script may start with a comment.
+    #[arg(value_name = "SQL", allow_hyphen_values = true)]
+    sql: String,
+    /// SQL file or migrations directory that creates the tables and rows (repeatable)
+    #[arg(long, value_name = "PATH")]
+    setup: Vec<PathBuf>,
+    /// Database to simulate: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite, optionally with a
+    /// version, such as sim:postgres:16
+    #[arg(long, value_name = "DATABASE", default_value = "sim:postgres")]
+    on: String,
+    /// Isolation level, such as 'repeatable read' [default: that of the database]
+    #[arg(long, value_name = "LEVEL")]
+    isolation: Option<String>,
+    /// Output format
+    #[arg(long, value_name = "FORMAT", default_value = "human")]
+    format: Format,
+}
+
+/// The values of `--format`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Format {
+    /// Human-readable table
+    Human,
+    /// One JSON object
+    Json,
+}
+
+/// Prints the locks.
+pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let version = parse_target(&args.on)?;
+    let isolation = parse_isolation(args.isolation.as_deref(), version.dialect())?;
+    let mut db = simulator(version);
+    db.enable_system_views();
+    if let Some(script) = input::read_setup(&args.setup, version.dialect())?
+        && let Err(error) = setup::run(&mut db, &script.text, &[script.text.to_string()])
+    {
+        let problem = input::setup_diagnostic(&script, error.position, &error);
+        return Ok(report(problem, &error, output));
+    }
+    let found = match probe::run(&db, &args.sql, isolation) {
+        Ok(found) => found,
+        Err(error) => {
+            let problem = Diagnostic {
+                source: args.sql.clone(),
+                span: error.position.map(|at| at..at + 1),
+                help: (error.message.contains("cannot run inside a transaction"))
+                    .then(|| "pass this statement alone to run it without one".to_owned()),
+                ..Diagnostic::file("statement", error.full_message())
+            };
+            return Ok(report(problem, &error, output));
+        }
+    };
+    match args.format {
+        Format::Human => output.write(&render::human(
+            &found,
+            version,
+            isolation,
+            &output.render_options,
+        ))?,
+        Format::Json => output.line(&render::json(&found, version, isolation))?,
+    }
+    Ok(Exit::Passed)
+}
+
+/// Prints an error of the simulator and returns the exit status for it.
+fn report(problem: Diagnostic, error: &DbError, output: &Output) -> Exit {
+    output.report_failure(&Failure::Files(vec![problem]));
+    match error.class {
+        ErrorClass::Unsupported => Exit::Inconclusive,
+        _ => Exit::Usage,
+    }
+}
+
+fn parse_target(on: &str) -> Result<ServerVersion, Failure> {
+    let usage = |message: String| Failure::Usage(format!("--on: {message}"));
+    // Anything else may be a URL with a password, which must not be printed.
+    let Some(name) = on.strip_prefix("sim:").filter(|name| !name.contains('@')) else {
+        let example = match on.parse::<DatabaseName>() {
+            Ok(_) => on,
+            Err(_) => "postgres",
+        };
+        return Err(usage(format!(
+            "`locks` runs on a simulated database, such as sim:{example}"
+        )));
+    };
+    let name = name.parse::<DatabaseName>();
+    Ok(default_versions()?.resolve(name.map_err(|error| usage(error.to_string()))?))
+}
+
+fn parse_isolation(level: Option<&str>, dialect: Dialect) -> Result<Isolation, Failure> {
+    let usage = |message: String| Failure::Usage(format!("--isolation: {message}"));
+    let Some(level) = level else {
+        return Ok(default_isolation(dialect));
+    };
+    match level.to_lowercase().parse::<Isolation>() {
+        Ok(level) if dialect == Dialect::Sqlite && level != Isolation::Serializable => {
+            Err(usage("SQLite's only level is serializable".to_owned()))
+        }
+        level => level.map_err(|error| usage(error.to_string())),
+    }
+}
+
+fn simulator(version: ServerVersion) -> BoxedEngine {
+    match version {
+        ServerVersion::Postgres(version) => Box::new(rowlock::postgres_version(version)),
+        ServerVersion::MySql | ServerVersion::MariaDb(_) => Box::new(simulated_mysql(version)),
+        ServerVersion::Sqlite => Box::new(rowlock::sqlite()),
+    }
+}
