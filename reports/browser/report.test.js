@@ -1,0 +1,221 @@
+// Steps through HTML reports in headless Chromium.
+"use strict";
+
+const assert = require("node:assert/strict");
+const { statSync, writeFileSync } = require("node:fs");
+const path = require("node:path");
+const { after, afterEach, before, test } = require("node:test");
+const { directory, launch, report, rowlock } = require("./support");
+
+let browser, page;
+const problems = [];
+
+before(async () => {
+  browser = await launch();
+  page = await browser.newPage();
+  page.setDefaultTimeout(20_000);
+  page.on("console", (message) => problems.push(`console: ${message.text()}`));
+  page.on("pageerror", (error) => problems.push(`exception: ${error.message}`));
+  page.on("request", (request) => {
+    const isReport = request.isNavigationRequest() && request.url().startsWith("file:");
+    if (!isReport) problems.push(`request: ${request.url()}`);
+  });
+});
+afterEach(() => assert.deepEqual(problems.splice(0), []));
+after(() => browser.close());
+
+/** Opens a step by its link, with all collapsed lists expanded. */
+async function open(url, run, step) {
+  await page.goto("about:blank");
+  await page.goto(`${url}#run=${run}&step=${step}`);
+  await page.$$eval("details", (all) => all.forEach((details) => (details.open = true)));
+}
+
+/** Returns the text of the visible elements that match a selector. */
+function texts(selector) {
+  return page.$$eval(selector, (all) =>
+    all.filter((element) => element.checkVisibility()).map((element) => element.innerText.replace(/\s+/g, " ").trim()),
+  );
+}
+
+/** Returns the visible locks as lines such as "A, row, account (0,1), For Share, true". */
+async function shownLocks() {
+  const locks = await page.$$eval(".locks li", (all) =>
+    all
+      .filter((item) => item.checkVisibility())
+      .flatMap((item) =>
+        [...item.closest("tr").querySelectorAll("code")].map((object) => ({
+          session: item.querySelector(".who").innerText,
+          kind: item.closest("tr").querySelector(".kind").innerText,
+          object: object.innerText,
+          mode: item.querySelector("span").innerText,
+          granted: item.closest("td").cellIndex === 1,
+        })),
+      ),
+  );
+  const owner = (id) => locks.find((l) => l.kind === "transactionid" && l.object === id && l.granted).session;
+  return locks
+    .filter(({ kind }) => kind !== "METADATA" && kind !== "IMPLICIT") // `data_locks` lists neither.
+    .map((l) => [l.session, l.kind, l.kind === "transactionid" ? owner(l.object) : l.object, l.mode, l.granted].join(", "))
+    .sort();
+}
+
+/**
+ * Returns the locks after each action of a file's pinned schedule, in the form of `shownLocks`.
+ * They come from SQL queries on the engine's `pg_locks`, `pgrowlocks` or `data_locks`, which share
+ * no code with the report.
+ */
+function engineLocks(file) {
+  const output = rowlock("replay", file, "--on", "sim", "--format", "json", "--steps");
+  const [replay, ...events] = output.trim().split("\n").map(JSON.parse);
+  assert.equal(replay.verdict, "confirmed");
+  const threads = [];
+  const session = (thread) => "AB"[threads.includes(thread) ? threads.indexOf(thread) : threads.push(thread) - 1];
+  return events
+    .filter(({ event }) => event === "observe")
+    .map(({ outcome }) => [...outcome.matchAll(/\((.*?(?:true|false))\)/g)])
+    .map((rows) => rows.map(([, row]) => row.replace(/^\d+/, session)).sort());
+}
+
+/**
+ * Steps through the counterexample and the pinned schedule of a file with the keyboard, and compares
+ * the locks at each step with the engine's. Returns the report's URL.
+ */
+async function stepThrough(name) {
+  const file = path.join(__dirname, name);
+  const { url } = report("check", file);
+  const expected = engineLocks(file);
+  // The counterexample stops at the violation, before the sessions that it unblocks resume. The
+  // pinned schedule has a query after each action.
+  const runs = [expected.slice(0, -1), expected.flatMap((locks) => [locks, locks])];
+  for (const [index, steps] of runs.entries()) {
+    await open(url, index + 1, 0);
+    assert.deepEqual(await shownLocks(), []);
+    for (const [at, locks] of steps.entries()) {
+      await page.keyboard.press("ArrowRight");
+      assert.deepEqual(await shownLocks(), locks, `run ${index + 1}, step ${at + 1}`);
+    }
+    assert.ok(page.url().endsWith(`#run=${index + 1}&step=${steps.length}`), page.url());
+  }
+  return url;
+}
+
+/** Asserts that the current page needs no horizontal scrolling on a phone. */
+async function assertFitsPhone() {
+  const desktop = page.viewportSize();
+  await page.setViewportSize({ width: 375, height: 700 });
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 375);
+  await page.setViewportSize(desktop);
+}
+
+test("a lost update", async () => {
+  const url = await stepThrough("lost-update.toml");
+  await open(url, 1, 5);
+  assert.deepEqual(await texts(".tables mark"), ["120"]);
+  assert.match((await texts(".tables .outgoing"))[0], /^1 Ada 100 outgoing \(0,1\) \d+ \d+ B No Key Update$/);
+  assert.match((await texts(".explanation"))[0], /^In step 2, A read account and got 1 row \(100\), but in step 5, B set balance = 120/);
+  assert.deepEqual((await texts(".cycle abbr")).sort(), ["rw", "ww"]);
+  await assertFitsPhone();
+});
+
+test("a three-way deadlock", async () => {
+  const url = await stepThrough("three-way-deadlock.toml");
+  await open(url, 1, 9);
+  const graph = page.locator(".wait-for svg:visible");
+  const edges = (await graph.getAttribute("aria-label")).split("; ").sort();
+  assert.deepEqual(edges, ["A waits for B", "B waits for C", "C waits for A"]);
+  assert.equal(await graph.locator(".edge.failed").count(), 3);
+  assert.equal(await page.locator('[data-step="9"] .blocked:visible').count(), 3);
+  await assertFitsPhone();
+});
+
+test("an InnoDB gap-lock deadlock", async () => {
+  const url = await stepThrough("gap-lock-deadlock.toml");
+  await open(url, 1, 5);
+  // As in `performance_schema.data_locks` on MySQL 9.7.4.
+  assert.deepEqual(await shownLocks(), [
+    "A, RECORD, seat.PRIMARY 20, X,GAP, true",
+    "A, TABLE, seat, IX, true",
+    "B, RECORD, seat.PRIMARY 20, X,GAP, true",
+    "B, RECORD, seat.PRIMARY 20, X,GAP,INSERT_INTENTION, false",
+    "B, TABLE, seat, IX, true",
+  ]);
+  const cells = await texts(".index :is(th, td)");
+  assert.deepEqual(cells, [
+    ...["", "gap", "10", "gap", "20", "gap", "30", "gap", "+∞"],
+    ...["A X,GAP", "", "", "held", "", "", "", "", ""],
+    ...["B X,GAP", "", "", "held", "", "", "", "", ""],
+    ...["B X,GAP,INSERT_INTENTION", "", "", "waits", "", "", "", "", ""],
+  ]);
+  await assertFitsPhone();
+});
+
+test("the overview, the controls and the themes", async () => {
+  const { url } = report("check", "examples/double-claim.toml", "--confirm");
+  await page.goto(`${url}#cases`);
+  assert.equal((await texts(".case")).length, 2);
+  await assertFitsPhone();
+  await page.click("a.open");
+  await page.waitForSelector(".run:visible");
+  assert.match((await texts(".results dt")).join(), /^Simulator,SQLite [\d.]+ ✓ agrees$/);
+  const assertStep = async (step) => assert.deepEqual(await texts("output"), [`Step ${step} of 4`]);
+  await assertStep(4);
+  await page.getByLabel("Previous step").click();
+  await assertStep(3);
+  await page.getByRole("slider").fill("1");
+  await assertStep(1);
+  await page.click('[data-step="2"] .event');
+  await page.reload();
+  await assertStep(2);
+
+  const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+  const light = await background();
+  await page.click("#theme");
+  assert.notEqual(await background(), light);
+});
+
+/** Writes a scenario in which one process runs the statements and violates a property at the end. */
+function scenario(name, setup, statements, query) {
+  const file = path.join(directory, "scenario.toml");
+  const quote = JSON.stringify;
+  const steps = statements.map((sql) => `{ sql = ${quote(sql)} }`);
+  const lines = [
+    `title = ${quote(name)}`,
+    `databases = ["postgres"]`,
+    `setup = ${quote(setup)}`,
+    `process = [{ name = "p", step = [${steps}] }]`,
+    `at_end = [{ name = ${quote(name)}, sql = ${quote(query)} }]`,
+  ];
+  writeFileSync(file, lines.join("\n"));
+  return file;
+}
+
+test("markup in names, statements and values stays text", async () => {
+  const markup = `"></script><script>alert(1)</script><img src=x onerror=alert(2)>`;
+  const table = `"<script>"`;
+  const setup = `CREATE TABLE ${table} ("<img src=x>" text)`;
+  const statements = [`INSERT INTO ${table} VALUES ('${markup}') RETURNING *`];
+  const { url } = report("check", scenario(markup, setup, statements, `SELECT * FROM ${table}`));
+  await open(url, 1, 1);
+  assert.deepEqual(await texts(".tables mark"), [markup]);
+  assert.deepEqual(await texts(".tables caption"), ["<script>"]);
+  assert.deepEqual(await texts(".step pre"), statements);
+  assert.equal(await page.locator("script, img").count(), 1);
+});
+
+test("a report of 30 steps is under 300 KB", async () => {
+  const setup = `CREATE TABLE item (id int PRIMARY KEY, name text, stock int);
+    INSERT INTO item SELECT n, 'item number ' || n, 0 FROM generate_series(1, 50) n`;
+  for (const condition of ["id = $n", "true"]) {
+    const update = (_, n) => `UPDATE item SET stock = stock + 1 WHERE ${condition.replace("$n", n + 1)}`;
+    const statements = ["BEGIN", ...Array.from({ length: 28 }, update), "COMMIT"];
+    const { file, url } = report("check", scenario("size", setup, statements, "SELECT 1"));
+    assert.ok(statSync(file).size < 300_000, `${statSync(file).size} bytes`);
+    await open(url, 1, 2);
+    assert.deepEqual(await texts("output"), ["Step 2 of 30"]);
+    // Every row is either shown or counted.
+    const shown = (await texts(".tables :is(.live, .outgoing)")).length;
+    const omitted = (await texts(".tables td.muted")).join().match(/(\d+) more rows/)?.[1] ?? 0;
+    assert.equal(shown + Number(omitted), 50);
+  }
+});

@@ -1,0 +1,31 @@
+// Runs the `rowlock` command and starts the browser. The script `test` sets the environment.
+"use strict";
+
+const { spawnSync } = require("node:child_process");
+const { mkdtempSync, rmSync } = require("node:fs");
+const { tmpdir } = require("node:os");
+const path = require("node:path");
+const { pathToFileURL } = require("node:url");
+const { chromium } = require("playwright-core");
+
+const directory = mkdtempSync(path.join(tmpdir(), "rowlock-browser-"));
+process.on("exit", () => rmSync(directory, { recursive: true }));
+let reports = 0;
+
+/** Runs the command and returns its output. Exit status 1 is a violation, not an error. */
+function rowlock(...args) {
+  const { status, stdout, stderr, error } = spawnSync(process.env.ROWLOCK, args, { encoding: "utf8" });
+  if (status !== 0 && status !== 1) throw error ?? new Error(`rowlock ${args.join(" ")}\n${stdout}${stderr}`);
+  return stdout;
+}
+
+/** Runs the command with `--html`, and returns the report's path and URL. */
+function report(...args) {
+  const file = path.join(directory, `${++reports}.html`);
+  rowlock(...args, "--html", file);
+  return { file, url: pathToFileURL(file).href };
+}
+
+const launch = () => chromium.launch({ executablePath: process.env.CHROMIUM, args: ["--disable-gpu"] });
+
+module.exports = { directory, launch, report, rowlock };
