@@ -2,20 +2,21 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 mod args;
 mod command;
 mod config;
 mod exit;
 mod harnesses;
+mod help;
+mod html;
 mod input;
 mod interrupt;
 mod output;
+mod progress;
 mod scripts;
 
 fn main() -> ExitCode {
-    let args = args::Args::parse();
+    let args = help::parse_args();
     let output = output::Output::new(&args.global);
     let has_verdict = args.command.is_pass_fail();
     match run(args, &output) {
@@ -32,8 +33,12 @@ fn main() -> ExitCode {
 /// Runs one subcommand.
 fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, exit::Failure> {
     match args.command {
+        args::Command::Init(args) => command::init::run(&args, output),
+        args::Command::Schema(_) => command::schema::run(output),
         args::Command::Run(args) => command::run::run(args, output),
         args::Command::Check(args) => command::check::run(args, output),
+        args::Command::Completions(args) => command::completions::run(&args, output),
+        args::Command::Locks(args) => command::locks::run(&args, output),
         args::Command::Serve(args) => command::serve::run(&args, output),
         args::Command::Servers(args) => command::servers::run(args.start, output),
         args::Command::Show(args) => command::show::run(&args, output),

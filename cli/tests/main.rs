@@ -1,7 +1,10 @@
 //! Tests of the `rowlock` command that need no database server.
 
 mod cmd;
+mod formats;
+mod html_option;
 mod plans;
 mod programs;
 mod search_modes;
+mod setup;
 mod versions;

@@ -8,7 +8,7 @@ use crate::shorten::one_line;
 use crate::style::{Palette, paint};
 
 /// Returns the lines that give the name and the statement of each plan.
-pub(crate) fn describe(plans: &[PlanChoice]) -> Vec<String> {
+pub fn describe(plans: &[PlanChoice]) -> Vec<String> {
     let lines = plans.iter().flat_map(|plan| match plan.is_delayed_purge() {
         true => vec![format!(
             "{}: InnoDB does not remove deleted records immediately",
@@ -24,7 +24,7 @@ pub(crate) fn describe(plans: &[PlanChoice]) -> Vec<String> {
 
 /// Formats lines that continue a result line, each with a leading newline.
 pub(crate) fn continuation(lines: &[String]) -> String {
-    let indented = lines.iter().map(|line| format!("\n        {line}"));
+    let indented = lines.iter().map(|line| format!("\n       {line}"));
     indented.collect::<Vec<_>>().concat()
 }
 

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use rowlock_model::inspection::Trace;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PreemptionPoint};
 use rowlock_model::schedule::{SessionId, Statement};
@@ -23,8 +24,8 @@ pub struct HarnessError {
     pub message: String,
     /// Whether the server works, but cannot be made to follow the order of the schedule.
     pub cannot_force: bool,
-    /// The error of the setup, if it uses a feature that the simulator does not model.
-    pub unsupported_setup: Option<Box<rowlock_model::DbError>>,
+    /// The error of the setup, with its position in the script, if the script itself is at fault.
+    pub setup_error: Option<Box<rowlock_model::DbError>>,
 }
 
 impl HarnessError {
@@ -33,17 +34,16 @@ impl HarnessError {
         HarnessError {
             message: message.into(),
             cannot_force: false,
-            unsupported_setup: None,
+            setup_error: None,
         }
     }
 
     /// Creates an error for a setup script that failed.
     pub fn setup(error: rowlock_model::DbError) -> HarnessError {
-        let is_unsupported = error.class == rowlock_model::ErrorClass::Unsupported;
         HarnessError {
             message: format!("the setup failed: {error}"),
             cannot_force: false,
-            unsupported_setup: is_unsupported.then(|| Box::new(error)),
+            setup_error: Some(Box::new(error)),
         }
     }
 
@@ -54,7 +54,7 @@ impl HarnessError {
         HarnessError {
             message: reason.into(),
             cannot_force: true,
-            unsupported_setup: None,
+            setup_error: None,
         }
     }
 }
@@ -332,6 +332,17 @@ pub trait Harness {
 
     /// Runs a query on the committed state, outside the scheduled sessions.
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError>;
+
+    /// Starts recording a [`Trace`] of the next run. A live harness ignores this.
+    fn start_trace(&mut self) {}
+
+    /// Appends the server's current state to the trace, if one is being recorded.
+    fn trace_state(&mut self) {}
+
+    /// Stops recording and returns the trace, if one was being recorded.
+    fn finish_trace(&mut self) -> Option<Trace> {
+        None
+    }
 
     /// Returns the interface for running sessions concurrently, which only a live harness has.
     fn free(&mut self) -> Option<&mut dyn FreeHarness> {

@@ -25,7 +25,7 @@ use rowlock_model::DbError;
 use rowlock_model::verdict::{Counts, Exploration, Violation};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::harness::HarnessError;
-use rowlock_scenarios::replay::Confirmation;
+use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 use crate::target::Target;
 use database::Database;
@@ -138,7 +138,8 @@ impl Proxy {
     }
 
     /// Runs the processes of `case` together in the order of a counterexample, and checks whether
-    /// they violate the same property.
+    /// they violate the same property. Also returns the outcome of each event, as far as it was
+    /// observed in the order of the schedule.
     ///
     /// # Errors
     /// See [`ProxyError`].
@@ -147,7 +148,7 @@ impl Proxy {
         case: &Case,
         violation: &Violation,
         interrupt: Interrupt<'_>,
-    ) -> Result<Confirmation, ProxyError> {
+    ) -> Result<(Confirmation, Vec<Option<ObservedOutcome>>), ProxyError> {
         self.database.forget_setup()?;
         confirm::confirm(&mut self.database, case, violation, interrupt)
     }

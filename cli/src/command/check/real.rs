@@ -1,50 +1,51 @@
 //! The parts of `check` and `run` that use a real server: `--confirm`, and `--on postgres`.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use rowlock::internals::real::proxy::{Proxy, ProxyError, Search, SearchLimits};
 use rowlock::internals::real::server;
+use rowlock::internals::reports::check::{CaseReport, Finding};
 use rowlock::internals::reports::real::{ConfirmationReport, NoViolationReport};
 use rowlock::internals::reports::replay::{ReplayReport, Summary};
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::replay::free::{Evidence, reproduce};
-use rowlock::internals::scenarios::replay::{Confirmation, ReplayError, ReplaySource};
+use rowlock::internals::scenarios::replay::{
+    Confirmation, ObservedOutcome, ReplayError, ReplaySource, StepVerdict,
+};
 use rowlock::internals::scenarios::scenario::Expectation;
 use rowlock::live::{LiveHarness, Target as LiveTarget};
 use rowlock::report::Diagnostic;
 use rowlock::run::{Case, CaseOutcome, schedule_file};
 use rowlock::{Counts, Progress, Violation};
 
-use super::{Check, SelectedCase};
+use super::SelectedCase;
+use super::case::Checker;
 use crate::command::replay::replay_with_retries;
-use crate::exit::{Exit, Failure};
-use crate::output::ProgressLine;
+use crate::exit::Failure;
 use crate::{config, harnesses, interrupt};
 
 /// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
 const MAX_TRIES: u32 = 200;
 
-/// The servers of one command, by the `Debug` form of their targets. Each starts on first use.
+/// The servers of one command, by the `Debug` form of their targets. Each starts on first use, and
+/// one that fails to start is not tried again.
 #[derive(Default)]
 pub(super) struct Servers {
-    proxies: BTreeMap<String, Proxy>,
-    harnesses: BTreeMap<String, LiveHarness>,
+    proxies: BTreeMap<String, Result<Proxy, String>>,
+    harnesses: BTreeMap<String, Result<LiveHarness, String>>,
 }
 
 fn get_or_open<'a, T, E: ToString>(
-    open: &'a mut BTreeMap<String, T>,
+    open: &'a mut BTreeMap<String, Result<T, String>>,
     target: &LiveTarget,
     start: impl FnOnce(&LiveTarget) -> Result<T, E>,
 ) -> Result<&'a mut T, Failure> {
-    Ok(match open.entry(format!("{target:?}")) {
-        Entry::Occupied(entry) => entry.into_mut(),
-        Entry::Vacant(entry) => {
-            entry.insert(start(target).map_err(|error| Failure::Environment(error.to_string()))?)
-        }
-    })
+    (open.entry(format!("{target:?}")))
+        .or_insert_with(|| start(target).map_err(|error| error.to_string()))
+        .as_mut()
+        .map_err(|message| Failure::Environment(message.clone()))
 }
 
 /// Chooses the server for a case as `replay` does. If the target leaves the version open, it is that
@@ -77,9 +78,14 @@ fn interruption(time_limit: Duration) -> impl Fn() -> ControlFlow<String> {
     }
 }
 
-impl Check<'_> {
-    /// Explores the orders of a case's statements on a real server, and reports the result.
-    pub(super) fn explore_on_server(&mut self, selected: &SelectedCase<'_>) -> Result<(), Failure> {
+impl Checker<'_> {
+    /// Explores the orders of a case's statements on a real server, and adds the result to `report`.
+    pub(super) fn explore_on_server(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        report: &mut CaseReport,
+    ) -> Result<(), Failure> {
+        self.progress.announce("starting a server");
         let (config, start) = (self.config, Instant::now());
         let target = target_for(selected.case, config.real.as_ref())?;
         let proxy = get_or_open(&mut self.servers.proxies, &target, Proxy::open)?;
@@ -90,7 +96,6 @@ impl Check<'_> {
             depth: config.limits.depth,
             program_timeout: config.programs.timeout,
         };
-        let line = ProgressLine::new(self.output, &selected.named.name());
         let mut on_run = |counts: &Counts| {
             let progress = Progress {
                 states: counts.states,
@@ -98,16 +103,17 @@ impl Check<'_> {
                 executions: counts.executions,
                 ..Progress::default()
             };
-            line.update(&progress, start.elapsed());
+            self.progress
+                .update(&selected.named, &progress, start.elapsed());
         };
         let stop = interruption(Duration::from_millis(config.limits.time_ms));
         let search = proxy.explore(&case, &limits, &stop, &mut on_run);
         let server = proxy.version();
-        drop(line);
+        report.elapsed = config.timings.then(|| start.elapsed());
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
         let outcome = match search {
             Ok(Search::NoViolation { orders, counts }) => {
-                let report = NoViolationReport {
+                let result = NoViolationReport {
                     case: selected.named.clone(),
                     expected: case.expect.to_string(),
                     as_expected: case.expect == Expectation::Holds,
@@ -116,12 +122,9 @@ impl Check<'_> {
                     orders,
                     counts,
                 };
-                self.tally.no_violation += 1;
-                self.count(report.as_expected, false);
-                return self.output.line(&match self.json() {
-                    true => report.json(),
-                    false => report.text(self.columns, &self.output.render_options),
-                });
+                config.html.add_no_violation(&result);
+                report.finding = Some(Finding::NoViolation(Box::new(result)));
+                return Ok(());
             }
             Ok(Search::Other(exploration)) => {
                 CaseOutcome::Done(*exploration, vec![format!("the programs ran on {server}")])
@@ -130,23 +133,25 @@ impl Check<'_> {
             Err(ProxyError::Invalid(message)) => CaseOutcome::Invalid(diagnostic(message)),
             Err(ProxyError::Unsupported(message)) => CaseOutcome::Unsupported(diagnostic(message)),
         };
-        self.handle_outcome(selected, outcome, start.elapsed())
+        self.add_outcome(selected, outcome, start.elapsed(), report);
+        Ok(())
     }
 
-    /// Reruns a counterexample of the simulator on a real server, and reports the result.
+    /// Reruns a counterexample of the simulator on a real server.
     pub(super) fn confirm(
         &mut self,
         selected: &SelectedCase<'_>,
         violation: &Violation,
-    ) -> Result<(), Failure> {
+    ) -> Result<ConfirmationReport, Failure> {
         let case = selected.case;
+        (self.progress).announce(&format!("confirming on {}", case.database));
         let target = target_for(case, None)?;
-        let (server, confirmation) = if case.has_programs() {
+        let (server, (confirmation, outcomes)) = if case.has_programs() {
             let proxy = get_or_open(&mut self.servers.proxies, &target, Proxy::open)?;
             let confirmation = match proxy.confirm(case, violation, &interruption(Duration::ZERO)) {
                 Ok(confirmation) => confirmation,
                 Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
-                Err(error) => Confirmation::Inconclusive(error.to_string()),
+                Err(error) => (Confirmation::Inconclusive(error.to_string()), Vec::new()),
             };
             (proxy.version(), confirmation)
         } else {
@@ -156,38 +161,30 @@ impl Check<'_> {
                 Err(ReplayError::Harness(error)) => {
                     return Err(Failure::Environment(error.message));
                 }
-                Err(error) => Confirmation::Inconclusive(error.to_string()),
+                Err(error) => (Confirmation::Inconclusive(error.to_string()), Vec::new()),
             };
             let server = harness.version();
             let server = server.map_err(|error| Failure::Environment(error.message))?;
             (server, confirmation)
         };
-        self.exit = self.exit.combine(match confirmation {
-            Confirmation::Refuted(_) => Exit::Failed,
-            Confirmation::Inconclusive(_) | Confirmation::Unforced { reproduced: 0, .. } => {
-                Exit::Inconclusive
-            }
-            Confirmation::Confirmed(_) | Confirmation::Unforced { .. } => Exit::Passed,
-        });
         let report = ConfirmationReport {
             case: selected.named.clone(),
             server,
             has_programs: case.has_programs(),
             confirmation,
         };
-        self.output.line(&match self.json() {
-            true => report.json(),
-            false => format!("        {}", report.text(&self.output.render_options)),
-        })
+        self.config.html.add_confirmation(&report, &outcomes);
+        Ok(report)
     }
 }
 
-/// Replays the statements of a counterexample, as `rowlock replay` does.
+/// Replays the statements of a counterexample, as `rowlock replay` does. Also returns the outcome of
+/// each event that ran.
 fn replay_violation(
     harness: &mut LiveHarness,
     selected: &SelectedCase<'_>,
     violation: &Violation,
-) -> Result<Confirmation, ReplayError> {
+) -> Result<(Confirmation, Vec<Option<ObservedOutcome>>), ReplayError> {
     let file = schedule_file(selected.scenario, selected.case, violation);
     let script = ReplaySource::File(&file);
     let simulated = Some(harnesses::simulated(selected.case.version));
@@ -195,7 +192,7 @@ fn replay_violation(
         Err(ReplayError::CannotForce(_)) => {
             let result = reproduce(harness, script, Some(selected.case), MAX_TRIES)?;
             let (reproduced, rounds) = (result.reproduced, result.rounds);
-            return Ok(Confirmation::Unforced { reproduced, rounds });
+            return Ok((Confirmation::Unforced { reproduced, rounds }, Vec::new()));
         }
         result => result?,
     };
@@ -210,11 +207,18 @@ fn replay_violation(
         Some((expected, actual)) => format!("expected {expected}, but got {actual}"),
         None => summary.name().to_owned(),
     };
-    Ok(match summary {
+    let outcomes = report.replay.steps.iter().map(|step| {
+        Some(ObservedOutcome {
+            outcome: step.events.first()?.outcome.clone()?,
+            matches: step.verdict == StepVerdict::Same,
+        })
+    });
+    let confirmation = match summary {
         Summary::Confirmed => Confirmation::Confirmed(Evidence::Property),
         Summary::Refuted | Summary::Differs => Confirmation::Refuted(description),
         Summary::OtherBranch | Summary::PlanNotForced => {
             Confirmation::Inconclusive(format!("{}: {description}", summary.name()))
         }
-    })
+    };
+    Ok((confirmation, outcomes.collect()))
 }
