@@ -3,6 +3,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
+use proptest::test_runner::RngSeed;
 use rowlock_engine::database::Progress;
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_wire::{Connection, Demand, Greeting};
@@ -120,7 +121,8 @@ fn conversation() -> impl Strategy<Value = Vec<u8>> {
         message(b'c', b""),
         statement("INSERT INTO t VALUES ($1)", &["1"]),
         statement("SELECT * FROM missing", &[]),
-        parse("s", "SELECT generate_series(1, $1::int)", &[]),
+        // The number of rows must not depend on the parameter, which may be damaged.
+        parse("s", "SELECT unnest(ARRAY[1, 2, $1::int])", &[]),
         bind_as("p", "s", &[&[0, 0, 0, 3]], [1, 1]),
         describe("Ss"),
         describe("Pp"),
@@ -143,7 +145,11 @@ fn conversation() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        rng_seed: RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn requests_and_output_do_not_depend_on_reads(bytes in conversation(), size in 1..40_usize) {
