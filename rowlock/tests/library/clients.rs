@@ -202,6 +202,22 @@ fn generated_savepoint_names_are_not_nondeterminism() {
 }
 
 #[test]
+fn every_use_of_a_generated_name_is_renamed() {
+    const STEPS: &[&str] = &[
+        "BEGIN; SAVEPOINT sp_123456",
+        "RELEASE SP_123456",
+        "DECLARE c_123456 CURSOR FOR SELECT 1",
+        "FETCH c_123456",
+        "UPDATE job SET runs = runs + 1",
+        "COMMIT",
+    ];
+    script(jobs(), "worker", STEPS)
+        .count(2)
+        .never("a job runs once", "SELECT id FROM job WHERE runs > 1")
+        .assert_violated("a job runs once");
+}
+
+#[test]
 fn endless_polling_is_incomplete_but_hides_no_violation() {
     let poller = || {
         jobs().client("poller", |url| {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use regex::{Captures, Regex};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
+use rowlock_model::{Dialect, sql_text};
 use rowlock_program::{Activity, ConnectionId, Exit, Instance, Program, ProgramError};
 
 use super::clock::real_time_micros;
@@ -253,8 +254,8 @@ fn hide_port(text: &str, port: u16) -> String {
 /// A statement that names a savepoint or a cursor, and the name.
 static LOCAL_OBJECT: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r#"(?xi-u)^(\s*(?:
-          (?:RELEASE|ROLLBACK\s+TO)(?:\s+SAVEPOINT)? | SAVEPOINT | DECLARE | CLOSE
-        | (?:FETCH|MOVE)\s+(?:\w+\s+){0,2}(?:FROM|IN)
+          (?:RELEASE|ROLLBACK(?:\s+(?:WORK|TRANSACTION))?\s+TO)(?:\s+SAVEPOINT)?
+        | SAVEPOINT | DECLARE | CLOSE | (?:FETCH|MOVE)(?:\s+[+-]?\w+){0,3}
         )\s+)("[\w-]*[[:xdigit:]]{6}[\w-]*"|\w*[[:xdigit:]]{6}\w*)"#;
     Regex::new(pattern).expect("the pattern is valid")
 });
@@ -266,15 +267,29 @@ fn rename_local_object(mut request: ClientRequest, names: &mut Vec<String>) -> C
         ClientRequest::Query(sql) => sql,
         ClientRequest::Extended(statement, _) => &mut statement.sql,
     };
-    let renamed = LOCAL_OBJECT.replace(sql, |found: &Captures<'_>| {
-        let name = found[2].trim_matches('"');
-        let known = names.iter().position(|known| known == name);
-        let index = known.unwrap_or_else(|| {
-            names.push(name.to_owned());
-            names.len() - 1
+    let (mut renamed, mut end) = (String::new(), 0);
+    for range in sql_text::statements(sql, Dialect::Postgres) {
+        renamed.push_str(&sql[end..range.start]);
+        end = range.end;
+        let statement = LOCAL_OBJECT.replace(&sql[range], |found: &Captures<'_>| {
+            // This is the row count of a `FETCH` or `MOVE`.
+            if found[2].starts_with(|c: char| c.is_ascii_digit()) {
+                return found[0].to_owned();
+            }
+            let name = match found[2].starts_with('"') {
+                true => found[2].trim_matches('"').to_owned(),
+                false => found[2].to_ascii_lowercase(),
+            };
+            let known = names.iter().position(|known| *known == name);
+            let index = known.unwrap_or(names.len());
+            if known.is_none() {
+                names.push(name);
+            }
+            format!("{}generated_{}", &found[1], index + 1)
         });
-        format!("{}generated_{}", &found[1], index + 1)
-    });
-    *sql = Arc::from(renamed.as_ref());
+        renamed.push_str(&statement);
+    }
+    renamed.push_str(&sql[end..]);
+    *sql = Arc::from(renamed);
     request
 }
