@@ -354,9 +354,10 @@ fn parse_real(args: &args::CheckOptions) -> Result<Option<LiveTarget>, Failure> 
 
 /// Parses a simulated target such as `sim:postgres` or `sim:postgres:16`.
 fn parse_simulated(on: &str) -> Result<DatabaseName, Failure> {
-    let Some(name) = on.strip_prefix("sim:") else {
-        // A URL may contain a password.
-        let on = if on.contains('@') { "URL" } else { on };
+    // A URL or a connection string may contain a password.
+    let is_url = on.contains(['@', '=']);
+    let Some(name) = on.strip_prefix("sim:").filter(|_| !is_url) else {
+        let on = if is_url { "URL" } else { on };
         return Err(Failure::Usage(format!(
             "--on {on}: `check` explores simulated databases, such as sim:postgres; for a live \
              server use `rowlock replay` or `rowlock mirror`"
