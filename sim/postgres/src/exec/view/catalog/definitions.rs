@@ -357,10 +357,10 @@ pub(super) fn trigger_definition(
             ""
         },
         quote_identifier(&trigger.name),
-        if trigger.timing == Timing::Before {
-            "BEFORE"
-        } else {
-            "AFTER"
+        match trigger.timing {
+            Timing::Before => "BEFORE",
+            Timing::After => "AFTER",
+            Timing::InsteadOf => "INSTEAD OF",
         },
         events.collect::<Vec<_>>().join(" OR "),
         table_name(schema, table, pretty),

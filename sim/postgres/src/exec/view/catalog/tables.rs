@@ -482,6 +482,7 @@ fn trigger_type(trigger: &Trigger) -> i32 {
         trigger.delete,
         trigger.update,
         trigger.truncate,
+        trigger.timing == Timing::InsteadOf,
     ];
     let bits = flags.into_iter().enumerate();
     bits.map(|(bit, is_set)| i32::from(is_set) << bit).sum()
