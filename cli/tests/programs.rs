@@ -171,6 +171,13 @@ fn a_hanging_program_is_incomplete_and_leaves_no_child() {
 }
 
 #[test]
+fn the_time_limit_stops_a_setup_command() {
+    let options = ["--setup-command", "sleep 600 & wait", "--max-time", "1s"];
+    let stopped = run(directory().path(), &options, "true");
+    assert_reports(&stopped, 2, &["the setup command", "was stopped"]);
+}
+
+#[test]
 fn errors_point_into_the_setup_file() {
     let directory = directory();
     let broken = format!("{SCHEMA}INSERT INTO countr VALUES (1);\n");

@@ -11,8 +11,8 @@ use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Body, CommandLine, Launch, Process};
 use rowlock_scenarios::{Case, Scenario};
-use rowlock_wire::explore::{Client, StartTime};
-use rowlock_wire::serve_command;
+use rowlock_wire::explore::{Client, ProgramLimits, StartTime};
+use rowlock_wire::{ServeError, serve_command};
 
 use super::{CaseOutcome, ExploreOptions, check_on};
 
@@ -30,7 +30,7 @@ pub(super) fn check_case(
     let path = &*scenario.source.path;
     let mut start = StartTime::now();
     if let Some(command) = &case.setup_command {
-        if let Err(outcome) = run_setup_command(path, command, &mut db) {
+        if let Err(outcome) = run_setup_command(path, command, &limits_from_now(options), &mut db) {
             return *outcome;
         }
         start = start.after_setup();
@@ -58,12 +58,17 @@ pub(super) fn check_case(
     outcome
 }
 
-/// Returns one client for each group of identical programs.
-fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client> {
+fn limits_from_now(options: &ExploreOptions) -> ProgramLimits {
     let mut limits = options.programs.clone();
     if options.limits.time_ms > 0 {
         limits.deadline = Some(Instant::now() + Duration::from_millis(options.limits.time_ms));
     }
+    limits
+}
+
+/// Returns one client for each group of identical programs.
+fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client> {
+    let limits = limits_from_now(options);
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
     groups.filter_map(move |group| match &group[0].body {
         Body::External(external) => Some(Client {
@@ -86,6 +91,7 @@ fn program(launch: &Launch) -> Program {
 fn run_setup_command(
     path: &str,
     line: &CommandLine,
+    limits: &ProgramLimits,
     db: &mut BoxedEngine,
 ) -> Result<(), Box<CaseOutcome>> {
     let invalid = |message: String| {
@@ -102,7 +108,11 @@ fn run_setup_command(
         command.current_dir(directory);
     }
     db.set_loading(true);
-    let served = serve_command(db, &mut command).map_err(|error| not_run(&error))?;
+    let served = serve_command(db, &mut command, || limits.must_stop());
+    let served = served.map_err(|error| match error {
+        ServeError::Stopped => invalid("was stopped by the time limit or an interrupt".to_owned()),
+        error => not_run(&error),
+    })?;
     db.set_loading(false);
     // A command may catch the error and succeed, but it would have done more on a real server.
     if !served.unsupported.is_empty() {

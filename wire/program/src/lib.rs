@@ -24,6 +24,7 @@ mod peer;
 mod process;
 mod procfs;
 mod sockets;
+mod supervised;
 mod task;
 mod tree;
 mod watchdog;
@@ -33,6 +34,7 @@ use std::path::PathBuf;
 
 pub use endpoint::Endpoint;
 pub use instance::Instance;
+pub use supervised::Supervised;
 pub use watchdog::kill_all;
 
 /// Describes how to start a program. Cheap to clone.

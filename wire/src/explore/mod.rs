@@ -58,6 +58,11 @@ impl Default for ProgramLimits {
 }
 
 impl ProgramLimits {
+    /// Returns whether the deadline has passed or the user has asked to stop.
+    pub fn must_stop(&self) -> bool {
+        self.check().is_err()
+    }
+
     fn check(&self) -> Result<(), Stop> {
         if (self.is_interrupted)() {
             return Err(Stop::Limit("interrupted"));

@@ -17,6 +17,7 @@ use rowlock_engine::database::{BoxedEngine, Progress, Request, Response, ServerE
 use rowlock_engine::protocol::{ClientReply, ClientRequest, Protocol};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, ErrorClass};
+use rowlock_program::Supervised;
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 use self::client::Client;
@@ -41,6 +42,9 @@ pub enum ServeError {
     /// The command could not be started or waited for.
     #[error("could not run `{0}`: {1}")]
     Command(String, #[source] io::Error),
+    /// The caller stopped the command before it had ended.
+    #[error("the command was stopped")]
+    Stopped,
     /// The engine panicked with this message, and its state is lost.
     #[error("the simulator failed, which is a bug in Rowlock: {0}")]
     Panic(String),
@@ -59,22 +63,30 @@ pub struct Served {
 type OnUnsupported<'a> = dyn FnMut(&Arc<str>, &DbError) + 'a;
 
 /// Serves `engine` on loopback while `command` runs, then terminates the remaining sessions. The
-/// command finds the server through [`Listener::configure`].
+/// command finds the server through [`Listener::configure`]. No process that it starts outlives the
+/// call.
 ///
 /// # Errors
-/// Fails if the server or the command cannot be started, or if the engine panics.
+/// Fails if the server or the command cannot be started, if the engine panics, or if `should_stop`
+/// returns true before the command ends.
 pub fn serve_command(
     engine: &mut BoxedEngine,
     command: &mut Command,
+    mut should_stop: impl FnMut() -> bool,
 ) -> Result<Served, ServeError> {
     let listener = Listener::tcp(0).map_err(ServeError::Socket)?;
+    listener.configure(command);
+    let name = command.get_program().to_string_lossy().into_owned();
+    let failed = |error| ServeError::Command(name.clone(), error);
     let mut unsupported = Vec::new();
     let server = Server::new(engine, listener, |sql, error| {
         unsupported.push((Arc::clone(sql), error.clone()));
     })?;
-    let status = server.run_command(command)?;
+    let mut child = Supervised::spawn(command).map_err(failed)?;
+    server.run(|| !matches!(child.try_wait(), Ok(None)) || should_stop())?;
+    let status = child.try_wait().map_err(failed)?;
     Ok(Served {
-        status,
+        status: status.ok_or(ServeError::Stopped)?,
         unsupported,
     })
 }

@@ -134,13 +134,13 @@ fn a_command_gets_the_url_and_returns_its_status() {
         "case $DATABASE_URL in *127.0.0.1:$PGPORT*) exit 7; esac",
     ]);
     assert_eq!(
-        serve_command(&mut engine(), &mut command)
+        serve_command(&mut engine(), &mut command, || false)
             .unwrap()
             .status
             .code(),
         Some(7)
     );
-    let missing = serve_command(&mut engine(), &mut Command::new("/nonexistent"));
+    let missing = serve_command(&mut engine(), &mut Command::new("/nonexistent"), || false);
     assert!(matches!(missing, Err(ServeError::Command(..))));
 }
 

@@ -1,0 +1,54 @@
+//! A command that is not observed, but must not outlive its supervisor.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, ExitStatus};
+
+use rustix::process::Pid;
+
+use crate::tree::Tree;
+use crate::{ProgramError, watchdog};
+
+/// A child process that is killed with its descendants when it is dropped, or when this process
+/// ends.
+#[derive(Debug)]
+pub struct Supervised {
+    child: Child,
+    tree: Tree,
+}
+
+impl Supervised {
+    /// Starts `command` in a new process group.
+    ///
+    /// # Errors
+    /// Fails as [`Command::spawn`] does.
+    pub fn spawn(command: &mut Command) -> io::Result<Supervised> {
+        let started = watchdog::register(|name, value| {
+            let child = command.process_group(0).env(name, value).spawn()?;
+            let pid = Pid::from_child(&child);
+            Ok((child, pid))
+        });
+        match started {
+            Ok((child, tree)) => Ok(Supervised { child, tree }),
+            Err(ProgramError::Io(error)) => Err(error),
+            Err(error) => Err(io::Error::other(error)),
+        }
+    }
+
+    /// Returns the exit status, or `None` while the command runs.
+    ///
+    /// # Errors
+    /// Fails as [`Child::try_wait`] does.
+    pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
+        self.child.try_wait()
+    }
+}
+
+impl Drop for Supervised {
+    fn drop(&mut self) {
+        self.tree.kill();
+        watchdog::unregister(self.tree.leader());
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
