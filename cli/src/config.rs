@@ -371,22 +371,16 @@ fn parse_real(args: &args::CheckOptions) -> Result<Option<LiveTarget>, Failure> 
 
 /// Parses a simulated target such as `sim:postgres` or `sim:postgres:16`.
 fn parse_simulated(on: &str) -> Result<DatabaseName, Failure> {
-<<<<<<< HEAD
-    let Some(name) = on.strip_prefix("sim:") else {
+    // A URL or a connection string may contain a password.
+    let is_url = on.contains(['@', '/', '=']);
+    let Some(name) = on.strip_prefix("sim:").filter(|_| !is_url) else {
         let live = on.parse::<LiveTarget>().ok().map(|live| live.dialect());
         let simulator = match (on.parse::<DatabaseName>(), live) {
             (Ok(name), _) => format!("sim:{name}"),
             (_, Some(dialect)) => format!("sim:{dialect}"),
             _ => "sim:postgres, sim:mysql, sim:mariadb or sim:sqlite".to_owned(),
         };
-        // A URL may contain a password.
-        let on = if on.contains(['@', '/']) { "URL" } else { on };
-=======
-    // A URL or a connection string may contain a password.
-    let is_url = on.contains(['@', '=']);
-    let Some(name) = on.strip_prefix("sim:").filter(|_| !is_url) else {
         let on = if is_url { "URL" } else { on };
->>>>>>> origin/read18
         return Err(Failure::Usage(format!(
             "--on {on}: `check` explores simulated databases; use --on {simulator}, and add \
              --confirm to rerun the counterexamples on a real server"
