@@ -38,7 +38,9 @@ fn every_scenario_in_the_documentation_is_valid() {
         ),
     ];
     for (path, markdown, minimum) in documents {
-        let examples = fences(markdown, "toml");
+        let mut examples = fences(markdown, "toml");
+        // A block without a title is a fragment.
+        examples.retain(|(_, text)| text.lines().any(|line| line.starts_with("title = ")));
         assert!(examples.len() >= minimum, "{path}");
         for (line, text) in examples {
             let source = Source::new(format!("{path}, block at line {line}"), text);
