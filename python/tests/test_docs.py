@@ -270,7 +270,7 @@ def check_block(block, sandbox):
         case "xml":
             ElementTree.fromstring(block.text)
         case "yaml":
-            for command in re.findall(r"run: (rowlock .*)", block.text):
+            for command in re.findall(r"(?:run:|-) (rowlock .*)", block.text):
                 sandbox.check_arguments(command)
         case _:
             assert saved or block.directive("not run"), "nothing checks this block"
