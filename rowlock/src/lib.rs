@@ -144,7 +144,7 @@
 //! async fn send_receipt(mut worker: Worker) -> Result<(), DbError> {
 //!     let mut session = worker.session();
 //!     let mark = "UPDATE receipt SET sent = true WHERE NOT sent RETURNING id";
-//!     for row in &session.execute(mark, &[]).await?.rows {
+//!     for row in session.execute(mark, &[]).await?.rows.iter() {
 //!         Effect::record(&worker.host, "email", row).await;
 //!     }
 //!     Ok(())
