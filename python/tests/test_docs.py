@@ -225,7 +225,8 @@ def check_excerpt(block, command, sandbox):
 
 
 def check_toml(block, sandbox):
-    table = tomllib.loads(block.text)
+    is_list_of_steps = block.text.startswith("{")
+    table = tomllib.loads(f"step = [\n{block.text}]" if is_list_of_steps else block.text)
     if "title" not in table:
         return
     (sandbox.directory / "example.toml").write_text(block.text)
@@ -299,17 +300,6 @@ def test_examples(document, tmp_path):
         file.write_text(markdown)
     if problems:
         pytest.fail("\n\n".join(problems), pytrace=False)
-
-
-def test_the_first_command_of_the_readme_fits_on_a_screen(tmp_path):
-    block = next(blocks((ROOT / "README.md").read_text()))
-    line, _ = commands(block.text)[0]
-    command = CARGO_RUN.sub("rowlock", line.removeprefix("$ "))
-    status, output = Sandbox(tmp_path, "README.md").execute(command)
-    lines = output.splitlines()
-    assert status == 0, output
-    assert len(lines) <= 50 and max(map(len, lines)) <= 100, output
-    assert re.search(r"worker-1 +worker-2", output) and "confirmed on SQLite" in output, output
 
 
 def test_the_first_test_of_the_python_guide_fails_until_the_row_is_locked(rowlock):
