@@ -121,7 +121,8 @@ class Sandbox:
         (directory / "rowlock").symlink_to(find_binary())
         path = [str(directory), str(Path(sys.executable).parent), os.environ["PATH"]]
         self.environment = os.environ | {"PATH": os.pathsep.join(path), "NO_COLOR": "1"}
-        for name in ["COLUMNS", "DATABASE_URL", "GITHUB_ACTIONS"]:
+        # Without cached bytecode, every run of a program would compile psycopg again.
+        for name in ["COLUMNS", "DATABASE_URL", "GITHUB_ACTIONS", "PYTHONDONTWRITEBYTECODE"]:
             self.environment.pop(name, None)
 
     def execute(self, command):
