@@ -1,7 +1,7 @@
 //! The `information_schema` tables that describe the schema, as read by migration tools and ORMs.
 //!
-//! They contain rows for the user database only. A query that does not filter by database would
-//! also see the system databases on a real server, so it is rejected.
+//! They contain rows for the user database only. A query that could also see the system databases
+//! on a real server is rejected.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -567,6 +567,9 @@ fn create_table_text(flavor: Flavor, table: &Table, next: i64) -> Result<String,
     if flavor.is_mariadb() || !is_default || charset == "utf8mb4" {
         let _ = write!(text, " COLLATE={collation}");
     }
+    if let Some(format) = &table.row_format {
+        let _ = write!(text, " ROW_FORMAT={format}");
+    }
     Ok(text)
 }
 

@@ -172,7 +172,10 @@ impl Exec<'_> {
                 if lenient.contains(&i) {
                     return Ok(Some(i));
                 }
-                let (columns, values) = format_key(table, index, &key);
+                // The message shows a `citext` column as it was written, not as it is indexed.
+                let written = index.keys.iter().zip(key.iter());
+                let written = written.map(|(k, v)| k.column.map_or(v, |at| &row[at]).clone());
+                let (columns, values) = format_key(table, index, &written.collect::<Vec<_>>());
                 return Err(errors::unique(&index.name, &columns, &values).into());
             }
         }

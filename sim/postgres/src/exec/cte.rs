@@ -159,7 +159,7 @@ impl Exec<'_> {
                 return rows;
             }
             rows.into_iter()
-                .filter(|row| seen.insert(GroupKey(row.to_vec())))
+                .filter(|row| seen.insert(GroupKey::of_output(row, first)))
                 .collect()
         };
         let mut round = fresh(self.all_rows(first, outer)?);

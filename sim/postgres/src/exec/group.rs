@@ -57,6 +57,14 @@ fn min_max_index(table: &Table, aggregate: &Aggregate) -> Option<(RelId, bool)> 
     Some((index.id, wants_least == index.keys[0].descending))
 }
 
+/// Returns the key of a group, given a row that starts with the values of the grouping's keys.
+fn group_key(row: &[Value], grouping: &Grouping) -> GroupKey {
+    let mut key = GroupKey::of(row, grouping.key_types.iter().copied());
+    let dependent = &row[grouping.key_types.len()..grouping.keys.len()];
+    key.0.extend_from_slice(dependent);
+    key
+}
+
 /// Returns whether an aggregate concatenates its input in the order in which it arrives.
 fn depends_on_input_order(aggregate: &Aggregate) -> bool {
     use AggregateFunction::{ArrayAgg, JsonAgg, JsonObjectAgg, StringAgg};
@@ -81,9 +89,7 @@ impl Exec<'_> {
             Some(grouping) => {
                 let mut groups = self.groups(select, grouping, outer)?;
                 if let Some(order_matters) = unsorted {
-                    let key = |line: &IntermediateRow| {
-                        GroupKey(line.group[..grouping.keys.len()].to_vec())
-                    };
+                    let key = |line: &IntermediateRow| group_key(&line.group, grouping);
                     self.order_groups(&mut groups, key, order_matters);
                 }
                 groups
@@ -199,7 +205,7 @@ impl Exec<'_> {
             let group_index = if grouping.explicit {
                 let key = exec.project(&grouping.keys, bound, outer)?;
                 let next = groups.len();
-                let group_index = *index.entry(GroupKey(key.clone())).or_insert(next);
+                let group_index = *index.entry(group_key(&key, grouping)).or_insert(next);
                 if group_index == next {
                     groups.push((key, initial_states(&grouping.aggregates)));
                 }

@@ -145,7 +145,7 @@ pub(super) struct Exec<'e> {
     /// The rows that the statement has changed, for triggers with transition tables.
     changed: Vec<trigger::TransitionRows>,
     /// Partitions that the running statement has routed rows to.
-    routed: Vec<RelId>,
+    routed: partition::Routing,
     /// The planner's tuple fraction for the next query: the share of its rows that will be fetched.
     /// 0 means all.
     tuple_fraction: f64,
@@ -201,7 +201,7 @@ impl<'e> Exec<'e> {
             statement_fired: Vec::new(),
             runs_deferred: false,
             changed: Vec::new(),
-            routed: Vec::new(),
+            routed: partition::Routing::default(),
             tuple_fraction: 0.0,
             ignores_order: false,
             depth: 0,

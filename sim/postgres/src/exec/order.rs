@@ -6,8 +6,8 @@ use std::sync::Arc;
 use rowlock_model::Value;
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, EnumType};
 use rowlock_sql_postgres::plan::expr::{Comparison, compare};
-use rowlock_sql_postgres::plan::query::SortKey;
-use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::query::{Query, SortKey};
+use rowlock_sql_postgres::plan::types::{Type, citext};
 
 use super::Exec;
 use crate::compare_values;
@@ -25,7 +25,7 @@ struct Key {
     nulls_first: bool,
     /// The enum definition, if the key is an enum.
     labels: Option<Arc<EnumType>>,
-    /// How the fields are compared, if the key is a composite value or an array of them.
+    /// How values are compared, if they are composite, `citext`, or arrays of those.
     fields: Option<Comparison>,
 }
 
@@ -101,7 +101,8 @@ impl Exec<'_> {
                     Type::Enum(id) => self.schema().enum_by_id(id),
                     _ => None,
                 },
-                fields: matches!(key.by, Comparison::Row(_)).then(|| key.by.clone()),
+                fields: matches!(key.by, Comparison::Row(_) | Comparison::Citext)
+                    .then(|| key.by.clone()),
             })
             .collect();
         RowComparator { keys }
@@ -111,6 +112,19 @@ impl Exec<'_> {
 /// A key for grouping, `DISTINCT` and set operations, in which NULLs equal each other.
 #[derive(Clone, Debug)]
 pub(super) struct GroupKey(pub(super) Vec<Value>);
+
+impl GroupKey {
+    /// Builds the key of the leading values of a row, which have these types.
+    pub(super) fn of(row: &[Value], types: impl IntoIterator<Item = Type>) -> GroupKey {
+        let fields = row.iter().zip(types);
+        GroupKey(fields.map(|(v, ty)| citext::fold_value(v, ty)).collect())
+    }
+
+    /// Builds the key of the output columns of a row.
+    pub(super) fn of_output(row: &[Value], query: &Query) -> GroupKey {
+        GroupKey::of(row, query.columns.iter().map(|column| column.ty))
+    }
+}
 
 impl PartialEq for GroupKey {
     fn eq(&self, other: &GroupKey) -> bool {

@@ -2,6 +2,7 @@
 //! and its ancestor's.
 
 use std::borrow::Cow;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
@@ -21,6 +22,15 @@ const EMPTY_SCOPE: OuterScope<'static> = OuterScope {
     params: &[],
     outer: None,
 };
+
+/// What the running statement has learned from routing rows.
+#[derive(Debug, Default)]
+pub(super) struct Routing {
+    /// The partitions that it has locked.
+    locked: Vec<RelId>,
+    /// For each partitioned table, the OIDs of its partitions when the first row arrived.
+    directory: BTreeMap<RelId, Value>,
+}
 
 /// A table that stores rows of an ancestor, with the positions of the ancestor's columns in it.
 #[derive(Clone, Debug)]
@@ -156,7 +166,7 @@ impl Exec<'_> {
         while table.partitioned.is_some() {
             let as_row: Row = routed_row.clone().into();
             let keys = self.partition_keys(&table, &as_row)?;
-            let children = self.schema.children(table.id);
+            let children = self.known_partitions(table.id)?;
             let admits = |child: &&Arc<Table>| {
                 let bound = child.partition.as_ref();
                 bound.is_some_and(|bound| bound.accepts(&keys))
@@ -166,18 +176,19 @@ impl Exec<'_> {
             let Some(child) = found.or_else(|| children.iter().find(is_default)) else {
                 return Err(no_partition(&table, &keys).into());
             };
-            if found.is_none() {
-                self.reject_pending_partition(&table, &keys)?;
-            }
-            if !self.routed.contains(&child.id) {
+            if !self.routed.locked.contains(&child.id) {
                 self.lock_relation(child.id, LockMode::RowExclusive)?;
-                self.routed.push(child.id);
+                self.routed.locked.push(child.id);
             }
             let leaf = Leaf {
                 table: Arc::clone(child),
                 map: column_map(&table, child),
             };
             routed_row = leaf.to_leaf_row(routed_row);
+            // A partition that was attached in the meantime has narrowed the default partition.
+            if found.is_none() && self.schema.children(table.id).len() != children.len() {
+                self.check_partition_constraint(child, &routed_row.clone().into())?;
+            }
             table = Arc::clone(child);
         }
         let leaf = Leaf {
@@ -187,19 +198,21 @@ impl Exec<'_> {
         Ok((leaf, routed_row))
     }
 
-    /// Rejects routing a row to the default partition while another transaction adds a partition
-    /// for it. The server waits and then keeps its outdated choice, whereas the simulator would
-    /// route the row again.
-    fn reject_pending_partition(&mut self, table: &Table, keys: &[Value]) -> Result<(), Stop> {
-        let session = self.session;
-        let accepts =
-            |child: &Arc<Table>| child.partition.as_ref().is_some_and(|b| b.accepts(keys));
-        let mut others = self.store.catalog().foreign_views(session);
-        if others.any(|schema| schema.children(table.id).iter().any(accepts)) {
-            let feature = "a row for a partition that another transaction is adding";
-            return Err(DbError::unsupported(feature, None).into());
+    /// Returns the partitions that the statement routes rows to. Like the server's partition
+    /// directory, they do not include one that is attached while the statement waits.
+    fn known_partitions(&mut self, table: RelId) -> Result<Vec<Arc<Table>>, Stop> {
+        let mut children = self.schema.children(table);
+        let oid = |child: &Arc<Table>| Value::Int(child.id.0.into());
+        if let Entry::Vacant(entry) = self.routed.directory.entry(table) {
+            let current = || Ok(Value::Array(children.iter().map(oid).collect()));
+            entry.insert(self.run.once_value(current)?);
         }
-        Ok(())
+        if let Value::Array(known) = &self.routed.directory[&table]
+            && known.len() != children.len()
+        {
+            children.retain(|child| known.contains(&oid(child)));
+        }
+        Ok(children)
     }
 
     fn partition_keys(&mut self, table: &Table, row: &Row) -> Result<Vec<Value>, Stop> {

@@ -145,7 +145,7 @@ impl Exec<'_> {
                 if query.sort.is_empty() {
                     self.order_groups(
                         &mut rows,
-                        |row| GroupKey(row.clone()),
+                        |row| GroupKey::of_output(row, query),
                         !limit_state.ignores_order,
                     );
                 }
@@ -214,7 +214,11 @@ impl Exec<'_> {
             let rows = self.grouped_rows(select, outer, unsorted.filter(|_| !is_distinct))?;
             let mut rows = self.distinct_rows(rows, select, query, outer)?;
             if let (Some(order_matters), true) = (unsorted, is_distinct) {
-                self.order_groups(&mut rows, |row| GroupKey(row.clone()), order_matters);
+                self.order_groups(
+                    &mut rows,
+                    |row| GroupKey::of_output(row, query),
+                    order_matters,
+                );
             }
             return self.sort_and_emit(rows, query, limit_state, sink);
         }
@@ -569,23 +573,24 @@ impl Exec<'_> {
         right: &Query,
         outer: OuterScope<'_>,
     ) -> Result<Vec<Vec<Value>>, Stop> {
+        let key = |row: &[Value]| GroupKey::of_output(row, left);
         let left = self.set_operand_rows(left, outer)?;
         let right = self.set_operand_rows(right, outer)?;
         Ok(match op {
             SetOp::Union => {
                 let mut rows = left;
                 rows.extend(right);
-                if all { rows } else { deduplicate(rows) }
+                if all { rows } else { deduplicate(rows, key) }
             }
             SetOp::Intersect | SetOp::Except => {
                 let mut count: BTreeMap<GroupKey, usize> = BTreeMap::new();
                 for row in &right {
-                    *count.entry(GroupKey(row.clone())).or_default() += 1;
+                    *count.entry(key(row)).or_default() += 1;
                 }
                 let keep_matches = op == SetOp::Intersect;
                 let mut rows = Vec::new();
                 for row in left {
-                    let left_in_right = count.get_mut(&GroupKey(row.clone()));
+                    let left_in_right = count.get_mut(&key(&row));
                     let matched = match left_in_right {
                         Some(n) if *n > 0 => {
                             if all {
@@ -599,7 +604,7 @@ impl Exec<'_> {
                         rows.push(row);
                     }
                 }
-                if all { rows } else { deduplicate(rows) }
+                if all { rows } else { deduplicate(rows, key) }
             }
         })
     }
@@ -625,13 +630,7 @@ impl Exec<'_> {
     ) -> Result<Vec<Vec<Value>>, Stop> {
         Ok(match &select.distinct {
             Distinct::No => rows,
-            Distinct::All => {
-                let visible = query.columns.len();
-                let mut seen = BTreeSet::new();
-                rows.into_iter()
-                    .filter(|row| seen.insert(GroupKey(row[..visible].to_vec())))
-                    .collect()
-            }
+            Distinct::All => deduplicate(rows, |row| GroupKey::of_output(row, query)),
             Distinct::On(keys) => {
                 let mut rows = rows;
                 let order = self.order(&query.sort);
@@ -640,7 +639,10 @@ impl Exec<'_> {
                 let mut seen = BTreeSet::new();
                 rows.retain(|row| {
                     let key: Vec<Value> = keys.iter().map(|k| row[*k].clone()).collect();
-                    seen.insert(GroupKey(key))
+                    seen.insert(GroupKey::of(
+                        &key,
+                        keys.iter().map(|k| select.target_types[*k]),
+                    ))
                 });
                 rows
             }
@@ -691,10 +693,10 @@ fn postponed_targets(select: &Select, sort: &[SortKey]) -> Vec<bool> {
         .collect()
 }
 
-fn deduplicate(rows: Vec<Vec<Value>>) -> Vec<Vec<Value>> {
+fn deduplicate(rows: Vec<Vec<Value>>, key: impl Fn(&[Value]) -> GroupKey) -> Vec<Vec<Value>> {
     let mut seen = BTreeSet::new();
     rows.into_iter()
-        .filter(|row| seen.insert(GroupKey(row.clone())))
+        .filter(|row| seen.insert(key(row)))
         .collect()
 }
 

@@ -804,6 +804,7 @@ impl Exec<'_> {
                     && i.unique
                     && i.keys.len() == 1
                     && i.keys[0].column == Some(column)
+                    && matches!(i.keys[0].expr, Expr::Column { .. })
             });
             let Some(index) = index else { continue };
             self.note_index_read(table);

@@ -44,8 +44,8 @@ pub(crate) struct Schema {
     pub(crate) enums: BTreeMap<EnumId, Arc<EnumType>>,
     /// The user-defined functions.
     pub(crate) routines: BTreeMap<RoutineId, Arc<Routine>>,
-    /// The names of installed extensions.
-    pub(crate) extensions: BTreeSet<Arc<str>>,
+    /// The installed extensions, each with the schema of its objects.
+    pub(crate) extensions: BTreeMap<Arc<str>, Arc<str>>,
     /// The roles other than the bootstrap superuser, each with its superuser flag.
     pub(crate) roles: BTreeMap<Arc<str>, bool>,
     /// The table privileges granted to roles.
@@ -54,9 +54,14 @@ pub(crate) struct Schema {
     pub(crate) domains: Vec<Arc<Domain>>,
     /// The unmodeled objects that do not belong to a table.
     pub(crate) unmodeled: Vec<Arc<Unmodeled>>,
+    /// The comments on objects other than tables and columns.
+    pub(crate) comments: BTreeMap<ObjectAddress, Arc<str>>,
     /// Whether the setup is running.
     pub(crate) is_loading: bool,
 }
+
+/// The OID of a system catalog and the OID of an object in it.
+pub(crate) type ObjectAddress = (u32, u32);
 
 /// A single schema change.
 #[derive(Clone, Debug, PartialEq)]
@@ -73,8 +78,8 @@ pub(crate) enum Edit {
     Routine(Arc<Routine>),
     /// Removes a function.
     DropRoutine(RoutineId),
-    /// Installs an extension.
-    Extension(Arc<str>),
+    /// Installs an extension in a schema.
+    Extension(Arc<str>, Arc<str>),
     /// Adds a role with the given superuser flag, or removes it if the flag is `None`.
     Role(Arc<str>, Option<bool>),
     /// Grants (`true`) or revokes (`false`) a table privilege.
@@ -91,6 +96,8 @@ pub(crate) enum Edit {
     DropEnum(EnumId),
     /// Replaces the statistics of a table, if it exists.
     Statistics(RelationId, catalog::TableStats),
+    /// Sets or removes the comment on an object other than a table or a column.
+    Comment(ObjectAddress, Option<Arc<str>>),
 }
 
 /// The uncommitted schema changes of one transaction.
@@ -173,8 +180,8 @@ impl Schema {
             Edit::DropRoutine(id) => {
                 self.routines.remove(id);
             }
-            Edit::Extension(name) => {
-                self.extensions.insert(Arc::clone(name));
+            Edit::Extension(name, schema) => {
+                self.extensions.insert(Arc::clone(name), Arc::clone(schema));
             }
             Edit::Role(name, Some(superuser)) => {
                 self.roles.insert(Arc::clone(name), *superuser);
@@ -194,6 +201,12 @@ impl Schema {
                 if let Some(at) = self.unmodeled.iter().position(|o| o == object) {
                     self.unmodeled.remove(at);
                 }
+            }
+            Edit::Comment(object, Some(text)) => {
+                self.comments.insert(*object, Arc::clone(text));
+            }
+            Edit::Comment(object, None) => {
+                self.comments.remove(object);
             }
             Edit::Loading(is_loading) => self.is_loading = *is_loading,
             Edit::Drop(id) => {
@@ -249,6 +262,12 @@ impl Schema {
             || tables.any(|table| &*table.name == name && &*table.schema == schema)
     }
 
+    /// Returns the session's temporary schema, which leads the search path once it exists.
+    fn own_temporary_schema(&self) -> Option<&str> {
+        let first = self.path.as_deref()?.first()?;
+        first.starts_with(TEMPORARY).then_some(&**first)
+    }
+
     /// Calls `find` on the given schema, or on each schema of the search path until it returns a
     /// match.
     fn search_schemas<T>(
@@ -257,7 +276,7 @@ impl Schema {
         mut find: impl FnMut(&str) -> Option<T>,
     ) -> Option<T> {
         match (schema, &self.path) {
-            (Some(TEMPORARY), path) => find(path.as_deref()?.first()?),
+            (Some(TEMPORARY), _) => find(self.own_temporary_schema()?),
             (Some(schema), _) => find(schema),
             (None, None) => find(PUBLIC),
             (None, Some(path)) => path.iter().find_map(|schema| find(schema)),
@@ -364,6 +383,10 @@ impl catalog::Catalog for Schema {
         name == PUBLIC || self.schemas.contains_key(name)
     }
 
+    fn has_temporary_schema(&self) -> bool {
+        self.own_temporary_schema().is_some()
+    }
+
     fn creation_schema(&self) -> Option<Arc<str>> {
         self.search_schemas(None, |schema| {
             // The temporary schema leads the search path for lookups only, not for creation.
@@ -374,7 +397,12 @@ impl catalog::Catalog for Schema {
     fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<Routine>> {
         let mut found: Vec<Arc<Routine>> = Vec::new();
         // A function later in the path is hidden only by one with the same argument types.
+        let is_qualified = schema.is_some();
         self.search_schemas(schema, |schema| {
+            // The temporary schema is never searched for functions.
+            if !is_qualified && schema.starts_with(TEMPORARY) {
+                return None;
+            }
             let routines = self.routines.values();
             let named = routines.filter(|r| &*r.name == name && &*r.schema == schema);
             for routine in named {
@@ -423,7 +451,18 @@ impl catalog::Catalog for Schema {
     }
 
     fn extension(&self, name: &str) -> bool {
-        self.extensions.contains(name)
+        self.extensions.contains_key(name)
+    }
+
+    fn extension_schema(&self, name: &str) -> Option<Arc<str>> {
+        self.extensions.get(name).map(Arc::clone)
+    }
+
+    fn has_extension_in(&self, schema: Option<&str>, name: &str) -> bool {
+        self.extensions.get(name).is_some_and(|own| {
+            let found = self.search_schemas(schema, |schema| (*schema == **own).then_some(()));
+            found.is_some() || (schema.is_none() && &**own == "pg_catalog")
+        })
     }
 
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {

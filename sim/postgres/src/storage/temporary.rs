@@ -1,10 +1,11 @@
-//! Temporary tables. Each session has its own temporary schema, which comes first in its search
+//! Temporary objects. Each session has its own temporary schema, which comes first in its search
 //! path and is dropped when the session ends.
 
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_postgres::plan::catalog::{OnCommit, Table};
+use rowlock_sql_postgres::plan::routine::RoutineId;
 
 use super::catalog::{Edit, temporary_schema};
 use crate::{Store, Tag};
@@ -22,6 +23,20 @@ impl Store {
         }
         let tables = schema.tables.values().filter(|t| *t.schema == *schema_name);
         tables.map(Arc::clone).collect()
+    }
+
+    /// Returns the temporary functions of a session.
+    fn temporary_routines(&self, session: SessionId) -> Vec<RoutineId> {
+        let (schema, _) = self.catalog_unrecorded().view(Some(session));
+        if schema.schemas.is_empty() {
+            return Vec::new();
+        }
+        let schema_name = temporary_schema(session);
+        let routines = schema
+            .routines
+            .values()
+            .filter(|r| *r.schema == *schema_name);
+        routines.map(|routine| routine.id).collect()
     }
 
     /// Returns whether the open transaction has created or locked a temporary table.
@@ -69,14 +84,19 @@ impl Store {
         }
     }
 
-    /// Drops the temporary tables of a session at its end or on `DISCARD`. The session must have no
-    /// open transaction.
+    /// Drops the temporary tables and functions of a session at its end or on `DISCARD`. The session
+    /// must have no open transaction.
     pub(crate) fn discard_temporary(&mut self, session: SessionId) {
         let tables = self.temporary_tables(session);
-        if tables.is_empty() {
+        let routines = self.temporary_routines(session);
+        if tables.is_empty() && routines.is_empty() {
             return;
         }
         self.begin(session);
+        for routine in routines {
+            self.catalog_mut()
+                .edit(session, 0, Edit::DropRoutine(routine));
+        }
         for table in &tables {
             self.drop_temporary(session, table);
         }

@@ -48,6 +48,8 @@ pub struct Table {
     pub first_auto_increment: Option<u64>,
     /// `COMMENT` (MySQL).
     pub comment: Option<Arc<str>>,
+    /// `ROW_FORMAT` in uppercase, unless it is omitted or `DEFAULT` (MySQL).
+    pub row_format: Option<Arc<str>>,
 }
 
 impl Table {
@@ -254,7 +256,7 @@ pub struct VirtualTable {
     /// Columns that exist on the real server but are not modeled.
     pub unsupported_columns: &'static [&'static str],
     /// The column that holds the database name, if only rows for the simulated database exist. A
-    /// query must filter on that database.
+    /// query must filter on that database or on table names.
     pub database_column: Option<usize>,
     /// Whether result columns use the names declared here, regardless of their spelling in the
     /// query.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_postgres::plan::catalog::{Check, Column, ForeignKey, Sequence, Table};
+use rowlock_sql_postgres::plan::catalog::{Check, Column, ForeignKey, IndexKey, Sequence, Table};
 use rowlock_sql_postgres::plan::ddl::AlterTable;
 use rowlock_sql_postgres::plan::expr;
 use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
@@ -164,8 +164,15 @@ impl Exec<'_> {
             } => {
                 self.set_type(&mut table, *column, value, *rewrites, *is_constrained)?;
                 let keys = table.indexes.iter_mut().flat_map(|index| &mut index.keys);
-                keys.filter(|key| key.column == Some(*column))
-                    .for_each(|key| key.ty = declared.ty);
+                for key in keys.filter(|key| key.column == Some(*column)) {
+                    (key.ty, key.expr) = (declared.ty, IndexKey::column_expr(*column, declared.ty));
+                }
+                // Values that were distinct can be equal in the new type.
+                for index in &table.indexes {
+                    if index.keys.iter().any(|key| key.column == Some(*column)) {
+                        self.check_unique(&table, index)?;
+                    }
+                }
                 table.columns[*column].declared = *declared;
                 table.columns[*column].default = default.clone();
             }

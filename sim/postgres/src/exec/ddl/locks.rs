@@ -81,6 +81,8 @@ pub(in crate::exec) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode
                 .collect()
         }
         Ddl::Refresh { .. }
+        | Ddl::CommentOn(..)
+        | Ddl::SetReplicaIdentity(..)
         | Ddl::SetOwner { .. }
         | Ddl::RenameEnum(_)
         | Ddl::CreateDomain(_)

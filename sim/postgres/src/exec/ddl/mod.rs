@@ -96,6 +96,10 @@ impl Exec<'_> {
                 number,
                 text,
             } => self.comment(table.id, *number, text.as_ref()),
+            Ddl::CommentOn(target, text) => self.comment_on(target, text.as_ref())?,
+            Ddl::SetReplicaIdentity(table, identity) => {
+                self.set_replica_identity(*table, *identity)
+            }
             Ddl::Lock { .. } => {}
             Ddl::CreateSchema {
                 name,
@@ -159,8 +163,9 @@ impl Exec<'_> {
             }
             Ddl::CreateExtension {
                 name,
+                schema,
                 if_not_exists,
-            } => self.create_extension(name, *if_not_exists)?,
+            } => self.create_extension(name, schema, *if_not_exists)?,
             Ddl::AlterTable { table, actions } => {
                 self.alter_table(table.id, actions)?;
                 self.follow_row_type(table)?;
@@ -247,10 +252,15 @@ impl Exec<'_> {
     }
 
     /// Executes `CREATE EXTENSION`.
-    fn create_extension(&mut self, name: &Arc<str>, if_not_exists: bool) -> Result<(), Stop> {
-        let is_installed = &**name == "plpgsql" || self.schema.extensions.contains(name);
+    fn create_extension(
+        &mut self,
+        name: &Arc<str>,
+        schema: &Arc<str>,
+        if_not_exists: bool,
+    ) -> Result<(), Stop> {
+        let is_installed = &**name == "plpgsql" || self.schema.extensions.contains_key(name);
         match (is_installed, if_not_exists) {
-            (false, _) => self.edit(Edit::Extension(Arc::clone(name))),
+            (false, _) => self.edit(Edit::Extension(Arc::clone(name), Arc::clone(schema))),
             (true, true) => self.notice(
                 "NOTICE",
                 format!("extension \"{name}\" already exists, skipping"),
@@ -439,7 +449,7 @@ impl Exec<'_> {
 
     /// Returns the actual schema for a new object. The session's temporary schema is created on
     /// first use.
-    fn resolve_creation_schema(&mut self, schema: &Arc<str>) -> Arc<str> {
+    pub(super) fn resolve_creation_schema(&mut self, schema: &Arc<str>) -> Arc<str> {
         if **schema != *TEMPORARY {
             return Arc::clone(schema);
         }

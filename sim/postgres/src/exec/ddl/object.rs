@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
-use rowlock_sql_postgres::plan::catalog::{Catalog as _, Domain, EnumType, Sequence, Table};
+use rowlock_sql_postgres::plan::catalog::{
+    Catalog as _, Domain, EnumType, ReplicaIdentity, Sequence, Table,
+};
 use rowlock_sql_postgres::plan::query::Query;
 use rowlock_sql_postgres::plan::unmodeled::{ObjectKind, Unmodeled};
 use rowlock_sql_postgres::plan::{TableLock, descendants};
@@ -80,6 +82,13 @@ impl Exec<'_> {
         for index in table.indexes.iter_mut().filter(|i| *i.name == *index) {
             index.parent = parent.map(|parent| parent.id);
         }
+        self.edit(Edit::Table(Arc::new(table)));
+    }
+
+    /// Executes `ALTER TABLE .. REPLICA IDENTITY`.
+    pub(super) fn set_replica_identity(&mut self, table: RelId, identity: ReplicaIdentity) {
+        let mut table = Table::clone(&self.table(table));
+        table.replica_identity = identity;
         self.edit(Edit::Table(Arc::new(table)));
     }
 

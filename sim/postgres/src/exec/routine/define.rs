@@ -31,6 +31,10 @@ impl Exec<'_> {
         new: &Routine,
         replace: bool,
     ) -> Result<(), Stop> {
+        let new = &Routine {
+            schema: self.resolve_creation_schema(&new.schema),
+            ..new.clone()
+        };
         // The lookup is journaled, so it is not repeated after a wait below.
         let existing = self.run.once_value(|| {
             let mut routines = self.schema.routines.values();

@@ -130,10 +130,12 @@ impl<'r> Frame<'r> {
         }
         let mut frame = Frame::new(routine, slots);
         for (name, declared) in &routine.outputs {
-            frame.state.slots.push(Slot {
-                qualifier: Some(Arc::clone(&routine.name)),
-                ..Slot::value(name, declared.ty, Value::Null)
-            });
+            let mut slot = Slot::value(name, declared.ty, Value::Null);
+            slot.qualifier = Some(Arc::clone(&routine.name));
+            if let Type::Row(ty) = declared.ty {
+                (slot.shape, slot.value) = (SlotType::Row(columns_of(ty)), Datum::Record(None));
+            }
+            frame.state.slots.push(slot);
         }
         frame
     }
@@ -194,6 +196,15 @@ impl<'r> Frame<'r> {
     pub(super) fn value_of(&self, name: &str) -> Option<Datum> {
         let at = self.find(None, name)?;
         Some(self.state.slots[at].value.clone())
+    }
+
+    /// Returns the value of an output parameter.
+    pub(super) fn output(&self, name: &str) -> Value {
+        match self.value_of(name) {
+            Some(Datum::Value(value)) => value,
+            Some(Datum::Record(Some(record))) => record.text().unwrap_or(Value::Null),
+            Some(Datum::Record(None)) | None => Value::Null,
+        }
     }
 
     /// Returns the value of a row variable if `fragment` consists only of its name.
@@ -284,6 +295,14 @@ fn row_kind(
         fields: fields.collect(),
         whole,
     }
+}
+
+fn columns_of(row: RowType) -> Arc<[OutputColumn]> {
+    let column = |(name, ty): (&str, Type)| OutputColumn {
+        name: name.into(),
+        ty,
+    };
+    row.fields().map(column).collect()
 }
 
 /// Returns the columns of a table's row type.
@@ -377,12 +396,8 @@ impl Exec<'_> {
             }
             SlotType::Record if value.is_null() => Datum::Record(None),
             SlotType::Row(_) | SlotType::Record if let Type::Row(ty) = from => {
-                let columns = ty.fields().map(|(name, ty)| OutputColumn {
-                    name: name.into(),
-                    ty,
-                });
                 let record = Record {
-                    columns: columns.collect(),
+                    columns: columns_of(ty),
                     row: Some(ty.values(&value).into()),
                 };
                 return self.assign_row(frame, at, Some(record));

@@ -314,10 +314,8 @@ impl Exec<'_> {
         if routine.returns == Returns::Void {
             return Ok(Value::text(""));
         }
-        if let [(name, _)] = &routine.outputs[..]
-            && let Some(Datum::Value(value)) = frame.value_of(name)
-        {
-            return Ok(value);
+        if let [(name, _)] = &routine.outputs[..] {
+            return Ok(frame.output(name));
         }
         match &frame.state.returned {
             Some((Datum::Value(value), ty)) => {

@@ -563,10 +563,7 @@ impl Exec<'_> {
         let row: Row = match value {
             None => {
                 let outputs = &frame.routine.outputs;
-                let values = outputs.iter().map(|(name, _)| match frame.value_of(name) {
-                    Some(Datum::Value(value)) => value,
-                    _ => Value::Null,
-                });
+                let values = outputs.iter().map(|(name, _)| frame.output(name));
                 values.collect()
             }
             Some(text) => match frame.row_variable(text) {
@@ -597,10 +594,7 @@ impl Exec<'_> {
         };
         if !frame.routine.outputs.is_empty() {
             let outputs = frame.routine.outputs.iter();
-            let values = outputs.map(|(name, _)| match frame.value_of(name) {
-                Some(Datum::Value(value)) => value,
-                _ => Value::Null,
-            });
+            let values = outputs.map(|(name, _)| frame.output(name));
             return Ok(Some(values.collect()));
         }
         match &frame.state.returned {

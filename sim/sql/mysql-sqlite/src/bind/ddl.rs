@@ -164,6 +164,7 @@ impl Binder<'_> {
             index.filter = Some(self.deterministic_expr(&table, filter, context)?);
         }
         index.from_constraint = false;
+        super::row_format::check_limits(&table, std::slice::from_ref(&index), def.at)?;
         Ok(Ddl::CreateIndex {
             table,
             index: Box::new(index),
@@ -215,6 +216,7 @@ impl Binder<'_> {
             }
             bound.extend(these);
         }
+        super::row_format::check_limits(&changed, &changed.indexes, name.name.at)?;
         Ok(Ddl::AlterTable {
             table,
             actions: bound,

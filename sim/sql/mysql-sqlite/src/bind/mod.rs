@@ -22,6 +22,7 @@ mod plan_hints;
 mod program;
 mod query;
 mod result_type;
+mod row_format;
 pub mod rules;
 mod select;
 mod table;

@@ -479,7 +479,7 @@ struct SelectParts {
 }
 
 /// Checks that a query on a system table that only has rows for the simulated database filters on
-/// that database.
+/// that database, or on table names that no system database has.
 fn check_database_filters(source: &Source) -> Result<(), DbError> {
     for entry in &source.range {
         let RangeKind::Virtual(table) = &entry.kind else {
@@ -502,7 +502,19 @@ fn check_database_filters(source: &Source) -> Result<(), DbError> {
                 && matches!(condition.op, KeyOp::Eq | KeyOp::In)
                 && !condition.operands.iter().any(is_system_database)
         };
-        if !entry.conditions.iter().any(names) {
+        let names_user_tables = |condition: &KeyCondition| {
+            let column = condition.column.and_then(|at| table.columns.get(at));
+            column
+                .is_some_and(|(name, _)| matches!(&**name, "TABLE_NAME" | "REFERENCED_TABLE_NAME"))
+                && matches!(condition.op, KeyOp::Eq | KeyOp::In)
+                && condition.subquery.is_none()
+                && condition.operands.iter().all(is_user_table_name)
+        };
+        if !entry
+            .conditions
+            .iter()
+            .any(|c| names(c) || names_user_tables(c))
+        {
             let feature = format!(
                 "querying {} across all databases (without `{} = ..`)",
                 table.name, table.columns[column].0
@@ -511,6 +523,14 @@ fn check_database_filters(source: &Source) -> Result<(), DbError> {
         }
     }
     Ok(())
+}
+
+/// Returns whether an expression is a constant that is not the name of any system table.
+fn is_user_table_name(operand: &Expr) -> bool {
+    let mut system_tables = include_str!("system_tables.txt").lines();
+    matches!(operand, Expr::Const(value) if value.as_str().is_some_and(|name| {
+        !system_tables.any(|system| system.eq_ignore_ascii_case(name.trim_end()))
+    }))
 }
 
 /// Returns whether an expression uses the window function at `index`.

@@ -42,6 +42,7 @@ impl Binder<'_> {
             temporary: create.temporary,
             first_auto_increment: create.auto_increment,
             comment: create.comment.as_deref().map(Arc::from),
+            row_format: create.row_format.as_deref().map(Arc::from),
         };
         if self.is_sqlite()
             && let Some(schema) = &create.name.schema
@@ -112,6 +113,7 @@ impl Binder<'_> {
             rows = Some(Box::new(query));
         }
         self.constraints(&mut table, create)?;
+        super::row_format::check_limits(&table, &table.indexes, create.name.name.at)?;
         Ok(create_table_ddl(table, create, rows, text))
     }
 

@@ -485,6 +485,8 @@ pub struct CreateTable {
     pub charset: Option<Ident>,
     pub auto_increment: Option<u64>,
     pub comment: Option<String>,
+    /// `ROW_FORMAT` in uppercase, unless it is omitted or `DEFAULT`.
+    pub row_format: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

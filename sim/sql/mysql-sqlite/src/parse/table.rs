@@ -24,7 +24,7 @@ pub(crate) const COLUMN_OPTIONS: [&str; 11] = [
 ];
 
 /// The table options that affect neither visibility nor locks.
-const STORAGE_OPTIONS: [&str; 14] = [
+const STORAGE_OPTIONS: [&str; 13] = [
     "AVG_ROW_LENGTH",
     "CHECKSUM",
     "COMPRESSION",
@@ -34,7 +34,6 @@ const STORAGE_OPTIONS: [&str; 14] = [
     "MAX_ROWS",
     "MIN_ROWS",
     "PACK_KEYS",
-    "ROW_FORMAT",
     "STATS_AUTO_RECALC",
     "STATS_PERSISTENT",
     "STATS_SAMPLE_PAGES",
@@ -60,6 +59,7 @@ impl Parser<'_> {
             charset: None,
             auto_increment: None,
             comment: None,
+            row_format: None,
         };
         if !self.is_sqlite() && self.eat_word("LIKE") {
             table.like = Some(self.table_name()?);
@@ -137,6 +137,10 @@ impl Parser<'_> {
             } else if self.eat_word("COMMENT") {
                 self.eat("=");
                 table.comment = Some(self.text_literal()?);
+            } else if self.eat_word("ROW_FORMAT") {
+                self.eat("=");
+                let format = self.word_or_text()?.name.to_ascii_uppercase();
+                table.row_format = Some(format).filter(|format| format != "DEFAULT");
             } else if STORAGE_OPTIONS.iter().any(|option| self.eat_word(option)) {
                 self.eat("=");
                 if self.number().is_err() {

@@ -324,7 +324,7 @@ impl Binder<'_> {
             let typed = self.expr(tree)?;
             let typed = self.resolve_unknown(typed)?;
             let by = self.comparison(typed.ty);
-            partition.push((typed.expr, by));
+            partition.push((crate::plan::types::citext::fold(typed.expr, typed.ty), by));
         }
         let mut sort = Vec::new();
         let mut order = Vec::new();
@@ -457,11 +457,12 @@ impl Binder<'_> {
     /// Returns 42803 for a column that is neither grouped nor aggregated.
     pub(super) fn group(
         &mut self,
-        mut keys: Vec<Expr>,
+        keys: Vec<(Expr, Type)>,
         explicit: bool,
         mut having: Option<Expr>,
         outputs: &mut [Expr],
     ) -> Result<Grouping, DbError> {
+        let (mut keys, key_types): (Vec<Expr>, Vec<Type>) = keys.into_iter().unzip();
         let aggregates = std::mem::take(&mut self.level().aggregates);
         let mut windows = std::mem::take(&mut self.level().windows);
         for expr in outputs.iter_mut().chain(having.iter_mut()) {
@@ -502,6 +503,7 @@ impl Binder<'_> {
         self.level().windows = windows;
         Ok(Grouping {
             keys,
+            key_types,
             aggregates,
             having,
             explicit,

@@ -274,6 +274,7 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<Typed, DbError> {
         let is_plain = schema.is_none();
+        super::citext::check_call(name, &args, at)?;
         if is_plain && let Some(typed) = self.catalog_call(name, &args, at)? {
             return Ok(typed);
         }

@@ -39,6 +39,7 @@ impl Binder<'_> {
     pub(super) fn comparison(&self, ty: Type) -> Comparison {
         match ty {
             Type::Char => Comparison::Char,
+            Type::Citext => Comparison::Citext,
             Type::Jsonb => Comparison::Jsonb,
             Type::Array(element) => self.comparison(*element),
             Type::Row(row) => {
@@ -153,7 +154,7 @@ impl Binder<'_> {
     fn host_cast(&self, typed: &Typed, target: Type) -> Result<Option<Expr>, DbError> {
         use Type::{Char, Name, Oid, RegClass, Text, Unknown, Varchar};
         let function = match (typed.ty, target) {
-            (Text | Varchar | Char | Name | Unknown, RegClass) => {
+            (Text | Varchar | Char | Name | Type::Citext | Unknown, RegClass) => {
                 if let Expr::Const(Value::Text(name)) = &typed.expr
                     && let Ok(oid) = name.parse::<u32>()
                 {

@@ -151,7 +151,7 @@ impl Binder<'_> {
                 }
                 None => self.column(name).map_err(|e| e.at(list))?,
             };
-            target_keys.push(expr.expr);
+            target_keys.push(crate::plan::types::citext::fold(expr.expr, expr.ty));
         }
         let predicate = match predicate {
             Some(tree) => {

@@ -16,8 +16,8 @@ use crate::plan::catalog::{
 };
 use crate::plan::ddl::NewForeignKey;
 use crate::plan::expr::Expr;
-use crate::plan::types::Type;
 use crate::plan::types::coerce::{Context, can_coerce};
+use crate::plan::types::{Type, citext};
 use crate::plan::walk;
 
 impl Binder<'_> {
@@ -271,6 +271,8 @@ impl Binder<'_> {
             let (a, b) = (&new.table.columns[*child], &target.columns[*parent]);
             self.depend_on_column(&new.table, a);
             self.depend_on_column(target, b);
+            let is_caseless = [a, b].iter().any(|c| citext::is_caseless(c.declared.ty));
+            reject_if(is_caseless, "a foreign key on a citext column", at)?;
             let comparable = a.declared.ty == b.declared.ty
                 || can_coerce(a.declared.ty, b.declared.ty, Context::Implicit)
                 || can_coerce(b.declared.ty, a.declared.ty, Context::Implicit);
@@ -493,11 +495,7 @@ impl KeySpec {
 
 fn index_key(column: usize, ty: Type) -> IndexKey {
     IndexKey {
-        expr: Expr::Column {
-            level: 0,
-            entry: 0,
-            column: column as u32,
-        },
+        expr: IndexKey::column_expr(column, ty),
         deparsed: Default::default(),
         column: Some(column),
         ty,

@@ -10,7 +10,7 @@ use crate::plan::catalog::Relation;
 use crate::plan::types::{DeclaredType, Modifier, RegKind, Type, range};
 
 /// The modeled array types. An array's element type must have a `'static` lifetime.
-const ARRAY_TYPES: [(&Type, Type); 22] = [
+const ARRAY_TYPES: [(&Type, Type); 23] = [
     (&Type::Bool, Type::Array(&Type::Bool)),
     (&Type::Int2, Type::Array(&Type::Int2)),
     (&Type::Int4, Type::Array(&Type::Int4)),
@@ -22,6 +22,7 @@ const ARRAY_TYPES: [(&Type, Type); 22] = [
     (&Type::Varchar, Type::Array(&Type::Varchar)),
     (&Type::Char, Type::Array(&Type::Char)),
     (&Type::Name, Type::Array(&Type::Name)),
+    (&Type::Citext, Type::Array(&Type::Citext)),
     (&Type::Bytea, Type::Array(&Type::Bytea)),
     (&Type::Date, Type::Array(&Type::Date)),
     (&Type::Time, Type::Array(&Type::Time)),
@@ -201,6 +202,7 @@ impl Binder<'_> {
             "regrole" => Type::Reg(RegKind::Role),
             "int2vector" => Type::Vector(&Type::Int2),
             "oidvector" => Type::Vector(&Type::Oid),
+            "citext" if self.catalog.has_extension_in(schema, name) => Type::Citext,
             "serial" | "bigserial" | "smallserial" | "serial4" | "serial8" | "serial2" => {
                 return error("42704", format!("type \"{name}\" does not exist"), at);
             }

@@ -271,7 +271,9 @@ impl Binder<'_> {
             }
         }
         if matches!(change, Change::Update(_) | Change::Delete)
-            && !table.indexes.iter().any(|index| index.primary)
+            && family
+                .iter()
+                .any(|t| t.partitioned.is_none() && !t.has_replica_identity())
         {
             let objects = self.catalog.unmodeled().iter();
             for publication in objects.filter(|object| object.kind == ObjectKind::Publication) {

@@ -578,7 +578,7 @@ impl Binder<'_> {
 }
 
 fn coerces_to_text(ty: Type) -> bool {
-    matches!(ty, Type::Text | Type::Varchar | Type::Char)
+    matches!(ty, Type::Text | Type::Varchar | Type::Char | Type::Citext)
 }
 
 /// Removes enclosing parentheses.

@@ -36,16 +36,19 @@ fn read_alias(alias: Option<&ast::TableAlias>) -> Result<Option<&ast::TableAlias
 /// The relations in the server's system catalogs, as one schema and name per line.
 const SYSTEM_CATALOGS: &str = include_str!("system_catalogs.txt");
 
+/// Returns whether the server has a system catalog or system view with this name in `schema`.
+pub fn is_system_relation(schema: &str, name: &str) -> bool {
+    let mut lines = SYSTEM_CATALOGS.lines();
+    lines.any(|line| line.split_once(' ') == Some((schema, name)))
+}
+
 /// Returns the error for a relation that was not found. A system catalog is reported as unsupported
 /// rather than missing.
 pub fn undefined_relation(schema: Option<&str>, name: &str) -> DbError {
     let full = display_name(schema, name);
     // Unqualified names are also looked up in `pg_catalog`.
     let schema = schema.unwrap_or("pg_catalog");
-    let is_system = SYSTEM_CATALOGS
-        .lines()
-        .any(|line| line.split_once(' ') == Some((schema, name)));
-    match is_system {
+    match is_system_relation(schema, name) {
         true => DbError::unsupported(format!("the system catalog {full}"), None),
         false => DbError::postgres("42P01", format!("relation \"{full}\" does not exist")),
     }
@@ -597,7 +600,9 @@ impl Binder<'_> {
         schema: Option<String>,
         at: usize,
     ) -> Result<Option<String>, DbError> {
-        if let Some(schema) = &schema {
+        if let Some(schema) = &schema
+            && !(schema == crate::plan::catalog::TEMPORARY && self.catalog.has_temporary_schema())
+        {
             self.require_schema(schema).map_err(|e| e.at(at))?;
         }
         Ok(schema.filter(|schema| schema != "pg_catalog"))

@@ -214,6 +214,9 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<bool, DbError> {
         let is_text = matches!(key.ty, Type::Text | Type::Varchar);
+        if key.ty == Type::Array(&Type::Citext) {
+            return unsupported("an index on citext[]", at);
+        }
         let own = format!("{}_ops", key.ty.internal_name());
         key.class.take_if(|class| {
             **class == *own
@@ -287,7 +290,7 @@ impl Binder<'_> {
         };
         let key = IndexKey {
             deparsed: self.deparse_over(table, &column.column.expr, typed.ty, &typed.expr),
-            expr: typed.expr,
+            expr: crate::plan::types::citext::fold(typed.expr, typed.ty),
             column: plain,
             ty: typed.ty,
             descending: sort.descending,

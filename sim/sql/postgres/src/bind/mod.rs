@@ -27,6 +27,7 @@ mod alter;
 mod array;
 pub(crate) mod builtins;
 mod call;
+mod citext;
 mod coerce;
 mod column;
 mod conflict;
@@ -73,7 +74,7 @@ mod view;
 mod write;
 
 pub(crate) use datatype::array_of;
-pub use from::undefined_relation;
+pub use from::{is_system_relation, undefined_relation};
 pub use inherit::{column_map, descendants};
 use names::Level;
 pub use parameters::{

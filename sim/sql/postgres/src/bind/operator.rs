@@ -7,8 +7,8 @@ use super::{Binder, Typed, error, unsupported};
 use crate::plan::expr::function::{Arithmetic, BitOp};
 use crate::plan::expr::{Compare, Expr, Function, HostFunction};
 use crate::plan::routine::RoutineId;
-use crate::plan::types::Type;
 use crate::plan::types::coerce::{Category, Context, can_coerce, category, is_preferred};
+use crate::plan::types::{Type, citext};
 
 /// How a resolved operator or function is implemented.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -520,6 +520,19 @@ impl Binder<'_> {
     pub(super) fn operator(
         &mut self,
         symbol: &str,
+        left: Typed,
+        right: Typed,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        let mut typed = self.unfolded_operator(symbol, left, right, at)?;
+        super::citext::fold_operands(&mut typed.expr);
+        Ok(typed)
+    }
+
+    /// Like [`Self::operator`], but leaves the operands of a `citext` comparison unchanged.
+    fn unfolded_operator(
+        &mut self,
+        symbol: &str,
         mut left: Typed,
         mut right: Typed,
         at: usize,
@@ -530,7 +543,10 @@ impl Binder<'_> {
         if let Some(special) = self.polymorphic_operator(symbol, &left, &right, at)? {
             return Ok(special);
         }
-        let candidates = binary_operators(symbol);
+        let mut candidates = binary_operators(symbol);
+        if left.ty == Type::Citext || right.ty == Type::Citext {
+            candidates.extend(self.citext_operators(symbol, at)?);
+        }
         match resolve_overload(&candidates, &[left.ty, right.ty]) {
             Ok(chosen) => self.build_call(&chosen, vec![left, right], at),
             Err(ambiguous) => {
@@ -595,6 +611,9 @@ impl Binder<'_> {
         if let (Some(build), Some(ty)) = (array_function, array)
             && fits(ty)
         {
+            if citext::is_caseless(ty) {
+                return unsupported(format!("the operator {symbol} on citext[]"), at);
+            }
             let chosen = both(ty, Type::Bool, build);
             return self
                 .build_call(&chosen, vec![left.clone(), right.clone()], at)
@@ -764,7 +783,7 @@ impl Binder<'_> {
         right: Typed,
         at: usize,
     ) -> Result<(crate::plan::expr::Comparison, Expr, Expr), DbError> {
-        let typed = self.operator(op.symbol(), left, right, at)?;
+        let typed = self.unfolded_operator(op.symbol(), left, right, at)?;
         match typed.expr {
             Expr::Compare { by, sides, .. } => {
                 let (left, right) = *sides;

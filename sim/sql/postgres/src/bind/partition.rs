@@ -123,7 +123,8 @@ impl Binder<'_> {
                 _ => None,
             };
             let is_opaque = column.is_some_and(|c| table.columns[c].unmodeled.is_some());
-            reject_if(is_opaque, "a partition key of this type", at)?;
+            let is_caseless = crate::plan::types::citext::is_caseless(typed.ty);
+            reject_if(is_opaque || is_caseless, "a partition key of this type", at)?;
             if column.is_some_and(|c| table.columns[c].generated.is_some()) {
                 return error("42P17", "cannot use generated column in partition key", at);
             }

@@ -185,12 +185,13 @@ impl Binder<'_> {
             let probe = items.first().cloned().unwrap_or(left.clone());
             let (by, left, _) = self.compare(Compare::Eq, left, probe, array_at)?;
             let items = items.into_iter().map(|t| t.expr).collect();
-            let expr = Expr::AnyOfArray {
+            let mut expr = Expr::AnyOfArray {
                 op: Compare::Eq,
                 all: false,
                 by,
                 sides: Box::new((left, Expr::Array(items))),
             };
+            super::citext::fold_operands(&mut expr);
             return Ok(Typed::new(expr, Type::Bool, at));
         }
         let mut parts = Vec::with_capacity(list.len());
@@ -275,7 +276,10 @@ impl Binder<'_> {
         }
         let error_at = self.operator_offset(&spellings(compare.symbol()), left, right);
         let left = self.expr(left)?;
-        let mut right = super::system::as_array(self.expr(right)?).0;
+        let mut right = match self.type_oids(right, at)? {
+            Some(oids) => oids,
+            None => super::system::as_array(self.expr(right)?).0,
+        };
         self.resolve_param_type(&mut right);
         if right.is_untyped() {
             // An untyped array becomes an array of the left operand's type.
@@ -324,12 +328,13 @@ impl Binder<'_> {
         } else if !matches!(probe, Expr::Const(_)) {
             return unsupported("this comparison with array elements", error_at);
         }
-        let expr = Expr::AnyOfArray {
+        let mut expr = Expr::AnyOfArray {
             op: compare,
             all,
             by,
             sides: Box::new((left, array)),
         };
+        super::citext::fold_operands(&mut expr);
         Ok(Typed::new(expr, Type::Bool, at))
     }
 

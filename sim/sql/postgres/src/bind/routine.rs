@@ -16,7 +16,7 @@ use super::{
     unsupported,
 };
 use crate::parse::{self, Statement, StatementKind, plpgsql};
-use crate::plan::catalog::{Relation, RelationId};
+use crate::plan::catalog::{Relation, RelationId, TEMPORARY};
 use crate::plan::ddl::Ddl;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::{OutputColumn, RangeKind};
@@ -36,7 +36,10 @@ impl Binder<'_> {
     ) -> Result<BoundStatement, DbError> {
         let at = name_offset(&create.name, self.begin);
         reject_unsupported_options(create, at)?;
-        let (schema, name) = self.new_name(&create.name, at)?;
+        let (schema, name) = match self.split_name(&create.name, at)? {
+            (Some(schema), name) if schema == TEMPORARY => (TEMPORARY.into(), name),
+            _ => self.new_name(&create.name, at)?,
+        };
         let mut routine = Routine {
             id: RoutineId(0),
             schema,

@@ -11,7 +11,9 @@ use super::table::NewTable;
 use super::{Binder, BoundStatement, ident, reject_if, unsupported};
 use crate::parse::control::{RelationName, TableLockMode};
 use crate::parse::schema::{Annotation, SchemaStatement};
-use crate::plan::catalog::{Domain, Index, Materialized, Relation, Sequence, Table, View};
+use crate::plan::catalog::{
+    Domain, Index, Materialized, Relation, ReplicaIdentity, Sequence, Table, View,
+};
 use crate::plan::ddl::Ddl;
 use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::unmodeled::{ObjectKind, Unmodeled};
@@ -100,9 +102,14 @@ impl Binder<'_> {
         create: &ast::CreateExtension,
     ) -> Result<BoundStatement, DbError> {
         let name = ident(&create.name);
-        if let Some(schema) = &create.schema {
-            self.require_schema(&ident(schema))?;
-        }
+        let schema = match &create.schema {
+            Some(schema) => ident(schema).into(),
+            None => self
+                .catalog
+                .creation_schema()
+                .unwrap_or(qualified::PUBLIC.into()),
+        };
+        self.require_schema(&schema)?;
         let is_modeled = MODELED_EXTENSIONS.contains(&name.as_str());
         let is_known = KNOWN_EXTENSIONS.split(' ').any(|known| known == name);
         let description = format!("the extension {name}");
@@ -110,6 +117,7 @@ impl Binder<'_> {
         reject_if(!is_accepted, &description, self.begin)?;
         let mut steps = vec![Ddl::CreateExtension {
             name: name.as_str().into(),
+            schema,
             if_not_exists: create.if_not_exists,
         }];
         if !is_modeled && !self.catalog.extension(&name) {
@@ -368,6 +376,33 @@ impl Binder<'_> {
         Ok(Ddl::ReplaceSequence(sequence))
     }
 
+    fn replica_identity(
+        &self,
+        name: &RelationName,
+        identity: &ReplicaIdentity<Arc<str>>,
+    ) -> Result<ReplicaIdentity, DbError> {
+        let Some(table) = self.find_relation(name).filter(|t| t.view.is_none()) else {
+            return unsupported("REPLICA IDENTITY of this kind of relation", name.position);
+        };
+        let wanted = match identity {
+            ReplicaIdentity::Default => return Ok(ReplicaIdentity::Default),
+            ReplicaIdentity::Full => return Ok(ReplicaIdentity::Full),
+            ReplicaIdentity::Nothing => return Ok(ReplicaIdentity::Nothing),
+            ReplicaIdentity::Index(wanted) => wanted,
+        };
+        let is_required = |at: usize| table.columns[at].not_null;
+        let is_suitable = |index: &Index| {
+            index.unique
+                && !index.deferrable
+                && index.predicate.is_none()
+                && index.keys.iter().all(|k| k.column.is_some_and(is_required))
+        };
+        match table.indexes.iter().find(|index| index.name == *wanted) {
+            Some(index) if is_suitable(index) => Ok(ReplicaIdentity::Index(index.id)),
+            _ => unsupported("this index as a replica identity", name.position),
+        }
+    }
+
     fn annotate(&self, annotation: &Annotation) -> Result<Ddl, DbError> {
         let mut steps = Vec::new();
         if let Some(name) = &annotation.relation {
@@ -382,6 +417,13 @@ impl Binder<'_> {
             };
             let mode = annotation.mode;
             steps.push(Ddl::Lock { relation, mode });
+            if let Some(identity) = &annotation.replica_identity {
+                let identity = self.replica_identity(name, identity)?;
+                steps.push(Ddl::SetReplicaIdentity(relation, identity));
+            }
+        }
+        if let Some((target, text)) = &annotation.comment {
+            steps.push(Ddl::CommentOn(target.clone(), text.clone()));
         }
         if let Some(role) = &annotation.owner {
             let mut relations = annotation.relation.iter();

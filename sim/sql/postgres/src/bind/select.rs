@@ -413,7 +413,7 @@ impl Binder<'_> {
         &mut self,
         group_by: &ast::GroupByExpr,
         targets: &Targets,
-    ) -> Result<Option<Vec<Expr>>, DbError> {
+    ) -> Result<Option<Vec<(Expr, Type)>>, DbError> {
         let ast::GroupByExpr::Expressions(list, modifiers) = group_by else {
             return unsupported("GROUP BY ALL", self.begin);
         };
@@ -431,18 +431,18 @@ impl Binder<'_> {
                 return unsupported("grouping sets", start_offset(tree, self.begin));
             }
             let key = match self.column_position(tree, targets.names.len(), "GROUP BY")? {
-                Some(i) => targets.list[i].expr.clone(),
+                Some(i) => targets.list[i].clone(),
                 None => self.group_key(tree, targets)?,
             };
-            if contains_aggregate(&key) {
+            if contains_aggregate(&key.expr) {
                 return error(
                     "42803",
                     "aggregate functions are not allowed in GROUP BY",
                     start_offset(tree, self.begin),
                 );
             }
-            if !keys.contains(&key) {
-                keys.push(key);
+            if keys.iter().all(|(other, _)| *other != key.expr) {
+                keys.push((key.expr, key.ty));
             }
         }
         Ok(Some(keys))
@@ -450,14 +450,14 @@ impl Binder<'_> {
 
     /// Binds a `GROUP BY` expression. A bare name resolves to an input column before an output
     /// name.
-    fn group_key(&mut self, tree: &ast::Expr, targets: &Targets) -> Result<Expr, DbError> {
+    fn group_key(&mut self, tree: &ast::Expr, targets: &Targets) -> Result<Typed, DbError> {
         let bound = self.in_context(ExprContext::Clause("GROUP BY"), |this| this.expr(tree));
         match (bound, tree) {
-            (Ok(typed), _) => Ok(self.resolve_unknown(typed)?.expr),
+            (Ok(typed), _) => self.resolve_unknown(typed),
             (Err(error), ast::Expr::Identifier(name)) => {
                 let name = ident(name);
                 match targets.names.iter().position(|n| **n == *name) {
-                    Some(i) => Ok(targets.list[i].expr.clone()),
+                    Some(i) => Ok(targets.list[i].clone()),
                     None => Err(error),
                 }
             }

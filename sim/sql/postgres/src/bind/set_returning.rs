@@ -89,11 +89,13 @@ fn move_unnests_into_from(select: &ast::Select) -> Option<ast::Select> {
     let mut conditional = false;
     for item in &mut moved.projection {
         let named = match item {
-            SelectItem::UnnamedExpr(expr) => is_named_after_unnest(expr),
-            _ => false,
+            SelectItem::UnnamedExpr(expr) => name_of_set(expr),
+            _ => None,
         };
         let _ = ast::visit_expressions_mut(item, |expr: &mut Expr| {
-            if let Some(array) = unnest_argument(expr) {
+            // The subscripts of an array can accompany its elements.
+            let subscripts = || subscripts_array(expr).filter(|_| !arrays.is_empty());
+            if let Some(array) = unnest_argument(expr).or_else(subscripts) {
                 let name = ast::Ident::new(format!("unnest {}", arrays.len()));
                 let name = ast::Ident::with_quote('"', name.value);
                 columns.push(ast::TableAliasColumnDef {
@@ -117,11 +119,11 @@ fn move_unnests_into_from(select: &ast::Select) -> Option<ast::Select> {
             ControlFlow::<()>::Continue(())
         });
         if let SelectItem::UnnamedExpr(expr) = item
-            && named
+            && let Some(name) = named
         {
             *item = SelectItem::ExprWithAlias {
                 expr: expr.clone(),
-                alias: ast::Ident::new("unnest"),
+                alias: ast::Ident::new(name),
             };
         }
     }
@@ -166,11 +168,30 @@ fn unnest_argument(expr: &Expr) -> Option<Expr> {
     }
 }
 
-/// Returns whether the default column name of an expression is `unnest`.
-fn is_named_after_unnest(expr: &Expr) -> bool {
+/// The name of an internal function that returns the result of `generate_subscripts` as an array.
+pub(super) const SUBSCRIPTS_ARRAY: &str = "generate_subscripts array";
+
+/// Rewrites a call of `generate_subscripts` to a call of [`SUBSCRIPTS_ARRAY`].
+fn subscripts_array(expr: &Expr) -> Option<Expr> {
+    let Expr::Function(function) = expr else {
+        return None;
+    };
+    let name = function.name.to_string();
+    name.eq_ignore_ascii_case("generate_subscripts").then(|| {
+        let name = vec![ast::Ident::with_quote('"', SUBSCRIPTS_ARRAY)].into();
+        Expr::Function(ast::Function {
+            name,
+            ..function.clone()
+        })
+    })
+}
+
+/// Returns the default column name of an expression, if it is that of a call that is rewritten.
+fn name_of_set(expr: &Expr) -> Option<&'static str> {
     match expr {
-        Expr::Cast { expr, .. } | Expr::Nested(expr) => is_named_after_unnest(expr),
-        other => unnest_argument(other).is_some(),
+        Expr::Cast { expr, .. } | Expr::Nested(expr) => name_of_set(expr),
+        _ if unnest_argument(expr).is_some() => Some("unnest"),
+        _ => subscripts_array(expr).map(|_| "generate_subscripts"),
     }
 }
 

@@ -257,6 +257,33 @@ impl Binder<'_> {
         Ok(Some(call(function, vec![typed.expr.clone()])))
     }
 
+    /// Binds a `regtype[]` literal as an array of OIDs. Returns `None` for any other expression.
+    pub(super) fn type_oids(
+        &mut self,
+        tree: &ast::Expr,
+        at: usize,
+    ) -> Result<Option<Typed>, DbError> {
+        let ast::Expr::Cast {
+            expr, data_type, ..
+        } = super::expr::strip_parens(tree)
+        else {
+            return Ok(None);
+        };
+        let is_literal = matches!(**expr, ast::Expr::Value(_));
+        if !is_literal || !data_type.to_string().eq_ignore_ascii_case("regtype[]") {
+            return Ok(None);
+        }
+        let literal = self.expr(expr)?;
+        let Expr::Const(Value::Array(names)) = self.require_type(literal, TEXT_ARRAY, "ANY")?.expr
+        else {
+            return Ok(None);
+        };
+        let function = CatalogFunction::ToOid(RegKind::Type);
+        let oid = |name: &Value| call(function, vec![Expr::Const(name.clone())]);
+        let oids = Expr::Array(names.iter().map(oid).collect());
+        Ok(Some(Typed::new(oids, Type::Array(&Type::Oid), at)))
+    }
+
     /// Binds an argument of type `regclass` and converts it to its OID.
     fn relation_argument(&mut self, arg: &Typed, function: &str) -> Result<Expr, DbError> {
         let relation = self.require_type(arg.clone(), Type::RegClass, function)?;
@@ -275,6 +302,10 @@ impl Binder<'_> {
             let args = vec![self.relation_argument(relation, name)?];
             let expr = call(CatalogFunction::IsPublishable, args);
             return Ok(Some(Typed::new(expr, Type::Bool, at)));
+        }
+        if let (super::set_returning::SUBSCRIPTS_ARRAY, [array, dimension]) = (name, args) {
+            let subscripts = self.subscripts_of(array, dimension)?;
+            return Ok(subscripts.map(|expr| Typed::new(expr, Type::Array(&Type::Int4), at)));
         }
         let is_vector = |a: &Typed| matches!(a.ty, Type::Vector(_)) || is_converted_vector(&a.expr);
         let Some(first) = args.first().filter(|first| is_vector(first)) else {
@@ -297,6 +328,18 @@ impl Binder<'_> {
         }))
     }
 
+    /// Binds the array of the subscripts of `array`. Returns `None` if that is not an array.
+    fn subscripts_of(&mut self, array: &Typed, dimension: &Typed) -> Result<Option<Expr>, DbError> {
+        let (array, is_zero_based) = as_array(array.clone());
+        if !matches!(array.ty, Type::Array(_)) {
+            return Ok(None);
+        }
+        let dimension = self.require_type(dimension.clone(), Type::Int4, "generate_subscripts")?;
+        let first = u8::from(!is_zero_based);
+        let args = vec![array.expr, dimension.expr];
+        Ok(Some(call(CatalogFunction::Subscripts { first }, args)))
+    }
+
     /// Binds a set-returning catalog function in `FROM`. Returns `None` for any other function.
     pub(super) fn catalog_rows(
         &mut self,
@@ -308,15 +351,10 @@ impl Binder<'_> {
     ) -> Result<Option<FromItem>, DbError> {
         let item = match (name, args) {
             ("generate_subscripts", [array, dimension]) => {
-                let (array, is_zero_based) = as_array(array.clone());
-                if !matches!(array.ty, Type::Array(_)) {
+                let Some(subscripts) = self.subscripts_of(array, dimension)? else {
                     return Ok(None);
-                }
-                let dimension = self.require_type(dimension.clone(), Type::Int4, name)?;
-                let first = u8::from(!is_zero_based);
-                let args = vec![array.expr, dimension.expr];
-                let args = vec![call(CatalogFunction::Subscripts { first }, args)];
-                let function = SetFunction::Unnest;
+                };
+                let (function, args) = (SetFunction::Unnest, vec![subscripts]);
                 self.set_item(name, function, args, Type::Int4, ordinality, alias, at)
             }
             ("pg_partition_ancestors", [relation]) => {

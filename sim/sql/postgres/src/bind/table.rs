@@ -343,8 +343,9 @@ impl Binder<'_> {
         ty: Type,
         options: &[ast::SequenceOptions],
     ) -> Result<(), DbError> {
-        let base = format!("{}_{}_seq", new.table.name, new.table.columns[column].name);
-        let name = match crate::parse::schema::sequence_name(self.statement_text()) {
+        let column_name = &new.table.columns[column].name;
+        let base = format!("{}_{column_name}_seq", new.table.name);
+        let name = match crate::parse::schema::sequence_name(self.statement_text(), column_name) {
             Some(name) => name.to_string(),
             None => self.choose_name(new, &base),
         };

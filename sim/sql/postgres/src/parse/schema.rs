@@ -10,6 +10,9 @@ use super::control::{RelationName, TableLockMode, relation};
 use super::outline::object_type;
 use super::tokens::{self, Tokens, is_keyword};
 use super::{StatementKind, parse_data};
+use crate::plan::catalog::ReplicaIdentity;
+use crate::plan::ddl::CommentTarget;
+use crate::plan::qualified::{full_name, quote_identifier};
 use crate::plan::unmodeled::ObjectKind;
 
 /// A DDL statement that has no syntax tree in `sqlparser`.
@@ -58,8 +61,9 @@ pub enum SchemaStatement {
         /// The table and the column, or `None` for `OWNED BY NONE`.
         owner: Option<(RelationName, Arc<str>)>,
     },
-    /// A statement that changes only properties that affect no result or lock: comments, the
-    /// storage and statistics of columns, and ownership among superusers.
+    /// A statement that changes only properties that do not affect how rows are read and locked:
+    /// comments, the replica identity, the storage and statistics of columns, and ownership among
+    /// superusers.
     Annotate(Annotation),
     /// A statement that failed to parse with this `unsupported` error, but has an
     /// [outline](super::outline).
@@ -79,6 +83,10 @@ pub struct Annotation {
     pub mode: TableLockMode,
     /// The role after `OWNER TO`.
     pub owner: Option<Arc<str>>,
+    /// The object and the text of `COMMENT ON`, if the catalogs list comments on such objects.
+    pub comment: Option<(CommentTarget, Option<Arc<str>>)>,
+    /// The clause after `REPLICA IDENTITY`.
+    pub replica_identity: Option<ReplicaIdentity<Arc<str>>>,
     /// The command tag.
     pub tag: &'static str,
 }
@@ -173,24 +181,81 @@ fn comment(tokens: &mut Tokens<'_>) -> Result<Option<SchemaStatement>, DbError> 
     if matches!(tokens.peek_word().as_deref(), Some("TABLE" | "COLUMN")) {
         return Ok(None);
     }
-    let is_relation = tokens.eat_word("SEQUENCE")
-        || matches!(object_type(tokens), Some((_, ObjectKind::Relation, _)));
-    let relation = is_relation.then(|| relation(tokens)).transpose()?;
+    let mut locked = None;
+    let target = if tokens.eat_word("SCHEMA") {
+        Some(CommentTarget::Schema(quote_identifier(&tokens.name()?)))
+    } else if tokens.eat_word("CONSTRAINT") {
+        let name = tokens.name()?;
+        tokens.expect_word("ON")?;
+        match tokens.eat_word("DOMAIN") {
+            true => None,
+            false => Some(CommentTarget::Constraint(written(&relation(tokens)?), name)),
+        }
+    } else {
+        let kind = match tokens.eat_word("SEQUENCE") {
+            true => Some(ObjectKind::Relation),
+            false => object_type(tokens).map(|(_, kind, _)| *kind),
+        };
+        match kind {
+            Some(ObjectKind::Relation) => {
+                let name = locked.insert(relation(tokens)?);
+                Some(CommentTarget::Relation(written(name)))
+            }
+            Some(ObjectKind::Index) => Some(CommentTarget::Relation(written(&relation(tokens)?))),
+            Some(ObjectKind::Type) => Some(CommentTarget::Type(written(&relation(tokens)?))),
+            Some(ObjectKind::Function) => {
+                Some(CommentTarget::Function(written(&relation(tokens)?)))
+            }
+            _ => None,
+        }
+    };
     while !tokens.eat_word("IS") {
         if tokens.is_end() {
             return Err(tokens.syntax_error());
         }
         tokens.advance();
     }
+    let text = match tokens.peek() {
+        Some(Token::DollarQuotedString(text)) => Some(text.value.as_str()),
+        Some(Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text)) => {
+            Some(text.as_str())
+        }
+        _ => None,
+    };
+    let text = text.filter(|text| !text.is_empty()).map(Arc::from);
     tokens.advance();
     Ok(Some(SchemaStatement::Annotate(Annotation {
-        relation,
+        relation: locked,
+        comment: target.map(|target| (target, text)),
+        replica_identity: None,
         if_exists: false,
         routine: None,
         mode: TableLockMode::ShareUpdateExclusive,
         owner: None,
         tag: "COMMENT",
     })))
+}
+
+/// Formats a name in the input syntax of the object identifier types.
+fn written(name: &RelationName) -> String {
+    match &name.schema {
+        Some(schema) => full_name(schema, &name.name),
+        None => quote_identifier(&name.name),
+    }
+}
+
+/// Parses the clause after `REPLICA IDENTITY`.
+fn replica_identity(tokens: &mut Tokens<'_>) -> Result<ReplicaIdentity<Arc<str>>, DbError> {
+    Ok(if tokens.eat_words(&["USING", "INDEX"]) {
+        ReplicaIdentity::Index(tokens.name()?.into())
+    } else if tokens.eat_word("FULL") {
+        ReplicaIdentity::Full
+    } else if tokens.eat_word("NOTHING") {
+        ReplicaIdentity::Nothing
+    } else {
+        tokens.expect_word("DEFAULT")?;
+        ReplicaIdentity::Default
+    })
 }
 
 fn alter(tokens: &mut Tokens<'_>) -> Result<Option<SchemaStatement>, DbError> {
@@ -211,6 +276,8 @@ fn alter(tokens: &mut Tokens<'_>) -> Result<Option<SchemaStatement>, DbError> {
         if_exists,
         mode: TableLockMode::AccessExclusive,
         owner: None,
+        comment: None,
+        replica_identity: None,
         tag,
     };
     if kind == ObjectKind::Index {
@@ -230,6 +297,10 @@ fn alter(tokens: &mut Tokens<'_>) -> Result<Option<SchemaStatement>, DbError> {
             }));
         }
         annotation.relation = Some(name);
+        if tokens.eat_words(&["REPLICA", "IDENTITY"]) {
+            annotation.replica_identity = Some(replica_identity(tokens)?);
+            return Ok(Some(SchemaStatement::Annotate(annotation)));
+        }
         if let Some(mode) = tuning(tokens) {
             annotation.mode = mode;
             return Ok(Some(SchemaStatement::Annotate(annotation)));
@@ -284,14 +355,11 @@ fn owning_column(tokens: &mut Tokens<'_>) -> Result<Option<(RelationName, Arc<st
     Ok(Some((table, column)))
 }
 
-/// Consumes an action of `ALTER TABLE` that affects only storage, statistics or replication, and
-/// returns its lock mode.
+/// Consumes an action of `ALTER TABLE` that affects only storage or statistics, and returns its
+/// lock mode.
 fn tuning(tokens: &mut Tokens<'_>) -> Option<TableLockMode> {
     let mode = if tokens.eat_words(&["CLUSTER", "ON"]) {
         TableLockMode::ShareUpdateExclusive
-    } else if tokens.eat_words(&["REPLICA", "IDENTITY"]) {
-        tokens.eat_words(&["USING", "INDEX"]);
-        TableLockMode::AccessExclusive
     } else {
         let is = |ahead: usize, word: &str| tokens.word_at(ahead).as_deref() == Some(word);
         let set = if is(1, "COLUMN") { 3 } else { 2 };
@@ -338,23 +406,41 @@ pub(super) fn rewrite_clauses(tokens: &mut Vec<TokenWithSpan>) {
         Some(t) if t.token == Token::Period => 3,
         _ => 1,
     };
-    if find(tokens, &["ADD", "GENERATED"]).is_some()
+    while find(tokens, &["AS", "IDENTITY"]).is_some()
         && let Some(at) = find(tokens, &["SEQUENCE", "NAME"])
     {
         let end = (at + 2 + name_length(tokens, at + 2)).min(tokens.len());
         tokens.drain(at..end);
-        if let Some(at) = find(tokens, &["UNLOGGED"]).or(find(tokens, &["LOGGED"])) {
-            tokens.remove(at);
+        let mut rest = tokens[at..].split(|t| t.token == Token::RParen);
+        let options = rest.next().unwrap_or_default();
+        if let Some(ahead) = find(options, &["UNLOGGED"]).or(find(options, &["LOGGED"])) {
+            tokens.remove(at + ahead);
         }
     }
 }
 
-/// Returns the name after `SEQUENCE NAME` in a statement.
-pub fn sequence_name(text: &str) -> Option<Arc<str>> {
+/// Returns the name after `SEQUENCE NAME` in the part of a statement that defines `column`.
+pub fn sequence_name(text: &str, column: &str) -> Option<Arc<str>> {
     let all = tokens::tokenize(text).ok()?;
     let mut tokens = Tokens::new(text, &all, None);
-    while !tokens.eat_words(&["SEQUENCE", "NAME"]) {
-        tokens.peek()?;
+    let (mut depth, mut name_follows, mut is_own) = (0, false, false);
+    while !(is_own && tokens.eat_words(&["SEQUENCE", "NAME"])) {
+        let token = tokens.peek()?;
+        match token {
+            Token::LParen => depth += 1,
+            Token::RParen => depth -= 1,
+            Token::Comma if depth <= 1 => is_own = false,
+            Token::Word(word) if name_follows && depth <= 1 => {
+                is_own |= match word.quote_style {
+                    Some(_) => word.value == column,
+                    None => word.value.eq_ignore_ascii_case(column),
+                };
+            }
+            _ => {}
+        }
+        let mut introducers = ["ADD", "ALTER", "COLUMN", "EXISTS"].into_iter();
+        name_follows = matches!(token, Token::LParen | Token::Comma)
+            || introducers.any(|word| is_keyword(token, word));
         tokens.advance();
     }
     relation(&mut tokens).ok().map(|name| name.name)

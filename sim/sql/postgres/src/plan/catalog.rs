@@ -14,7 +14,7 @@ use crate::plan::partition::{Bound, Partitioning};
 use crate::plan::qualified::PUBLIC;
 use crate::plan::routine::{Routine, RoutineId};
 use crate::plan::types::composite::RowType;
-use crate::plan::types::{DeclaredType, EnumId, Type};
+use crate::plan::types::{DeclaredType, EnumId, Type, citext};
 use crate::plan::unmodeled::{ObjectKind, Unmodeled};
 
 /// The alias by which a session refers to its own temporary schema.
@@ -133,6 +133,7 @@ pub struct Exclusion {
 #[derive(Clone, Debug, PartialEq)]
 pub struct IndexKey {
     /// The value: usually `Expr::Column` at range-table index 0, else an expression over that row.
+    /// A `citext` value is [folded](citext::fold).
     pub expr: Expr,
     /// The text of `expr`, unless it is a plain column.
     pub deparsed: Deparsed,
@@ -146,6 +147,18 @@ pub struct IndexKey {
     pub nulls_first: bool,
     /// The operator class, unless it is the default one of the type.
     pub class: Option<Arc<str>>,
+}
+
+impl IndexKey {
+    /// Returns the `expr` of a key that is the column at this position.
+    pub fn column_expr(column: usize, ty: Type) -> Expr {
+        let column = Expr::Column {
+            level: 0,
+            entry: 0,
+            column: column as u32,
+        };
+        citext::fold(column, ty)
+    }
 }
 
 /// The access method of an index (manual, 11.2 "Index Types").
@@ -364,6 +377,20 @@ pub enum OnCommit {
     Drop,
 }
 
+/// The columns that identify a row in logical replication (manual, `ALTER TABLE .. REPLICA
+/// IDENTITY`). `I` refers to an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaIdentity<I = RelationId> {
+    /// The primary key, if there is one.
+    Default,
+    /// The key of an index, for as long as the index exists.
+    Index(I),
+    /// All columns.
+    Full,
+    /// No columns.
+    Nothing,
+}
+
 /// A table or a view.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Table {
@@ -414,6 +441,8 @@ pub struct Table {
     pub materialized: Option<Materialized>,
     /// The triggers, constraints and other objects of the table that are not modeled.
     pub unmodeled: Vec<Arc<Unmodeled>>,
+    /// The replica identity.
+    pub replica_identity: ReplicaIdentity,
 }
 
 /// The size and contents of a table when its statistics were last updated.
@@ -462,6 +491,19 @@ impl Table {
             is_type: false,
             materialized: None,
             unmodeled: Vec::new(),
+            replica_identity: ReplicaIdentity::Default,
+        }
+    }
+
+    /// Returns whether the table has a replica identity. Without one, the server rejects updates and
+    /// deletes if they are published.
+    pub fn has_replica_identity(&self) -> bool {
+        let mut indexes = self.indexes.iter();
+        match self.replica_identity {
+            ReplicaIdentity::Default => indexes.any(|index| index.primary && !index.deferrable),
+            ReplicaIdentity::Index(id) => indexes.any(|index| index.id == id),
+            ReplicaIdentity::Full => true,
+            ReplicaIdentity::Nothing => false,
         }
     }
 
@@ -587,6 +629,11 @@ pub trait Catalog {
         name == PUBLIC
     }
 
+    /// Returns whether the session has created its temporary schema.
+    fn has_temporary_schema(&self) -> bool {
+        false
+    }
+
     /// Returns the schema for a new object with an unqualified name: the first existing schema on
     /// the search path.
     fn creation_schema(&self) -> Option<Arc<str>> {
@@ -643,6 +690,18 @@ pub trait Catalog {
     /// Returns whether an extension with this name is installed in the database.
     fn extension(&self, name: &str) -> bool {
         let _ = name;
+        false
+    }
+
+    /// Returns the schema of an installed extension.
+    fn extension_schema(&self, name: &str) -> Option<Arc<str>> {
+        let _ = name;
+        None
+    }
+
+    /// Returns whether an extension is installed in `schema`, or in a schema on the search path.
+    fn has_extension_in(&self, schema: Option<&str>, name: &str) -> bool {
+        let _ = (schema, name);
         false
     }
 

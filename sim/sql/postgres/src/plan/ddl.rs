@@ -8,7 +8,7 @@ use rowlock_model::DbError;
 use crate::parse::control::TableLockMode;
 use crate::plan::catalog::{
     Check, Column, Domain, EnumType, Exclusion, Identity, Index, ReferentialAction, RelationId,
-    Sequence, Table, Trigger,
+    ReplicaIdentity, Sequence, Table, Trigger,
 };
 use crate::plan::expr::Expr;
 use crate::plan::partition::Bound;
@@ -86,6 +86,10 @@ pub enum Ddl {
         /// The table.
         table: Arc<Table>,
     },
+    /// `COMMENT ON` any other object, with the comment or `None` to remove it.
+    CommentOn(CommentTarget, Option<Arc<str>>),
+    /// `ALTER TABLE .. REPLICA IDENTITY`. An earlier step locks the table.
+    SetReplicaIdentity(RelationId, ReplicaIdentity),
     /// `CREATE TYPE .. AS ENUM`.
     CreateEnum(EnumType),
     /// `ALTER TYPE .. ADD VALUE`.
@@ -123,6 +127,8 @@ pub enum Ddl {
     CreateExtension {
         /// The extension name.
         name: Arc<str>,
+        /// The schema of its objects.
+        schema: Arc<str>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
     },
@@ -408,4 +414,19 @@ pub struct NewForeignKey {
     pub validated: bool,
     /// Whether the key is inherited from a foreign key of the partitioned table.
     pub inherited: bool,
+}
+
+/// The object of `COMMENT ON`, named in the input syntax of its object identifier type.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CommentTarget {
+    /// A view, an index or a sequence.
+    Relation(String),
+    /// A type or a domain.
+    Type(String),
+    /// A function or a procedure, without its arguments.
+    Function(String),
+    /// A schema.
+    Schema(String),
+    /// A table, and the unquoted name of one of its constraints.
+    Constraint(String, String),
 }

@@ -34,7 +34,6 @@ pub mod walk;
 pub mod write;
 
 pub(crate) use crate::bind::STAR;
-pub use crate::bind::undefined_relation;
 pub use crate::bind::variables;
 pub use crate::bind::{
     argument_type, bind_argument, bind_prepared, convert_argument, repeat_values,
@@ -43,6 +42,7 @@ pub use crate::bind::{
     argument_variables, bind, bind_in_routine, bind_with_values, column_map, descendants,
     variable_type,
 };
+pub use crate::bind::{is_system_relation, undefined_relation};
 pub use row_order::{is_order_independent, sorts_by_key, yields_same_bag};
 
 /// The kind of statement that a plan executes.

@@ -41,6 +41,41 @@ const HEADER_BYTES: i32 = 4;
 /// The bits of an `interval` modifier that select all fields (`INTERVAL_FULL_RANGE`).
 const ALL_INTERVAL_FIELDS: i32 = 0x7fff << 16;
 
+/// The extensions whose main type is listed in `pg_type`, where drivers look for it on connecting.
+/// Each type has its extension's name, and comes with the names of its I/O functions.
+pub const EXTENSION_TYPES: [(&str, [&str; 4]); 3] = [
+    (
+        "citext",
+        ["citextin", "citextout", "citextrecv", "citextsend"],
+    ),
+    (
+        "hstore",
+        ["hstore_in", "hstore_out", "hstore_recv", "hstore_send"],
+    ),
+    (
+        "ltree",
+        ["ltree_in", "ltree_out", "ltree_recv", "ltree_send"],
+    ),
+];
+
+/// The OID of the first of [`EXTENSION_TYPES`]. The OIDs above them are left for domains.
+const FIRST_EXTENSION_TYPE: u32 = LAST_STORED - 16_384;
+
+/// The OID of the type `citext`.
+const CITEXT: u32 = FIRST_EXTENSION_TYPE;
+
+/// Returns the OID of one of [`EXTENSION_TYPES`].
+pub fn of_extension_type(name: &str) -> Option<u32> {
+    let at = EXTENSION_TYPES.iter().position(|(n, _)| *n == name)?;
+    Some(FIRST_EXTENSION_TYPE + at as u32)
+}
+
+/// Returns the name of the extension type with this OID.
+fn extension_type(oid: u32) -> Option<&'static str> {
+    let at = oid.checked_sub(FIRST_EXTENSION_TYPE)?;
+    EXTENSION_TYPES.get(at as usize).map(|(name, _)| *name)
+}
+
 /// Returns the OID of the dependent object in slot `slot` of `owner`.
 pub fn derived(owner: u32, slot: u32) -> u32 {
     slot << OWNER_BITS | owner
@@ -161,6 +196,7 @@ pub fn of_type(ty: Type, catalog: &dyn Catalog) -> u32 {
     match ty {
         Type::Array(element) => array_type(of_type(*element, catalog)),
         Type::Enum(id) => id.0,
+        Type::Citext => CITEXT,
         Type::Row(row) => catalog.row_type_owner(row).map_or(RECORD, row_type),
         other => builtin_named(other.internal_name()).map_or(0, |ty| ty.oid),
     }
@@ -194,6 +230,7 @@ pub fn to_type(oid: u32, catalog: &dyn Catalog) -> Option<Type> {
     }
     match split(oid) {
         _ if oid < FIRST_NORMAL => crate::bind::builtin_type(builtin(oid)?.name, catalog),
+        (CITEXT, 0) => catalog.extension("citext").then_some(Type::Citext),
         (id, 0) => catalog.enum_by_id(EnumId(id)).map(|ty| Type::Enum(ty.id)),
         (id, ROW_TYPE_SLOT) => Some(Type::Row(catalog.table(RelationId(id))?.row_type())),
         _ => None,
@@ -243,6 +280,9 @@ pub fn format_type(oid: u32, modifier: Option<i32>, catalog: &dyn Catalog) -> Op
         _ if oid < FIRST_NORMAL => return Some(format_builtin(builtin(oid)?, modifier)),
         (id, 0) if let Some(domain) = catalog.domains().get((LAST_STORED - id) as usize) => {
             (domain.schema.clone(), domain.name.clone())
+        }
+        (id, 0) if let Some(name) = extension_type(id) => {
+            (catalog.extension_schema(name)?, name.into())
         }
         (id, 0) => {
             let ty = catalog.enum_by_id(EnumId(id))?;
@@ -297,6 +337,11 @@ pub fn find_type(schema: Option<&str>, name: &str, catalog: &dyn Catalog) -> Opt
     }
     if let Some(ty) = catalog.enum_type(schema, name) {
         return Some(ty.id.0);
+    }
+    if let Some(oid) = of_extension_type(name)
+        && catalog.has_extension_in(schema, name)
+    {
+        return Some(oid);
     }
     if let Some(domain) = catalog.domain(schema, name) {
         return Some(of_domain(&domain, catalog));

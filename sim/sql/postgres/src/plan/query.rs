@@ -420,6 +420,8 @@ pub struct Grouping {
     /// The keys, evaluated on each source row. Without `GROUP BY` this is empty and there is one
     /// group, even if there are no rows.
     pub keys: Vec<Expr>,
+    /// The types of the leading keys. The other keys are functionally dependent on those.
+    pub key_types: Vec<Type>,
     /// The aggregates.
     pub aggregates: Vec<Aggregate>,
     /// `HAVING`, over the group.

@@ -36,7 +36,7 @@ pub enum ObjectKind {
     EventTrigger,
     /// An extension. Statements that name an unknown function, operator or type depend on it.
     Extension,
-    /// A publication. Updates and deletes on tables without a primary key depend on it.
+    /// A publication. Updates and deletes on tables without a replica identity depend on it.
     Publication,
     /// Privileges or ownership. Statements of roles other than a superuser depend on them.
     Privileges,

@@ -14,7 +14,7 @@ use rowlock_sql_postgres::plan::{oid, undefined_relation};
 
 use super::objects::{self, DATABASE_OWNER, Relation};
 use super::server::{COLLATIONS, UTF8, version_index};
-use super::tables::{PG_CLASS, argument_types, modeled};
+use super::tables::{argument_types, modeled};
 use super::{Cell, DATABASE, definitions, unknown};
 use crate::exec::view::{view_id, view_name};
 use crate::exec::{Exec, Stop};
@@ -79,7 +79,7 @@ impl Exec<'_> {
 }
 
 /// Returns the OID that the text of a `regclass` denotes.
-fn regclass_input(schema: &Schema, text: &str) -> Result<u32, DbError> {
+pub(super) fn regclass_input(schema: &Schema, text: &str) -> Result<u32, DbError> {
     if let Some(oid) = numeric_oid(text) {
         return Ok(oid);
     }
@@ -189,8 +189,10 @@ fn call(
         },
         F::EncodingName if args.int(0) == Some(UTF8) => "UTF8".into_value(),
         F::EncodingName => return unknown("encodings other than UTF8"),
-        F::ObjectDescription if !matches!(args.text(1), "" | "pg_class") => Value::Null,
-        F::ObjectDescription | F::ColumnDescription => {
+        F::ObjectDescription => {
+            super::comments::description(schema, oid, args.text(1)).into_value()
+        }
+        F::ColumnDescription => {
             let table = schema.tables.get(&RelationId(oid));
             let comment = table.and_then(|table| table.comments.get(&(args.oid(1) as usize)));
             comment.into_value()
@@ -214,16 +216,6 @@ fn call(
         F::CurrentSchemas => current_schemas(schema, args.flag()).into_value(),
         F::HasPrivilege(class) => has_privilege(schema, role, class, args)?.into_value(),
         F::Unmodeled(name) => return unknown(format!("the function {name}")),
-    })
-}
-
-/// Returns the rows of `pg_description`: the OIDs of an object and its catalog, the column number
-/// and the comment.
-pub(super) fn descriptions(schema: &Schema) -> impl Iterator<Item = (u32, u32, usize, &str)> {
-    objects::tables(schema).flat_map(|table| {
-        let comments = table.comments.iter();
-        let comments = comments.filter(|(n, _)| **n == 0 || !table.columns[**n - 1].dropped);
-        comments.map(|(number, text)| (table.id.0, PG_CLASS, *number, &**text))
     })
 }
 
@@ -262,7 +254,7 @@ fn role_name(schema: &Schema, oid: u32) -> Option<&str> {
 /// Formats a value of an object identifier type.
 fn reg_output(schema: &Schema, kind: RegKind, oid: u32) -> String {
     let io_function = || {
-        let mut functions = objects::type_functions().into_iter();
+        let mut functions = objects::type_functions(schema).into_iter();
         let found = functions.find(|(_, other)| *other == oid);
         found.map(|(name, _)| name.to_owned())
     };
@@ -290,7 +282,7 @@ fn reg_output(schema: &Schema, kind: RegKind, oid: u32) -> String {
 }
 
 /// Returns the OID that the text of an object identifier denotes.
-fn reg_input(schema: &Schema, kind: RegKind, text: &str) -> Result<u32, DbError> {
+pub(super) fn reg_input(schema: &Schema, kind: RegKind, text: &str) -> Result<u32, DbError> {
     if let Some(oid) = numeric_oid(text) {
         return Ok(oid);
     }
@@ -327,16 +319,16 @@ fn reg_lookup(schema: &Schema, kind: RegKind, text: &str) -> Result<Option<u32>,
             let types: Option<Vec<u32>> = types.map(|ty| oid::parse_type(ty, schema)).collect();
             let mut routines = schema.routines(namespace.as_deref(), &name);
             routines.retain(|r| kind == RegKind::Proc || Some(argument_types(schema, r)) == types);
-            let builtin = objects::type_functions()
+            let builtin = objects::type_functions(schema)
                 .into_iter()
                 .find(|(n, _)| *n == name);
             let mut unmodeled = objects::unmodeled(schema, ObjectKind::Function);
+            let is_provided = oid::is_builtin_function(&name)
+                || super::omitted::providing_extension(schema, &name).is_some();
             match (&routines[..], builtin) {
                 ([routine], _) => Ok(Some(routine.id.0)),
                 ([], Some((_, oid))) => Ok(Some(oid)),
-                ([], None) if !oid::is_builtin_function(&name) && unmodeled.all(|n| n != name) => {
-                    Ok(None)
-                }
+                ([], None) if !is_provided && unmodeled.all(|n| n != name) => Ok(None),
                 _ => unknown(format!("the OID of the function {name}")),
             }
         }

@@ -12,6 +12,8 @@
 //! | `settings` | `pg_settings` |
 //! | `views` | the views over the catalogs, such as `pg_tables` |
 //! | `information_schema` | the information schema |
+//! | `omitted` | the server's rows that are not generated, and the queries that ask for them |
+//! | `comments` | comments on objects other than tables and columns |
 //! | `definitions` | `pg_get_indexdef` and the other functions that reconstruct SQL |
 //! | `functions` | the remaining catalog functions, and the object identifier types |
 
@@ -44,10 +46,12 @@ macro_rules! catalog {
     (@since $version:ident) => { rowlock_model::PostgresVersion::$version };
 }
 
+mod comments;
 mod definitions;
 mod functions;
 mod information_schema;
 mod objects;
+mod omitted;
 mod server;
 mod settings;
 mod tables;
@@ -76,6 +80,7 @@ const INT2VECTOR: Type = Type::Vector(&Type::Int2);
 const INT4: Type = Type::Int4;
 const INT8: Type = Type::Int8;
 const NAME: Type = Type::Name;
+const NAMES: Type = Type::Array(&Type::Name);
 const NODE_TREE: Type = Type::NodeTree;
 const OID: Type = Type::Oid;
 const OIDS: Type = Type::Array(&Type::Oid);
@@ -290,6 +295,7 @@ impl Exec<'_> {
             let feature = format!("reading {name} as a role other than a superuser");
             return Err(DbError::unsupported(feature, None).into());
         }
+        self.reject_omitted_rows(view, outer)?;
         let candidates = match name {
             settings::PG_SETTINGS => self.setting_rows(view, outer)?,
             _ => self.generated_rows(definition, view.unused),

@@ -106,7 +106,7 @@ pub(super) fn roles(schema: &Schema) -> Vec<(u32, &str)> {
 /// Returns the OID and name of each installed extension.
 pub(super) fn extensions(schema: &Schema) -> Vec<(u32, &str)> {
     let mut names = vec!["plpgsql"];
-    let modeled = schema.extensions.iter().map(|name| &**name);
+    let modeled = schema.extensions.keys().map(|name| &**name);
     for name in modeled.chain(unmodeled(schema, ObjectKind::Extension)) {
         if !names.contains(&name) {
             names.push(name);
@@ -647,13 +647,38 @@ const ENUM_FUNCTIONS: [(&str, u32); 4] = [
 const DOMAIN_FUNCTIONS: [(&str, u32); 2] = [("domain_in", 2_597), ("domain_recv", 2_598)];
 
 /// Returns the names and OIDs of the I/O functions of all types.
-pub(super) fn type_functions() -> Vec<(&'static str, u32)> {
+pub(super) fn type_functions(schema: &Schema) -> Vec<(&'static str, u32)> {
     let builtin = oid::builtin_types().iter().flat_map(|ty| ty.functions);
-    let all = builtin.chain(ENUM_FUNCTIONS).chain(DOMAIN_FUNCTIONS);
+    let added = extension_types(schema).flat_map(|ty| ty.layout.functions);
+    let all = (builtin.chain(ENUM_FUNCTIONS).chain(DOMAIN_FUNCTIONS)).chain(added);
     let mut all: Vec<(&str, u32)> = all.filter(|(_, oid)| *oid != 0).collect();
     all.sort_by_key(|(_, oid)| *oid);
     all.dedup();
     all
+}
+
+/// Returns the main types of the installed extensions.
+fn extension_types(schema: &Schema) -> impl Iterator<Item = TypeEntry<'_>> {
+    oid::EXTENSION_TYPES
+        .into_iter()
+        .filter_map(|(name, functions)| {
+            let namespace = schema.extensions.get(name)?;
+            let oid = oid::of_extension_type(name)?;
+            let text = layout_of("text");
+            let like = BuiltinType {
+                category: if name == "citext" { text.category } else { "U" },
+                collation: if name == "citext" { text.collation } else { 0 },
+                functions: std::array::from_fn(|at| (functions[at], positional_oid(oid, at))),
+                ..text
+            };
+            Some(TypeEntry::defined(oid, namespace, name, like))
+        })
+}
+
+/// Returns the schema of the I/O function with this OID.
+pub(super) fn type_function_namespace(schema: &Schema, function: u32) -> u32 {
+    let owner = extension_types(schema).find(|ty| ty.layout.oid == oid::split(function).0);
+    owner.map_or(PG_CATALOG, |ty| namespace_oid(schema, ty.namespace))
 }
 
 fn layout_of(name: &str) -> BuiltinType {
@@ -748,6 +773,7 @@ impl<'a> TypeEntry<'a> {
 pub(super) fn types(schema: &Schema) -> Vec<TypeEntry<'_>> {
     let domains = schema.domains.iter();
     let defined = (schema.enums.values().map(|ty| TypeEntry::of_enum(ty)))
+        .chain(extension_types(schema))
         .chain(tables(schema).map(TypeEntry::of_table))
         .chain(domains.filter_map(|domain| TypeEntry::of_domain(schema, domain)));
     let builtin = oid::builtin_types().iter().map(TypeEntry::builtin);
@@ -763,6 +789,9 @@ pub(super) fn type_entry(schema: &Schema, oid: u32) -> Option<TypeEntry<'_>> {
     }
     if let Some(element) = oid::array_element(oid, schema) {
         return Some(type_entry(schema, element)?.array());
+    }
+    if let Some(ty) = extension_types(schema).find(|ty| ty.layout.oid == oid) {
+        return Some(ty);
     }
     let mut domains = schema.domains.iter();
     if let Some(domain) = domains.find(|domain| oid::of_domain(domain, schema) == oid) {

@@ -61,11 +61,14 @@ pub(super) static CATALOGS: &[Definition] = &[
         amname: NAME = *name,
         amtype: CHAR = if *oid == HEAP { "t" } else { "i" },
     }),
-    catalog!("pg_opclass", 2_616, Partial, |_| operator_classes(), |class| {
+    catalog!("pg_opclass", 2_616, Partial, |schema| operator_classes(schema), |class| {
         oid: OID = class.oid,
         opcmethod: OID = class.method,
         opcname: NAME = class.name,
-        opcnamespace: OID = PG_CATALOG,
+        opcnamespace: OID = match schema.extensions.get("citext") {
+            Some(namespace) if class.name == CITEXT_OPS => objects::namespace_oid(schema, namespace),
+            _ => PG_CATALOG,
+        },
         opcowner: OID = OWNER,
         opcintype: OID = class.input,
         opcdefault: BOOL = class.is_default,
@@ -119,9 +122,10 @@ pub(super) static CATALOGS: &[Definition] = &[
     catalog!("pg_roles", 12_000, Partial, |schema| objects::roles(schema), |(oid, name)| {
         rolname: NAME = *name,
         rolsuper: BOOL = schema.is_superuser(name),
+        rolinherit: BOOL = *oid == OWNER || unknown("the INHERIT attribute of a role")?,
         rolcreaterole: BOOL = *oid == OWNER,
         rolcreatedb: BOOL = *oid == OWNER,
-        rolcanlogin: BOOL = *oid == OWNER || unknown("the LOGIN attribute of a role")?,
+        rolcanlogin: BOOL = super::views::can_login(*oid)?,
         rolreplication: BOOL = *oid == OWNER,
         rolconnlimit: INT4 = -1,
         rolbypassrls: BOOL = *oid == OWNER,
@@ -131,11 +135,8 @@ pub(super) static CATALOGS: &[Definition] = &[
         oid: OID = *oid,
         extname: NAME = *name,
         extowner: OID = OWNER,
-        extnamespace: OID = match *name {
-            "plpgsql" => PG_CATALOG,
-            _ if schema.schemas.is_empty() => objects::namespace_oid(schema, "public"),
-            _ => unknown(format!("the schema of the extension {name}"))?,
-        },
+        extnamespace: OID = schema.extensions.get(*name)
+            .map_or(PG_CATALOG, |namespace| objects::namespace_oid(schema, namespace)),
         extversion: TEXT = match available_extensions(schema).find(|(other, _)| other == name) {
             Some((_, Some(version))) => version,
             _ => unknown(format!("the version of the extension {name}"))?,
@@ -246,7 +247,11 @@ pub(super) fn collation(name: &str) -> Result<u32, DbError> {
     }
 }
 
-/// A built-in operator class.
+/// The default operator class of `citext`.
+const CITEXT_OPS: &str = "citext_ops";
+
+/// An operator class.
+#[derive(Clone, Copy)]
 struct OperatorClass {
     oid: u32,
     method: u32,
@@ -256,7 +261,23 @@ struct OperatorClass {
     is_default: bool,
 }
 
-fn operator_classes() -> &'static [OperatorClass] {
+fn operator_classes(schema: &Schema) -> Vec<OperatorClass> {
+    let mut classes = builtin_operator_classes().to_vec();
+    if schema.extensions.contains_key("citext") {
+        let input = oid::of_type(Type::Citext, schema);
+        let methods = ["btree", "hash"].into_iter().enumerate();
+        classes.extend(methods.map(|(at, method)| OperatorClass {
+            oid: objects::positional_oid(input, at),
+            method: access_method(method),
+            name: CITEXT_OPS,
+            input,
+            is_default: true,
+        }));
+    }
+    classes
+}
+
+fn builtin_operator_classes() -> &'static [OperatorClass] {
     static CLASSES: LazyLock<Vec<OperatorClass>> = LazyLock::new(|| {
         let parse = |line: &'static str| {
             let mut fields = line.split('\t');
@@ -291,7 +312,9 @@ pub(super) fn operator_class(
         other => oid::of_type(other, schema),
     };
     let method = access_method(method);
-    let mut classes = operator_classes().iter().filter(|c| c.method == method);
+    let mut classes = operator_classes(schema)
+        .into_iter()
+        .filter(|c| c.method == method);
     let found = classes.find(|class| match &key.class {
         Some(name) => class.name == &**name,
         None => class.is_default && class.input == input,

@@ -2,7 +2,7 @@
 
 use rowlock_model::{DbError, PostgresVersion};
 use rowlock_sql_postgres::plan::catalog::{
-    Catalog as _, Identity, Index, ReferentialAction, Table, Timing, Trigger,
+    Catalog as _, Identity, Index, ReferentialAction, ReplicaIdentity, Table, Timing, Trigger,
 };
 use rowlock_sql_postgres::plan::expr::Volatility;
 use rowlock_sql_postgres::plan::oid::{self, BuiltinType};
@@ -13,7 +13,7 @@ use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
 use super::definitions::NodeTree;
 use super::objects::{
-    self, Attribute, ConstraintKind, DATABASE_OWNER, OWNER, PG_CATALOG, Relation, namespace_oid,
+    self, Attribute, ConstraintKind, DATABASE_OWNER, OWNER, Relation, namespace_oid,
 };
 use super::server::{HEAP, access_method, operator_class};
 use super::{
@@ -71,7 +71,12 @@ pub(super) static CATALOGS: &[Definition] = &[
         relforcerowsecurity: BOOL = row_security(r.table())?,
         relispopulated: BOOL = r.table().and_then(|table| table.materialized.as_ref())
             .is_none_or(|view| view.is_populated),
-        relreplident: CHAR = if matches!(r.kind(), "r" | "p" | "m") { "d" } else { "n" },
+        relreplident: CHAR = match r.table().map(|table| table.replica_identity) {
+            Some(ReplicaIdentity::Default) if matches!(r.kind(), "r" | "p" | "m") => "d",
+            Some(ReplicaIdentity::Full) => "f",
+            Some(ReplicaIdentity::Index(_)) => "i",
+            _ => "n",
+        },
         relispartition: BOOL = r.partition_parent().is_some(),
         relacl: TEXTS = match schema.grants.iter().any(|(table, ..)| table.0 == r.oid()) {
             true => unknown("access privileges in a system catalog")?,
@@ -153,7 +158,8 @@ pub(super) static CATALOGS: &[Definition] = &[
         indcheckxmin: BOOL = false,
         indisready: BOOL = i.is_valid || i.definition().map(|_| false)?,
         indislive: BOOL = true,
-        indisreplident: BOOL = false,
+        indisreplident: BOOL = i.index
+            .is_some_and(|index| i.table.replica_identity == ReplicaIdentity::Index(index.id)),
         indkey: INT2VECTOR = {
             let index = i.definition()?;
             let keys = index.keys.iter().map(|key| attribute_number(key.column));
@@ -313,7 +319,7 @@ pub(super) static CATALOGS: &[Definition] = &[
         },
         proname: NAME = *name,
         pronamespace: OID = match (oid, routine) {
-            (Some(_), None) => PG_CATALOG,
+            (Some(oid), None) => objects::type_function_namespace(schema, *oid),
             _ => namespace_oid(schema, &modeled(name, *routine)?.schema),
         },
         proowner: OID = owner(schema)?,
@@ -349,7 +355,7 @@ pub(super) static CATALOGS: &[Definition] = &[
         },
     }),
     catalog!("pg_description", 2_609, Complete,
-        |schema| super::functions::descriptions(schema), |(object, class, column, text)| {
+        |schema| super::comments::descriptions(schema), |(object, class, column, text)| {
         objoid: OID = *object,
         classoid: OID = *class,
         objsubid: INT4 = *column,
@@ -379,7 +385,7 @@ fn missing_value() -> Result<bool, DbError> {
     unknown("the value of a column in rows that predate it")
 }
 
-fn policy() -> Result<bool, DbError> {
+pub(super) fn policy() -> Result<bool, DbError> {
     unknown("row security policies in a system catalog")
 }
 
@@ -411,7 +417,7 @@ fn check_count(schema: &Schema, table: &Table) -> Result<usize, DbError> {
     Ok(count)
 }
 
-/// Returns `relpages` and `reltuples`. Those of an index are as after a build on an empty table.
+/// Returns `relpages` and `reltuples`. The pages of an index are those of an empty one.
 fn statistics(relation: Relation<'_>) -> (usize, f64) {
     match relation {
         Relation::Table(table) => table
@@ -419,7 +425,14 @@ fn statistics(relation: Relation<'_>) -> (usize, f64) {
             .as_ref()
             .map_or((0, -1.0), |s| (s.pages, s.rows)),
         Relation::Sequence(_) => (1, 1.0),
-        Relation::Index(_) => (usize::from(relation.kind() == "i"), 0.0),
+        Relation::Index(entry) if relation.kind() == "i" => {
+            let rows = match entry.index.filter(|index| index.predicate.is_some()) {
+                Some(partial) => partial.entries_at_build.map(|entries| entries as f64),
+                None => entry.table.stats.as_ref().map(|stats| stats.rows),
+            };
+            (1, rows.unwrap_or(0.0))
+        }
+        Relation::Index(_) => (0, 0.0),
     }
 }
 
@@ -490,7 +503,7 @@ fn trigger_type(trigger: &Trigger) -> i32 {
 /// Returns the name, OID and definition of the user-defined functions and of the I/O functions of
 /// types, as far as they are known.
 fn functions(schema: &Schema) -> Vec<(&str, Option<u32>, Option<&Routine>)> {
-    let builtin = objects::type_functions().into_iter();
+    let builtin = objects::type_functions(schema).into_iter();
     let defined = schema.routines.values();
     (builtin.map(|(name, oid)| (name, Some(oid), None)))
         .chain(defined.map(|routine| (&*routine.name, Some(routine.id.0), Some(&**routine))))

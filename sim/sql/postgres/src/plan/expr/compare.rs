@@ -62,6 +62,7 @@ pub fn order(a: &Value, b: &Value, by: &Comparison) -> Ordering {
                 at(x).cmp(&at(y))
             }
             Comparison::Plain => x.cmp(y),
+            Comparison::Citext => x.to_lowercase().cmp(&y.to_lowercase()),
             Comparison::Row(fields) => order_rows(x, y, fields),
             Comparison::Jsonb if x == y => Ordering::Equal,
             Comparison::Jsonb => match (json::parse(x), json::parse(y)) {

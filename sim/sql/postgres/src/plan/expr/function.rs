@@ -418,7 +418,7 @@ impl Function {
                 Value::Null => Value::Null,
                 separator => Value::text(join_non_null(string(separator), &args[1..])),
             },
-            F::Lower => Value::text(string(args[0]).to_lowercase()),
+            F::Lower => crate::plan::types::citext::lower(args[0]),
             F::Upper => Value::text(string(args[0]).to_uppercase()),
             F::InitCap => Value::text(text::init_cap(string(args[0]))),
             F::Length => Value::Int(string(args[0]).chars().count() as i64),

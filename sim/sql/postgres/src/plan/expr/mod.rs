@@ -242,6 +242,8 @@ pub enum Comparison {
     /// A composite value: by its fields, which have these types. NULL fields are equal to each
     /// other and sort last (manual, "Composite Type Comparison").
     Row(Arc<Vec<(Type, Comparison)>>),
+    /// `citext`: by the lowercase form.
+    Citext,
 }
 
 /// The system columns that are modeled.

@@ -56,7 +56,7 @@ pub fn category(ty: Type) -> Category {
         | Type::Oid
         | Type::Reg(_)
         | Type::RegClass => Category::Numeric,
-        Type::Text | Type::Varchar | Type::Char | Type::Name => Category::String,
+        Type::Text | Type::Varchar | Type::Char | Type::Name | Type::Citext => Category::String,
         Type::Date | Type::Time | Type::Timestamp | Type::TimestampTz => Category::DateTime,
         Type::Interval => Category::Timespan,
         Type::Array(_) | Type::Vector(_) => Category::Array,
@@ -140,6 +140,8 @@ pub fn cast_context(from: Type, to: Type) -> Option<Context> {
         | (Type::Reg(RegKind::Procedure), Type::Reg(RegKind::Proc)) => Context::Implicit,
         (Type::Vector(_), Type::Array(Int2 | Int4 | Int8 | Oid)) => Context::Explicit,
         (Type::Reg(_), Int4 | Int8) => Context::Assignment,
+        (Type::Citext, Text | Varchar) => Context::Implicit,
+        (_, Type::Citext) => Context::Assignment,
         (Type::InternalChar, Text) => Context::Implicit,
         (Text | Varchar | Char, Type::InternalChar) => Context::Assignment,
         (Jsonb, Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Numeric) => Context::Explicit,
@@ -153,7 +155,9 @@ pub fn cast_context(from: Type, to: Type) -> Option<Context> {
         // I/O conversion: any type has an assignment cast to text, and an explicit cast from text.
         (_, Text | Varchar | Char | Name) if to != Name => Context::Assignment,
         (_, Name) => Context::Explicit,
-        (Text | Varchar | Char | Name, _) if !matches!(to, Type::Record | Type::Void) => {
+        (Text | Varchar | Char | Name | Type::Citext, _)
+            if !matches!(to, Type::Record | Type::Void) =>
+        {
             Context::Explicit
         }
         _ => return None,

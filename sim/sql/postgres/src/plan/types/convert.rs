@@ -54,7 +54,9 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
     let (from, to) = (conversion.from, conversion.to);
     Ok(match (value, to) {
         (Value::Text(s), _) if is_text(from) && !is_text(to) => from_text(s, conversion)?,
-        (Value::Text(s), Type::Text | Type::Varchar | Type::Name) if from == Type::Char => {
+        (Value::Text(s), Type::Text | Type::Varchar | Type::Name | Type::Citext)
+            if from == Type::Char =>
+        {
             Value::text(s.trim_end_matches(' '))
         }
         (Value::Text(s), Type::Row(row)) => row.parse(s)?,

@@ -28,7 +28,9 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
         }
         Type::Float4 | Type::Float8 => Value::Float(float(text, ty)?),
         Type::Numeric => Value::Decimal(decimal(text)?),
-        Type::Text | Type::Varchar | Type::Char | Type::Unknown | Type::Record => Value::text(text),
+        Type::Text | Type::Varchar | Type::Char | Type::Citext | Type::Unknown | Type::Record => {
+            Value::text(text)
+        }
         Type::Name => Value::text(clip_name(text)),
         Type::Bytea => Value::Bytes(bytes(text)?.into()),
         Type::Date | Type::Time | Type::Timestamp | Type::TimestampTz => datetime::parse(text, ty)?,

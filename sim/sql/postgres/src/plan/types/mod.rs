@@ -3,6 +3,7 @@
 use std::fmt;
 
 pub mod bits;
+pub mod citext;
 pub mod coerce;
 pub mod composite;
 pub mod convert;
@@ -100,6 +101,8 @@ pub enum Type {
     Range(&'static Type),
     /// A one-dimensional array.
     Array(&'static Type),
+    /// The case-insensitive string type of the extension [`citext`].
+    Citext,
 }
 
 /// The kinds of objects that an object identifier type can name (manual, "Object Identifier
@@ -164,6 +167,7 @@ impl Type {
             Type::Varchar => "character varying",
             Type::Char => "character",
             Type::Name => "name",
+            Type::Citext => "citext",
             Type::Bytea => "bytea",
             Type::Date => "date",
             Type::Time => "time without time zone",
@@ -206,6 +210,7 @@ impl Type {
                 Type::Varchar => "character varying[]",
                 Type::Char => "character[]",
                 Type::Name => "name[]",
+                Type::Citext => "citext[]",
                 Type::Bytea => "bytea[]",
                 Type::Date => "date[]",
                 Type::Time => "time without time zone[]",
@@ -252,6 +257,7 @@ impl Type {
                 Type::Varchar => "_varchar",
                 Type::Char => "_bpchar",
                 Type::Name => "_name",
+                Type::Citext => "_citext",
                 Type::Bytea => "_bytea",
                 Type::Date => "_date",
                 Type::Time => "_time",
