@@ -82,3 +82,29 @@ fn a_program_needs_no_delimiter() {
     let mut db = load(Flavor::MYSQL, script).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(run(&mut db, "SELECT * FROM t"), "5|1");
 }
+
+#[test]
+fn the_limits_of_the_compact_row_format_are_unsupported() {
+    let script = "CREATE TABLE t (id int, name varchar(192), KEY (name(191))) ROW_FORMAT=COMPACT";
+    let mut db = load(Flavor::MYSQL, script).unwrap_or_else(|error| panic!("{error}"));
+    let texts: Vec<String> = (0..10).map(|n| format!("ADD c{n} text")).collect();
+    for sql in [
+        "CREATE TABLE u (name varchar(192) UNIQUE) ROW_FORMAT=COMPACT",
+        "CREATE INDEX whole ON t (name)",
+        &format!("ALTER TABLE t {}", texts.join(", ")),
+    ] {
+        let result = run(&mut db, sql);
+        assert!(
+            result.contains("with ROW_FORMAT=COMPACT"),
+            "{sql}: {result}"
+        );
+    }
+}
+
+#[test]
+fn a_table_name_that_a_system_database_has_needs_a_database() {
+    let script = "CREATE TABLE users (id int)";
+    let mut db = load(Flavor::MYSQL, script).unwrap_or_else(|error| panic!("{error}"));
+    let sql = "SELECT count(*) FROM information_schema.columns WHERE table_name = 'users'";
+    assert!(run(&mut db, sql).contains("across all databases"));
+}
