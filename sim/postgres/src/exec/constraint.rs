@@ -172,10 +172,7 @@ impl Exec<'_> {
                 if lenient.contains(&i) {
                     return Ok(Some(i));
                 }
-                // The message shows a `citext` column as it was written, not as it is indexed.
-                let written = index.keys.iter().zip(key.iter());
-                let written = written.map(|(k, v)| k.column.map_or(v, |at| &row[at]).clone());
-                let (columns, values) = format_key(table, index, &written.collect::<Vec<_>>());
+                let (columns, values) = format_key(table, index, &written_key(index, &key, row));
                 return Err(errors::unique(&index.name, &columns, &values).into());
             }
         }
@@ -247,6 +244,13 @@ pub(super) fn failing_row(table: &Table, row: &[Value]) -> String {
         row_text.push(text);
     }
     row_text.join(", ")
+}
+
+/// Returns the key of a row as messages show it: a `citext` column is not folded.
+pub(super) fn written_key(index: &Index, key: &[Value], row: &[Value]) -> Vec<Value> {
+    let parts = index.keys.iter().zip(key);
+    let written = parts.map(|(part, value)| part.column.map_or(value, |at| &row[at]));
+    written.cloned().collect()
 }
 
 /// Formats the columns and values of a key for the DETAIL of 23505.

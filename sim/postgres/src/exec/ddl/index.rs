@@ -7,7 +7,7 @@ use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, Table};
 use rowlock_sql_postgres::plan::cost::estimated_rows;
 
 use super::{EMPTY_SCOPE, index_shape};
-use crate::exec::constraint::format_key;
+use crate::exec::constraint::{format_key, written_key};
 use crate::exec::{Exec, Stop};
 use crate::session::state::BlockState;
 use crate::storage::catalog::{Edit, NewName};
@@ -133,22 +133,24 @@ impl Exec<'_> {
         if !index.unique {
             return Ok(());
         }
-        let mut live: Vec<Vec<Value>> = Vec::new();
+        let mut live: Vec<(Vec<Value>, Row)> = Vec::new();
         for (_, row) in self.live_rows(table.id) {
             let key = self.index_key(index, &row, EMPTY_SCOPE)?;
             live.extend(
                 key.filter(|key| !key.iter().any(Value::is_null))
-                    .map(|key| key.to_vec()),
+                    .map(|key| (key.to_vec(), row)),
             );
         }
-        live.sort_by_key(|key| crate::exec::order::GroupKey(key.clone()));
+        live.sort_by_key(|(key, _)| crate::exec::order::GroupKey(key.clone()));
         let duplicate = live.windows(2).find(|w| {
-            w[0].iter()
-                .zip(&w[1])
+            w[0].0
+                .iter()
+                .zip(&w[1].0)
                 .all(|(a, b)| compare_values(a, b).is_eq())
         });
         if let Some(duplicate) = duplicate {
-            let (columns, values) = format_key(table, index, &duplicate[0]);
+            let (key, row) = &duplicate[0];
+            let (columns, values) = format_key(table, index, &written_key(index, key, row));
             return Err(errors::unique_build(&index.name, &columns, &values).into());
         }
         Ok(())

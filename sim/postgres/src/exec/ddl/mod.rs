@@ -21,6 +21,7 @@ use rowlock_sql_postgres::plan::catalog::{
     EnumType, ForeignKey, Index, Sequence, TEMPORARY, Table,
 };
 use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl, NewForeignKey};
+use rowlock_sql_postgres::plan::routine::Routine;
 use rowlock_sql_postgres::plan::routine::{Argument, ArgumentType};
 use rowlock_sql_postgres::plan::types::{EnumId, Type};
 
@@ -97,9 +98,7 @@ impl Exec<'_> {
                 text,
             } => self.comment(table.id, *number, text.as_ref()),
             Ddl::CommentOn(target, text) => self.comment_on(target, text.as_ref())?,
-            Ddl::SetReplicaIdentity(table, identity) => {
-                self.set_replica_identity(*table, *identity)
-            }
+            Ddl::SetReplicaIdentity(table, to) => self.set_replica_identity(*table, *to),
             Ddl::Lock { .. } => {}
             Ddl::CreateSchema {
                 name,
@@ -156,11 +155,7 @@ impl Exec<'_> {
                 routines,
                 missing,
                 cascade,
-            } => {
-                let missing = missing.iter().map(|f| format!("function {f}").into());
-                self.report_missing(&missing.collect::<Vec<_>>());
-                self.drop_routines(routines, *cascade)?;
-            }
+            } => self.drop_functions(routines, missing, *cascade)?,
             Ddl::CreateExtension {
                 name,
                 schema,
@@ -249,6 +244,18 @@ impl Exec<'_> {
             .insert(at.unwrap_or(of.labels.len()), Arc::clone(label));
         self.edit(Edit::Enum(Arc::new(of)));
         Ok(())
+    }
+
+    /// Executes `DROP FUNCTION`.
+    fn drop_functions(
+        &mut self,
+        routines: &[Arc<Routine>],
+        missing: &[Arc<str>],
+        cascade: bool,
+    ) -> Result<(), Stop> {
+        let missing = missing.iter().map(|f| format!("function {f}").into());
+        self.report_missing(&missing.collect::<Vec<_>>());
+        self.drop_routines(routines, cascade)
     }
 
     /// Executes `CREATE EXTENSION`.
