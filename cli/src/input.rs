@@ -198,7 +198,8 @@ fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, 
     Ok(out)
 }
 
-/// Recursively collects matching files. Skips `Cargo.toml`, hidden directories and `target`.
+/// Recursively collects matching files. Skips hidden directories, `target`, and the TOML files of
+/// Cargo and Prisma.
 fn collect_files(
     directory: &Path,
     extensions: &[&str],
@@ -215,7 +216,7 @@ fn collect_files(
             if !name.starts_with('.') && name != "target" {
                 collect_files(&path, extensions, out)?;
             }
-        } else if name != "Cargo.toml"
+        } else if !["Cargo.toml", "migration_lock.toml"].contains(&&*name)
             && path
                 .extension()
                 .is_some_and(|e| extensions.iter().any(|x| *x == e))

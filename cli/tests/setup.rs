@@ -267,7 +267,7 @@ fn init_demonstrates_a_lost_update_on_each_database() {
         let text = read(&directory, "tests/race.toml");
         assert!(text.starts_with("#:schema ./rowlock.schema.json\n"));
         assert_contains(&text, &format!("databases = [\"{database}\"]"));
-        assert_contains(&text, "Lost update of products.stock");
+        assert_contains(&text, "Concurrent updates of products.stock");
         let editor_schema = read(&directory, "tests/rowlock.schema.json");
         assert_eq!(editor_schema, rowlock(&directory, &["schema"], 0));
         let verdict = rowlock(&directory, &["check", "tests"], 1);
@@ -311,7 +311,7 @@ fn init_turns_a_dump_and_two_queries_into_a_counterexample() {
 fn init_writes_nothing_for_invalid_input() {
     let directory = project(&[
         ("good.sql", "CREATE TABLE t (n int)"),
-        ("bad.sql", "\nCREATE t"),
+        ("bad.sql", "\nDROP TABLE t"),
     ]);
     assert_contains(&rowlock(&directory, &["init", "bad.sql"], 2), "bad.sql:2:");
     let arguments = ["init", "good.sql", "--step", "UPDATE t SET n = :read.n"];

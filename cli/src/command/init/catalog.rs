@@ -41,6 +41,15 @@ impl Column {
         integers.contains(&name)
     }
 
+    /// Returns whether the declared type accepts any string of this length.
+    pub(super) fn holds_text(&self, length: usize) -> bool {
+        let mut parts = self.type_name.split(['(', ')']);
+        let name = parts.next().unwrap_or_default();
+        let limit = parts.next().and_then(|limit| limit.parse::<usize>().ok());
+        ["text", "longtext", "varchar", "character varying"].contains(&name)
+            && limit.is_none_or(|limit| length <= limit)
+    }
+
     pub(super) fn is_exact_number(&self) -> bool {
         let name = self.type_name.split('(').next().unwrap_or_default();
         self.is_integer() || ["numeric", "decimal"].contains(&name)

@@ -7,9 +7,9 @@ use rowlock::internals::model::sql_text::{follows_word, skip_quoted_or_comment};
 use rowlock::run::Source;
 use rowlock::{DatabaseName, Dialect, ServerVersion};
 
-/// Constructs that only one of the dialects has, in order of how certain they are. SQLite and MySQL
-/// both accept backticks.
-const KEYWORDS: [(Dialect, &[&str]); 3] = [
+/// Constructs that indicate a dialect, the most certain first. `DATETIME` comes last because it also
+/// occurs as the name of a column.
+const KEYWORDS: [(Dialect, &[&str]); 4] = [
     (
         Dialect::Sqlite,
         &["AUTOINCREMENT", "PRAGMA ", "WITHOUT ROWID"],
@@ -19,13 +19,17 @@ const KEYWORDS: [(Dialect, &[&str]); 3] = [
         &[
             "AUTO_INCREMENT",
             "ENGINE=",
-            "ENGINE =",
             "UNSIGNED",
             "TINYINT",
             "LONGTEXT",
+            "`",
         ],
     ),
-    (Dialect::MySql, &["`", "DATETIME"]),
+    (
+        Dialect::Postgres,
+        &["SERIAL", "BIGSERIAL", "TIMESTAMPTZ", "JSONB", "CREATE TYPE"],
+    ),
+    (Dialect::MySql, &["DATETIME"]),
 ];
 
 /// Returns the database that a dump or Prisma's lock file names, or else the one whose syntax the
@@ -72,15 +76,8 @@ fn by_syntax(files: &[Source]) -> Option<Dialect> {
             !is_prefix && !follows_word(&code, at)
         })
     };
-    let is_postgres = ["SERIAL", "BIGSERIAL", "TIMESTAMPTZ", "JSONB", "CREATE TYPE"];
-    match KEYWORDS
-        .iter()
-        .position(|(_, words)| words.iter().any(occurs))?
-    {
-        // The last group also occurs as a column name.
-        2 if is_postgres.iter().any(occurs) => None,
-        at => Some(KEYWORDS[at].0),
-    }
+    let found = KEYWORDS.iter().find(|(_, words)| words.iter().any(occurs));
+    found.map(|(dialect, _)| *dialect)
 }
 
 /// Returns a script in uppercase, without its comments, strings and double-quoted names.

@@ -213,16 +213,17 @@ impl Draft {
             Progress::Done(response) if response.error().is_none() => {}
             _ => return None,
         }
-        let write = update(if is_counter {
-            ":read.value + 1"
-        } else {
-            &initial
+        let is_free_text = column.listed_value.is_none() && column.holds_text("worker-16".len());
+        let write = update(match is_counter {
+            true => ":read.value + 1",
+            false if is_free_text => ":process",
+            false => &initial,
         });
         let steps = vec![
             Step::new(Some("read"), read),
             Step::new(Some("write"), write),
         ];
-        let mut draft = Draft::new(format!("Lost update of {subject}"), database, steps);
+        let mut draft = Draft::new(format!("Concurrent updates of {subject}"), database, steps);
         draft.rows = rows.inserts;
         draft.notes.push(format!(
             "As an example, {} workers read {subject} and write it back. Replace their steps with \

@@ -53,9 +53,7 @@ impl Database {
         let parse = |scheme| Url::parse(&format!("{scheme}://{rest}")).map_err(|_| invalid());
         // An unescaped `/`, `?` or `#` would make a password a part of the host or the path.
         let authority = rest.split(['/', '?', '#']).next().unwrap_or(rest);
-        if rest.contains('#')
-            || (!authority.contains('@') && authority.contains(':') && rest.contains('@'))
-        {
+        if rest[authority.len()..].contains(['@', '#']) {
             return Err(invalid());
         }
         // SQLAlchemy names the driver after a plus sign.
