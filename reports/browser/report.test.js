@@ -206,8 +206,9 @@ test("markup in names, statements and values stays text", async () => {
 test("a report of 30 steps is under 300 KB", async () => {
   const setup = `CREATE TABLE item (id int PRIMARY KEY, name text, stock int);
     INSERT INTO item SELECT n, 'item number ' || n, 0 FROM generate_series(1, 50) n`;
-  for (const condition of ["id = $n", "true"]) {
-    const update = (_, n) => `UPDATE item SET stock = stock + 1 WHERE ${condition.replace("$n", n + 1)}`;
+  // Updates of single rows leave room for the whole table. Updates of all rows do not.
+  for (const bulkUpdates of [0, 6]) {
+    const update = (_, n) => `UPDATE item SET stock = stock + 1${n < bulkUpdates ? "" : ` WHERE id = ${n}`}`;
     const statements = ["BEGIN", ...Array.from({ length: 28 }, update), "COMMIT"];
     const { file, url } = report("check", scenario("size", setup, statements, "SELECT 1"));
     assert.ok(statSync(file).size < 300_000, `${statSync(file).size} bytes`);

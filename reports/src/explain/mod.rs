@@ -106,19 +106,19 @@ fn deadlock(run: &Run, trace: &Trace) -> Option<Vec<Phrase>> {
             sentences.push("These waits form a cycle, so none of them could end.".into());
         }
     }
-    let cause = match &victim.statement {
+    let (step, actor) = (Piece::Step(step), session(&victim.actor));
+    let ending = match &victim.statement {
         Some(statement) if victim.kind == EventKind::Step => {
             let sql = code(&crate::shorten::shorten(&statement.sql, 60));
             phrase![
-                " ran into a deadlock with ",
+                " sent ",
                 sql,
-                ", and the server chose it"
+                ", which closed a cycle of waits and was aborted."
             ]
         }
-        _ => " was chosen".into(),
+        _ => " was chosen as the deadlock victim.".into(),
     };
-    let (step, victim) = (Piece::Step(step), session(&victim.actor));
-    sentences.push(phrase!["In ", step, ", ", victim, cause, " as the victim."]);
+    sentences.push(phrase!["In ", step, ", ", actor, ending]);
     Some(sentences)
 }
 
@@ -176,14 +176,14 @@ fn stale_read(run: &Run, writes: &[Write<'_>]) -> Option<Vec<Phrase>> {
     ])
 }
 
-/// Describes the last two steps that matter, and the waits that remain at the end.
+/// Describes the last two steps that matter, and the waits that remain at the end. Steps that are
+/// part of the violation take precedence over other writes and errors.
 fn last_effects(run: &Run, trace: &Trace, writes: &[Write<'_>]) -> Vec<Phrase> {
-    let has_relevant = run.steps.iter().any(|step| step.is_relevant);
     let effect = |(step, frame): (usize, &Frame)| {
-        let is_relevant = run.steps[step - 1].is_relevant;
-        if frame.actor.is_empty() || (has_relevant && !is_relevant) {
+        if frame.actor.is_empty() {
             return None;
         }
+        let is_relevant = run.steps[step - 1].is_relevant;
         let is_own = |write: &&Write<'_>| write.step == step && write.actor == frame.actor;
         let own: Vec<&Write<'_>> = writes.iter().filter(is_own).collect();
         let outcome = frame.outcome.as_ref().filter(|o| o.tone != Tone::Waits);
@@ -196,26 +196,31 @@ fn last_effects(run: &Run, trace: &Trace, writes: &[Write<'_>]) -> Vec<Phrase> {
             }
             ([], _) => return None,
         };
-        let actor = session(&frame.actor);
-        Some(phrase![
-            "In ",
-            Piece::Step(step),
-            ", ",
-            actor,
-            " ",
-            what,
-            "."
-        ])
+        let (when, actor) = (Piece::Step(step), session(&frame.actor));
+        let wait = preceding_wait(run, step, frame).unwrap_or_default();
+        let sentence = phrase!["In ", when, wait, ", ", actor, " ", what, "."];
+        Some((is_relevant, step, sentence))
     };
     let stuck = trace.states.last().filter(|state| !state.waits.is_empty());
     let count = if stuck.is_some() { 1 } else { 2 };
-    let mut sentences: Vec<Phrase> = frames(run).rev().filter_map(effect).take(count).collect();
-    sentences.reverse();
+    let mut effects: Vec<(bool, usize, Phrase)> = frames(run).filter_map(effect).collect();
+    effects.sort_by_key(|effect| (effect.0, effect.1));
+    effects.drain(..effects.len().saturating_sub(count));
+    effects.sort_by_key(|effect| effect.1);
+    let mut sentences: Vec<Phrase> = effects.into_iter().map(|effect| effect.2).collect();
     if let Some(state) = stuck {
         let waits = (state.waits.iter()).map(|edge| locks::past_wait(trace, state, edge));
         sentences.push(phrase!["At the end of the run, ", list(waits), "."]);
     }
     sentences
+}
+
+/// Returns a clause that names the sessions for which a resumed statement last waited.
+fn preceding_wait(run: &Run, step: usize, frame: &Frame) -> Option<Phrase> {
+    let (_, earlier) = frames(run).rfind(|(at, f)| *at < step && f.actor == frame.actor)?;
+    let blockers = earlier.outcome.as_ref()?.text.strip_prefix("waits for ")?;
+    let blockers = list(blockers.split(", ").map(session));
+    (frame.kind == EventKind::Resume).then(|| phrase![", after waiting for ", blockers])
 }
 
 /// States why the transactions of a dependency cycle have no serial order.

@@ -204,7 +204,36 @@ fn a_deadlock_names_only_the_waits_in_its_cycle() {
         expect![[r#"
             Before step 1, B was waiting for C on `key 2` and C was waiting for B on `key 1`.
             These waits form a cycle, so none of them could end.
-            In step 1, B was chosen as the victim.
+            In step 1, B was chosen as the deadlock victim.
+        "#]],
+    );
+}
+
+#[test]
+fn a_result_after_a_wait_names_the_blocker_and_its_write() {
+    let pending = account(&[(1, 100, Deleting), (2, 0, Uncommitted)]);
+    let committed = account(&[(2, 0, Live)]);
+    let resumed = Step {
+        is_relevant: true,
+        ..step("A", EventKind::Resume, "", "0 affected")
+    };
+    check(
+        vec![
+            sql("B", WRITE, "1 affected"),
+            sql("A", WRITE, "waits for B"),
+            sql("B", "COMMIT", "ok"),
+            resumed,
+        ],
+        vec![
+            account(&[(1, 100, Live)]),
+            pending.clone(),
+            pending,
+            committed.clone(),
+            committed,
+        ],
+        expect![[r#"
+            In step 1, B set `balance = 0` in the `account` row with `id = 1`.
+            In step 4, after waiting for B, A got `0 affected`.
         "#]],
     );
 }

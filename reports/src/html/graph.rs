@@ -107,7 +107,9 @@ fn draw(view: &View<'_>, nodes: &[&str], edges: &[Edge<'_>], description: &str) 
     html! {
         svg.graph viewBox=(view_box) width=(total_width.round()) role="img" aria-label=(description) {
             @for edge in edges {
-                (arrow(edge, center(edge.from), center(edge.to), node_width))
+                @let is_mutual = edges.iter().any(|e| (e.to, e.from) == (edge.from, edge.to));
+                @let bend = if is_mutual { 32.0 } else if edge.is_in_cycle { 14.0 } else { 0.0 };
+                (arrow(edge, center(edge.from), center(edge.to), node_width, bend))
             }
             @for (node, name) in nodes.iter().zip(&names) {
                 @let (x, y) = center(node);
@@ -120,11 +122,11 @@ fn draw(view: &View<'_>, nodes: &[&str], edges: &[Edge<'_>], description: &str) 
     }
 }
 
-/// Draws a quadratic curve between the borders of two nodes. It bends to its left, so that edges
-/// in opposite directions do not overlap.
-fn arrow(edge: &Edge<'_>, from: Point, to: Point, node_width: f64) -> Markup {
+/// Draws a quadratic curve between the borders of two nodes. Its control point lies `bend` pixels to
+/// the left of its direction, so that edges in opposite directions do not overlap.
+fn arrow(edge: &Edge<'_>, from: Point, to: Point, node_width: f64, bend: f64) -> Markup {
     let (dx, dy) = (to.0 - from.0, to.1 - from.1);
-    let bend = if dy.abs() < 1.0 { 32.0 } else { 18.0 } / dx.hypot(dy).max(1.0);
+    let bend = bend / dx.hypot(dy).max(1.0);
     let control = (from.0 + dx / 2.0 + dy * bend, from.1 + dy / 2.0 - dx * bend);
     let border = |(x, y): Point| {
         let (dx, dy) = (control.0 - x, control.1 - y);

@@ -108,9 +108,9 @@ fn action_details(view: &View<'_>, number: usize, action: &Action) -> [Markup; 3
         statement => statement.as_ref(),
     };
     let heading = html! {
-        p.actor {
+        p {
             @if !frame.actor.is_empty() { (view.session(&frame.actor)) " " }
-            (timeline::caption(frame))
+            span.muted { (timeline::caption(frame)) }
         }
     };
     let sql = html! {
@@ -127,11 +127,15 @@ fn action_details(view: &View<'_>, number: usize, action: &Action) -> [Markup; 3
             }
         }
     };
+    let mut actions = view.run.steps.iter().flat_map(|step| &step.actions);
+    let is_compared = actions.any(|action| action.real.is_some());
+    let real_run = view.run.real.as_ref().filter(|_| is_compared);
+    let source = if is_compared { "Simulator" } else { "Result" };
     let results = html! {
         @if let Some(outcome) = &frame.outcome {
             dl.results {
-                div { dt { "Simulator" } dd { (text::outcome(outcome, 1_500)) } }
-                @if let Some(run) = &view.run.real {
+                div { dt { (source) } dd { (text::outcome(outcome, 1_500)) } }
+                @if let Some(run) = real_run {
                     @if let Some(real) = &action.real {
                         div.differs[!real.matches] {
                             dt {

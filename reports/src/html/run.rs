@@ -82,7 +82,7 @@ fn summary(view: &View<'_>) -> Markup {
                     @if !sentences.is_empty() {
                         p.explanation { @for sentence in &sentences { (view.phrase(sentence)) " " } }
                     }
-                    @for paragraph in &run.description { p { (paragraph) } }
+                    @for paragraph in &run.description { p { (text::prose(paragraph)) } }
                 }
             }
             @if let Some(finding) = &run.violation {

@@ -213,13 +213,19 @@ impl<'a> History<'a> {
             if is_dead(version) && to_skip > 0 {
                 to_skip -= 1;
             } else {
-                fragments.push(self.version(version, old, fragments.is_empty()));
+                fragments.push(self.version(version, chain, old, fragments.is_empty()));
             }
         }
         fragments
     }
 
-    fn version(&self, version: &RowVersion, old: &[RowVersion], is_first: bool) -> Markup {
+    fn version(
+        &self,
+        version: &RowVersion,
+        chain: &[RowVersion],
+        old: &[RowVersion],
+        is_first: bool,
+    ) -> Markup {
         // SQLite's versions have no identity apart from their values, which can recur.
         let same = old.iter().find(|other| *other == version);
         let same = same.or_else(|| old.iter().rfind(|other| is_same_version(other, version)));
@@ -227,6 +233,8 @@ impl<'a> History<'a> {
         let is_new_value = |at: usize| {
             same.is_none() && replaced.is_none_or(|r| r.values.get(at) != version.values.get(at))
         };
+        // If the server has already discarded the replaced version, its values are shown inline.
+        let discarded = replaced.filter(|r| !chain.iter().any(|other| is_same_version(other, r)));
         let status = match version.status {
             VersionStatus::Live => "live",
             VersionStatus::Uncommitted => "uncommitted",
@@ -238,7 +246,16 @@ impl<'a> History<'a> {
         html! {
             tr.(status).first[is_first].new[same.is_none()] {
                 @for (at, value) in version.values.iter().enumerate() {
-                    td { @if is_new_value(at) { mark { (cell(value)) } } @else { (cell(value)) } }
+                    td {
+                        @if is_new_value(at) {
+                            @if let Some(old) = discarded.and_then(|old| old.values.get(at)) {
+                                del { (cell(old)) } " "
+                            }
+                            mark { (cell(value)) }
+                        } @else {
+                            (cell(value))
+                        }
+                    }
                 }
                 td.system.changed[has_new_status] { (status) }
                 @if self.has_location { td.system { (version.location.as_deref().unwrap_or("")) } }

@@ -117,6 +117,15 @@ pub(super) fn sql(text: &str) -> Markup {
     }
 }
 
+/// Renders text in which backticks enclose code.
+pub(super) fn prose(text: &str) -> Markup {
+    html! {
+        @for (at, piece) in text.split('`').enumerate() {
+            @if at.is_multiple_of(2) { (piece) } @else { code { (piece) } }
+        }
+    }
+}
+
 /// Removes the indentation that all lines after the first share, which comes from the source file.
 pub(super) fn unindent(text: &str) -> String {
     let mut lines = text.trim().lines();
