@@ -90,6 +90,7 @@ fn a_confirmed_counterexample_and_its_replay_have_states_and_real_outcomes() {
         let parts = [
             "a job runs once",
             "runs &gt; 1",
+            "job (id = 1)",
             ": confirmed",
             "<caption>job<",
         ];

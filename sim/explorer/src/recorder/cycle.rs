@@ -66,7 +66,8 @@ fn stale_read(history: &HistoryState) -> Vec<Edge> {
     let reads = of_kind(DependencyKind::RwItem).filter(|read| conn(read.from) != conn(read.to));
     for read in reads {
         let returns = |edge: &&Edge| {
-            edge.chain == read.chain && edge.from == read.to && conn(edge.to) == conn(read.from)
+            let is_reverse = edge.from == read.to && conn(edge.to) == conn(read.from);
+            is_reverse && is_same_row(history, read, edge.chain)
         };
         let Some(write) = of_kind(DependencyKind::Ww).find(returns) else {
             continue;
@@ -78,4 +79,18 @@ fn stale_read(history: &HistoryState) -> Vec<Edge> {
         }
     }
     Vec::new()
+}
+
+/// Returns whether `chain` holds the row that was replaced after `read`. SQLite traces an update as
+/// a delete and an insert, so the row continues in a chain that the same statement starts.
+fn is_same_row(history: &HistoryState, read: &Edge, chain: usize) -> bool {
+    let (old, new) = (&history.chains[read.chain], &history.chains[chain]);
+    let key = |chain: usize| {
+        let version = history.chains[chain].versions.first()?;
+        version.row.as_ref()?.first().cloned()
+    };
+    let is_replacement = (new.versions.first())
+        .is_some_and(|first| first.writer == Some(read.to) && first.event == read.events.1);
+    chain == read.chain
+        || (old.table == new.table && is_replacement && key(chain) == key(read.chain))
 }
