@@ -12,6 +12,7 @@
 //! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
 //!   check.
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
+//! * [`client_action`] describes the steps that send no SQL, such as waiting for a notification.
 //! * [`plan`] describes the alternative query plans of a statement.
 //! * [`preemption`] names the points inside a statement at which other sessions can run.
 //! * [`inspection`] describes the rows and locks of a server for display.
@@ -26,6 +27,7 @@
 //!
 //! The job queue, advisory-lock guard and retry code built on these traits is in `rowlock_claims`.
 
+pub mod client_action;
 pub mod dialect;
 pub mod error;
 pub mod guarantee;

@@ -18,6 +18,9 @@ pub struct Scope {
     pub processes: Vec<(String, usize)>,
     /// The bounds on faults, clock advances, sleeps, rounds and preemptions.
     pub bounds: Bounds,
+    /// The only processes that may crash, or none if all may.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub crash_only: Vec<String>,
     /// The number of alternative query plans explored, or `None` if none were looked for.
     pub plans: Option<u32>,
     /// Whether InnoDB's purge was explored both as immediate and as delayed.
@@ -58,10 +61,13 @@ impl Scope {
             (bounds.losses, ("lost connection", "lost connections")),
             (bounds.cancels, ("cancellation", "cancellations")),
         ];
-        let allowed: Vec<String> = (kinds.into_iter())
+        let mut allowed: Vec<String> = (kinds.into_iter())
             .filter(|(count, _)| *count > 0)
             .map(|(count, (singular, plural))| counted(count, singular, plural))
             .collect();
+        if bounds.crashes > 0 && !self.crash_only.is_empty() {
+            allowed[0] += &format!(" (only of {})", self.crash_only.join(" or "));
+        }
         match allowed.is_empty() {
             true => "no faults".to_owned(),
             false => allowed.join(", "),

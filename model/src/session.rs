@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::client_action::ClientAction;
 use crate::{DbError, Dialect, Value};
 
 /// A column of a query result.
@@ -224,5 +225,17 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// live host may log the event.
     fn emit(&self, name: &str, values: &[Value]) {
         let _ = (name, values);
+    }
+
+    /// Performs one of `actions`, none of which uses a session, as the step `step` of a scenario.
+    /// Returns the index of that action, or `None` if the host has no scheduler to choose one.
+    #[doc(hidden)]
+    fn perform_one(
+        &self,
+        step: &str,
+        actions: &[ClientAction],
+    ) -> impl Future<Output = Option<usize>> + Send {
+        let _ = (step, actions);
+        std::future::ready(None)
     }
 }

@@ -95,6 +95,14 @@ impl<M: Clone + Send + 'static> Tap<M> {
         messages.drain(..consumed);
     }
 
+    /// Removes and returns the messages that satisfy `predicate`.
+    pub(crate) fn take_matching(&self, predicate: impl Fn(&M) -> bool) -> Vec<M> {
+        let messages = &mut self.lock().messages;
+        messages
+            .extract_if(.., |message| predicate(message))
+            .collect()
+    }
+
     /// Removes and returns all recorded messages.
     pub(crate) fn take(&self) -> Vec<M> {
         std::mem::take(&mut self.lock().messages)

@@ -1,5 +1,6 @@
 //! Converts pinned schedules to frames, showing the outcomes that the scenario file expects.
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::Statement;
 use rowlock_scenarios::pinned::{Expected, Pinned, PinnedAction, SessionRef, session_label};
 use rowlock_scenarios::scenario::{Step, StepAction};
@@ -10,7 +11,7 @@ use crate::frame::{EventKind, Frame, OutcomeText, Tone};
 pub fn frames(pinned: &Pinned) -> Vec<Frame> {
     let mut frames = Vec::new();
     for event in &pinned.events {
-        let mut frame = frame(pinned, event.action);
+        let mut frame = frame(pinned, event.action, event.selection.option);
         frame.outcome = match frame.kind {
             EventKind::Crash | EventKind::Notice | EventKind::Kill | EventKind::Advance(_) => None,
             _ => outcome_text(&event.expected.own_outcome),
@@ -33,7 +34,7 @@ fn step_at(pinned: &Pinned, process: usize, step: usize) -> &Step {
     &pinned.processes[process].steps()[step]
 }
 
-fn frame(pinned: &Pinned, action: PinnedAction) -> Frame {
+fn frame(pinned: &Pinned, action: PinnedAction, option: usize) -> Frame {
     let process = |process: usize| SessionRef {
         process,
         session: 0,
@@ -74,7 +75,7 @@ fn frame(pinned: &Pinned, action: PinnedAction) -> Frame {
     };
     Frame {
         step: step.map(|step| step.name.to_string()),
-        statement: step.and_then(statement),
+        statement: step.and_then(|step| statement(step, option)),
         ..empty_frame(session_label(&pinned.processes, session), kind)
     }
 }
@@ -91,11 +92,15 @@ fn empty_frame(actor: String, kind: EventKind) -> Frame {
 
 /// Returns the statement that a step sends, with bindings as written in the file. An application
 /// step is shown as its description in parentheses.
-fn statement(step: &Step) -> Option<Statement> {
+fn statement(step: &Step, option: usize) -> Option<Statement> {
     let (sql, batch) = match &step.action {
         StepAction::Sql(bound) => (bound.text.text.clone(), false),
         StepAction::Batch(text) => (text.text.clone(), true),
         StepAction::App(description) => (format!("({description})").into(), false),
+        StepAction::Client(action) => return Some(action.to_statement()),
+        StepAction::Choose(options) => {
+            return Some(ClientAction::Choose(options[option].to_string().into()).to_statement());
+        }
         StepAction::Sleep(_) | StepAction::Close => return None,
     };
     Some(Statement {

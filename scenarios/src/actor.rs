@@ -13,6 +13,10 @@ use crate::script::{Action, ActionResult, PropertyEvent, Script, ScriptState};
 /// [`PropertyEvent::values`].
 pub const EVENT_NOTE: &str = "event";
 
+/// The name under which a [`FirstRowUse`](crate::script::FirstRowUse) is passed to [`Host::emit`].
+/// The values are its step and its column.
+pub const FIRST_ROW_NOTE: &str = "first row";
+
 /// The status of a process after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Progress {
@@ -40,6 +44,7 @@ pub async fn step<H: Host>(
 ) -> Result<Progress, EvalError> {
     let now = || host.now_micros();
     let next = script.next(state, &now)?;
+    emit_first_row_uses(host, state);
     let session = &mut sessions[usize::from(next.session)];
     if !matches!(next.action, Action::End | Action::Stop) {
         host.name_step(&next.step);
@@ -65,6 +70,15 @@ pub async fn step<H: Host>(
             result.unwrap_or(ActionResult::Cancelled)
         }
         Action::Send(statement) => send(session, &statement).await,
+        Action::Local(actions) => match host.perform_one(&next.step, &actions).await {
+            Some(at) => ActionResult::Performed(at),
+            None => {
+                return Err(EvalError {
+                    message: "this host cannot run `signal`, `wait_for` or `choose`".to_owned(),
+                    span: script.program().steps[state.next_step()].span.clone(),
+                });
+            }
+        },
         Action::Sleep(duration) => {
             host.sleep(duration).await;
             ActionResult::Done
@@ -78,10 +92,18 @@ pub async fn step<H: Host>(
             ActionResult::Done
         }
     };
-    for event in script.complete(state, &result, &now)? {
+    let events = script.complete(state, &result, &now)?;
+    emit_first_row_uses(host, state);
+    for event in events {
         host.emit(EVENT_NOTE, &event.values());
     }
     Ok(Progress::Again)
+}
+
+fn emit_first_row_uses(host: &impl Host, state: &mut ScriptState) {
+    for used in state.take_first_row_uses() {
+        host.emit(FIRST_ROW_NOTE, &[used.step, used.column].map(Value::Text));
+    }
 }
 
 /// Runs a process to completion.
@@ -127,13 +149,14 @@ async fn close<S: Session>(session: &mut Option<S>) {
 
 impl PropertyEvent {
     /// Encodes the event for [`Host::emit`]: the property index, whether the event ends a critical
-    /// section, whether it has a `per` value, that value, and the query arguments.
+    /// section, whether it has a `per` value, that value, the query and its arguments.
     pub fn values(&self) -> Vec<Value> {
         let mut values = vec![
             Value::Int(self.property as i64),
             self.ends.into(),
             self.per.is_some().into(),
             self.per.clone().unwrap_or(Value::Null),
+            self.sql.clone().map_or(Value::Null, Value::Text),
         ];
         values.extend(self.args.iter().cloned());
         values
@@ -147,6 +170,7 @@ impl PropertyEvent {
             Value::Bool(ends),
             Value::Bool(has_per),
             per,
+            sql,
             args @ ..,
         ] = values
         else {
@@ -156,6 +180,7 @@ impl PropertyEvent {
             property: usize::try_from(*property).ok()?,
             ends: *ends,
             per: has_per.then(|| per.clone()),
+            sql: sql.as_str().map(Into::into),
             args: args.to_vec(),
         })
     }

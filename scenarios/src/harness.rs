@@ -130,7 +130,8 @@ pub trait Harness {
         isolation: Option<Isolation>,
     ) -> Result<SessionId, HarnessError>;
 
-    /// Sends a statement on an idle session without waiting for its result.
+    /// Sends a statement on an idle session without waiting for its result. On PostgreSQL, it may
+    /// also be a [poll](rowlock_model::client_action::ClientAction::PollNotification).
     fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError>;
 
     /// Waits until every session is idle, closed or blocked, and returns the statements completed

@@ -76,8 +76,8 @@ impl EventMonitor {
         self.when
     }
 
-    /// Returns the query to run on the committed state, with [`PropertyEvent::args`], before
-    /// calling [`observe`](Self::observe).
+    /// Returns the property's query, with one placeholder per binding. Run [`PropertyEvent::sql`]
+    /// on the committed state before calling [`observe`](Self::observe).
     pub fn query(&self) -> Option<&str> {
         self.test.query.as_ref().map(|query| &*query.sql)
     }

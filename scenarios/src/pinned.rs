@@ -1,5 +1,6 @@
 //! Pinned schedules: a fixed order of events, with the expected outcome of each.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use rowlock_model::schedule::{Granularity, Loss};
 use rowlock_model::{Isolation, Outcome};
 
 use crate::harness::UNKNOWN_BLOCKER;
-use crate::scenario::{Process, parse_duration};
+use crate::scenario::{Process, StepAction, parse_duration};
 use crate::source::{Problem, Text};
 
 /// A pinned schedule, with the outcomes that its file specifies for one database and isolation
@@ -62,8 +63,19 @@ pub struct PinnedEvent {
     pub span: Range<usize>,
     /// The action that the token denotes.
     pub action: PinnedAction,
+    /// The row and the option, if the action is a step that has them.
+    pub selection: Selection,
     /// The expected outcome.
     pub expected: ExpectedEvent,
+}
+
+/// The zero-based row for which a step of a loop runs, and the option that a choice takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// The row, or 0 outside a loop.
+    pub row: usize,
+    /// The option, or 0 for a step that is not a choice.
+    pub option: usize,
 }
 
 /// Identifies a session by its process and its zero-based index within that process.
@@ -296,6 +308,57 @@ impl NameResolver<'_> {
         }
     }
 
+    /// Resolves a token, which may end in a row (`take[2]`) and an option (`end=commit`). `last`
+    /// holds the previous step of each process and its row.
+    fn selected_action(
+        &self,
+        token: &str,
+        last: &mut BTreeMap<usize, (usize, usize)>,
+    ) -> Result<(PinnedAction, Selection), String> {
+        let (token, option) = token
+            .split_once('=')
+            .map_or((token, None), |(t, o)| (t, Some(o)));
+        let (token, row) = match token.strip_suffix(']').and_then(|t| t.split_once('[')) {
+            Some((token, number)) => {
+                let row = number.parse::<usize>().ok().and_then(|n| n.checked_sub(1));
+                (token, Some(row.ok_or("rows are numbered from 1")?))
+            }
+            None => (token, None),
+        };
+        let action = self.action(token)?;
+        let (PinnedAction::Step(process, index) | PinnedAction::Lose(process, index, _)) = action
+        else {
+            return match (row, option) {
+                (None, None) => Ok((action, Selection::default())),
+                _ => Err(format!("`{token}` is not a step")),
+            };
+        };
+        let step = &self.processes[process].steps()[index];
+        let row = match (&step.for_each, row, last.get(&process)) {
+            (None, Some(_), _) => return Err(format!("`{}` has no `for_each`", step.name)),
+            (_, Some(row), _) => row,
+            (Some(for_each), None, Some(&(previous, row))) if for_each.body.contains(&previous) => {
+                row + usize::from(previous >= index)
+            }
+            _ => 0,
+        };
+        last.insert(process, (index, row));
+        let option = match (&step.action, option) {
+            (StepAction::Choose(options), _) => {
+                let texts: Vec<String> = options.iter().map(ToString::to_string).collect();
+                let found = texts.iter().position(|text| Some(text.as_str()) == option);
+                found.ok_or_else(|| {
+                    let tokens: Vec<String> =
+                        texts.iter().map(|t| format!("`{token}={t}`")).collect();
+                    format!("expected one of {}", tokens.join(", "))
+                })?
+            }
+            (_, Some(_)) => return Err(format!("`{}` has no `choose`", step.name)),
+            (_, None) => 0,
+        };
+        Ok((action, Selection { row, option }))
+    }
+
     fn action(&self, token: &str) -> Result<PinnedAction, String> {
         if let Some(by) = token.strip_prefix('+') {
             return Ok(PinnedAction::Advance(parse_duration(by)?));
@@ -369,12 +432,16 @@ impl NameResolver<'_> {
     }
 }
 
+/// A token of a schedule, its location, and its action unless it is invalid.
+type Token = (Arc<str>, Range<usize>, Option<(PinnedAction, Selection)>);
+
 /// Splits a schedule into tokens and resolves the action of each.
 pub(crate) fn parse_actions(
     schedule: &Text,
     names: &NameResolver<'_>,
     problems: &mut Vec<Problem>,
-) -> Vec<(Arc<str>, Range<usize>, Option<PinnedAction>)> {
+) -> Vec<Token> {
+    let mut last = BTreeMap::new();
     let source = &*schedule.text;
     let mut tokens = Vec::new();
     let mut at = 0;
@@ -382,7 +449,7 @@ pub(crate) fn parse_actions(
         let start = at + source[at..].find(token).unwrap_or(0);
         at = start + token.len();
         let span = schedule.locate(start..at);
-        let action = names.action(token).map_err(|message| {
+        let action = names.selected_action(token, &mut last).map_err(|message| {
             problems.push(Problem::new(span.clone(), message));
         });
         tokens.push((token.into(), span, action.ok()));

@@ -359,6 +359,7 @@ fn property_event(per: Option<Value>, ends: bool) -> PropertyEvent {
         property: 0,
         ends,
         per,
+        sql: None,
         args: Vec::new(),
     }
 }

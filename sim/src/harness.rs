@@ -6,6 +6,7 @@ use std::time::Duration;
 use rowlock_engine::database::{self, BoxedEngine, Engine, Progress, Request, ServerEvent};
 use rowlock_engine::trace::{TraceLevel, Tracer};
 use rowlock_explorer::Recorder;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::inspection::Trace;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
@@ -302,6 +303,9 @@ impl Harness for SimHarness {
         isolation: Option<Isolation>,
     ) -> Result<SessionId, HarnessError> {
         let id = self.db.connect_client(isolation, label);
+        if let Some(server) = self.db.protocol() {
+            server.keep_notifications(id);
+        }
         let session = SessionId(self.sessions.len() as u8);
         self.sessions.push(SessionSlot {
             id,
@@ -317,6 +321,18 @@ impl Harness for SimHarness {
             return Err(failure(format!("session {} is busy", session.0)));
         }
         self.sessions[usize::from(session.0)].running = true;
+        if ClientAction::parse(&statement.sql) == Some(ClientAction::PollNotification)
+            && !self.db.is_terminated(id)
+        {
+            let server = self.db.protocol();
+            let server = server.ok_or_else(|| failure("this server has no notifications"))?;
+            let result = ClientAction::notification_result(server.take_kept_notification(id));
+            self.handle_progress(
+                session,
+                Progress::Done(database::Response::Exec(Ok(result))),
+            );
+            return Ok(());
+        }
         let request = match statement.batch {
             true => Request::Batch(statement.sql.clone()),
             false => {

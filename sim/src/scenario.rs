@@ -68,7 +68,9 @@ pub fn explorer(
     let mut processes = &case.processes[..];
     while let Some(first) = processes.first() {
         let count = identical_count(processes);
-        explorer = explorer.add(process_spec(case, first, count, actors)?);
+        let exempt = (1..=count).filter(|copy| !case.may_crash(&processes[copy - 1]));
+        let spec = process_spec(case, first, count, actors)?;
+        explorer = explorer.add(spec.exempt_from_crashes(exempt));
         processes = &processes[count..];
     }
     let bodies = case.processes.iter().map(|process| &process.body);
@@ -183,11 +185,17 @@ fn declared_step(step: &Step) -> DeclaredStep {
         sql: match &step.action {
             StepAction::Sql(bound) => Some(bound.text.text.clone()),
             StepAction::Batch(text) => Some(text.text.clone()),
-            StepAction::Sleep(_) | StepAction::App(_) | StepAction::Close => None,
+            _ => None,
         },
+        action: match &step.action {
+            StepAction::Client(action) => Some(action.clone()),
+            _ => None,
+        },
+        may_wait_forever: step.may_wait_forever,
         closes_session: matches!(step.action, StepAction::Close),
         continues_on_error: step.continue_on_error,
-        retries_deadlock: step.retry.contains(&ErrorClass::Deadlock),
+        retries_deadlock: step.retry.contains(&ErrorClass::Deadlock)
+            || (step.attempts.is_none() && step.retry_statement.contains(&ErrorClass::Deadlock)),
     }
 }
 
@@ -266,7 +274,7 @@ impl MonitorAdapter {
         if emitted.property != self.monitor.property() {
             return MonitorResult::Ok;
         }
-        let rows: Option<Vec<Row>> = match self.monitor.query().filter(|_| !emitted.ends) {
+        let rows: Option<Vec<Row>> = match &emitted.sql {
             None => None,
             Some(sql) => match db.query(sql, &emitted.args) {
                 Ok(rows) => Some(rows),

@@ -136,8 +136,19 @@ fn format_steps(process: &Process) -> String {
             StepAction::Sleep(by) => format!("sleeps {by:?}"),
             StepAction::App(description) => format!("({description})"),
             StepAction::Close => "closes the session".to_owned(),
+            StepAction::Client(action) => action.to_string(),
+            StepAction::Choose(options) => {
+                let options: Vec<String> = options.iter().map(ToString::to_string).collect();
+                format!("(choose {})", options.join(" or "))
+            }
         };
-        out.push_str(&format!("    {}: {description}\n", step.name));
+        let for_each = step.for_each.as_ref().map_or(String::new(), |for_each| {
+            format!(
+                ", for each row of {}",
+                process.steps()[for_each.source].name
+            )
+        });
+        out.push_str(&format!("    {}{for_each}: {description}\n", step.name));
     }
     out
 }

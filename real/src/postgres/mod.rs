@@ -7,10 +7,12 @@ pub(crate) mod message;
 mod prepared;
 pub(crate) mod types;
 
+use std::collections::VecDeque;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::sql_text;
 use rowlock_model::{BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Value};
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgSslMode};
@@ -22,13 +24,17 @@ use crate::session::{DriverConnection, debug_target, with_connect_timeout};
 use crate::tap::{Endpoint, Tap};
 use decode::Format;
 use encode::Argument;
-use message::{Message, Splitter};
+use message::{Message, Splitter, TextMessage};
 use prepared::StatementCache;
 use types::{TypeNames, UserType};
 
 /// The file name of the PostgreSQL socket for `PORT`.
 const SOCKET_NAME: &str = ".s.PGSQL.1";
 const PORT: u16 = 1;
+
+/// The number of notifications that a connection keeps. Older ones are dropped, because most
+/// clients never take any.
+const NOTIFICATIONS_MAX: usize = 10_000;
 
 /// The address and credentials of a PostgreSQL server.
 #[derive(Clone)]
@@ -180,6 +186,8 @@ pub(crate) struct PostgresConn {
     /// The prepared statement cache. If `None`, each statement is prepared for one execution and
     /// then closed.
     prepared: Option<StatementCache>,
+    /// The channel and payload of each notification that the client has not taken, oldest first.
+    notifications: VecDeque<(Arc<str>, Arc<str>)>,
 }
 
 impl PostgresConn {
@@ -221,6 +229,7 @@ impl PostgresConn {
             version,
             broken: false,
             prepared: None,
+            notifications: VecDeque::new(),
         })
     }
 
@@ -271,6 +280,7 @@ impl PostgresConn {
         sql: &str,
         args: Option<PgArguments>,
     ) -> Result<Vec<Message>, DbError> {
+        self.keep_notifications();
         self.tap.discard_through(Message::is_ready);
         if self.broken || self.tap.is_closed() {
             return Err(self.connection_lost_error(sql));
@@ -321,6 +331,40 @@ impl PostgresConn {
         }
         self.resolve_unknown_types(&messages).await;
         Ok(messages)
+    }
+
+    /// Moves the notifications that have arrived from the tap to the queue of the connection.
+    fn keep_notifications(&mut self) {
+        for arrived in self.tap.take_matching(|m| m.kind == message::NOTIFICATION) {
+            if let TextMessage::Notification(n) = arrived.to_text() {
+                if self.notifications.len() == NOTIFICATIONS_MAX {
+                    self.notifications.pop_front();
+                }
+                self.notifications
+                    .push_back((n.channel.into(), n.payload.into()));
+            }
+        }
+    }
+
+    /// Takes the oldest notification. If there is none, waits for one or returns no row.
+    async fn take_notification(&mut self, waits: bool) -> Result<QueryResult, DbError> {
+        loop {
+            // Outside a transaction, the server sends all pending notifications before it reports
+            // that it is ready, so an empty query leaves none in transit.
+            let messages = self.request("", None).await?;
+            if let Some(error) = server_error(&messages, "") {
+                return Err(error);
+            }
+            self.keep_notifications();
+            if !waits || !self.notifications.is_empty() {
+                let oldest = self.notifications.pop_front();
+                return Ok(ClientAction::notification_result(oldest));
+            }
+            let is_notification = |m: &Message| m.kind == message::NOTIFICATION;
+            (self.tap)
+                .wait_for_response(|messages| messages.iter().any(is_notification))
+                .await;
+        }
     }
 
     async fn clear_statement_cache(&mut self) {
@@ -483,6 +527,10 @@ impl DriverConnection for PostgresConn {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        if let Some(action) = ClientAction::parse(sql).filter(ClientAction::uses_session) {
+            let waits = action == ClientAction::WaitForNotification;
+            return self.take_notification(waits).await;
+        }
         // Send multiple statements with the extended protocol so that the server rejects them. The
         // simple protocol would run them all.
         let is_single = sql_text::statements(sql, Dialect::Postgres).len() <= 1;

@@ -90,7 +90,7 @@ impl<'a> Checks<'a> {
                         continue;
                     };
                     let monitor = self.monitors[at].0.clone();
-                    let rows = match monitor.query().filter(|_| !event.ends) {
+                    let rows = match &event.sql {
                         Some(sql) => Some(self.query(run, monitor.name(), sql, &event.args)?),
                         None => None,
                     };

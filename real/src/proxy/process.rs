@@ -7,7 +7,7 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Isolation};
 use rowlock_program::{ConnectionId, Exit, Program};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::{Body, CommandLine, Launch};
+use rowlock_scenarios::scenario::{Body, CommandLine, Launch, Step, StepAction};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
 
 use super::backend::Backend;
@@ -114,6 +114,15 @@ impl Execution<'_> {
     pub(super) fn start_processes(&mut self, case: &Case) -> Result<(), Halt> {
         for process in &case.processes {
             let label = Arc::clone(&process.label);
+            let is_client_action =
+                |step: &&Step| matches!(step.action, StepAction::Client(_) | StepAction::Choose(_));
+            if let Some(step) = process.steps().iter().find(is_client_action) {
+                return Err(Halt::Error(ProxyError::Unsupported(format!(
+                    "the step `{}` of `{label}` uses `signal`, `wait_for` or `choose`, which \
+                     cannot run on a real server together with programs",
+                    step.name
+                ))));
+            }
             let client = match (&process.body, Script::for_process(process, case.database)) {
                 (Body::External(external), _) => {
                     let program = match &external.launch {
@@ -528,6 +537,7 @@ impl Execution<'_> {
                     };
                     self.complete_step(process, &result)?;
                 }
+                Action::Local(_) => unreachable!("rejected when the processes were started"),
                 Action::End => return self.finish_script(process, false),
                 Action::Stop => return self.finish_script(process, true),
             }

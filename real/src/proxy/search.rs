@@ -165,6 +165,7 @@ pub(super) fn explore(
             preemptions: 0,
             ..case.bounds.clone()
         },
+        crash_only: case.crash_only.iter().map(ToString::to_string).collect(),
         has_programs: true,
         ..Scope::default()
     };
@@ -238,8 +239,12 @@ impl Trail {
                 moves.extend(losses.map(|loss| (process, Move::Lose(at, loss))));
             }
         }
+        let may_crash = |process: usize| case.may_crash(&case.processes[process]);
         for (process, member) in run.members.iter().enumerate() {
-            if self.crashes < case.bounds.crashes && member.phase != Phase::Ended {
+            if self.crashes < case.bounds.crashes
+                && may_crash(process)
+                && member.phase != Phase::Ended
+            {
                 moves.push((process, Move::Crash(process)));
             }
         }
@@ -249,7 +254,10 @@ impl Trail {
             self.last_choice[process] == 0 && member.is_program() && member.phase == Phase::Running
         };
         let is_twin = |a: usize, b: usize| {
-            case.processes[a].group == case.processes[b].group && is_fresh(a) && is_fresh(b)
+            case.processes[a].group == case.processes[b].group
+                && may_crash(a) == may_crash(b)
+                && is_fresh(a)
+                && is_fresh(b)
         };
         moves.retain(|(process, _)| !(0..*process).any(|other| is_twin(other, *process)));
         moves

@@ -2,6 +2,7 @@
 //! hints that name keys of the file. The explorer itself reports on steps and sleeps.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use rowlock_explorer::{
@@ -10,7 +11,7 @@ use rowlock_explorer::{
 use rowlock_model::Guarantee;
 use rowlock_model::plan::PlanChoice;
 use rowlock_scenarios::Case;
-use rowlock_scenarios::actor::EVENT_NOTE;
+use rowlock_scenarios::actor::{EVENT_NOTE, FIRST_ROW_NOTE};
 use rowlock_scenarios::scenario::{Body, Process, Test, When};
 use rowlock_scenarios::script::PropertyEvent;
 
@@ -19,6 +20,10 @@ use rowlock_scenarios::script::PropertyEvent;
 pub(crate) struct Coverage {
     /// For each property, whether its event occurred.
     event_occurred: Vec<bool>,
+    /// The group of each process.
+    groups: Vec<String>,
+    /// A column that was read from the first of several rows, by process group and step.
+    first_rows: BTreeMap<(String, String), String>,
     /// Whether an alternative query plan is in use. The notes describe only the default plans.
     is_paused: bool,
 }
@@ -28,6 +33,8 @@ impl Coverage {
     pub(crate) fn new(case: &Case) -> Coverage {
         Coverage {
             event_occurred: vec![false; case.properties.len()],
+            groups: case.processes.iter().map(|p| p.group.to_string()).collect(),
+            first_rows: BTreeMap::new(),
             is_paused: false,
         }
     }
@@ -40,6 +47,27 @@ impl Coverage {
         {
             *occurred = true;
         }
+        if let ObservationKind::Emitted { name, values } = observation.kind
+            && let (FIRST_ROW_NOTE, [step, column], Some(process)) =
+                (name, values, observation.process)
+        {
+            let key = (
+                self.groups[usize::from(process.0)].clone(),
+                step.to_string(),
+            );
+            self.first_rows.entry(key).or_insert(column.to_string());
+        }
+    }
+
+    /// Returns a warning for each step of which only the first of several rows was used. It applies
+    /// to every verdict, because the scenario may not describe the intended program.
+    pub(crate) fn first_row_notes(&self) -> impl Iterator<Item = String> {
+        self.first_rows.iter().map(|((process, step), column)| {
+            format!(
+                "`{process}` uses only the first of several rows of `{step}`; use \
+                 `:{step}.{column}[]` or `for_each` for all rows, or set `first = true`"
+            )
+        })
     }
 
     /// Returns the notes, one sentence each, to print next to a verdict without a violation.

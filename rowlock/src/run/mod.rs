@@ -201,7 +201,7 @@ fn check_on(
         }
     };
     if let Some(invalid) = invalid.take() {
-        return CaseOutcome::Invalid(invalid.diagnostic(scenario));
+        return CaseOutcome::Invalid(invalid.diagnostic(scenario, result.as_ref().ok()));
     }
     let mut exploration = match result {
         Ok(exploration) => exploration,
@@ -224,6 +224,7 @@ fn check_on(
         Verdict::Violated(violation) => notes.extend(hints::notes(case, violation)),
         Verdict::Incomplete(_) => {}
     }
+    notes.extend(record.borrow().first_row_notes());
     let notes = notes.clone();
     CaseOutcome::Done(exploration, notes)
 }
@@ -232,6 +233,7 @@ fn check_on(
 fn complete_scope(exploration: &mut Exploration, case: &Case) {
     exploration.bounds.rounds = case.bounds.rounds;
     exploration.scope.bounds.rounds = case.bounds.rounds;
+    exploration.scope.crash_only = case.crash_only.iter().map(ToString::to_string).collect();
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
     exploration.scope.processes = groups
         .map(|group| (group[0].group.to_string(), group.len()))
@@ -309,15 +311,20 @@ fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> Cas
 fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsupported) -> Diagnostic {
     let mut diagnostic = Diagnostic::file(&*scenario.source.path, description.what.clone());
     let at = description.position.unwrap_or(0);
-    let steps = case.processes.iter().flat_map(|process| process.steps());
-    let mut spans = steps.filter_map(|step| match (&step.action, &description.sql) {
+    let steps = || case.processes.iter().flat_map(|process| process.steps());
+    let spans = steps().filter_map(|step| match (&step.action, &description.sql) {
         (StepAction::Sql(bound), Some(sql)) if bound.sql == *sql => Some(bound.locate(at)),
         (StepAction::Batch(text), Some(sql)) if text.text == *sql => Some(text.locate(at..at + 1)),
         _ => None,
     });
+    // Lists and typed values change the text that is sent.
+    let rendered = steps().filter_map(|step| match (&step.action, &description.sql) {
+        (StepAction::Sql(bound), Some(sql)) if bound.matches(sql) => Some(bound.locate_in(sql, at)),
+        _ => None,
+    });
     let found = match &description.sql {
         None => locate_non_step_sql(scenario, case, &description.what, description.position),
-        Some(_) => spans.next().map(|span| (&scenario.source, span)),
+        Some(_) => (spans.chain(rendered).next()).map(|span| (&scenario.source, span)),
     };
     if let Some((source, span)) = found {
         point_at(&mut diagnostic, source, span);
@@ -395,7 +402,9 @@ impl InvalidSqlMonitor {
         }?;
         let steps = self.processes.get(usize::from(process.0))?.steps();
         let step = steps.iter().find(|s| *s.name == *step)?;
-        let expected = step.continue_on_error || step.retry.contains(&error.class);
+        let expected = step.continue_on_error
+            || step.retry.contains(&error.class)
+            || step.retry_statement.contains(&error.class);
         (error.is_parser_failure() || (!expected && error.is_invalid_sql())).then(|| InvalidStep {
             step: step.clone(),
             error: error.clone(),
@@ -460,10 +469,23 @@ impl Monitor for InvalidSqlMonitor {
 }
 
 impl InvalidStep {
-    fn diagnostic(&self, scenario: &Scenario) -> Diagnostic {
+    /// Returns the text that the step sent, which the counterexample of the monitor records.
+    fn sent_sql<'a>(&self, exploration: &'a Exploration) -> Option<&'a str> {
+        let Verdict::Violated(violation) = &exploration.verdict else {
+            return None;
+        };
+        let events = violation.schedule.events.iter().rev();
+        let mut own = events.filter(|event| event.step.as_ref() == Some(&self.step.name));
+        own.find_map(|event| Some(&*event.statement.as_ref()?.sql))
+    }
+
+    fn diagnostic(&self, scenario: &Scenario, exploration: Option<&Exploration>) -> Diagnostic {
+        let sent = exploration.and_then(|exploration| self.sent_sql(exploration));
         let at = self.error.position.unwrap_or(0);
         let span = match &self.step.action {
-            StepAction::Sql(bound) if self.error.position.is_some() => bound.locate(at),
+            StepAction::Sql(bound) if self.error.position.is_some() => {
+                bound.locate_in(sent.unwrap_or(&bound.sql), at)
+            }
             StepAction::Sql(bound) => bound.text.span.clone(),
             StepAction::Batch(text) => text.locate(at..at + 1),
             _ => 0..0,
@@ -478,15 +500,15 @@ impl InvalidStep {
         }
     }
 
-    /// Returns a hint to add a cast if the error comes from an untyped binding being treated as
-    /// text.
+    /// Returns a hint to add a cast if the error may come from a binding of type `text`.
     fn cast_hint(&self) -> Option<String> {
         let StepAction::Sql(bound) = &self.step.action else {
             return None;
         };
-        let expected = mismatched_type(&self.error.message).filter(|_| !bound.args.is_empty())?;
+        let expected = mismatched_type(&self.error.message).filter(|_| bound.has_bindings())?;
         Some(format!(
-            "a binding without a known type is treated as text; add a cast: `:name::{expected}`"
+            "a binding keeps the type of its column; if necessary, add a \
+             cast: `:name::{expected}` or `:name::text`"
         ))
     }
 }

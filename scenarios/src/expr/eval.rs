@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::ops::Range;
+use std::sync::Arc;
 
 use rowlock_model::Value;
 
@@ -11,6 +12,15 @@ use super::{Expr, Kind, Name, Node, Operator};
 pub trait Environment {
     /// Returns the value of `name`.
     fn value(&self, name: &Name) -> Value;
+
+    /// Returns the server's name for the type of `name`, or of its elements, if it is known.
+    fn type_name(&self, name: &Name) -> Option<Arc<str>>;
+
+    /// Checks that `name` has a value.
+    ///
+    /// # Errors
+    /// Returns a message if it names a column that the step did not return.
+    fn check(&self, name: &Name) -> Result<(), String>;
 }
 
 /// An evaluation failure: incompatible operand types or integer overflow. It indicates a mistake in
@@ -32,7 +42,10 @@ impl Expr {
     pub fn value(&self, env: &dyn Environment) -> Result<Value, EvalError> {
         match &self.node {
             Node::Literal(value) => Ok(value.clone()),
-            Node::Name(name) => Ok(env.value(name)),
+            Node::Name(name) => {
+                env.check(name).map_err(|message| self.error(message))?;
+                Ok(env.value(name))
+            }
             Node::Not(x) => Ok(match x.truth(env)? {
                 Some(b) => Value::Bool(!b),
                 None => Value::Null,

@@ -72,6 +72,8 @@ pub enum Operator {
 pub enum Name {
     /// The label of the process.
     Process,
+    /// The number of the process among the identical ones, starting at 1.
+    Index,
     /// The current iteration, starting at 1.
     Round,
     /// The current time on the host's clock.
@@ -101,6 +103,8 @@ pub enum Attribute {
     Name,
     /// The value of a column in the first row.
     Column(Arc<str>),
+    /// The values of a column in all rows (bindings only).
+    List(Arc<str>),
 }
 
 impl Attribute {
@@ -118,13 +122,30 @@ impl Attribute {
         }
     }
 
+    /// Returns the attribute that the second part of `path` names, if it has one.
+    pub(crate) fn from_path(path: &Path<'_>, event: bool) -> Option<Attribute> {
+        let (name, quoted) = path.second.as_ref()?;
+        Some(match path.is_list {
+            true => Attribute::List(name.as_str().into()),
+            false => Attribute::from_name(name, *quoted, event),
+        })
+    }
+
+    /// Returns the name of the column that the attribute reads, if any.
+    pub(crate) fn column(&self) -> Option<&str> {
+        match self {
+            Attribute::Column(name) | Attribute::List(name) => Some(name),
+            _ => None,
+        }
+    }
+
     /// Returns the static type of the attribute.
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Attribute::Rows | Attribute::Affected => Kind::Number,
             Attribute::Error | Attribute::Class | Attribute::Name => Kind::Text,
             Attribute::Ran => Kind::Bool,
-            Attribute::Column(_) => Kind::Unknown,
+            Attribute::Column(_) | Attribute::List(_) => Kind::Unknown,
         }
     }
 }
@@ -138,6 +159,8 @@ pub struct Layout {
     /// attribute per slot. The rest of each query result is discarded, so that states the process
     /// cannot distinguish are merged.
     pub results: Vec<(usize, Attribute)>,
+    /// For each of `results`, the first place in the file that reads it.
+    pub(crate) result_spans: Vec<Range<usize>>,
 }
 
 /// The static type of a value, as known at parse time.

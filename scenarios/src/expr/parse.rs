@@ -12,6 +12,18 @@ use crate::source::{Problem, Text};
 pub(crate) struct Path<'a> {
     pub(crate) first: &'a str,
     pub(crate) second: Option<(String, bool)>,
+    /// Whether `[]` follows, which selects all rows of a column.
+    pub(crate) is_list: bool,
+    /// The byte range in the file.
+    pub(crate) span: Range<usize>,
+}
+
+impl Path<'_> {
+    /// Returns whether this is `process.index`.
+    pub(crate) fn is_process_index(&self) -> bool {
+        let second = self.second.as_ref().map(|(name, _)| name.as_str());
+        (self.first, second, self.is_list) == ("process", Some("index"), false)
+    }
 }
 
 /// Resolves a name to its target and type, or returns a message that explains why it is unknown.
@@ -387,11 +399,13 @@ impl Parser<'_> {
                 _ => return Err(self.problem(bytes, "expected a name after `.`")),
             };
         }
+        let bytes = start.start..end;
         let path = Path {
             first: word,
             second,
+            is_list: false,
+            span: self.text.locate(bytes.clone()),
         };
-        let bytes = start.start..end;
         let (name, kind) =
             (self.resolve)(&path).map_err(|message| self.problem(bytes.clone(), message))?;
         let span = self.text.locate(bytes);

@@ -15,6 +15,7 @@ use super::execute::{
 };
 use super::server_ids::IdMap;
 use super::session_table::{InFlight, Response, SessionConfig, SessionTable};
+use super::signals::{Signals, is_notification_wait, local_action};
 use super::{FinalQuery, Replay, ReplayError, ReplaySource, Step, StepVerdict};
 use crate::harness::Harness;
 use crate::scenario::default_isolation;
@@ -55,6 +56,7 @@ pub(super) fn run_file(
         session_table,
         early_responses: VecDeque::new(),
         had_unobserved_wait: false,
+        signals: Signals::default(),
         ids: IdMap::new(&file.server_ids),
     };
     let mut steps = Vec::new();
@@ -75,6 +77,20 @@ pub(super) fn run_file(
         }
     }
     let mut finals = Vec::new();
+    // A process that the server has notified is not stuck.
+    let mut notified = run
+        .early_responses
+        .iter()
+        .filter(|_| &*file.property == "stuck");
+    if let Some(response) = notified.find(|r| is_notification_wait(&r.request.statement)) {
+        finals.push(FinalQuery {
+            sql: Arc::clone(&response.request.statement.sql),
+            expected: "waits".into(),
+            matches: false,
+            actual: format_outcome(&response.outcome()),
+            outcome: response.outcome(),
+        });
+    }
     if let Some(check) = &file.check {
         let actual = Outcome::from_result(&run.session_table.query(check)?);
         let shows = matches!(&actual, Outcome::Done(result) if !result.rows.is_empty());
@@ -112,6 +128,7 @@ struct FileRun<'a, 'b> {
     /// Whether a session resumed and blocked again unobserved, which leaves the wake-up order
     /// undetermined.
     had_unobserved_wait: bool,
+    signals: Signals,
     /// Maps the server-assigned IDs in the file to those of this server.
     ids: IdMap,
 }
@@ -206,6 +223,15 @@ impl FileRun<'_, '_> {
             self.had_unobserved_wait = true;
             done.own_outcome.clone_from(&event.outcome);
         }
+        // A schedule records the error of a session that is terminated while it waits as the
+        // outcome of the termination.
+        let entries = &self.session_table.entries;
+        let is_victim = |response: &Response| *entries[response.slot].label == *event.actor;
+        if matches!(event.choice, Choice::Kill(_))
+            && let Some(at) = done.others.iter().position(is_victim)
+        {
+            done.own_outcome = Some(done.others.remove(at).outcome());
+        }
         let waiting = self.session_table.blocked_sessions()?;
         let sent = event
             .statement
@@ -229,6 +255,12 @@ impl FileRun<'_, '_> {
     }
 
     fn plan_event(&mut self, event: &Event, number: usize) -> Result<Operation, ReplayError> {
+        if let Choice::Step(process, _) = event.choice
+            && let Some(action) = event.statement.as_ref().and_then(local_action)
+        {
+            self.signals.perform(process.0.into(), &action, number)?;
+            return Ok(Operation::Nothing);
+        }
         let sent_now = match &event.statement {
             Some(statement) => Some(to_in_flight(event, &self.translate_ids(statement, number)?)),
             None => None,

@@ -15,6 +15,7 @@ mod pinned_run;
 mod plans;
 mod server_ids;
 mod session_table;
+mod signals;
 mod trace;
 mod unforced;
 mod uuid;

@@ -12,6 +12,7 @@ use super::execute::{
     perform,
 };
 use super::session_table::{InFlight, Response, ResponseKind, SessionConfig, SessionTable};
+use super::signals::Signals;
 use super::{FinalQuery, Replay, ReplayError, ReplaySource, Step, StepVerdict};
 use crate::harness::{self, Harness};
 use crate::pinned::{
@@ -100,6 +101,7 @@ pub(super) fn run_pinned(
         states,
         early_responses: VecDeque::new(),
         elapsed_micros: 0,
+        signals: Signals::default(),
     };
     let mut steps = Vec::new();
     run.session_table.harness.trace_state();
@@ -141,6 +143,7 @@ struct PinnedRun<'a, 'b> {
     /// Responses that arrived before the token that expects them.
     early_responses: VecDeque<Response>,
     elapsed_micros: i64,
+    signals: Signals,
 }
 
 impl PinnedRun<'_, '_> {
@@ -355,22 +358,29 @@ impl PinnedRun<'_, '_> {
         let session = step.session;
         let slot = self.slot(SessionRef { process, session });
         let now = || now_micros(self.elapsed_micros);
-        let act = self.scripts[process].pinned_action(index, &self.states[process], &now);
-        let statement = match act {
-            Action::Send(statement) => statement,
-            Action::Close => return Ok((Operation::Close(slot), None)),
-            _ => {
-                let state = &mut self.states[process];
-                self.scripts[process].complete_pinned(index, state, &ActionResult::Done, &now)?;
-                return Ok((Operation::Nothing, None));
-            }
-        };
-        check_idle(&self.session_table, slot, number)?;
-        let sent = InFlight {
+        let selection = self.pinned.events[number].selection;
+        let (script, state) = (&self.scripts[process], &mut self.states[process]);
+        let in_flight = |statement| InFlight {
             step: Some(step.name.clone()),
             index,
             statement,
         };
+        let sent = match script.pinned_action(index, selection, state, &now)? {
+            Action::Send(statement) => in_flight(statement),
+            Action::Close => return Ok((Operation::Close(slot), None)),
+            Action::Local(actions) => {
+                self.signals.perform(process, &actions[0], number)?;
+                let result = ActionResult::Performed(selection.option);
+                script.complete_pinned(index, state, &result, &now)?;
+                let shown = in_flight(actions[0].to_statement());
+                return Ok((Operation::Nothing, Some(shown)));
+            }
+            _ => {
+                script.complete_pinned(index, state, &ActionResult::Done, &now)?;
+                return Ok((Operation::Nothing, None));
+            }
+        };
+        check_idle(&self.session_table, slot, number)?;
         Ok((Operation::Send(slot, sent.clone()), Some(sent)))
     }
 

@@ -4,10 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{Loss, SessionId, Statement};
 use rowlock_model::{BatchResult, DbError, Isolation, Outcome, QueryResult};
 
+use super::signals::is_notification_wait;
 use super::{BlockedSession, ReplayError};
 use crate::harness::{Completion, Harness, Paused, StatementResult, UNKNOWN_BLOCKER};
 
@@ -188,7 +190,9 @@ impl<'a> SessionTable<'a> {
         first: Option<usize>,
     ) -> Result<Vec<Response>, ReplayError> {
         let id = self.ensure_connected(member)?;
-        self.harness.send(id, &request.statement)?;
+        if !is_notification_wait(&request.statement) {
+            self.harness.send(id, &request.statement)?;
+        }
         self.entries[member].in_flight = Some(request);
         self.settle(first)
     }
@@ -197,6 +201,34 @@ impl<'a> SessionTable<'a> {
     pub(super) fn settle(&mut self, first: Option<usize>) -> Result<Vec<Response>, ReplayError> {
         let first = first.and_then(|member| self.id(member));
         let completions = self.harness.settle(first)?;
+        self.collect_responses(completions)
+    }
+
+    /// Returns whether a session waits for a notification. It is idle on the server.
+    fn is_listening(&self, member: usize) -> bool {
+        let in_flight = self.entries[member].in_flight.as_ref();
+        in_flight.is_some_and(|request| is_notification_wait(&request.statement))
+    }
+
+    /// Returns the responses to `completions`, and to the waits for a notification that can end. A
+    /// server cannot report such a wait, so each waiting session is polled.
+    fn collect_responses(
+        &mut self,
+        mut completions: Vec<Completion>,
+    ) -> Result<Vec<Response>, ReplayError> {
+        for member in 0..self.entries.len() {
+            let Some(id) = self.id(member).filter(|_| self.is_listening(member)) else {
+                continue;
+            };
+            let poll = ClientAction::PollNotification.to_statement();
+            self.harness.send(id, &poll)?;
+            let is_empty = |done: &Completion| {
+                done.session == id
+                    && matches!(&done.result, StatementResult::Exec(Ok(r)) if r.rows.is_empty())
+            };
+            let polled = self.harness.settle(None)?;
+            completions.extend(polled.into_iter().filter(|done| !is_empty(done)));
+        }
         Ok(self.record_completions(completions))
     }
 
@@ -278,7 +310,9 @@ impl<'a> SessionTable<'a> {
 
     /// Prevents these sessions from resuming, even if their locks become available.
     pub(super) fn hold(&mut self, slots: &[usize]) -> Result<(), ReplayError> {
-        let ids: Vec<SessionId> = slots.iter().filter_map(|m| self.id(*m)).collect();
+        // A suspended backend could not be polled for notifications.
+        let waiters = slots.iter().filter(|slot| !self.is_listening(**slot));
+        let ids: Vec<SessionId> = waiters.filter_map(|m| self.id(*m)).collect();
         Ok(self.harness.hold(&ids)?)
     }
 
@@ -324,7 +358,7 @@ impl<'a> SessionTable<'a> {
             return Ok(Vec::new());
         };
         let completions = self.harness.deadlock(id)?;
-        Ok(self.record_completions(completions))
+        self.collect_responses(completions)
     }
 
     /// Waits for a session's expired timeout to fire. Servers check their timers periodically;

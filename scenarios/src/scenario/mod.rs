@@ -1,5 +1,6 @@
 //! The validated, resolved form of a scenario file. The format is described in `docs/scenario.md`.
 
+mod coordination;
 mod external;
 mod json_schema;
 mod levels;
@@ -17,6 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
@@ -25,7 +27,7 @@ use rowlock_model::{
 };
 
 use crate::binding::BoundStatement;
-use crate::expr::{Expr, Layout, Name};
+use crate::expr::{Expr, Layout};
 use crate::pinned::Pinned;
 use crate::setup::Setup;
 use crate::source::{FileError, Problem, Source, Text};
@@ -115,6 +117,8 @@ pub struct Case {
     pub setup_command: Option<CommandLine>,
     /// The faults that an exploration may inject.
     pub bounds: Bounds,
+    /// The names or labels of the only processes that may crash, or none if all may.
+    pub crash_only: Vec<Arc<str>>,
     /// The points at which statements can be preempted. Applies to the exploration and is the
     /// default for pinned schedules.
     pub granularity: Granularity,
@@ -144,6 +148,12 @@ impl Case {
     pub fn has_programs(&self) -> bool {
         let is_external = |process: &Process| matches!(process.body, Body::External(_));
         self.setup_command.is_some() || self.processes.iter().any(is_external)
+    }
+
+    /// Returns whether `bounds.crashes` applies to a process.
+    pub fn may_crash(&self, process: &Process) -> bool {
+        let is_named = |name: &Arc<str>| *name == process.group || *name == process.label;
+        self.crash_only.is_empty() || self.crash_only.iter().any(is_named)
     }
 
     /// Returns the database as it was named, with or without a version.
@@ -243,6 +253,14 @@ pub struct Program {
     pub(crate) vars_read: BTreeSet<usize>,
 }
 
+impl Program {
+    /// Returns whether a loop runs over the rows of the step with this index.
+    pub(crate) fn is_iterated(&self, step: usize) -> bool {
+        let mut loops = self.steps.iter().filter_map(|step| step.for_each.as_ref());
+        loops.any(|for_each| for_each.source == step)
+    }
+}
+
 /// One step of a process.
 #[derive(Clone, Debug)]
 pub struct Step {
@@ -264,6 +282,52 @@ pub struct Step {
     pub continue_on_error: bool,
     /// Whether the client may abandon the statement while it is pending (`bounds.cancels`).
     pub cancel: bool,
+    /// The error classes after which only this step is sent again.
+    pub retry_statement: Vec<ErrorClass>,
+    /// The maximum number of times that `retry_statement` sends the step, counting the first.
+    pub attempts: Option<u32>,
+    /// The loop that the step is part of.
+    pub for_each: Option<ForEach>,
+    /// Whether it is intended that only the first row counts, of this step and of those it reads.
+    pub first: bool,
+    /// Whether the process counts as finished while this step waits.
+    pub may_wait_forever: bool,
+    /// The location of the step in the file.
+    pub span: Range<usize>,
+}
+
+impl Step {
+    /// Creates an unconditional step on the first session, whose errors are ignored.
+    fn plain(name: Arc<str>, action: StepAction, span: Range<usize>) -> Step {
+        Step {
+            name,
+            action,
+            when: None,
+            when_text: None,
+            set: Vec::new(),
+            session: 0,
+            retry: Vec::new(),
+            continue_on_error: true,
+            cancel: false,
+            retry_statement: Vec::new(),
+            attempts: None,
+            for_each: None,
+            first: false,
+            may_wait_forever: false,
+            span,
+        }
+    }
+}
+
+/// A loop over the rows that a step returned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForEach {
+    /// The index of the step that returned the rows.
+    pub source: usize,
+    /// The indexes of the steps that run for each row.
+    pub body: Range<usize>,
+    /// The result slot that holds the number of rows.
+    pub(crate) rows_slot: usize,
 }
 
 /// The action that a step performs.
@@ -280,6 +344,10 @@ pub enum StepAction {
     App(Arc<str>),
     /// Closes the session.
     Close,
+    /// Takes a notification, or sends or waits for a signal.
+    Client(ClientAction),
+    /// Takes any one of these options.
+    Choose(Vec<Value>),
 }
 
 /// A property to check.
@@ -336,7 +404,7 @@ pub struct EventTest {
 pub struct Query {
     /// The query as written in the file.
     pub text: Text,
-    /// The query as sent to the database.
+    /// The query with one placeholder per binding.
     pub sql: Arc<str>,
 }
 
@@ -353,8 +421,8 @@ pub struct Event {
     pub condition: Expr,
     /// If set, events are counted separately for each value of this expression.
     pub per: Option<Expr>,
-    /// The arguments of the property's query.
-    pub args: Vec<Name>,
+    /// The property's query.
+    pub query: Option<BoundStatement>,
 }
 
 /// The verdict that the file expects.

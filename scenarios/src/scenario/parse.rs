@@ -11,13 +11,14 @@ use rowlock_model::verdict::Bounds;
 use rowlock_model::{DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, ServerVersion};
 use toml::de::DeTable;
 
+use super::coordination;
 use super::external::command_line;
 use super::levels::{databases, overlap};
-use super::process::{Context, processes};
+use super::process::{Context, check_results, processes};
 use super::property::{Groups, property};
 use super::reader::{Reader, Table, nearest};
 use super::{Body, Case, Expectation, Process, Program, Property, Scenario, When, pinned};
-use crate::source::{FileError, Problem, Source};
+use crate::source::{FileError, Problem, Source, Text};
 
 /// The keys that a variant may override.
 const VARIANT_KEYS: [&str; 20] = [
@@ -167,7 +168,7 @@ fn case(
     table.ignore(&["databases", "isolation"]);
     let setup = super::setup::setup(&mut table, database, reader);
     let setup_command = command_line(&mut table, "setup_command", database, reader);
-    let bounds = bounds(&mut table, reader);
+    let (bounds, crash_only) = bounds(&mut table, reader);
     let granularity = granularity(&mut table, reader).unwrap_or_default();
     let pooler = table.integer(reader, "pooler", 0..=8).unwrap_or(0) as u8;
     let found_rows = table.boolean(reader, "found_rows").unwrap_or(false)
@@ -199,6 +200,13 @@ fn case(
     }
     // Skip these if a process is invalid, to avoid follow-up errors about its names.
     let processes_are_valid = reader.problems.len() == problems_before;
+    let named = if processes_are_valid {
+        &processes[..]
+    } else {
+        &[]
+    };
+    coordination::check_waits(named, pooler, reader);
+    let crash_only = coordination::crash_only(crash_only, named, reader);
     let properties = if processes_are_valid {
         properties(&mut table, database, &mut processes, reader)
     } else {
@@ -226,6 +234,7 @@ fn case(
         setup,
         setup_command,
         bounds,
+        crash_only,
         granularity,
         pooler,
         found_rows,
@@ -274,10 +283,11 @@ fn guarantees(table: &mut Table<'_>, reader: &mut Reader) -> Vec<Guarantee> {
     found
 }
 
-fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> Bounds {
+/// Parses `bounds`. Also returns the items of its key `crash_only`.
+fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, Vec<Text>) {
     let mut bounds = Bounds::default();
     let Some(mut table) = table.table(reader, "bounds", "bounds") else {
-        return bounds;
+        return (bounds, Vec::new());
     };
     let fields = [
         ("crashes", &mut bounds.crashes),
@@ -294,8 +304,17 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> Bounds {
             *field = value as u32;
         }
     }
+    let span = table.key_span("crash_only");
+    let crash_only = table.texts(reader, "crash_only");
+    if crash_only
+        .as_ref()
+        .is_some_and(|names| names.is_empty() || bounds.crashes == 0)
+    {
+        let message = "`crash_only` requires at least one process and `crashes` above 0";
+        reader.problem(span, message);
+    }
     table.finish(reader);
-    bounds
+    (bounds, crash_only.unwrap_or_default())
 }
 
 /// Rejects what cannot work with external programs, whose steps have no names.
@@ -398,6 +417,7 @@ fn properties(
     for process in processes.iter() {
         if let Body::Steps(program) = &process.body {
             check_variables(program, reader);
+            check_results(program, reader);
         }
     }
     found

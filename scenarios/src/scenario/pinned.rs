@@ -96,10 +96,12 @@ pub(super) fn pinned(
             .into_iter()
             .zip(expected?)
             .filter_map(|((token, span, action), expected)| {
+                let (action, selection) = action?;
                 Some(PinnedEvent {
                     token,
                     span,
-                    action: action?,
+                    action,
+                    selection,
                     expected: expected?,
                 })
             });
@@ -282,7 +284,7 @@ fn step(
     let action = match (sql, batch, app, close) {
         (Some(sql), None, None, false) => {
             check_statement(&sql, database, reader);
-            StepAction::Sql(BoundStatement::verbatim(sql))
+            StepAction::Sql(BoundStatement::verbatim(sql, database))
         }
         (None, Some(batch), None, false) => StepAction::Batch(batch),
         (None, None, Some(app), false) => StepAction::App(app.text),
@@ -309,16 +311,10 @@ fn step(
             format!("`{}` is not a valid step name", name.text),
         );
     }
+    let name = name.map_or("".into(), |name| name.text);
     let step = Step {
-        name: name.map_or("".into(), |name| name.text),
-        action,
-        when: None,
-        when_text: None,
-        set: Vec::new(),
         session,
-        retry: Vec::new(),
-        continue_on_error: true,
-        cancel: false,
+        ..Step::plain(name, action, name_span.clone())
     };
     Some((process.text, name_span, step))
 }

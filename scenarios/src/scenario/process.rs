@@ -5,12 +5,14 @@ use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::{Dialect, ErrorClass, Isolation, ServerVersion, Value};
 
+use super::coordination;
 use super::external::external;
 use super::reader::{Reader, Table, nearest, parse_duration};
-use super::{Body, Process, Program, Step, StepAction};
+use super::{Body, ForEach, Process, Program, Step, StepAction};
 use crate::binding::{bind, find_bindings};
 use crate::expr::{self, Attribute, Kind, Layout, Name, Path, is_word, is_word_start};
 use crate::source::Text;
@@ -22,7 +24,9 @@ const RESERVED: [&str; 20] = [
 ];
 
 /// The keys of which a step has exactly one.
-pub(super) const ACTION_KEYS: [&str; 5] = ["sql", "batch", "sleep", "app", "close"];
+pub(super) const ACTION_KEYS: [&str; 8] = [
+    "sql", "batch", "sleep", "app", "close", "signal", "wait_for", "choose",
+];
 
 /// The case-level settings that apply to its processes.
 #[derive(Clone, Copy)]
@@ -295,8 +299,13 @@ impl Scope {
             named.push((name, table, set));
         }
         let mut steps = Vec::new();
+        let count = named.len();
         for (i, (name, table, set)) in named.into_iter().enumerate() {
             steps.extend(self.step(i, name, table, set, database, reader));
+        }
+        // The indexes of steps are valid only if none is missing.
+        if steps.len() == count {
+            join_loops(&mut steps, reader);
         }
         steps
     }
@@ -330,11 +339,7 @@ impl Scope {
                 ))
             })
             .collect();
-        let retry = table.texts(reader, "retry").unwrap_or_default();
-        let retry = retry
-            .iter()
-            .filter_map(|text| error_class(text, reader))
-            .collect();
+        let retry = error_classes(&mut table, "retry", reader);
         let on_error = table.text(reader, "on_error");
         let continue_on_error = match on_error.as_ref().map(|text| &*text.text) {
             None | Some("stop") => false,
@@ -354,6 +359,22 @@ impl Scope {
                 "`cancel` requires a step with `sql` or `batch`",
             );
         }
+        let (retry_statement, attempts) = statement_retries(&mut table, reader);
+        let for_each = self.for_each(index, &mut table, reader);
+        let first = table.boolean(reader, "first").unwrap_or(false);
+        let forever_span = table.key_span("may_wait_forever");
+        let may_wait_forever = table.boolean(reader, "may_wait_forever").unwrap_or(false);
+        let waits = matches!(
+            action,
+            None | Some(StepAction::Client(
+                ClientAction::WaitForNotification | ClientAction::WaitForSignal(_)
+            ))
+        );
+        if may_wait_forever && !waits {
+            let message = "`may_wait_forever` requires a step with `wait_for` and without `poll`";
+            reader.problem(forever_span, message);
+        }
+        let span = table.span.clone();
         table.finish(reader);
         Some(Step {
             name,
@@ -365,6 +386,31 @@ impl Scope {
             retry,
             continue_on_error,
             cancel,
+            retry_statement,
+            attempts,
+            for_each,
+            first,
+            may_wait_forever,
+            span,
+        })
+    }
+
+    /// Parses the `for_each` key of the step with this index, as a loop over that step alone.
+    fn for_each(
+        &mut self,
+        index: usize,
+        table: &mut Table<'_>,
+        reader: &mut Reader,
+    ) -> Option<ForEach> {
+        let name = table.text(reader, "for_each")?;
+        let source = self.earlier_step(&name.text, index);
+        let source = source.map_err(|message| reader.problem(name.span.clone(), message));
+        let source = source.ok()?;
+        let key = (source, Attribute::Rows);
+        Some(ForEach {
+            source,
+            body: index..index + 1,
+            rows_slot: result_slot(&mut self.layout, &mut self.last_use, key, index, &name.span),
         })
     }
 
@@ -381,9 +427,7 @@ impl Scope {
             .collect();
         if present.len() != 1 {
             let message = match present[..] {
-                [] => {
-                    "a step must have one of `sql`, `batch`, `sleep`, `app` or `close`".to_owned()
-                }
+                [] => format!("a step must have one of `{}`", ACTION_KEYS.join("`, `")),
                 [one, two, ..] => format!("a step cannot have both `{one}` and `{two}`"),
                 _ => String::new(),
             };
@@ -394,16 +438,12 @@ impl Scope {
         let sleep = table.duration(reader, "sleep");
         let app = table.text(reader, "app");
         let close = table.is_true(reader, "close");
+        let other = coordination::action(table, database, reader);
         if let Some(sql) = sql {
             check_statement(&sql, database, reader);
             let mut problems = Vec::new();
-            let mut resolve = |first: &str, second: Option<&str>| {
-                let path = Path {
-                    first,
-                    second: second.map(|s| (s.to_owned(), false)),
-                };
-                self.resolve(&path, index, index).map(|(name, _)| name)
-            };
+            let mut resolve =
+                |path: &Path<'_>| self.resolve(path, index, index).map(|(name, _)| name);
             let bound = bind(&sql, database, &mut resolve, &mut problems);
             reader.problems.append(&mut problems);
             return Some(StepAction::Sql(bound));
@@ -421,7 +461,7 @@ impl Scope {
         if close {
             return Some(StepAction::Close);
         }
-        app.map(|app| StepAction::App(app.text))
+        app.map(|app| StepAction::App(app.text)).or(other)
     }
 
     /// Parses an expression that may read the results of steps before index `before`, and is last
@@ -447,28 +487,34 @@ impl Scope {
         before: usize,
         last_use: usize,
     ) -> Result<(Name, Kind), String> {
-        let Some((attribute, quoted)) = &path.second else {
+        if path.is_process_index() {
+            return Ok((Name::Index, Kind::Number));
+        }
+        let Some(attribute) = Attribute::from_path(path, false) else {
             return self.resolve_single(path.first);
         };
-        let Some(step) = self.names.iter().position(|name| **name == *path.first) else {
-            return Err(unknown_name("step", path.first, &self.names));
-        };
-        if step >= before {
-            return Err(format!(
-                "the result of step `{}` is not available until that step has run",
-                path.first
-            ));
-        }
-        let attribute = Attribute::from_name(attribute, *quoted, false);
         let kind = attribute.kind();
+        let key = (self.earlier_step(path.first, before)?, attribute);
         let slot = result_slot(
             &mut self.layout,
             &mut self.last_use,
-            step,
-            attribute,
+            key,
             last_use,
+            &path.span,
         );
         Ok((Name::Result(slot), kind))
+    }
+
+    /// Returns the index of the step `name`, which must be less than `before`.
+    fn earlier_step(&self, name: &str, before: usize) -> Result<usize, String> {
+        match self.names.iter().position(|step| **step == *name) {
+            Some(step) if step < before => Ok(step),
+            Some(_) => Err(format!(
+                "the result of step `{name}` is not available until that step has run"
+            )),
+            None if name == "process" => Err("the only field of `process` is `index`".to_owned()),
+            None => Err(unknown_name("step", name, &self.names)),
+        }
     }
 
     fn resolve_single(&mut self, name: &str) -> Result<(Name, Kind), String> {
@@ -493,22 +539,73 @@ impl Scope {
     }
 }
 
-/// Returns the slot for a step result, allocating it if needed, and keeps it live until step
-/// `last_use`.
+/// Makes consecutive steps with the same `for_each` the body of one loop, and checks its source.
+fn join_loops(steps: &mut [Step], reader: &mut Reader) {
+    let source = |step: &Step| step.for_each.as_ref().map(|for_each| for_each.source);
+    for step in &*steps {
+        let Some(rows) = source(step).map(|source| &steps[source]) else {
+            continue;
+        };
+        let reason = match &rows.action {
+            _ if rows.for_each.is_some() => "it is part of a loop itself",
+            StepAction::Sql(_) | StepAction::Batch(_) => continue,
+            _ => "it sends no SQL",
+        };
+        let message = format!("`for_each` cannot name `{}`, because {reason}", rows.name);
+        reader.problem(step.span.clone(), message);
+    }
+    let mut start = 0;
+    for run in steps.chunk_by_mut(|a, b| source(a) == source(b)) {
+        let body = start..start + run.len();
+        start = body.end;
+        for for_each in run.iter_mut().filter_map(|step| step.for_each.as_mut()) {
+            for_each.body = body.clone();
+        }
+    }
+}
+
+/// Reports the columns that are read from steps that send no SQL and cannot have them. The columns
+/// of a statement are checked when it runs.
+pub(super) fn check_results(program: &Program, reader: &mut Reader) {
+    let layout = &program.layout;
+    for ((step, attribute), span) in layout.results.iter().zip(&layout.result_spans) {
+        let (step, Some(column)) = (&program.steps[*step], attribute.column()) else {
+            continue;
+        };
+        let (columns, instead): (&[&str], _) = match &step.action {
+            StepAction::Sql(_) | StepAction::Batch(_) => continue,
+            StepAction::Choose(_) if matches!(attribute, Attribute::List(_)) => (&[], "no list"),
+            StepAction::Choose(_) => (&["value"], "only `value`"),
+            StepAction::Client(action) if action.uses_session() => (
+                &ClientAction::NOTIFICATION_COLUMNS,
+                "only `channel`, `payload`",
+            ),
+            _ => (&[], "no columns"),
+        };
+        if !columns.contains(&column) {
+            let name = &step.name;
+            let message = format!("`{name}.{column}` is read, but the step returns {instead}");
+            reader.problem(span.clone(), message);
+        }
+    }
+}
+
+/// Returns the slot for an attribute of a step, which is read at `span`. Allocates it if needed,
+/// and keeps it live until step `last_use`.
 pub(super) fn result_slot(
     layout: &mut Layout,
     last_uses: &mut Vec<usize>,
-    step: usize,
-    attribute: Attribute,
+    key: (usize, Attribute),
     last_use: usize,
+    span: &Range<usize>,
 ) -> usize {
-    let key = (step, attribute);
     let slot = layout
         .results
         .iter()
         .position(|candidate| *candidate == key);
     let slot = slot.unwrap_or_else(|| {
         layout.results.push(key);
+        layout.result_spans.push(span.clone());
         last_uses.push(0);
         layout.results.len() - 1
     });
@@ -547,6 +644,24 @@ pub(super) fn check_statement(sql: &Text, database: Dialect, reader: &mut Reader
             reader.problem(sql.locate(second.clone()), message);
         }
     }
+}
+
+/// Parses the keys `retry_statement` and `attempts`.
+fn statement_retries(table: &mut Table<'_>, reader: &mut Reader) -> (Vec<ErrorClass>, Option<u32>) {
+    let span = table.key_span("attempts");
+    let attempts = table.integer(reader, "attempts", 1..=1000);
+    if attempts.is_some() && !table.has("retry_statement") {
+        reader.problem(span, "`attempts` requires `retry_statement`");
+    }
+    let classes = error_classes(table, "retry_statement", reader);
+    (classes, attempts.map(|attempts| attempts as u32))
+}
+
+fn error_classes(table: &mut Table<'_>, key: &'static str, reader: &mut Reader) -> Vec<ErrorClass> {
+    let texts = table.texts(reader, key).unwrap_or_default();
+    (texts.iter())
+        .filter_map(|text| error_class(text, reader))
+        .collect()
 }
 
 fn error_class(text: &Text, reader: &mut Reader) -> Option<ErrorClass> {

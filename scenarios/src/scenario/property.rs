@@ -213,12 +213,7 @@ fn compile(
             let per = texts.per.as_ref();
             let per = per.and_then(|text| compiler.expr(text, Kind::Unknown, problems));
             let bound = texts.query.as_ref().map(|text| {
-                let mut resolve = |first: &str, second: Option<&str>| {
-                    let second = second.map(|s| (s.to_owned(), false));
-                    compiler
-                        .resolve(&Path { first, second })
-                        .map(|(name, _)| name)
-                };
+                let mut resolve = |path: &Path<'_>| compiler.resolve(path).map(|(name, _)| name);
                 bind(text, database, &mut resolve, problems)
             });
             query = query.or_else(|| {
@@ -227,14 +222,13 @@ fn compile(
                     sql: bound.sql.clone(),
                 })
             });
-            let args = bound.map_or(Vec::new(), |bound| bound.args);
             group.events.extend(condition.map(|condition| Event {
                 property,
                 ends: false,
                 steps: begin.fires_after(),
                 condition,
                 per,
-                args,
+                query: bound,
             }));
         }
         if let Some(until) = texts.until.as_ref().filter(|_| group.defines_all(&end)) {
@@ -245,7 +239,7 @@ fn compile(
                 steps: end.fires_after(),
                 condition,
                 per: None,
-                args: Vec::new(),
+                query: None,
             }));
         }
     }
@@ -287,9 +281,8 @@ impl References {
             problems.extend(parsed.err());
         }
         if let Some(query) = query {
-            let mut resolve = |first: &str, second: Option<&str>| {
-                let second = second.map(|s| (s.to_owned(), false));
-                found.add(&Path { first, second }, &query.span);
+            let mut resolve = |path: &Path<'_>| {
+                found.add(path, &query.span);
                 Ok(Name::Process)
             };
             bind(query, database, &mut resolve, problems);
@@ -304,6 +297,7 @@ impl References {
                 self.any_step = true;
                 return;
             }
+            _ if path.is_process_index() => return,
             (None, "process" | "round" | "now") => return,
             (Some(_), _) => &mut self.steps,
             (None, _) => &mut self.vars,
@@ -409,11 +403,16 @@ impl Compiler<'_> {
     }
 
     fn resolve(&mut self, path: &Path<'_>) -> Result<(Name, Kind), String> {
-        let Some((attribute, quoted)) = &path.second else {
+        if path.is_process_index() {
+            return match self.group.program {
+                Some(_) => Ok((Name::Index, Kind::Number)),
+                None => Err("`process.index` is available only in a process with steps".into()),
+            };
+        }
+        let is_current_step = path.first == "step";
+        let Some(attribute) = Attribute::from_path(path, is_current_step) else {
             return self.resolve_single(path.first);
         };
-        let is_current_step = path.first == "step";
-        let attribute = Attribute::from_name(attribute, *quoted, is_current_step);
         let kind = attribute.kind();
         let Some(program) = self.group.program.as_mut().filter(|_| !is_current_step) else {
             return Ok((Name::CurrentStep(attribute), kind));
@@ -425,9 +424,9 @@ impl Compiler<'_> {
         let slot = result_slot(
             &mut program.layout,
             &mut program.last_use,
-            step,
-            attribute,
+            (step, attribute),
             self.last_use,
+            &path.span,
         );
         Ok((Name::Result(slot), kind))
     }

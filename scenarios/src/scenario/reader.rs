@@ -273,6 +273,16 @@ impl<'a> Table<'a> {
         Some(items.iter().filter_map(|i| i.text(reader)).collect())
     }
 
+    /// Reads a list of integers, strings and Booleans.
+    pub(super) fn constants(
+        &mut self,
+        reader: &mut Reader,
+        key: &'static str,
+    ) -> Option<Vec<rowlock_model::Value>> {
+        let items = self.take(key)?.list(reader)?;
+        Some(items.iter().filter_map(|i| i.constant(reader)).collect())
+    }
+
     pub(super) fn table(
         &mut self,
         reader: &mut Reader,

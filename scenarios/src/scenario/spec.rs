@@ -148,6 +148,7 @@ fn case(
             clock: 1,
             ..Bounds::default()
         },
+        crash_only: Vec::new(),
         granularity: Granularity::default(),
         pooler: 0,
         found_rows: false,
@@ -225,20 +226,13 @@ fn program(spec: &Spec, session: &SpecSession, ids: &[StepId], reader: &mut Read
         free.into()
     };
     let sent = setup.chain(steps).chain(teardown);
-    sent.map(|(name, sql)| Step {
-        name: unique(name),
-        action: match statements(&sql.text, Dialect::Postgres)[..] {
-            [_] => StepAction::Sql(BoundStatement::verbatim(sql.clone())),
+    sent.map(|(name, sql)| {
+        let action = match statements(&sql.text, Dialect::Postgres)[..] {
+            [_] => StepAction::Sql(BoundStatement::verbatim(sql.clone(), Dialect::Postgres)),
             _ => StepAction::Batch(sql.clone()),
-        },
-        when: None,
-        when_text: None,
-        set: Vec::new(),
-        session: 0,
-        retry: Vec::new(),
+        };
         // Like the isolation tester, continue after an error.
-        continue_on_error: true,
-        cancel: false,
+        Step::plain(unique(name), action, sql.span.clone())
     })
     .collect()
 }
@@ -291,7 +285,7 @@ fn error_properties(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
             steps: Vec::new(),
             condition,
             per: None,
-            args: Vec::new(),
+            query: None,
         }));
     }
     (properties, events.into())

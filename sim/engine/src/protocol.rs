@@ -146,6 +146,16 @@ pub trait Protocol {
     /// Returns whether an idle session has notifications to deliver.
     fn has_notifications(&self, session: SessionId) -> bool;
 
+    /// Declares that the client of a session that is not attached keeps the notifications that are
+    /// delivered to it until it takes them. They are then part of the state.
+    fn keep_notifications(&mut self, session: SessionId);
+
+    /// Returns whether [`take_kept_notification`](Self::take_kept_notification) would return one.
+    fn has_kept_notification(&self, session: SessionId) -> bool;
+
+    /// Removes the oldest notification that a client has kept, and returns its channel and payload.
+    fn take_kept_notification(&mut self, session: SessionId) -> Option<(Arc<str>, Arc<str>)>;
+
     /// Cancels the session's blocked request, as a `CancelRequest` does. Returns `None` if there is
     /// none.
     fn cancel(&mut self, session: SessionId) -> Option<Progress>;

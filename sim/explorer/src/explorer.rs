@@ -580,6 +580,7 @@ impl Explorer {
                 preemptions: if preempts { self.bounds.preemptions } else { 0 },
                 ..self.bounds
             },
+            crash_only: Vec::new(),
             plans: None,
             delayed_purge: false,
             pool_size: self.db.pool_size(),

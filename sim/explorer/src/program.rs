@@ -138,6 +138,8 @@ pub struct ProcessSpec {
     /// Whether the process expects errors from invalid SQL. See
     /// [`allow_invalid_sql`](Self::allow_invalid_sql).
     pub allows_invalid_sql: bool,
+    /// The instances that never crash, numbered from 1.
+    pub(crate) crash_exempt: Vec<usize>,
     pub(crate) steps: Vec<DeclaredStep>,
     pub(crate) external: Option<Rc<dyn ExternalProgram>>,
     pub(crate) program: Program,
@@ -165,6 +167,7 @@ impl ProcessSpec {
             connect: None,
             reconnects: true,
             allows_invalid_sql: false,
+            crash_exempt: Vec::new(),
             steps: Vec::new(),
             external: None,
             program: Program { start, repeats },
@@ -294,6 +297,17 @@ impl ProcessSpec {
     #[must_use]
     pub fn external(mut self, program: Rc<dyn ExternalProgram>) -> ProcessSpec {
         self.external = Some(program);
+        self
+    }
+
+    /// Declares that these instances, numbered from 1, never crash.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exempt_from_crashes(
+        mut self,
+        instances: impl IntoIterator<Item = usize>,
+    ) -> ProcessSpec {
+        self.crash_exempt.extend(instances);
         self
     }
 

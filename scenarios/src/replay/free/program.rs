@@ -5,16 +5,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::Statement;
 use rowlock_model::{Dialect, Isolation, Outcome};
 
+use super::random::Random;
 use crate::expr::EvalError;
 use crate::harness::StatementResult;
-use crate::pinned::Expected;
+use crate::pinned::{Expected, Selection};
 use crate::replay::compare::outcomes_match;
 use crate::replay::pinned_run::now_micros;
 use crate::replay::server_ids::IdMap;
 use crate::replay::session_table::to_outcome;
+use crate::replay::signals::{Signals, local_action};
 use crate::scenario::Process;
 use crate::script::{Action, ActionResult, PropertyEvent, Script, ScriptState};
 
@@ -39,8 +42,17 @@ impl Client {
             script,
             skew_micros: process.skew_micros,
             is_busy: false,
+            is_waiting: false,
+            options: VecDeque::new(),
         });
         Some(Client::new(process, program))
+    }
+
+    /// Makes the next choice of a scripted client take this option, if it has it.
+    pub(super) fn plan_option(&mut self, option: ClientAction) {
+        if let Program::Scripted(program) = &mut self.program {
+            program.options.push_back(option);
+        }
     }
 
     pub(super) fn new(process: &Process, program: Program) -> Client {
@@ -68,7 +80,9 @@ pub(super) enum Next {
     Stop,
     /// The program spends this time without the database.
     Work(Duration),
-    /// The program waits for a result or for its turn.
+    /// The program has sent or consumed a signal, or made a choice.
+    Local,
+    /// The program waits for a result, a signal or its turn.
     Wait,
     Finished,
 }
@@ -83,14 +97,23 @@ pub(super) struct Shared {
     pub(super) events: Vec<PropertyEvent>,
     /// Whether a result has differed from the recorded one.
     pub(super) has_deviated: bool,
+    pub(super) signals: Signals,
+    /// The source of the choices that no schedule determines.
+    pub(super) random: Random,
 }
 
 impl Program {
-    /// Returns the next action. The program uses a session only if `has_turn` is true.
-    pub(super) fn next(&mut self, has_turn: bool, shared: &mut Shared) -> Result<Next, EvalError> {
+    /// Returns the next action of the process with index `process`. It uses a session only if
+    /// `has_turn` is true.
+    pub(super) fn next(
+        &mut self,
+        process: usize,
+        has_turn: bool,
+        shared: &mut Shared,
+    ) -> Result<Next, EvalError> {
         match self {
-            Program::Scripted(program) => program.next(has_turn, shared),
-            Program::Recorded(program) => program.next(has_turn, shared),
+            Program::Scripted(program) => program.next(process, has_turn, shared),
+            Program::Recorded(program) => program.next(process, has_turn, shared),
         }
     }
 
@@ -111,6 +134,19 @@ impl Program {
         matches!(self, Program::Recorded(_))
     }
 
+    /// Returns whether the program is blocked in a step that may wait forever.
+    pub(super) fn is_idle(&self) -> bool {
+        let Program::Scripted(program) = self else {
+            return false;
+        };
+        let step = program
+            .script
+            .program()
+            .steps
+            .get(program.state.next_step());
+        (program.is_busy || program.is_waiting) && step.is_some_and(|step| step.may_wait_forever)
+    }
+
     /// Returns whether only statements that must stay blocked remain.
     pub(super) fn is_blocked_as_recorded(&self) -> bool {
         let Program::Recorded(program) = self else {
@@ -127,10 +163,19 @@ pub(super) struct Scripted {
     state: ScriptState,
     skew_micros: i64,
     is_busy: bool,
+    /// Whether it waits for a signal.
+    is_waiting: bool,
+    /// The options that its next choices take.
+    options: VecDeque<ClientAction>,
 }
 
 impl Scripted {
-    fn next(&mut self, has_turn: bool, shared: &mut Shared) -> Result<Next, EvalError> {
+    fn next(
+        &mut self,
+        process: usize,
+        has_turn: bool,
+        shared: &mut Shared,
+    ) -> Result<Next, EvalError> {
         if self.is_busy {
             return Ok(Next::Wait);
         }
@@ -140,11 +185,26 @@ impl Scripted {
         let session = usize::from(next.session);
         let (next, result) = match next.action {
             Action::End => return Ok(Next::Finished),
-            Action::Send(_) | Action::Close | Action::Stop if !has_turn => return Ok(Next::Wait),
+            Action::Send(_) | Action::Local(_) | Action::Close | Action::Stop if !has_turn => {
+                return Ok(Next::Wait);
+            }
             Action::Stop => return Ok(Next::Stop),
             Action::Send(statement) => {
                 self.is_busy = true;
                 return Ok(Next::Send(session, statement));
+            }
+            Action::Local(actions) => {
+                self.is_waiting = !shared.signals.try_perform(process, &actions[0]);
+                if self.is_waiting {
+                    return Ok(Next::Wait);
+                }
+                let planned = match actions[0] {
+                    ClientAction::Choose(_) => self.options.pop_front(),
+                    _ => None,
+                };
+                let planned = actions.iter().position(|a| Some(a) == planned.as_ref());
+                let at = planned.unwrap_or_else(|| shared.random.below(actions.len()));
+                (Next::Local, ActionResult::Performed(at))
             }
             // The round opens a session when it is first used.
             Action::Connect => (Next::Work(Duration::ZERO), ActionResult::Connected(Ok(()))),
@@ -191,7 +251,7 @@ pub(super) enum RequestKind {
     Send(Statement),
     Close,
     /// The step with this index in a pinned process.
-    Step(usize),
+    Step(usize, Selection),
 }
 
 /// The final outcome that a schedule records for a request.
@@ -205,7 +265,12 @@ pub(super) enum Expectation {
 }
 
 impl Recorded {
-    fn next(&mut self, has_turn: bool, shared: &mut Shared) -> Result<Next, EvalError> {
+    fn next(
+        &mut self,
+        process: usize,
+        has_turn: bool,
+        shared: &mut Shared,
+    ) -> Result<Next, EvalError> {
         let Some(request) = self.requests.front() else {
             let is_open = |request: &Request| {
                 request.completed_at.is_none() && matches!(request.expected, Expectation::Any)
@@ -225,22 +290,37 @@ impl Recorded {
             return Ok(Next::Wait);
         }
         let request = request.clone();
-        self.requests.pop_front();
         let session = request.session;
-        let mut statement = match (&request.kind, &mut self.script) {
-            (RequestKind::Send(statement), _) => statement.clone(),
-            (RequestKind::Step(step), Some((script, state))) => {
-                let now = || now_micros(shared.advanced_micros);
-                match script.pinned_action(*step, state, &now) {
-                    Action::Send(statement) => statement,
-                    Action::Close => return Ok(Next::Close(session)),
-                    _ => {
-                        script.complete_pinned(*step, state, &ActionResult::Done, &now)?;
-                        return Ok(Next::Work(Duration::ZERO));
-                    }
-                }
+        let advanced_micros = shared.advanced_micros;
+        let now = || now_micros(advanced_micros);
+        let action = match (&request.kind, &mut self.script) {
+            (RequestKind::Send(statement), _) => match local_action(statement) {
+                Some(action) => Action::Local(vec![action]),
+                None => Action::Send(statement.clone()),
+            },
+            (RequestKind::Step(step, selection), Some((script, state))) => {
+                script.pinned_action(*step, *selection, state, &now)?
             }
-            _ => return Ok(Next::Close(session)),
+            _ => Action::Close,
+        };
+        if let Action::Local(actions) = &action
+            && !shared.signals.try_perform(process, &actions[0])
+        {
+            return Ok(Next::Wait);
+        }
+        self.requests.pop_front();
+        let mut statement = match action {
+            Action::Send(statement) => statement,
+            Action::Close => return Ok(Next::Close(session)),
+            _ => {
+                if let (RequestKind::Step(step, selection), Some((script, state))) =
+                    (&request.kind, &mut self.script)
+                {
+                    let result = ActionResult::Performed(selection.option);
+                    script.complete_pinned(*step, state, &result, &now)?;
+                }
+                return Ok(Next::Work(Duration::ZERO));
+            }
         };
         for argument in &mut statement.args {
             match shared.ids.translate(argument) {
@@ -270,7 +350,8 @@ impl Recorded {
             Expectation::Blocked => false,
         };
         shared.has_deviated |= !is_as_recorded;
-        if let (RequestKind::Step(step), Some((script, state))) = (&request.kind, &mut self.script)
+        if let (RequestKind::Step(step, _), Some((script, state))) =
+            (&request.kind, &mut self.script)
         {
             let now = || now_micros(shared.advanced_micros);
             script.complete_pinned(*step, state, &to_action_result(result), &now)?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A SplitMix64 generator.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Random(pub(super) u64);
 
 impl Random {
@@ -13,6 +13,11 @@ impl Random {
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
+    }
+
+    /// Returns a number that is less than `count`.
+    pub(super) fn below(&mut self, count: usize) -> usize {
+        (self.next() % count as u64) as usize
     }
 
     /// Returns a duration that is zero half of the time, and otherwise uniform up to `limit`.

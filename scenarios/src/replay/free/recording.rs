@@ -10,12 +10,16 @@ use rowlock_model::schedule::{Choice, Event};
 use super::program::{Client, Expectation, Program, Recorded, Request, RequestKind};
 use super::round::{Cue, Patience};
 use crate::pinned::{Expected, Pinned, PinnedAction, PinnedEvent};
+use crate::replay::signals::local_action;
 use crate::scenario::Case;
 use crate::schedule::ScheduleFile;
 use crate::script::Script;
 
 /// The property that is violated when a process stays blocked forever.
 const STUCK: &str = "stuck";
+
+/// Stands for the session of a request that uses none.
+const NO_SESSION: usize = usize::MAX;
 
 /// A schedule, prepared for free running.
 #[derive(Default)]
@@ -81,7 +85,10 @@ impl Recording {
             let by = Duration::from_micros(micros.max(0).unsigned_abs());
             return self.cues.push(Cue::Advance(by));
         }
-        let (process, session) = self.find_session(file, &event.actor);
+        let (process, mut session) = self.find_session(file, &event.actor);
+        if event.statement.as_ref().and_then(local_action).is_some() {
+            session = NO_SESSION;
+        }
         match (event.choice, &event.statement) {
             (Choice::Step(..), Some(statement)) => {
                 self.add_request(process, session, RequestKind::Send(statement.clone()), at);
@@ -135,7 +142,12 @@ impl Recording {
                     self.cues.push(Cue::Lose(process, loss));
                 }
                 let session = usize::from(pinned.processes[process].steps()[step].session);
-                self.add_request(process, session, RequestKind::Step(step), at);
+                self.add_request(
+                    process,
+                    session,
+                    RequestKind::Step(step, event.selection),
+                    at,
+                );
                 self.update(process, session, own_status, at);
             }
             PinnedAction::Observe(_) => {}

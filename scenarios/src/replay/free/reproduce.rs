@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::Outcome;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::Choice;
 
 use super::FreeHarness;
@@ -12,7 +13,7 @@ use super::recording::{Recording, postpone_waiters};
 use super::round::{Cue, Round, RoundEnd, Timing};
 use crate::monitor::{EventMonitor, MonitorResult};
 use crate::replay::{ReplayError, ReplaySource};
-use crate::scenario::{Case, Process, StepAction, Test, When};
+use crate::scenario::{Case, Process, Step, StepAction, Test, When};
 use crate::schedule::ScheduleFile;
 
 /// The number of reproductions after which no more rounds are run.
@@ -155,19 +156,42 @@ fn scripted(file: &ScheduleFile, case: &Case) -> Option<(Vec<Client>, Goal)> {
     };
     let processes = case.processes.iter();
     let clients = processes.map(|process| Client::scripted(process, case.database));
-    Some((clients.collect::<Option<_>>()?, goal))
+    let mut clients: Vec<Client> = clients.collect::<Option<_>>()?;
+    for event in events {
+        let action = event
+            .statement
+            .as_ref()
+            .and_then(|s| ClientAction::parse(&s.sql));
+        if let (Choice::Step(process, _), Some(option @ ClientAction::Choose(_))) =
+            (event.choice, action)
+        {
+            clients.get_mut(usize::from(process.0))?.plan_option(option);
+        }
+    }
+    Some((clients, goal))
 }
 
 /// Returns whether `case` has the setup, the processes and the statements of `file`. The scenario
 /// may have been edited since the schedule was written.
 fn is_origin(case: &Case, file: &ScheduleFile) -> bool {
     let labels = case.processes.iter().map(|process| &process.label);
-    let known: Vec<&str> = case.processes.iter().flat_map(statements).collect();
+    let is_known = |sql: &str| {
+        let sends = |step: &Step| match &step.action {
+            StepAction::Sql(bound) => bound.matches(sql),
+            StepAction::Batch(text) => *text.text == *sql,
+            StepAction::Client(action) => action.to_string() == sql,
+            StepAction::Choose(_) => {
+                matches!(ClientAction::parse(sql), Some(ClientAction::Choose(_)))
+            }
+            StepAction::Sleep(_) | StepAction::App(_) | StepAction::Close => false,
+        };
+        case.processes.iter().flat_map(Process::steps).any(sends)
+    };
     let events = file.schedule.events.iter();
     let mut sent = events.filter_map(|event| event.statement.as_ref());
     case.setup.as_ref().map(|setup| &setup.text) == file.setup.as_ref()
         && labels.eq(file.processes.iter().map(|process| &process.label))
-        && sent.all(|sent| &*sent.sql == "ROLLBACK" || known.contains(&&*sent.sql))
+        && sent.all(|sent| &*sent.sql == "ROLLBACK" || is_known(&sent.sql))
 }
 
 fn statements(process: &Process) -> impl Iterator<Item = &str> {

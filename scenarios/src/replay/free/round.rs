@@ -14,6 +14,7 @@ use crate::harness::{Completion, StatementResult};
 use crate::replay::ReplayError;
 use crate::replay::server_ids::IdMap;
 use crate::replay::session_table::to_outcome;
+use crate::replay::signals::is_notification_wait;
 use crate::script::PropertyEvent;
 
 /// The maximum number of actions in a round, which ends processes that repeat forever.
@@ -74,7 +75,7 @@ pub struct Timing {
 /// The way in which a round ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoundEnd {
-    /// Every process has finished or crashed.
+    /// Every process has finished, has crashed or is idle.
     Finished,
     /// Every statement in flight is blocked, and no process can act.
     Stalled,
@@ -87,6 +88,8 @@ struct Slot {
     /// `None` until the session is opened, and after it is closed or lost.
     id: Option<SessionId>,
     is_busy: bool,
+    /// Whether its request is a wait for a notification, which the server does not report.
+    is_listening: bool,
     is_killed: bool,
 }
 
@@ -158,7 +161,10 @@ impl<'a> Round<'a> {
             cue_deadline: None,
             random: Random(timing.seed),
             max_delay: timing.max_delay,
-            shared: Shared::default(),
+            shared: Shared {
+                random: Random(!timing.seed),
+                ..Shared::default()
+            },
             events: Vec::new(),
             actions: 0,
             statements: 0,
@@ -252,7 +258,11 @@ impl<'a> Round<'a> {
             }
             if timer.is_none() && self.is_stalled()? {
                 if self.cues.pop_front().is_none() {
-                    return Ok(Some(RoundEnd::Stalled));
+                    let is_done = |p: &Participant| p.is_finished || p.client.program.is_idle();
+                    return Ok(Some(match self.participants.iter().all(is_done) {
+                        true => RoundEnd::Finished,
+                        false => RoundEnd::Stalled,
+                    }));
                 }
             } else if self.last_activity.elapsed() > IDLE_TIMEOUT {
                 return Ok(Some(RoundEnd::Abandoned));
@@ -274,7 +284,7 @@ impl<'a> Round<'a> {
     fn is_stalled(&mut self) -> Result<bool, ReplayError> {
         let blocked = self.harness.blocked()?;
         let slots = self.participants.iter().flat_map(|p| &p.slots);
-        let mut busy = slots.filter(|slot| slot.is_busy);
+        let mut busy = slots.filter(|slot| slot.is_busy && !slot.is_listening);
         Ok(busy.all(|slot| blocked.iter().any(|b| Some(b.session) == slot.id)))
     }
 
@@ -375,15 +385,16 @@ impl<'a> Round<'a> {
         participant.ready_at = participant.ready_at.min(self.last_activity);
         let has_turn = !is_guided || participant.turns > 0;
         let program = &mut participant.client.program;
-        let next = program.next(has_turn, &mut self.shared)?;
+        let next = program.next(process, has_turn, &mut self.shared)?;
         let uses_turn = match next {
             Next::Wait | Next::Finished => false,
             Next::Work(_) => program.is_recorded(),
-            Next::Send(..) | Next::Close(_) | Next::Stop => true,
+            Next::Send(..) | Next::Close(_) | Next::Stop | Next::Local => true,
         };
         participant.turns = participant.turns.saturating_sub(uses_turn.into());
         match next {
             Next::Wait => return Ok(false),
+            Next::Local => {}
             Next::Finished => participant.is_finished = true,
             Next::Work(time) => participant.ready_at = Instant::now() + time,
             Next::Send(session, statement) => self.send(process, session, statement)?,
@@ -437,7 +448,8 @@ impl<'a> Round<'a> {
             self.harness.send(id, &statement)?;
         }
         let Some(loss) = loss else {
-            self.slot(process, session).is_busy = true;
+            let slot = self.slot(process, session);
+            (slot.is_busy, slot.is_listening) = (true, is_notification_wait(&statement));
             return Ok(());
         };
         let late = (loss == Loss::StillRunning).then_some(statement);

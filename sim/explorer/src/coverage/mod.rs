@@ -9,6 +9,7 @@ mod notes;
 
 use std::sync::Arc;
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::{DbError, ErrorClass};
 use rustc_hash::FxHashMap;
 
@@ -31,6 +32,10 @@ pub struct DeclaredStep {
     pub continues_on_error: bool,
     /// Whether the process retries after a deadlock in the step.
     pub retries_deadlock: bool,
+    /// The notification or signal that the step takes, waits for or sends.
+    pub action: Option<ClientAction>,
+    /// Whether the process counts as finished while it is blocked in `action`.
+    pub may_wait_forever: bool,
 }
 
 /// What the instances of one process did, over all explored runs.
@@ -106,6 +111,11 @@ impl<'a> Coverage<'a> {
                             entry.ended |= id == pending.id;
                             entry.canceled |= id != pending.id && child.find(pending.id).is_none();
                         }
+                    }
+                    HostRequest::Local(action) => {
+                        let text = action.to_statement().sql;
+                        let statement = coverage.statement(pending.label.as_ref(), &text);
+                        statement.succeeded |= trie.responses(node).next().is_some();
                     }
                     HostRequest::Connect => {}
                 }

@@ -163,6 +163,11 @@ impl Coverage<'_> {
             let is_notable = |error: &&DbError| {
                 error.class != ErrorClass::ConnectionLost || self.declared(statement).is_some()
             };
+            let is_idle = self.declared(statement).is_some_and(|s| s.may_wait_forever);
+            if is_idle && !statement.succeeded && statement.error.is_none() {
+                let (step, process) = (statement.name(), &self.spec.name);
+                return Some(format!("`{process}` never wakes up from `{step}`"));
+            }
             let (verb, error) = match statement.succeeded {
                 true => ("can fail", statement.invalid.as_ref()?),
                 false => {

@@ -8,13 +8,13 @@ use rowlock_model::{Row, Value};
 
 use super::monitor::{PropertyKind, StateProperty};
 use crate::error::ExploreError;
-use crate::state::global::{GlobalState, PathAbort, Phase};
+use crate::state::global::{GlobalState, PathAbort};
 use crate::state::trie::Action;
 
 /// The classification of a state in which no work is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TerminalKind {
-    /// Every process has finished or crashed.
+    /// Every process has finished, has crashed or is idle.
     Finished,
     /// A process could continue if the clock advanced further than the bounds allow.
     Truncated,
@@ -185,8 +185,7 @@ impl GlobalState {
 
     /// Classifies a state in which no work is enabled.
     pub(crate) fn terminal_kind(&mut self) -> TerminalKind {
-        let waits = |phase: Phase| phase == Phase::Running;
-        if !self.processes.iter().any(|process| waits(process.phase)) {
+        if self.is_complete() {
             return TerminalKind::Finished;
         }
         // A sleeping process, or one that waits for it, continues once the clock advances.
@@ -213,16 +212,16 @@ impl GlobalState {
     }
 
     /// Describes each blocked process and the lock that it waits for.
-    fn describe_stuck(&self) -> String {
+    fn describe_stuck(&mut self) -> String {
         let waits = self.db.waits();
         let mut parts = Vec::new();
-        for (process, state) in self.processes.iter().enumerate() {
-            if state.phase != Phase::Running {
+        for process in 0..self.processes.len() {
+            if !self.is_unfinished(process) {
                 continue;
             }
             let on = self.node(process).pending.iter().find_map(|pending| {
                 let Action::Run(local, _) = pending.action else {
-                    return None;
+                    return self.describe_client_wait(process, pending);
                 };
                 let conn = self.find_connection(process, local);
                 let wait = waits

@@ -22,7 +22,7 @@ use super::starvation::{self, StarvationKind};
 use crate::error::ExploreError;
 use crate::search::dfs::{OnProgress, Progress};
 use crate::state::choices::is_fault;
-use crate::state::global::{GlobalState, PathAbort, Phase};
+use crate::state::global::{GlobalState, PathAbort};
 use crate::state::graph;
 use crate::state::hash::StateKey;
 
@@ -252,10 +252,9 @@ impl<'a> LivenessChecker<'a> {
         if self.global.budget.clock == 0 {
             self.global.clock_choices(&mut advances);
         }
-        let processes = self.global.processes.iter().enumerate();
-        let running = processes
-            .filter(|(_, process)| process.phase == Phase::Running)
-            .fold(0u128, |all, (at, _)| all | 1 << (at % 128));
+        let running = (0..self.global.processes.len())
+            .filter(|process| self.global.is_unfinished(*process))
+            .fold(0u128, |all, at| all | 1 << (at % 128));
         self.states.push(Node {
             edges: Vec::new(),
             is_finished: running == 0,

@@ -10,7 +10,7 @@ use rustc_hash::FxHashSet;
 
 use crate::error::ExploreError;
 use crate::state::choices::is_work;
-use crate::state::global::{Budget, GlobalState, PathAbort, Phase};
+use crate::state::global::{Budget, GlobalState, PathAbort};
 use crate::state::sleeps::FOREVER_MICROS;
 
 /// The number of states after which one search gives up. A loop that sleeps has infinitely many,
@@ -76,7 +76,7 @@ impl OvertimeSearch {
                     continue;
                 }
             }
-            if global.processes.iter().all(|p| p.phase != Phase::Running) {
+            if global.is_complete() {
                 return Ok(Prospect::Finishes);
             }
             global.set_budget(time_only());

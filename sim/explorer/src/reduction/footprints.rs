@@ -42,6 +42,8 @@ pub(crate) enum ExplorerObject {
     /// An object that every clock advance writes. A search assumes that it is never written in
     /// order to assume that the clock never advances.
     Advances,
+    /// The pending signals of all processes.
+    Signals,
 }
 
 /// The kinds of faults that have a budget.
@@ -66,6 +68,7 @@ impl ExplorerObject {
             ExplorerObject::Monitor(at) => (4, at),
             ExplorerObject::Time => (5, 0),
             ExplorerObject::Advances => (6, 0),
+            ExplorerObject::Signals => (7, 0),
         };
         EXPLORER_PREFIX << 32 | kind << 24 | at as u64
     }

@@ -206,9 +206,10 @@ impl Symmetry {
 
     /// Returns the declared symmetry, whether or not identities are observable.
     fn declared(global: &GlobalState) -> Option<Symmetry> {
-        let mut classes: Vec<Vec<usize>> = vec![Vec::new(); global.tries.len()];
+        let mut classes: Vec<Vec<usize>> = vec![Vec::new(); 2 * global.tries.len()];
         for (process, actor) in global.actors.iter().enumerate() {
-            classes[actor.trie].push(process);
+            // A process that may crash is not interchangeable with one that may not.
+            classes[2 * actor.trie + usize::from(actor.may_crash)].push(process);
         }
         classes.retain(|class| class.len() > 1);
         let symmetry = Symmetry {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_engine::splitmix;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, Session, Task, Value,
 };
@@ -286,6 +287,23 @@ impl Host for SimHost {
 
     fn name_step(&self, name: &str) {
         mailbox::with(|mailbox| mailbox.label = Some((mailbox.current_task, name.into())));
+    }
+
+    async fn perform_one(&self, step: &str, actions: &[ClientAction]) -> Option<usize> {
+        // All actions are pending at once, so the explorer tries each. The others are withdrawn.
+        let request =
+            |action: &ClientAction| RequestFuture::new(HostRequest::Local(action.clone()));
+        let mut requests: Vec<RequestFuture> = actions.iter().map(request).collect();
+        poll_fn(|cx| {
+            let performed = requests.iter_mut().position(|request| {
+                if request.id.is_none() {
+                    self.name_step(step);
+                }
+                Pin::new(request).poll(cx).is_ready()
+            });
+            performed.map_or(Poll::Pending, |at| Poll::Ready(Some(at)))
+        })
+        .await
     }
 
     fn emit(&self, name: &str, values: &[Value]) {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::Statement;
 use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, Value};
 
@@ -28,6 +29,8 @@ pub(crate) enum HostRequest {
     Connect,
     /// Sleeps on the host clock.
     Sleep(Sleep),
+    /// Performs an action that uses no session.
+    Local(ClientAction),
 }
 
 /// A request to sleep.
@@ -47,7 +50,7 @@ impl HostRequest {
             HostRequest::Exec(session, ..)
             | HostRequest::Batch(session, _)
             | HostRequest::Client(session, _) => Some(*session),
-            HostRequest::Connect | HostRequest::Sleep(_) => None,
+            HostRequest::Connect | HostRequest::Sleep(_) | HostRequest::Local(_) => None,
         }
     }
 
@@ -65,6 +68,7 @@ impl HostRequest {
                     ExtendedAction::Sync => ("/* Sync */".into(), Vec::new(), true),
                 },
             },
+            HostRequest::Local(action) => return Some(action.to_statement()),
             HostRequest::Connect | HostRequest::Sleep(_) => return None,
         };
         Some(Statement { sql, args, batch })
@@ -78,7 +82,7 @@ impl HostRequest {
                 ClientRequest::Query(sql) => Some(sql),
                 ClientRequest::Extended(step, _) => Some(&step.sql),
             },
-            HostRequest::Connect | HostRequest::Sleep(_) => None,
+            HostRequest::Connect | HostRequest::Sleep(_) | HostRequest::Local(_) => None,
         }
     }
 }
@@ -97,6 +101,8 @@ pub(crate) enum HostResponse {
     Connected(Result<(), DbError>),
     /// The response to [`HostRequest::Sleep`].
     Slept,
+    /// The response to [`HostRequest::Local`].
+    Performed,
     /// The response to a request whose future was dropped. Only its completion is observable.
     Discarded,
 }
@@ -109,7 +115,10 @@ impl HostResponse {
             HostResponse::Batch(Ok(batch)) => batch.error.as_ref(),
             HostResponse::Batch(Err(error)) => Some(error),
             HostResponse::Client(reply) => reply.response.error(),
-            HostResponse::Connected(_) | HostResponse::Slept | HostResponse::Discarded => {
+            HostResponse::Connected(_)
+            | HostResponse::Slept
+            | HostResponse::Performed
+            | HostResponse::Discarded => {
                 return None;
             }
         };

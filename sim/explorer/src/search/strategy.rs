@@ -5,14 +5,14 @@
 //! orders. The best one depends on the bug, so it is worth trying several.
 
 use rand_core::Rng;
-use rowlock_model::schedule::{Choice, ProcessId};
+use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 use rustc_hash::FxHashMap;
 
 use super::random::random_below;
 use crate::reduction::footprints::{FootprintId, FootprintInterner};
 use crate::state::global::GlobalState;
 use crate::state::graph::PackedChoice;
-use crate::state::trie::NodeId;
+use crate::state::trie::{Action, NodeId};
 
 /// The scheduler for random executions. All strategies place faults and clock advances in the same
 /// way.
@@ -59,6 +59,21 @@ pub(crate) struct Scheduler {
 
 /// Identifies a request within a program: the trie, the node and the request id.
 type RequestSite = (usize, NodeId, u32);
+
+/// If `choice` is an option of a nondeterministic choice, replaces it with a random option.
+/// Priorities rank only processes, and would always select the first.
+fn draw_option(rng: &mut impl Rng, global: &GlobalState, choice: Choice) -> Choice {
+    let Choice::Step(process, _) = choice else {
+        return choice;
+    };
+    match &global.node(usize::from(process.0)).pending[..] {
+        options @ [first, _, ..] if matches!(first.action, Action::Local(_)) => {
+            let option = &options[random_below(rng, options.len())];
+            Choice::Step(process, RequestId(option.id))
+        }
+        _ => choice,
+    }
+}
 
 impl Scheduler {
     pub(crate) fn new(strategy: Strategy, processes: usize) -> Scheduler {
@@ -123,7 +138,7 @@ impl Scheduler {
                     self.priorities[process(best)] = remaining;
                     best = self.highest(enabled, process);
                 }
-                best
+                draw_option(rng, global, best)
             }
             Strategy::Pos => {
                 for choice in enabled {

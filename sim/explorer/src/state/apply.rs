@@ -131,7 +131,7 @@ impl GlobalState {
     fn dispatch(&mut self, choice: Choice) -> Result<(), PathAbort> {
         match choice {
             Choice::Step(ProcessId(p), request) => self.step(usize::from(p), request.0),
-            Choice::Resume(s) => self.apply_server_event(s, ServerEvent::Resume),
+            Choice::Resume(s) => self.resume(s),
             Choice::Continue(s) => self.apply_server_event(s, ServerEvent::Continue),
             Choice::Route(s, backend) => {
                 self.apply_server_event(s, |s| ServerEvent::Route(s, backend))
@@ -165,6 +165,18 @@ impl GlobalState {
     }
 
     #[inline(never)]
+    fn resume(&mut self, session: SessionId) -> Result<(), PathAbort> {
+        let conn = usize::from(session.0);
+        match self.notification_wait(conn) {
+            Some(request) => {
+                let process = usize::from(self.connections[conn].process);
+                self.receive(process, request, conn, true)
+            }
+            None => self.apply_server_event(session, ServerEvent::Resume),
+        }
+    }
+
+    #[inline(never)]
     fn preempt(&mut self, run: Run, point: u16) -> Result<(), PathAbort> {
         self.spend_budget(Some(Fault::Preemption), |budget| &mut budget.preemptions);
         self.db.set_pause(Some(PauseAt::Nth(point)));
@@ -189,7 +201,7 @@ impl GlobalState {
     }
 
     /// Records the request that the current choice refers to.
-    fn record_request(&mut self, process: usize, request: u32) {
+    pub(super) fn record_request(&mut self, process: usize, request: u32) {
         let found = self.node(process).find(request).map(|(at, _)| at);
         self.effects.request = found.map(|at| (self.processes[process].node, at));
     }
@@ -246,6 +258,13 @@ impl GlobalState {
                     }
                 }
             }
+            &Action::Receive { local, waits } => self.receive(
+                process,
+                request,
+                self.find_connection(process, local),
+                waits,
+            ),
+            Action::Local(action) => self.perform_local(process, request, &action.clone()),
             Action::Connect => self.connect(process, request),
             Action::Sleep(_) => self.deliver(
                 process,
@@ -275,7 +294,7 @@ impl GlobalState {
 
     /// Handles the server's progress on a request that was just submitted.
     #[inline(never)]
-    fn handle_progress(
+    pub(super) fn handle_progress(
         &mut self,
         process: usize,
         request: u32,
@@ -329,7 +348,7 @@ impl GlobalState {
     fn pending_request(&self, process: usize, at: usize) -> Request {
         match &self.node(process).pending[at].action {
             Action::Run(_, request) => request.clone(),
-            Action::Connect | Action::Sleep(_) => unreachable!("only statements are sent"),
+            _ => unreachable!("only statements are sent"),
         }
     }
 
@@ -412,7 +431,7 @@ impl GlobalState {
 
     /// Delivers the response to `request` to the client of a connection.
     #[inline(never)]
-    fn respond(
+    pub(super) fn respond(
         &mut self,
         process: usize,
         request: u32,
@@ -592,6 +611,7 @@ impl GlobalState {
                 node,
                 phase,
                 sleeps: 0,
+                signals: 0,
                 sole_request: None,
                 ..old
             },
@@ -643,7 +663,7 @@ impl GlobalState {
         let Some((at, pending)) = self.node(process).find(request) else {
             unreachable!("a choice should refer to a pending request");
         };
-        let Action::Run(local, _) = pending.action else {
+        let (Action::Run(local, _) | Action::Receive { local, .. }) = pending.action else {
             unreachable!("only statements can be lost");
         };
         let conn = self.find_connection(process, local);

@@ -56,11 +56,14 @@ impl GlobalState {
                 }
                 _ => self.request_choices(process, out),
             }
-            if crashes {
+            if crashes && self.actors[process].may_crash {
                 out.push(Choice::Crash(id));
             }
         }
         self.server_event_choices(out);
+        if self.rules.has_notifications {
+            self.notification_choices(out);
+        }
         self.connection_choices(out);
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.budget.clock > 0 {
@@ -97,6 +100,21 @@ impl GlobalState {
                                 out.push(Choice::LoseConnection(id, request, loss));
                             }
                         }
+                    }
+                }
+                Action::Receive { local, .. } => {
+                    let conn = &self.connections[self.find_connection(process, *local)];
+                    if conn.in_flight.is_none() {
+                        out.push(Choice::Step(id, request));
+                        // Nothing is sent, so the three kinds of loss are the same.
+                        if self.budget.losses > 0 && conn.client == ClientState::Open {
+                            out.push(Choice::LoseConnection(id, request, Loss::NotArrived));
+                        }
+                    }
+                }
+                Action::Local(action) => {
+                    if self.is_local_enabled(process, action) {
+                        out.push(Choice::Step(id, request));
                     }
                 }
                 Action::Connect => out.push(Choice::Step(id, request)),

@@ -225,7 +225,7 @@ impl GlobalState {
     fn update_timers(&mut self, process: usize) {
         let sleeps = |pending: &Pending| match pending.action {
             Action::Sleep(micros) => Some((pending.id, micros)),
-            Action::Run(..) | Action::Connect => None,
+            Action::Run(..) | Action::Connect | Action::Receive { .. } | Action::Local(_) => None,
         };
         let none = !self
             .node(process)

@@ -10,10 +10,12 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{BoxedEngine, Mark, MemoMode, Progress, Request, Response};
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::{Bounds, Unsupported};
 use rowlock_model::{DbError, ErrorClass, Isolation};
 
+use super::client_actions::SIGNALS_MAX;
 use super::hash::mix;
 use super::trie::{NodeId, PollContext, Trie};
 use crate::error::ExploreError;
@@ -40,6 +42,9 @@ pub(crate) struct ProcessState {
     pub(crate) rounds: u32,
     /// The number of its sleeps that have ended, up to the bound.
     pub(crate) sleeps: u32,
+    /// For each of [`Actor::signals`], the number of occurrences that the process has not consumed,
+    /// packed into one word.
+    pub(crate) signals: u32,
     /// A copy of [`Node::sole_request`](super::trie::Node::sole_request) for its node, cached
     /// because every state reads it.
     pub(crate) sole_request: Option<u32>,
@@ -198,6 +203,12 @@ pub(crate) struct Actor {
     pub(crate) connect: Option<Arc<str>>,
     pub(crate) reconnects: bool,
     pub(crate) is_external: bool,
+    pub(crate) may_crash: bool,
+    pub(crate) takes_notifications: bool,
+    /// The signals that the process waits for.
+    pub(crate) signals: Vec<Arc<str>>,
+    /// The steps in which the process may wait forever.
+    pub(crate) idle_steps: Vec<Arc<str>>,
 }
 
 /// Options that affect which choices are enabled.
@@ -211,6 +222,8 @@ pub(crate) struct Rules {
     pub(crate) sleeps: u32,
     /// Whether a statement is preempted only if its prefix conflicts with another enabled choice.
     pub(crate) prunes_preemptions: bool,
+    /// Whether some process takes notifications.
+    pub(crate) has_notifications: bool,
 }
 
 /// The state of the whole system: the server, the processes, their connections and the monitors.
@@ -317,21 +330,7 @@ impl GlobalState {
         let mut tries = Vec::new();
         for spec in specs {
             for copy in 1..=spec.count {
-                let name = match spec.count {
-                    1 => spec.name.clone(),
-                    _ => format!("{}-{copy}", spec.name),
-                };
-                actors.push(Actor {
-                    name: name.into(),
-                    trie: tries.len(),
-                    skew_micros: spec.skew_micros,
-                    isolation: spec.isolation,
-                    sessions: spec.sessions,
-                    cancellable: spec.cancellable,
-                    connect: spec.connect.clone(),
-                    reconnects: spec.reconnects,
-                    is_external: spec.external.is_some(),
-                });
+                actors.push(Actor::new(spec, copy, tries.len())?);
             }
             tries.push(Trie::new(spec.program.clone(), db.dialect(), spec.sessions));
         }
@@ -357,11 +356,13 @@ impl GlobalState {
                 phase: Phase::Running,
                 rounds: 0,
                 sleeps: 0,
+                signals: 0,
                 sole_request: None,
             };
             actors.len()
         ];
         let one_session_each = actors.iter().all(|actor| actor.sessions == 1);
+        let has_notifications = actors.iter().any(|actor| actor.takes_notifications);
         let mut global = GlobalState {
             db,
             actors,
@@ -387,6 +388,7 @@ impl GlobalState {
                 rounds: bounds.rounds,
                 sleeps: bounds.sleeps,
                 prunes_preemptions: false,
+                has_notifications,
             },
             first_session: base.unwrap_or(0),
             late_requests: Vec::new(),
@@ -784,6 +786,46 @@ impl GlobalState {
     }
 }
 
+impl Actor {
+    /// Configures instance number `copy` of a process, counted from 1.
+    fn new(spec: &ProcessSpec, copy: usize, trie: usize) -> Result<Actor, PathAbort> {
+        let actions = || spec.steps.iter().filter_map(|step| step.action.as_ref());
+        let mut signals = Vec::new();
+        for action in actions() {
+            if let ClientAction::WaitForSignal(name) = action
+                && !signals.contains(name)
+            {
+                signals.push(Arc::clone(name));
+            }
+        }
+        if signals.len() > SIGNALS_MAX {
+            return Err(PathAbort::unsupported(format!(
+                "`{}` waits for more than {SIGNALS_MAX} different signals",
+                spec.name
+            )));
+        }
+        let idle_steps = spec.steps.iter().filter(|step| step.may_wait_forever);
+        Ok(Actor {
+            name: match spec.count {
+                1 => spec.name.as_str().into(),
+                _ => format!("{}-{copy}", spec.name).into(),
+            },
+            trie,
+            skew_micros: spec.skew_micros,
+            isolation: spec.isolation,
+            sessions: spec.sessions,
+            cancellable: spec.cancellable,
+            connect: spec.connect.clone(),
+            reconnects: spec.reconnects,
+            is_external: spec.external.is_some(),
+            may_crash: !spec.crash_exempt.contains(&copy),
+            takes_notifications: actions().any(ClientAction::uses_session),
+            signals,
+            idle_steps: idle_steps.map(|step| Arc::clone(&step.name)).collect(),
+        })
+    }
+}
+
 impl Timer {
     /// Hashes the timer as if it belonged to `process`.
     pub(crate) fn hash(&self, process: u8, now_micros: i64) -> u128 {
@@ -797,7 +839,7 @@ impl ProcessState {
     fn hash(&self) -> u128 {
         let state = u64::from(self.node.0) << 8 | self.phase as u64;
         let counts = u64::from(self.sleeps) << 32 | u64::from(self.rounds);
-        mix(PROCESS << 32, state, counts)
+        mix(PROCESS << 32 | u64::from(self.signals), state, counts)
     }
 }
 
@@ -861,6 +903,11 @@ pub(crate) fn open_session(
             return Err(PathAbort::unsupported(feature));
         };
         server.attach(session);
+    }
+    if actor.takes_notifications
+        && let Some(server) = db.protocol()
+    {
+        server.keep_notifications(session);
     }
     let Some(script) = &actor.connect else {
         return Ok(session);

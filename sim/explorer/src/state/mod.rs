@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod choices;
+mod client_actions;
 pub(crate) mod deliver;
 pub(crate) mod global;
 pub(crate) mod graph;

@@ -133,6 +133,9 @@ impl GlobalState {
                 let late = self.connections[usize::from(session.0)].late?;
                 ServerStep::Submit(server(session), self.late_requests[late as usize].clone())
             }
+            Run::Resume(session) if self.notification_wait(session.0.into()).is_some() => {
+                return None;
+            }
             Run::Resume(session) => event(session, &ServerEvent::Resume),
             Run::Continue(session) => event(session, &ServerEvent::Continue),
             Run::Route(session, backend) => event(session, &|s| ServerEvent::Route(s, backend)),

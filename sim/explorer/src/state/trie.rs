@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{Engine, Request};
 use rowlock_model::Dialect;
+use rowlock_model::client_action::ClientAction;
 use rustc_hash::FxHashMap;
 
 use crate::error::ExploreError;
@@ -55,6 +56,10 @@ pub(crate) enum Action {
     Connect,
     /// Sleeps for this many microseconds.
     Sleep(i64),
+    /// Takes a notification on a session of the process, and blocks until there is one if `waits`.
+    Receive { local: u16, waits: bool },
+    /// Performs an action that uses no session.
+    Local(ClientAction),
 }
 
 /// A pending request.
@@ -538,8 +543,15 @@ fn should_check_determinism(n: usize) -> bool {
 fn action(request: &HostRequest, db: &mut dyn Engine) -> Action {
     match request {
         HostRequest::Exec(session, sql, args) => {
-            Action::Run(*session, Request::Exec(db.prepare(sql), Arc::clone(args)))
+            match ClientAction::parse(sql).filter(ClientAction::uses_session) {
+                Some(action) => Action::Receive {
+                    local: *session,
+                    waits: action == ClientAction::WaitForNotification,
+                },
+                None => Action::Run(*session, Request::Exec(db.prepare(sql), Arc::clone(args))),
+            }
         }
+        HostRequest::Local(action) => Action::Local(action.clone()),
         HostRequest::Batch(session, sql) => Action::Run(*session, Request::Batch(Arc::clone(sql))),
         HostRequest::Client(session, request) => {
             let server = db.protocol().expect("checked when the session was opened");
@@ -594,6 +606,7 @@ pub(crate) fn describe_request(request: &HostRequest) -> String {
                 false => format!("{} [{}]", statement.sql, args.join(", ")),
             }
         }
+        HostRequest::Local(action) => action.to_string(),
         HostRequest::Connect => "connect".to_owned(),
         HostRequest::Sleep(sleep) => format!("sleep {} us", sleep.micros),
     }
@@ -624,7 +637,9 @@ fn describe_response(response: &HostResponse) -> String {
         },
         HostResponse::Batch(Err(error)) | HostResponse::Connected(Err(error)) => error.to_string(),
         HostResponse::Client(reply) => response_outcome(&reply.response).to_string(),
-        HostResponse::Connected(Ok(())) | HostResponse::Slept => "ok".to_owned(),
+        HostResponse::Connected(Ok(())) | HostResponse::Slept | HostResponse::Performed => {
+            "ok".to_owned()
+        }
         HostResponse::Discarded => "completed after its future was dropped".to_owned(),
     }
 }

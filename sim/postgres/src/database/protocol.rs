@@ -91,6 +91,19 @@ impl Protocol for Postgres {
         !self.is_busy(session) && self.has_unreported_notifications(session)
     }
 
+    fn keep_notifications(&mut self, session: SessionId) {
+        self.store.keep_notifications(session);
+    }
+
+    fn has_kept_notification(&self, session: SessionId) -> bool {
+        self.store.has_kept_notification(session)
+    }
+
+    fn take_kept_notification(&mut self, session: SessionId) -> Option<(Arc<str>, Arc<str>)> {
+        self.deliver_notifications();
+        self.store.take_kept_notification(session)
+    }
+
     fn cancel(&mut self, session: SessionId) -> Option<Progress> {
         let pending = self.store.session(session).pending.as_ref()?;
         let is_interrupted = matches!(pending.waiting, WaitReason::Interrupted(_));

@@ -48,6 +48,7 @@ impl Postgres {
         let pauses = matches!(waiting, WaitReason::Pause(_));
         let since_micros = self.store.now_micros();
         self.store.record_long_lived_snapshot();
+        self.store.record_listening(session);
         let attempt = &mut work.attempt;
         let pending = PendingRequest {
             request: work.request.clone(),

@@ -52,6 +52,9 @@ pub(crate) struct NotifyState {
     has_listened: bool,
     /// The notifications queued since the session last read the queue.
     inbox: Vec<Message>,
+    /// The channel and payload of each delivered notification that the client has not taken yet,
+    /// or `None` if the client does not keep them.
+    kept: Option<Vec<(Arc<str>, Arc<str>)>>,
     /// The session's read position in the queue.
     position: u64,
     /// The actions to apply at commit, each with the nesting level that requested it.
@@ -98,6 +101,9 @@ impl NotifyState {
         }
         (&self.channels, self.is_listener, self.has_listened).hash(digest);
         (&self.inbox, &self.actions, &self.pending_notifications).hash(digest);
+        if let Some(kept) = &self.kept {
+            kept.hash(digest);
+        }
         if world.is_exact() {
             let end = world.counters().notified;
             digest.write_u64(end / QUEUE_PAGE_SIZE - self.position / QUEUE_PAGE_SIZE);
@@ -269,12 +275,42 @@ impl Store {
             let mut messages = std::mem::take(&mut listener_state.inbox);
             let channels = &listener_state.channels;
             messages.retain(|message| channels.binary_search(&message.channel).is_ok());
+            if let Some(kept) = &mut listener_state.kept {
+                let parts = |m: &Message| (Arc::clone(&m.channel), Arc::clone(&m.payload));
+                kept.extend(messages.iter().map(parts));
+            }
             match &mut self.session_mut(listener).unreported {
                 Some(unreported) => Rc::make_mut(unreported).notifications.extend(messages),
                 None => delivered.extend(messages.into_iter().map(|message| (listener, message))),
             }
         }
         delivered
+    }
+
+    /// Makes the client of a session keep its notifications until it takes them.
+    pub(crate) fn keep_notifications(&mut self, session: SessionId) {
+        self.notify_state_mut(session).kept.get_or_insert_default();
+    }
+
+    /// Returns whether the client has kept a notification, or one can be delivered to it now.
+    pub(crate) fn has_kept_notification(&self, session: SessionId) -> bool {
+        let state = self.session(session);
+        let notify = &state.notify;
+        let is_wanted = |message: &Message| notify.channels.contains(&message.channel);
+        notify.kept.as_ref().is_some_and(|kept| {
+            !kept.is_empty()
+                || (state.can_receive_notifications() && notify.inbox.iter().any(is_wanted))
+        })
+    }
+
+    /// Removes and returns the oldest notification that the client has kept.
+    pub(crate) fn take_kept_notification(
+        &mut self,
+        session: SessionId,
+    ) -> Option<(Arc<str>, Arc<str>)> {
+        self.world.footprint.write(name::NOTIFICATIONS);
+        let kept = self.notify_state_mut(session).kept.as_mut()?;
+        (!kept.is_empty()).then(|| kept.remove(0))
     }
 
     /// Returns whether any session is listening.

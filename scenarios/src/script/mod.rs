@@ -6,17 +6,19 @@
 //! and is cleared after its last use. The explorer can therefore restart the process between any
 //! two steps, and states that the process cannot distinguish are equal.
 
+mod environment;
+
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::Statement;
-use rowlock_model::{
-    BatchResult, DbError, Dialect, ErrorClass, QueryResult, TransactionStatus, Value,
-};
+use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, TransactionStatus, Value};
 
-use crate::binding::BoundStatement;
-use crate::expr::{Attribute, Environment, EvalError, Expr, Name};
-use crate::scenario::{Body, Event, Process, Program, Step, StepAction};
+use crate::expr::{Attribute, Environment, EvalError, Expr, Node};
+use crate::pinned::Selection;
+use crate::scenario::{Body, Event, ForEach, Process, Program, Step, StepAction};
+use environment::{ActorEnv, Context, Datum, Env, StepResult};
 
 /// The error class of a step whose client stopped waiting for the result. It is not a server error.
 pub const CANCELLED_BY_CLIENT: &str = "cancelled-by-client";
@@ -25,6 +27,7 @@ pub const CANCELLED_BY_CLIENT: &str = "cancelled-by-client";
 #[derive(Clone, Debug)]
 pub struct Script {
     label: Label,
+    group: Arc<str>,
     dialect: Dialect,
     program: Arc<Program>,
     events: Arc<[Event]>,
@@ -57,12 +60,26 @@ pub struct ScriptState {
     next: u16,
     /// The current round. It stays at 1 if nothing can observe it.
     round: u32,
-    vars: Box<[Value]>,
-    results: Box<[Value]>,
+    /// The zero-based row that the current loop is at.
+    row: usize,
+    /// The number of failed attempts of the next step. It stays at 1 if they are not limited.
+    failures: u32,
+    vars: Box<[Datum]>,
+    results: Box<[Datum]>,
     sessions: Box<[SessionStatus]>,
     /// The number of times that the client may still abandon a pending statement.
     cancels: u32,
     mode: Mode,
+    first_row_uses: Vec<FirstRowUse>,
+}
+
+/// A read of a column that ignored all rows but the first, without `first = true`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct FirstRowUse {
+    /// The step that returned several rows.
+    pub step: Arc<str>,
+    /// The column.
+    pub column: Arc<str>,
 }
 
 /// The state of a session, as far as its process knows.
@@ -104,8 +121,10 @@ pub struct NextAction {
 pub enum Action {
     /// Reopens the session.
     Connect,
-    /// Sends a statement or a batch.
+    /// Sends a statement or a batch, or takes a notification (see [`ClientAction::uses_session`]).
     Send(Statement),
+    /// Performs any one of these actions, which use no session.
+    Local(Vec<ClientAction>),
     /// Sleeps on the host's clock.
     Sleep(Duration),
     /// Performs application work, which is only a scheduling point.
@@ -127,6 +146,8 @@ pub enum ActionResult {
     Batch(Result<BatchResult, DbError>),
     /// A sleep, application step or close has completed.
     Done,
+    /// The action with this index in an [`Action::Local`] was performed.
+    Performed(usize),
     /// The result of reopening the session.
     Connected(Result<(), DbError>),
     /// The client stopped waiting for the result.
@@ -142,7 +163,9 @@ pub struct PropertyEvent {
     pub ends: bool,
     /// The value to count the event under, if the property has `per`.
     pub per: Option<Value>,
-    /// The arguments of the property's query.
+    /// The property's query for this occurrence, if it has one.
+    pub sql: Option<Arc<str>>,
+    /// The arguments of the query.
     pub args: Vec<Value>,
 }
 
@@ -154,6 +177,7 @@ impl Script {
         };
         Some(Script {
             label: Label::Fixed(process.label.clone()),
+            group: process.group.clone(),
             dialect,
             program: Arc::clone(program),
             events: Arc::clone(&process.events),
@@ -179,12 +203,24 @@ impl Script {
         ScriptState {
             next: 0,
             round: 1,
-            vars: self.program.vars.clone().into(),
+            row: 0,
+            failures: 0,
+            vars: self.initial_vars(),
             results: self.default_results(),
             sessions: vec![SessionStatus::Open; usize::from(self.sessions)].into(),
             cancels: self.program.cancels,
             mode: Mode::Running,
+            first_row_uses: Vec::new(),
         }
+    }
+
+    /// Returns the number of the running process in its group, starting at 1. It is derived from
+    /// the label, so the explorer sees it as a read of the process's identity.
+    fn index(&self) -> i64 {
+        let label = self.label.get();
+        let suffix = label.strip_prefix(&*self.group);
+        let number = suffix.and_then(|suffix| suffix.strip_prefix('-')?.parse().ok());
+        number.unwrap_or(1)
     }
 
     /// Skips steps whose condition is false and returns the next action. `now` reads the host's
@@ -196,6 +232,17 @@ impl Script {
         &self,
         state: &mut ScriptState,
         now: &dyn Fn() -> i64,
+    ) -> Result<NextAction, EvalError> {
+        let context = Context::new(now);
+        let next = self.find_next(state, &context);
+        context.finish(state);
+        next
+    }
+
+    fn find_next(
+        &self,
+        state: &mut ScriptState,
+        context: &Context<'_>,
     ) -> Result<NextAction, EvalError> {
         loop {
             match state.mode {
@@ -221,17 +268,19 @@ impl Script {
                 },
                 Mode::Running => {
                     let Some(step) = self.program.steps.get(usize::from(state.next)) else {
-                        self.end_of_round(state, now)?;
+                        self.end_of_round(state, context)?;
                         continue;
                     };
-                    let env = self.env(state, now, None);
-                    if let Some(when) = &step.when
-                        && !when.holds(&env)?
-                    {
-                        self.advance(state);
-                        continue;
+                    let env = self.env(state, context, None);
+                    let runs = match (&step.for_each, &step.when) {
+                        (Some(for_each), _) if state.row >= state.row_count(for_each) => false,
+                        (_, Some(when)) if state.failures == 0 => when.holds(&env)?,
+                        _ => true,
+                    };
+                    if runs {
+                        return self.action_for(step, state, &env);
                     }
-                    return Ok(self.action_for(step, state, &env));
+                    self.advance(state);
                 }
             }
         }
@@ -248,31 +297,34 @@ impl Script {
         action_result: &ActionResult,
         now: &dyn Fn() -> i64,
     ) -> Result<Vec<PropertyEvent>, EvalError> {
-        let result = StepResult::new(action_result);
-        match state.mode {
+        let context = Context::new(now);
+        let events = match state.mode {
             Mode::Ended | Mode::Stopped => Ok(Vec::new()),
             Mode::RollingBack => {
+                let result = StepResult::new(action_result);
                 if let Some(session) = self.open_transaction(state) {
                     state.sessions[usize::from(session)] = match result.is_connection_lost() {
                         true => SessionStatus::Disconnected,
                         false => SessionStatus::Open,
                     };
                 }
-                self.emit_events("rollback", &result, state, now)
+                self.emit_events("rollback", &result, state, &context)
             }
-            Mode::Running => self.step_done(state, action_result, &result, now),
-        }
+            Mode::Running => self.step_done(state, action_result, &context),
+        };
+        context.finish(state);
+        events
     }
 
     fn step_done(
         &self,
         state: &mut ScriptState,
         action_result: &ActionResult,
-        result: &StepResult<'_>,
-        now: &dyn Fn() -> i64,
+        context: &Context<'_>,
     ) -> Result<Vec<PropertyEvent>, EvalError> {
         let index = usize::from(state.next);
         let step = &self.program.steps[index];
+        let result = &result_of(step, action_result);
         let status = &mut state.sessions[usize::from(step.session)];
         if let ActionResult::Connected(connected) = action_result {
             if connected.is_ok() {
@@ -282,13 +334,18 @@ impl Script {
         } else if matches!(step.action, StepAction::Close) || result.is_connection_lost() {
             *status = SessionStatus::Disconnected;
         } else {
-            *status = result.status_after(*status, step);
+            *status = status_after(result, *status, step);
         }
         state.cancels -= u32::from(result.cancelled);
         self.store_results(state, index, result)?;
-        self.assign_variables(step, state, result, now)?;
-        let emitted = self.emit_events(&step.name, result, state, now)?;
+        self.assign_variables(step, state, result, context)?;
+        let emitted = self.emit_events(&step.name, result, state, context)?;
+        let has_attempts = step.attempts.is_none_or(|limit| state.failures + 1 < limit);
         match result.error {
+            Some(error) if step.retry_statement.contains(&error.class) && has_attempts => {
+                // Without a limit, counting would make every attempt a new state.
+                state.failures = step.attempts.map_or(1, |_| state.failures + 1);
+            }
             Some(error) if step.retry.contains(&error.class) => {
                 state.mode = match self.may_begin_round(state) {
                     true => Mode::RollingBack,
@@ -305,17 +362,39 @@ impl Script {
         Ok(emitted)
     }
 
-    /// Returns the action of step `index` in a pinned schedule. Conditions are not evaluated, and
-    /// sessions are assumed to be open.
+    /// Returns the action of step `index` in a pinned schedule, with only the selected option of a
+    /// choice. Conditions are not evaluated, and sessions are assumed to be open.
+    ///
+    /// # Errors
+    /// Fails if the step is part of a loop that does not have the selected row.
     pub(crate) fn pinned_action(
         &self,
         index: usize,
-        state: &ScriptState,
+        selection: Selection,
+        state: &mut ScriptState,
         now: &dyn Fn() -> i64,
-    ) -> Action {
-        let env = self.env(state, now, None);
-        self.action_for(&self.program.steps[index], state, &env)
-            .action
+    ) -> Result<Action, EvalError> {
+        let step = &self.program.steps[index];
+        if let Some(for_each) = &step.for_each
+            && selection.row >= state.row_count(for_each)
+        {
+            return Err(EvalError {
+                message: format!(
+                    "the schedule runs `{}` for row {}, but `{}` returned no such row",
+                    step.name,
+                    selection.row + 1,
+                    self.program.steps[for_each.source].name
+                ),
+                span: step.span.clone(),
+            });
+        }
+        (state.next, state.row) = (index as u16, selection.row);
+        let context = Context::new(now);
+        let env = self.env(state, &context, None);
+        Ok(match self.action_for(step, state, &env)?.action {
+            Action::Local(actions) => Action::Local(vec![actions[selection.option].clone()]),
+            action => action,
+        })
     }
 
     /// Records the result of a step in a pinned schedule. No results are cleared.
@@ -329,10 +408,10 @@ impl Script {
         action_result: &ActionResult,
         now: &dyn Fn() -> i64,
     ) -> Result<(), EvalError> {
-        let result = StepResult::new(action_result);
         let step = &self.program.steps[index];
+        let result = result_of(step, action_result);
         self.store_results(state, index, &result)?;
-        self.assign_variables(step, state, &result, now)
+        self.assign_variables(step, state, &result, &Context::new(now))
     }
 
     /// Performs a step's variable assignments if it succeeded.
@@ -341,14 +420,19 @@ impl Script {
         step: &Step,
         state: &mut ScriptState,
         result: &StepResult<'_>,
-        now: &dyn Fn() -> i64,
+        context: &Context<'_>,
     ) -> Result<(), EvalError> {
         if result.error.is_some() {
             return Ok(());
         }
         for (slot, expr) in &step.set {
-            let value = expr.value(&self.env(state, now, Some((step, result))))?;
-            state.vars[*slot] = value;
+            let env = self.env(state, context, Some((&step.name, result)));
+            let datum = match &expr.node {
+                Node::Literal(value) => Datum::constant(value),
+                Node::Name(name) => Datum::new(expr.value(&env)?, env.type_name(name)),
+                _ => Datum::new(expr.value(&env)?, None),
+            };
+            state.vars[*slot] = datum;
         }
         Ok(())
     }
@@ -356,34 +440,55 @@ impl Script {
     /// Stores the attributes of a step's result that are read later.
     ///
     /// # Errors
-    /// Fails if a column that is read is missing from the result. Substituting null would turn
-    /// later steps into no-ops and make every property hold vacuously.
+    /// Fails if a column that is read is missing from the result.
     fn store_results(
         &self,
         state: &mut ScriptState,
         index: usize,
         result: &StepResult<'_>,
     ) -> Result<(), EvalError> {
-        for (slot, (step, attribute)) in self.program.layout.results.iter().enumerate() {
-            if *step == index {
-                if let (Attribute::Column(column), Some(query_result)) =
-                    (attribute, result.query_result)
-                {
-                    check_column(&self.program.steps[index], query_result, column)?;
-                }
-                state.results[slot] = result.attribute(attribute, "");
+        let (step, layout) = (&self.program.steps[index], &self.program.layout);
+        for (slot, (source, attribute)) in layout.results.iter().enumerate() {
+            if *source != index {
+                continue;
             }
+            (result.check(attribute, &step.name)).map_err(|message| EvalError {
+                message,
+                span: layout.result_spans[slot].clone(),
+            })?;
+            let mut datum = match attribute {
+                // A loop needs the column of every row.
+                Attribute::Column(column) if self.program.is_iterated(index) => {
+                    result.attribute(&Attribute::List(Arc::clone(column)), "")
+                }
+                _ => result.attribute(attribute, ""),
+            };
+            datum.ignores_rows =
+                matches!(attribute, Attribute::Column(_)) && result.row_count() > 1 && !step.first;
+            state.results[slot] = datum;
         }
         Ok(())
     }
 
-    /// Advances to the next step and clears the results that no later step reads.
+    /// Advances to the next step, or to the next row of a loop, and clears the results that no
+    /// later step reads.
     fn advance(&self, state: &mut ScriptState) {
-        state.next += 1;
-        let slots = self.program.layout.results.iter();
-        for (slot, (_, attribute)) in slots.enumerate() {
-            if self.program.last_use[slot] < usize::from(state.next) {
-                state.results[slot] = default_value(attribute);
+        let loop_at = |index: usize| self.program.steps.get(index)?.for_each.as_ref();
+        let mut next = usize::from(state.next) + 1;
+        if let Some(for_each) = loop_at(next - 1).filter(|l| l.body.end == next) {
+            state.row += 1;
+            match state.row < state.row_count(for_each) {
+                true => next = for_each.body.start,
+                false => state.row = 0,
+            }
+        }
+        (state.next, state.failures) = (next as u16, 0);
+        // In a loop, the steps from its start can still read the results of the steps before it.
+        let start = loop_at(next).map_or(next, |for_each| for_each.body.start);
+        for (slot, (source, attribute)) in self.program.layout.results.iter().enumerate() {
+            let first_reader = if *source < start { start } else { next };
+            if *source >= next || self.program.last_use[slot] < first_reader {
+                state.results[slot] = Datum::default_for(attribute);
             }
         }
     }
@@ -391,10 +496,10 @@ impl Script {
     fn end_of_round(
         &self,
         state: &mut ScriptState,
-        now: &dyn Fn() -> i64,
+        context: &Context<'_>,
     ) -> Result<(), EvalError> {
         let until = match &self.program.until {
-            Some(until) => until.holds(&self.env(state, now, None))?,
+            Some(until) => until.holds(&self.env(state, context, None))?,
             None => false,
         };
         if self.program.repeat && !until && self.may_begin_round(state) {
@@ -421,19 +526,23 @@ impl Script {
     /// Clears dead state. A finished process keeps nothing, and a retrying process keeps only its
     /// variables and sessions.
     fn clear_dead_state(&self, state: &mut ScriptState) {
-        state.next = 0;
+        (state.next, state.row, state.failures) = (0, 0, 0);
         state.results = self.default_results();
         if matches!(state.mode, Mode::Ended | Mode::Stopped) {
             state.round = 1;
             state.cancels = 0;
-            state.vars = self.program.vars.clone().into();
+            state.vars = self.initial_vars();
         }
     }
 
-    fn default_results(&self) -> Box<[Value]> {
+    fn initial_vars(&self) -> Box<[Datum]> {
+        self.program.vars.iter().map(Datum::constant).collect()
+    }
+
+    fn default_results(&self) -> Box<[Datum]> {
         let slots = self.program.layout.results.iter();
         slots
-            .map(|(_, attribute)| default_value(attribute))
+            .map(|(_, attribute)| Datum::default_for(attribute))
             .collect()
     }
 
@@ -443,16 +552,20 @@ impl Script {
         open.next().map(|(session, _)| session)
     }
 
-    fn action_for(&self, step: &Step, state: &ScriptState, env: &Env<'_>) -> NextAction {
-        let sends = matches!(step.action, StepAction::Sql(_) | StepAction::Batch(_));
+    fn action_for(
+        &self,
+        step: &Step,
+        state: &ScriptState,
+        env: &Env<'_>,
+    ) -> Result<NextAction, EvalError> {
+        let sends = match &step.action {
+            StepAction::Client(action) => action.uses_session(),
+            action => matches!(action, StepAction::Sql(_) | StepAction::Batch(_)),
+        };
         let disconnected = state.sessions[usize::from(step.session)] == SessionStatus::Disconnected;
         let action = match &step.action {
             _ if sends && disconnected => Action::Connect,
-            StepAction::Sql(bound) => Action::Send(Statement {
-                sql: bound.sql.clone(),
-                args: bound.args.iter().map(|name| env.value(name)).collect(),
-                batch: false,
-            }),
+            StepAction::Sql(bound) => Action::Send(bound.render(env)?),
             StepAction::Batch(text) => Action::Send(Statement {
                 sql: text.text.clone(),
                 args: Vec::new(),
@@ -461,13 +574,19 @@ impl Script {
             StepAction::Sleep(duration) => Action::Sleep(*duration),
             StepAction::App(text) => Action::App(text.clone()),
             StepAction::Close => Action::Close,
+            StepAction::Client(action) if sends => Action::Send(action.to_statement()),
+            StepAction::Client(action) => Action::Local(vec![action.clone()]),
+            StepAction::Choose(options) => {
+                let choose = |option: &Value| ClientAction::Choose(option.to_string().into());
+                Action::Local(options.iter().map(choose).collect())
+            }
         };
-        NextAction {
+        Ok(NextAction {
             step: step.name.clone(),
             session: step.session,
             cancel: step.cancel && state.cancels > 0 && matches!(action, Action::Send(_)),
             action,
-        }
+        })
     }
 
     /// Returns the property events that a completed step triggers.
@@ -476,10 +595,9 @@ impl Script {
         step: &str,
         result: &StepResult<'_>,
         state: &ScriptState,
-        now: &dyn Fn() -> i64,
+        context: &Context<'_>,
     ) -> Result<Vec<PropertyEvent>, EvalError> {
-        let mut env = self.env(state, now, None);
-        env.done = Some((step, result));
+        let env = self.env(state, context, Some((step, result)));
         let applies = |event: &&Event| {
             event.steps.is_empty() || event.steps.iter().any(|name| **name == *step)
         };
@@ -495,21 +613,22 @@ impl Script {
     fn env<'a>(
         &'a self,
         state: &'a ScriptState,
-        now: &'a dyn Fn() -> i64,
-        done: Option<(&'a Step, &'a StepResult<'a>)>,
+        context: &'a Context<'a>,
+        done: Option<(&'a str, &'a StepResult<'a>)>,
     ) -> Env<'a> {
         Env {
-            label: &self.label,
-            dialect: self.dialect,
+            script: self,
             state,
-            now,
-            done: done.map(|(step, result)| (&*step.name, result)),
+            context,
+            done,
         }
     }
 }
 
 impl Event {
     fn instantiate(&self, env: &dyn Environment) -> Result<PropertyEvent, EvalError> {
+        let query = self.query.as_ref().map(|query| query.render(env));
+        let (sql, args) = query.transpose()?.map(|q| (q.sql, q.args)).unzip();
         Ok(PropertyEvent {
             property: self.property,
             ends: self.ends,
@@ -518,7 +637,8 @@ impl Event {
                 .as_ref()
                 .map(|per: &Expr| per.value(env))
                 .transpose()?,
-            args: self.args.iter().map(|name| env.value(name)).collect(),
+            sql,
+            args: args.unwrap_or_default(),
         })
     }
 
@@ -567,121 +687,41 @@ impl ScriptState {
     pub fn next_step(&self) -> usize {
         usize::from(self.next)
     }
-}
 
-/// A step's result, as seen by expressions.
-struct StepResult<'a> {
-    query_result: Option<&'a QueryResult>,
-    status: Option<TransactionStatus>,
-    error: Option<&'a DbError>,
-    cancelled: bool,
-}
-
-impl StepResult<'_> {
-    fn new(action_result: &ActionResult) -> StepResult<'_> {
-        let mut result = StepResult {
-            query_result: None,
-            status: None,
-            error: None,
-            cancelled: false,
-        };
-        match action_result {
-            ActionResult::Exec(Ok(query_result)) => result.query_result = Some(query_result),
-            ActionResult::Batch(Ok(batch)) => {
-                result.query_result = batch.replies.last();
-                result.error = batch.error.as_ref();
-                result.status = Some(batch.status);
-            }
-            ActionResult::Exec(Err(error))
-            | ActionResult::Batch(Err(error))
-            | ActionResult::Connected(Err(error)) => result.error = Some(error),
-            ActionResult::Done | ActionResult::Connected(Ok(())) => {}
-            ActionResult::Cancelled => result.cancelled = true,
-        }
-        result
+    /// Returns and forgets the reads of first rows since the last call.
+    pub fn take_first_row_uses(&mut self) -> Vec<FirstRowUse> {
+        std::mem::take(&mut self.first_row_uses)
     }
 
-    fn is_connection_lost(&self) -> bool {
-        self.error
-            .is_some_and(|error| error.class == ErrorClass::ConnectionLost)
-    }
-
-    /// Infers the session state after the step from the transaction status or command tag. After an
-    /// error, the transaction remains open until it is rolled back.
-    fn status_after(&self, before: SessionStatus, step: &Step) -> SessionStatus {
-        match (self.status, self.query_result.map(|result| &*result.tag)) {
-            (Some(TransactionStatus::Idle), _) => SessionStatus::Open,
-            (Some(_), _) => SessionStatus::InTransaction,
-            (None, Some("BEGIN" | "START TRANSACTION")) => SessionStatus::InTransaction,
-            (None, Some("COMMIT" | "ROLLBACK" | "END")) if ends_transaction(step) => {
-                SessionStatus::Open
-            }
-            _ => before,
-        }
-    }
-
-    fn attribute(&self, attribute: &Attribute, step: &str) -> Value {
-        match attribute {
-            Attribute::Rows => {
-                let rows = self.query_result.map_or(0, |result| result.rows.len());
-                Value::Int(rows as i64)
-            }
-            Attribute::Affected => {
-                let affected = self.query_result.map_or(0, |result| result.affected);
-                Value::Int(i64::try_from(affected).unwrap_or(i64::MAX))
-            }
-            Attribute::Error => self
-                .error
-                .map_or("".into(), |error| Value::Text(error.code.clone())),
-            Attribute::Class => match self.error {
-                Some(error) => error.class.name().into(),
-                None if self.cancelled => CANCELLED_BY_CLIENT.into(),
-                None => "".into(),
-            },
-            Attribute::Ran => true.into(),
-            Attribute::Name => step.into(),
-            Attribute::Column(column) => {
-                let value = self.query_result.and_then(|result| result.first(column));
-                value.cloned().unwrap_or(Value::Null)
-            }
-        }
+    fn row_count(&self, for_each: &ForEach) -> usize {
+        let rows = self.results[for_each.rows_slot].value.as_int();
+        rows.map_or(0, |rows| rows as usize)
     }
 }
 
-/// Returns an error if a step's result lacks `column`.
-fn check_column(step: &Step, result: &QueryResult, column: &str) -> Result<(), EvalError> {
-    // A live server omits the column names of an empty result. If rows were affected but none were
-    // returned, however, the statement never returns any.
-    let returns_nothing = result.columns.is_empty();
-    let unknown = returns_nothing && result.affected == 0;
-    if unknown
-        || result
-            .columns
-            .iter()
-            .any(|available| *available.name == *column)
+/// Infers the session state after a step from the transaction status or command tag. After an
+/// error, the transaction remains open until it is rolled back.
+fn status_after(result: &StepResult<'_>, before: SessionStatus, step: &Step) -> SessionStatus {
+    match (result.status, result.query_result.map(|r| &*r.tag)) {
+        (Some(TransactionStatus::Idle), _) => SessionStatus::Open,
+        (Some(_), _) => SessionStatus::InTransaction,
+        (None, Some("BEGIN" | "START TRANSACTION")) => SessionStatus::InTransaction,
+        (None, Some("COMMIT" | "ROLLBACK" | "END")) if ends_transaction(step) => {
+            SessionStatus::Open
+        }
+        _ => before,
+    }
+}
+
+/// Returns the result of a step, including the option that it took.
+fn result_of<'a>(step: &'a Step, action_result: &'a ActionResult) -> StepResult<'a> {
+    let mut result = StepResult::new(action_result);
+    if let (StepAction::Choose(options), ActionResult::Performed(at)) =
+        (&step.action, action_result)
     {
-        return Ok(());
+        result.option = options.get(*at);
     }
-    let (StepAction::Sql(BoundStatement { text, .. }) | StepAction::Batch(text)) = &step.action
-    else {
-        return Ok(());
-    };
-    let available: Vec<String> = result
-        .columns
-        .iter()
-        .map(|available| format!("`{}`", available.name))
-        .collect();
-    let instead = match returns_nothing {
-        true => "no columns because it has no RETURNING clause".to_owned(),
-        false => format!("only {}", available.join(", ")),
-    };
-    Err(EvalError {
-        message: format!(
-            "`{}.{column}` is read, but the step returns {instead}",
-            step.name
-        ),
-        span: text.span.clone(),
-    })
+    result
 }
 
 /// Returns whether a statement tagged `COMMIT` or `ROLLBACK` leaves no transaction open. This is
@@ -694,64 +734,4 @@ fn ends_transaction(step: &Step) -> bool {
     let words: Vec<&str> = text.split_ascii_whitespace().collect();
     let chains = words.windows(2).any(|pair| pair == ["AND", "CHAIN"]);
     !chains && !words.contains(&"TO")
-}
-
-/// Returns the value of an attribute for a step that has not run.
-fn default_value(attribute: &Attribute) -> Value {
-    match attribute {
-        Attribute::Rows | Attribute::Affected => Value::Int(0),
-        Attribute::Error | Attribute::Class | Attribute::Name => "".into(),
-        Attribute::Ran => false.into(),
-        Attribute::Column(_) => Value::Null,
-    }
-}
-
-struct Env<'a> {
-    label: &'a Label,
-    dialect: Dialect,
-    state: &'a ScriptState,
-    now: &'a dyn Fn() -> i64,
-    done: Option<(&'a str, &'a StepResult<'a>)>,
-}
-
-impl Environment for Env<'_> {
-    fn value(&self, name: &Name) -> Value {
-        match name {
-            Name::Process => Value::Text(self.label.get()),
-            Name::Round => Value::Int(i64::from(self.state.round)),
-            Name::Now => clock_value((self.now)(), self.dialect),
-            Name::Var(slot) => self.state.vars[*slot].clone(),
-            Name::Result(slot) => self.state.results[*slot].clone(),
-            Name::CurrentStep(attribute) => self.done.map_or(Value::Null, |(step, result)| {
-                result.attribute(attribute, step)
-            }),
-        }
-    }
-}
-
-struct ActorEnv<'a> {
-    process: &'a str,
-    step: &'a str,
-    result: &'a StepResult<'a>,
-}
-
-impl Environment for ActorEnv<'_> {
-    fn value(&self, name: &Name) -> Value {
-        match name {
-            Name::Process => self.process.into(),
-            Name::CurrentStep(attribute) => self.result.attribute(attribute, self.step),
-            // The event compiler never produces these names for an actor.
-            Name::Round | Name::Now | Name::Var(_) | Name::Result(_) => Value::Null,
-        }
-    }
-}
-
-/// Converts the host's clock to the database's timestamp type: `timestamptz` on PostgreSQL,
-/// `datetime` in UTC on MySQL and MariaDB, and text on SQLite.
-fn clock_value(micros: i64, dialect: Dialect) -> Value {
-    match dialect {
-        Dialect::Postgres => Value::TimestampTz(micros),
-        Dialect::MySql | Dialect::MariaDb => Value::Timestamp(micros),
-        Dialect::Sqlite => Value::Timestamp(micros).to_string().into(),
-    }
 }

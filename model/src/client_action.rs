@@ -1,0 +1,92 @@
+//! The actions that a scripted process performs without sending SQL.
+//!
+//! A schedule records such an action in place of a statement, as text in parentheses. No server
+//! accepts that text, so an action that is sent by mistake fails instead of doing nothing.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::schedule::Statement;
+use crate::{Column, QueryResult, Row, Value};
+
+/// An action of a client that needs a scheduler or the client library, but no SQL.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ClientAction {
+    /// Takes the oldest notification that PostgreSQL has delivered to a session, and blocks until
+    /// there is one.
+    WaitForNotification,
+    /// Like [`WaitForNotification`](Self::WaitForNotification), but returns no row instead of
+    /// blocking.
+    PollNotification,
+    /// Sends the named signal to every process that has a step that waits for it.
+    Signal(Arc<str>),
+    /// Consumes one occurrence of the named signal, and blocks until there is one.
+    WaitForSignal(Arc<str>),
+    /// Takes this option of a nondeterministic choice.
+    Choose(Arc<str>),
+}
+
+impl ClientAction {
+    /// The columns of the result of taking a notification.
+    pub const NOTIFICATION_COLUMNS: [&str; 2] = ["channel", "payload"];
+
+    /// Parses the text that [`Display`](fmt::Display) writes. Returns `None` for SQL.
+    pub fn parse(text: &str) -> Option<ClientAction> {
+        let text = text.strip_prefix('(')?.strip_suffix(')')?;
+        let after = |prefix| text.strip_prefix(prefix).map(Arc::from);
+        match text {
+            "wait for a notification" => Some(ClientAction::WaitForNotification),
+            "poll for a notification" => Some(ClientAction::PollNotification),
+            _ => (after("signal ").map(ClientAction::Signal))
+                .or_else(|| after("wait for signal ").map(ClientAction::WaitForSignal))
+                .or_else(|| after("choose ").map(ClientAction::Choose)),
+        }
+    }
+
+    /// Returns the action as a schedule records it.
+    pub fn to_statement(&self) -> Statement {
+        Statement {
+            sql: self.to_string().into(),
+            args: Vec::new(),
+            batch: false,
+        }
+    }
+
+    /// Returns whether the action takes a notification, and therefore uses a session.
+    pub fn uses_session(&self) -> bool {
+        matches!(
+            self,
+            ClientAction::WaitForNotification | ClientAction::PollNotification
+        )
+    }
+
+    /// Returns the result of taking a notification: one row with its channel and payload, or no
+    /// row.
+    pub fn notification_result(notification: Option<(Arc<str>, Arc<str>)>) -> QueryResult {
+        let column = |name: &str| Column {
+            name: name.into(),
+            type_name: "text".into(),
+        };
+        let rows: Arc<[Row]> = (notification.into_iter())
+            .map(|(channel, payload)| Row::from([Value::Text(channel), Value::Text(payload)]))
+            .collect();
+        QueryResult {
+            columns: ClientAction::NOTIFICATION_COLUMNS.map(column).into(),
+            affected: rows.len() as u64,
+            rows,
+            ..QueryResult::tag("NOTIFICATION")
+        }
+    }
+}
+
+impl fmt::Display for ClientAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ClientAction::WaitForNotification => f.write_str("(wait for a notification)"),
+            ClientAction::PollNotification => f.write_str("(poll for a notification)"),
+            ClientAction::Signal(name) => write!(f, "(signal {name})"),
+            ClientAction::WaitForSignal(name) => write!(f, "(wait for signal {name})"),
+            ClientAction::Choose(option) => write!(f, "(choose {option})"),
+        }
+    }
+}

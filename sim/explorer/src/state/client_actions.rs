@@ -1,0 +1,207 @@
+//! Performs the [`ClientAction`]s of scripted processes: notifications, signals and choices.
+//!
+//! None of them needs its own kind of choice. The options of a choice are several pending requests
+//! of one process, and a wait for a signal is a request that is enabled once the signal is pending.
+//! A wait for a notification blocks and resumes like a statement, although its session stays idle
+//! on the server.
+
+use rowlock_engine::database::{Progress, Request, Response};
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::schedule::{Choice, SessionId};
+
+use super::global::{
+    Actor, ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState,
+    connection_lost_error,
+};
+use super::trie::{Action, Pending};
+use crate::reduction::footprints::ExplorerObject;
+use crate::runtime::{HostResponse, ProcessInput};
+
+/// The number of bits per signal in [`ProcessState::signals`].
+const SIGNAL_BITS: u32 = 4;
+
+/// The number of occurrences of one signal that can be pending for a process.
+const PENDING_MAX: u32 = (1 << SIGNAL_BITS) - 1;
+
+/// The number of different signals that a process can wait for.
+pub(crate) const SIGNALS_MAX: usize = (u32::BITS / SIGNAL_BITS) as usize;
+
+impl Actor {
+    /// Returns the position of a signal's counter in [`ProcessState::signals`], if the process ever
+    /// waits for that signal.
+    fn signal_shift(&self, name: &str) -> Option<u32> {
+        let at = self.signals.iter().position(|signal| **signal == *name)?;
+        Some(at as u32 * SIGNAL_BITS)
+    }
+}
+
+impl GlobalState {
+    /// Returns whether a process can perform an action that uses no session.
+    pub(super) fn is_local_enabled(&self, process: usize, action: &ClientAction) -> bool {
+        let ClientAction::WaitForSignal(name) = action else {
+            return true;
+        };
+        let shift = self.actors[process].signal_shift(name);
+        shift.is_some_and(|shift| (self.processes[process].signals >> shift) & PENDING_MAX > 0)
+    }
+
+    /// Performs an action that uses no session.
+    #[cold]
+    pub(super) fn perform_local(
+        &mut self,
+        process: usize,
+        request: u32,
+        action: &ClientAction,
+    ) -> Result<(), PathAbort> {
+        match action {
+            ClientAction::Signal(name) => self.send_signal(name)?,
+            ClientAction::WaitForSignal(name) => {
+                self.touch(ExplorerObject::Signals);
+                let shift = self.actors[process].signal_shift(name);
+                let old = self.processes[process];
+                let signals = old.signals - (1 << shift.expect("the signal is pending"));
+                self.set_process(process, ProcessState { signals, ..old });
+            }
+            _ => {}
+        }
+        let response = ProcessInput::Response(request, HostResponse::Performed);
+        self.deliver(process, response)
+    }
+
+    fn send_signal(&mut self, name: &str) -> Result<(), PathAbort> {
+        self.touch(ExplorerObject::Signals);
+        for receiver in 0..self.processes.len() {
+            let old = self.processes[receiver];
+            let shift = self.actors[receiver].signal_shift(name);
+            let Some(shift) = shift.filter(|_| old.phase == Phase::Running) else {
+                continue;
+            };
+            if (old.signals >> shift) & PENDING_MAX == PENDING_MAX {
+                return Err(PathAbort::unsupported(format!(
+                    "more than {PENDING_MAX} occurrences of the signal `{name}` are pending for \
+                     `{}`; limit the rounds of its sender",
+                    self.actors[receiver].name
+                )));
+            }
+            let signals = old.signals + (1 << shift);
+            self.set_process(receiver, ProcessState { signals, ..old });
+        }
+        Ok(())
+    }
+
+    /// Takes a notification on a connection, or blocks if there is none and the process `waits`.
+    #[cold]
+    pub(super) fn receive(
+        &mut self,
+        process: usize,
+        request: u32,
+        conn: usize,
+        waits: bool,
+    ) -> Result<(), PathAbort> {
+        self.effects.session = Some(conn as u8);
+        self.record_request(process, request);
+        let session = self.server_id(conn);
+        if self.connections[conn].client != ClientState::Open {
+            let response = Response::Exec(Err(connection_lost_error()));
+            return self.respond(process, request, conn, response);
+        }
+        if self.db.is_terminated(session) {
+            // Any request fails with the error that terminated the session.
+            let empty = Request::Exec(self.db.prepare(""), [].into());
+            let progress = self.db.submit(session, &empty);
+            return self.handle_progress(process, request, conn, progress);
+        }
+        let is_declared = self.actors[process].takes_notifications;
+        let Some(server) = self.db.protocol().filter(|_| is_declared) else {
+            let feature = "a notification outside a scenario for PostgreSQL without a pooler";
+            return Err(PathAbort::unsupported(feature.to_owned()));
+        };
+        let notification = server.take_kept_notification(session);
+        self.contention.found |= notification.is_some();
+        let progress = match notification {
+            None if waits => Progress::Blocked,
+            _ => {
+                let result = ClientAction::notification_result(notification);
+                Progress::Done(Response::Exec(Ok(result)))
+            }
+        };
+        self.handle_progress(process, request, conn, progress)
+    }
+
+    /// Returns the request in which a connection waits for a notification, if it does.
+    pub(super) fn notification_wait(&self, conn: usize) -> Option<u32> {
+        let Connection {
+            process, in_flight, ..
+        } = self.connections[conn];
+        let request = in_flight?;
+        let process = usize::from(process);
+        if !self.actors[process].takes_notifications
+            || self.processes[process].phase != Phase::Running
+        {
+            return None;
+        }
+        let (_, pending) = self.node(process).find(request)?;
+        matches!(pending.action, Action::Receive { .. }).then_some(request)
+    }
+
+    /// Returns whether a connection waits for a notification, and has got one or an error.
+    fn can_wake(&mut self, conn: usize) -> bool {
+        let session = self.server_id(conn);
+        self.notification_wait(conn).is_some()
+            && (self.db.is_terminated(session)
+                || (self.db.protocol()).is_some_and(|server| server.has_kept_notification(session)))
+    }
+
+    /// Appends a choice for each wait for a notification that can end.
+    #[inline(never)]
+    pub(super) fn notification_choices(&mut self, out: &mut Vec<Choice>) {
+        for conn in 0..self.connections.len() {
+            if self.can_wake(conn) {
+                out.push(Choice::Resume(SessionId(conn as u8)));
+            }
+        }
+    }
+
+    /// Returns whether a process has not ended and still has work to do. It has none while it is
+    /// blocked in a step that may wait forever.
+    pub(crate) fn is_unfinished(&mut self, process: usize) -> bool {
+        if self.processes[process].phase != Phase::Running {
+            return false;
+        }
+        let idle_steps = &self.actors[process].idle_steps;
+        let is_idle = |p: &Pending| p.label.as_ref().is_some_and(|l| idle_steps.contains(l));
+        match &self.node(process).pending[..] {
+            [pending] if is_idle(pending) => match &pending.action {
+                Action::Local(action) => self.is_local_enabled(process, action),
+                Action::Receive { local, .. } => {
+                    let conn = self.find_connection(process, *local);
+                    self.notification_wait(conn).is_none() || self.can_wake(conn)
+                }
+                _ => true,
+            },
+            _ => true,
+        }
+    }
+
+    /// Returns whether every process has finished, has crashed or is idle.
+    pub(crate) fn is_complete(&mut self) -> bool {
+        !(0..self.processes.len()).any(|process| self.is_unfinished(process))
+    }
+
+    /// Describes what a request waits for, if it is a notification or a signal.
+    pub(crate) fn describe_client_wait(&self, process: usize, pending: &Pending) -> Option<String> {
+        match &pending.action {
+            Action::Local(ClientAction::WaitForSignal(name)) => {
+                Some(format!("the signal `{name}`, which is never sent"))
+            }
+            Action::Receive { local, .. } => {
+                let session = self.server_id(self.find_connection(process, *local));
+                Some(match self.db.has_transaction(session) {
+                    true => "a notification inside a transaction, where none is delivered".into(),
+                    false => "a notification that never arrives".into(),
+                })
+            }
+            _ => None,
+        }
+    }
+}
