@@ -127,6 +127,8 @@ struct CaseKeys {
 struct Bounds {
     /// The number of processes that may crash.
     crashes: Option<Bound>,
+    /// The processes that may crash, by name or label. The default is all.
+    crash_only: Option<Vec<String>>,
     /// The number of sessions that the server may terminate.
     kills: Option<Bound>,
     /// The number of connections that may be lost with a statement in flight.
@@ -227,6 +229,20 @@ struct StepKeys {
     close: Option<True>,
     /// Describes application work outside the database.
     app: Option<String>,
+    /// Sends a signal with this name to the processes that wait for it.
+    signal: Option<String>,
+    /// Waits for a signal with this name, or for a `"notification"` from the server.
+    wait_for: Option<String>,
+    /// Takes any one of these values. Each of them is explored.
+    choose: Option<Vec<Constant>>,
+    /// With `wait_for = "notification"`: returns no row instead of waiting.
+    poll: Option<True>,
+    /// With `wait_for`: whether the process counts as finished while it waits.
+    may_wait_forever: Option<bool>,
+    /// Runs the step once for each row of the named step.
+    for_each: Option<String>,
+    /// Whether using only the first of several rows is intended.
+    first: Option<bool>,
     /// An expression. The step is skipped unless it is true.
     when: Option<String>,
     /// Assigns expressions to variables after the step succeeds.
@@ -235,6 +251,11 @@ struct StepKeys {
     session: Option<SessionNumber>,
     /// The error classes that restart the process.
     retry: Option<Vec<ErrorClassName>>,
+    /// The error classes after which only this step is sent again.
+    retry_statement: Option<Vec<ErrorClassName>>,
+    /// With `retry_statement`: the maximum number of times that the step is sent.
+    #[schemars(range(min = 1, max = 1000))]
+    attempts: Option<u32>,
     /// Whether any other error ends the process (the default), or the next step runs.
     on_error: Option<OnError>,
     /// Whether the client may stop waiting for the result; see `bounds.cancels`.
