@@ -142,7 +142,14 @@ fn step_with_false_condition_is_skipped() {
     driver.next();
     driver.done(tag("BEGIN"));
     driver.next();
-    driver.done(tag("SELECT"));
+    let column = Column {
+        name: "id".into(),
+        type_name: "int4".into(),
+    };
+    driver.done(ActionResult::Exec(Ok(QueryResult {
+        columns: [column].into(),
+        ..QueryResult::tag("SELECT")
+    })));
     assert_eq!(driver.expect_send().0, "commit");
 }
 

@@ -5,6 +5,7 @@
 
 mod commands;
 mod differential;
+mod language;
 mod mysqltest;
 mod proxy;
 mod unforced;
@@ -24,6 +25,7 @@ fn main() {
     let mut trials = commands::trials(&installed);
     trials.extend(differential::trials(&installed));
     trials.extend(unforced::trials(&installed));
+    trials.extend(language::trials(&installed));
     trials.extend(proxy::trials(&installed));
     trials.extend(mysqltest::trials(&arguments));
     libtest_mimic::run(&arguments, trials).exit();

@@ -3,6 +3,7 @@
 
 mod clients;
 mod effects;
+mod language;
 mod traces;
 
 use std::ops::ControlFlow;

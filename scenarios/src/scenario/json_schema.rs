@@ -127,6 +127,8 @@ struct CaseKeys {
 struct Bounds {
     /// The number of processes that may crash.
     crashes: Option<Bound>,
+    /// The names or labels of the only processes that may crash. The default is all.
+    crash_only: Option<Vec<String>>,
     /// The number of sessions that the server may terminate.
     kills: Option<Bound>,
     /// The number of connections that may be lost with a statement in flight.
@@ -239,6 +241,25 @@ struct StepKeys {
     on_error: Option<OnError>,
     /// Whether the client may stop waiting for the result; see `bounds.cancels`.
     cancel: Option<bool>,
+    /// Sends a signal to the processes that wait for it.
+    signal: Option<String>,
+    /// Waits for the signal with this name, or for a `"notification"`.
+    wait_for: Option<String>,
+    /// With `wait_for = "notification"`: returns no row instead of waiting.
+    poll: Option<True>,
+    /// With `wait_for`: whether the process counts as finished while it waits.
+    may_wait_forever: Option<bool>,
+    /// Takes any one of these values, as the field `value`. Every one is explored.
+    choose: Option<Vec<Constant>>,
+    /// Runs the step once for each row of the named step.
+    for_each: Option<String>,
+    /// Whether using only the first of several rows is intended.
+    first: Option<bool>,
+    /// The error classes after which only this step is sent again.
+    retry_statement: Option<Vec<ErrorClassName>>,
+    /// With `retry_statement`: the maximum number of times that the step is sent.
+    #[schemars(range(min = 1, max = 1000))]
+    attempts: Option<u32>,
 }
 
 #[derive(JsonSchema)]

@@ -533,7 +533,15 @@ impl<D: Poolable> Database for Pooler<D> {
     }
 
     fn protocol(&mut self) -> Option<&mut dyn Protocol> {
-        None
+        // The caller addresses the server directly, so both must number the sessions alike.
+        let is_same = |(at, client): (usize, &Client)| match client {
+            Client::Direct(inner) => usize::from(inner.0) == at,
+            Client::Pooled(_) => false,
+        };
+        match self.size == 0 && self.pool.clients.iter().enumerate().all(is_same) {
+            true => self.db.protocol(),
+            false => None,
+        }
     }
 }
 
