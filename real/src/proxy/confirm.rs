@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::schedule::{Choice, Event, Statement};
 use rowlock_model::verdict::Violation;
@@ -123,7 +124,8 @@ fn try_confirm(
         return Err(Halt::Limit(reason.to_owned()));
     }
     let has_waiters = events.iter().any(|e| matches!(e.choice, Choice::Resume(_)));
-    if points.is_empty() && (database.is_throwaway() || !has_waiters) {
+    let is_forced = points.is_empty() && !events.iter().any(is_clock_choice);
+    if is_forced && (database.is_throwaway() || !has_waiters) {
         let same = "every statement had the same result, but the property was not violated";
         return Ok(Confirmation::Refuted(difference.unwrap_or(same.into())));
     }
@@ -140,6 +142,13 @@ fn try_confirm(
         rounds += 1;
     }
     Ok(Confirmation::Unforced { reproduced, rounds })
+}
+
+/// Returns whether the event chooses the second in which a program reads its clock. A real program
+/// cannot be made to follow that choice. Scripts with choices are rejected beside programs.
+fn is_clock_choice(event: &Event) -> bool {
+    let action = (event.statement.as_ref()).and_then(|sent| ClientAction::parse(&sent.sql));
+    matches!(action, Some(ClientAction::Choose(_)))
 }
 
 fn evidence(case: &Case, violation: &Violation) -> Evidence {
@@ -267,6 +276,7 @@ impl Follower<'_> {
         self.hold_late_waiters(number)?;
         let session = self.sessions.get(&event.actor).copied();
         match (event.choice.uninterrupted(), &event.statement, session) {
+            _ if is_clock_choice(event) => {}
             (Choice::Step(id, _) | Choice::LoseConnection(id, ..), Some(statement), _) => {
                 match self.find_request(usize::from(id.0), &event.actor, statement)? {
                     Match::Found(at) => self.send(number, at)?,
