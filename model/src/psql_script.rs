@@ -105,7 +105,11 @@ pub fn translate(script: &str, setup: &[String]) -> Translation {
             at = start + line.len();
             continue;
         }
-        let statement = &rest[..first_statement(rest, Dialect::Postgres)];
+        // An empty statement would otherwise be taken together with the meta-command after it.
+        let statement = match rest.starts_with(';') {
+            true => ";",
+            false => &rest[..first_statement(rest, Dialect::Postgres)],
+        };
         at = start + statement.len();
         let words = words(statement);
         if starts_with(&words, &["copy"]) && after(&words, &["from", "stdin"]).is_some() {

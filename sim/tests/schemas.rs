@@ -86,6 +86,12 @@ fn one_error_lists_all_unsupported_statements_of_a_setup() {
 }
 
 #[test]
+fn a_meta_command_may_follow_an_empty_statement() {
+    let db = load("CREATE TABLE t (n int);\n;\n\\restrict key\nINSERT INTO t VALUES (1);").unwrap();
+    check(&db, "SELECT n FROM t => 1");
+}
+
+#[test]
 fn an_error_after_copy_data_has_its_position_in_the_script() {
     let script = "CREATE TABLE t (a text);\nCOPY t (a) FROM stdin;\nit's\n\\.\nSELECT nope FROM t";
     let error = load(script).expect_err("the column does not exist");

@@ -229,6 +229,26 @@ fn generated_savepoint_names_are_not_nondeterminism() {
 }
 
 #[test]
+fn serializability_is_checked_beside_a_column_that_is_not_modeled() {
+    let counter = |steps| {
+        let setup = "CREATE TABLE page (views int, words tsvector);
+            INSERT INTO page (views) VALUES (0)";
+        let explorer = Explorer::new(rowlock::postgres()).setup(setup);
+        script(explorer, "reader", steps)
+            .count(2)
+            .guarantee(Guarantee::Serializable)
+    };
+    counter(&["UPDATE page SET views = views + 1"]).assert_holds();
+    let read_then_write = &[
+        "BEGIN",
+        "SELECT views FROM page",
+        "UPDATE page SET views = 1",
+        "COMMIT",
+    ];
+    counter(read_then_write).assert_violated(Guarantee::Serializable.name());
+}
+
+#[test]
 fn every_use_of_a_generated_name_is_renamed() {
     const STEPS: &[&str] = &[
         "BEGIN; SAVEPOINT sp_123456",

@@ -349,6 +349,13 @@ pub trait Audit {
     /// Temporary tables are excluded.
     fn tables(&self) -> Vec<String>;
 
+    /// Returns a select list for one of the [`tables`](Self::tables). It omits the columns that are
+    /// not modeled, which no checked statement can read or write.
+    fn select_list(&self, table: &str) -> String {
+        let _ = table;
+        "*".to_owned()
+    }
+
     /// Returns the tracer that records the reads and writes of statements, or `None` if the server
     /// does not support tracing.
     fn tracer(&mut self) -> Option<&mut Tracer>;

@@ -610,6 +610,10 @@ impl<D: Poolable> Audit for Pooler<D> {
         self.db.tables()
     }
 
+    fn select_list(&self, table: &str) -> String {
+        self.db.select_list(table)
+    }
+
     fn tracer(&mut self) -> Option<&mut Tracer> {
         self.db.tracer().and(Some(&mut self.trace))
     }

@@ -57,12 +57,34 @@ impl Postgres {
                 && !t.is_type
                 && !t.schema.starts_with(TEMPORARY)
         });
-        let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
-        let display_name = |table: &Arc<Table>| match &*table.schema {
-            PUBLIC => format!("ONLY {}", quoted(&table.name)),
-            schema => format!("ONLY {}.{}", quoted(schema), quoted(&table.name)),
-        };
-        stored.map(display_name).collect()
+        stored.map(|table| name_in_query(table)).collect()
+    }
+
+    /// Returns the list of the modeled columns of one of the [`user_tables`](Self::user_tables), or
+    /// `None` if all its columns are modeled.
+    pub(super) fn modeled_columns(&self, name: &str) -> Option<String> {
+        let (schema, _) = self.store.catalog_unrecorded().view(None);
+        let table = schema.tables.values().find(|table| {
+            table
+                .columns
+                .iter()
+                .any(|column| column.unmodeled.is_some())
+                && name_in_query(table) == name
+        })?;
+        let modeled = (table.columns.iter()).filter(|c| !c.dropped && c.unmodeled.is_none());
+        let names: Vec<String> = modeled.map(|column| quoted(&column.name)).collect();
+        Some(names.join(", "))
+    }
+}
+
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+fn name_in_query(table: &Table) -> String {
+    match &*table.schema {
+        PUBLIC => format!("ONLY {}", quoted(&table.name)),
+        schema => format!("ONLY {}.{}", quoted(schema), quoted(&table.name)),
     }
 }
 

@@ -264,6 +264,10 @@ impl Audit for Memoized {
         self.0.borrow_mut().catch_up().tables()
     }
 
+    fn select_list(&self, table: &str) -> String {
+        self.0.borrow_mut().catch_up().select_list(table)
+    }
+
     fn tracer(&mut self) -> Option<&mut Tracer> {
         self.0.get_mut().catch_up().tracer()
     }

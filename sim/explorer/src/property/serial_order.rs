@@ -19,7 +19,7 @@ pub(crate) fn table_contents(
 ) -> Result<Vec<(String, Vec<String>)>, PathAbort> {
     let mut all = Vec::new();
     for table in db.tables() {
-        let sql = format!("SELECT * FROM {table}");
+        let sql = format!("SELECT {} FROM {table}", db.select_list(&table));
         let query = db.prepare(&sql);
         let rows = db.query(query, &[]);
         let rows = rows.map_err(|error| PathAbort::from_query_error(NAME, error))?;

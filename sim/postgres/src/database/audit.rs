@@ -27,6 +27,11 @@ impl Audit for Postgres {
         self.user_tables()
     }
 
+    fn select_list(&self, table: &str) -> String {
+        self.modeled_columns(table)
+            .unwrap_or_else(|| "*".to_owned())
+    }
+
     fn tracer(&mut self) -> Option<&mut Tracer> {
         Some(&mut self.store.world.trace)
     }

@@ -176,15 +176,7 @@ impl Exec<'_> {
                 table.columns[*column].declared = *declared;
                 table.columns[*column].default = default.clone();
             }
-            AlterTable::RenameConstraint { from, to } => {
-                let names = table.checks.iter_mut().map(|check| &mut check.name);
-                let names = names.chain(table.foreign_keys.iter_mut().map(|key| &mut key.name));
-                let names = names.chain(table.indexes.iter_mut().map(|index| &mut index.name));
-                for name in names.filter(|name| *name == from) {
-                    *name = Arc::clone(to);
-                }
-                table.checks.sort_by(|a, b| a.name.cmp(&b.name));
-            }
+            AlterTable::RenameConstraint { from, to } => rename_constraint(&mut table, from, to),
             AlterTable::SetOptions {
                 fillfactor,
                 options,
@@ -528,4 +520,14 @@ fn set_options(options: &mut Vec<Arc<str>>, new: &[Arc<str>]) {
     let is_same = |a: &str, b: &str| a.split('=').next() == b.split('=').next();
     options.retain(|old| !new.iter().any(|option| is_same(old, option)));
     options.extend_from_slice(new);
+}
+
+fn rename_constraint(table: &mut Table, from: &Arc<str>, to: &Arc<str>) {
+    let names = table.checks.iter_mut().map(|check| &mut check.name);
+    let names = names.chain(table.foreign_keys.iter_mut().map(|key| &mut key.name));
+    let names = names.chain(table.indexes.iter_mut().map(|index| &mut index.name));
+    for name in names.filter(|name| *name == from) {
+        *name = Arc::clone(to);
+    }
+    table.checks.sort_by(|a, b| a.name.cmp(&b.name));
 }
