@@ -73,6 +73,15 @@ fn steps_are_inserted_in_file_order_and_default_names_are_those_of_the_top_level
 }
 
 #[test]
+fn a_reference_to_a_renumbered_step_is_an_error() {
+    let base = BASE.replace("look.rows > 0", "step1.ran");
+    let text = format!(r#"{base}step = [{{ before = "step1", app = "first" }}]"#);
+    let error = Scenario::parse(Source::new("x.toml", text)).expect_err("the step has moved");
+    let expected = "a variant renumbers `step1` of `a`";
+    assert!(error.to_string().contains(expected), "{error}");
+}
+
+#[test]
 fn errors_point_at_the_override() {
     let cases = [
         (

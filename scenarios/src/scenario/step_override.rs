@@ -3,21 +3,28 @@
 //! This is a rewrite of the TOML document: the variant receives a changed copy of the processes, and
 //! is then parsed like any other. The copies keep their source positions.
 
+use std::ops::Range;
+
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
 
 use super::process::{ACTION_KEYS, unknown_name};
 use super::reader::{Reader, Table};
+use crate::expr::is_word;
 use crate::source::Text;
 
 /// The keys that say where and how an override applies. The others are keys of the step.
 const DIRECTIVES: [&str; 5] = ["process", "before", "after", "remove", "unset"];
+
+/// The keys of a scenario that hold properties, whose events can name steps.
+const PROPERTY_KEYS: [&str; 4] = ["never", "always", "sometimes", "at_end"];
 
 type Value<'i> = Spanned<DeValue<'i>>;
 
 /// Replaces the `step` key of each variant with the equivalent `process` key.
 pub(super) fn expand(document: &mut DeTable<'_>, reader: &mut Reader) {
     let inherited = document.get("process").cloned();
+    let properties = PROPERTY_KEYS.map(|key| (key, document.get(key).cloned()));
     for variant in tables_mut(document.get_mut("variant")) {
         let Some((key, list)) = variant.remove_entry("step") else {
             continue;
@@ -39,7 +46,11 @@ pub(super) fn expand(document: &mut DeTable<'_>, reader: &mut Reader) {
             .zip(values.filter(|value| value.get_ref().is_table()))
             .filter_map(|(table, value)| Override::parse(table, value.clone(), reader))
             .collect();
-        apply(&overrides, &mut processes, reader);
+        let kept: Vec<&Value<'_>> = (properties.iter())
+            .filter(|(key, _)| !variant.contains_key(*key))
+            .filter_map(|(_, value)| value.as_ref())
+            .collect();
+        apply(&overrides, &mut processes, &kept, reader);
         variant.insert(Spanned::new(key.span(), "process".into()), processes);
     }
 }
@@ -171,7 +182,13 @@ struct Slot<'i> {
     value: Value<'i>,
 }
 
-fn apply<'i>(overrides: &[Override<'i>], processes: &mut Value<'i>, reader: &mut Reader) {
+/// Applies the overrides. `properties` are those that the variant inherits.
+fn apply<'i>(
+    overrides: &[Override<'i>],
+    processes: &mut Value<'i>,
+    properties: &[&Value<'_>],
+    reader: &mut Reader,
+) {
     let mut is_applied = vec![false; overrides.len()];
     let (mut process_names, mut step_names) = (Vec::new(), Vec::new());
     for process in tables_mut(Some(processes)) {
@@ -193,7 +210,25 @@ fn apply<'i>(overrides: &[Override<'i>], processes: &mut Value<'i>, reader: &mut
             }
         }
         step_names.extend(steps.iter().map(|slot| slot.name.as_str().into()));
+        let mut renumbered = Vec::new();
+        for (at, value) in list.iter().enumerate() {
+            let default_name = format!("step{}", at + 1);
+            let has_moved = steps.get(at).is_none_or(|slot| slot.name != default_name);
+            if has_moved && name_of(value).is_none() {
+                renumbered.push(default_name);
+            }
+        }
         *list = steps.into_iter().map(|slot| slot.value).collect();
+        // A reference to such a name would silently denote another step.
+        for step in &renumbered {
+            let own = process.values().find_map(|value| find_word(value, step));
+            let found = own.or_else(|| properties.iter().find_map(|value| find_word(value, step)));
+            if let Some(span) = found {
+                let message =
+                    format!("a variant renumbers `{step}` of `{name}`; give that step a name");
+                reader.problem(span, message);
+            }
+        }
     }
     for (change, _) in overrides.iter().zip(is_applied).filter(|(_, done)| !done) {
         let target = &change.target;
@@ -209,6 +244,19 @@ fn apply<'i>(overrides: &[Override<'i>], processes: &mut Value<'i>, reader: &mut
             None => (target, unknown_name("step", &target.text, &step_names)),
         };
         reader.problem(text.span.clone(), message);
+    }
+}
+
+/// Returns the location of the first string in `value` that contains `word`.
+fn find_word(value: &Value<'_>, word: &str) -> Option<Range<usize>> {
+    match value.get_ref() {
+        DeValue::String(text) => {
+            let mut words = text.split(|c: char| !is_word(c));
+            words.any(|other| other == word).then(|| value.span())
+        }
+        DeValue::Array(items) => items.iter().find_map(|item| find_word(item, word)),
+        DeValue::Table(table) => table.values().find_map(|item| find_word(item, word)),
+        _ => None,
     }
 }
 
