@@ -190,7 +190,11 @@ pub(crate) fn bind(
             is_list: binding.is_list,
             span: text.locate(span.clone()),
         };
-        let form = match in_list(source, &span, dialect).filter(|_| binding.is_list) {
+        // A word of the previous binding, as in `:a.in (:b.id[])`, is not a keyword.
+        let previous_end = sites.last().map_or(0, |site| site.variable_span().end);
+        let list = in_list(source, &span, dialect)
+            .filter(|form| matches!(form, Form::InList { test, .. } if test.start >= previous_end));
+        let form = match list.filter(|_| binding.is_list) {
             _ if binding.is_list && binding.second.is_none() => {
                 Err("only a column of a step is a list, as in `:pick.id[]`".to_owned())
             }
@@ -417,6 +421,12 @@ mod tests {
         }
         let sql = r#"SELECT '\':a', "\":a", `:a`, @a := 1 # :a"#;
         assert_eq!(bound(sql, Dialect::MySql), (sql.into(), vec![], vec![]));
+    }
+
+    #[test]
+    fn a_field_name_is_not_a_keyword() {
+        let (sql, _, _) = bound("SELECT :a.in (:bb.id[])", Dialect::Postgres);
+        assert_eq!(sql, "SELECT $1 ($2)");
     }
 
     #[test]
