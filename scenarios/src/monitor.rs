@@ -76,12 +76,6 @@ impl EventMonitor {
         self.when
     }
 
-    /// Returns the property's query, with one placeholder per binding. Run [`PropertyEvent::sql`]
-    /// on the committed state before calling [`observe`](Self::observe).
-    pub fn query(&self) -> Option<&str> {
-        self.test.query.as_ref().map(|query| &*query.sql)
-    }
-
     /// Returns whether the monitor's state and results are invariant under permuting the processes
     /// of a group. Violation messages may still name a process.
     pub fn is_symmetric(&self) -> bool {

@@ -497,10 +497,10 @@ sql = '''SELECT 1 FROM job WHERE id = :take.id AND owner <> :process'''
     );
     let monitors = EventMonitor::for_case(&case);
     let query = "SELECT 1 FROM job WHERE id = $1 AND owner <> $2";
-    assert_eq!(monitors[0].query(), Some(query));
     let mut driver = Driver::new(&case);
     driver.next();
     let events = driver.done(row("id", 7));
+    assert_eq!(events[0].sql.as_deref(), Some(query));
     assert_eq!(events[0].args, [Value::Int(7), "w".into()]);
     let mut state = monitors[0].start();
     assert_eq!(

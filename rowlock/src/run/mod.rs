@@ -364,7 +364,7 @@ fn locate_non_step_sql<'a>(
         Some(Test::Sql(text)) => text,
         // Bindings are rewritten to placeholders, so error positions do not match the source text.
         Some(Test::Event(event)) => {
-            return Some((&scenario.source, event.query.as_ref()?.text.span.clone()));
+            return Some((&scenario.source, event.query.as_ref()?.span.clone()));
         }
         None if description.starts_with("the setup") => {
             return Some(case.setup.as_ref()?.locate(at));

@@ -389,7 +389,7 @@ pub enum Test {
 pub struct EventTest {
     /// A query to run on the committed state right after the event, with the event's arguments. The
     /// event counts only if the query returns a row.
-    pub query: Option<Query>,
+    pub query: Option<Text>,
     /// Whether the property has an `until` event. If so, it counts the processes that are in the
     /// critical section between the two events.
     pub has_end: bool,
@@ -397,15 +397,6 @@ pub struct EventTest {
     pub at_least: Option<u32>,
     /// The maximum number of occurrences per run.
     pub at_most: Option<u32>,
-}
-
-/// A query with placeholders.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Query {
-    /// The query as written in the file.
-    pub text: Text,
-    /// The query with one placeholder per binding.
-    pub sql: Arc<str>,
 }
 
 /// A property event, compiled against the names of one process.

@@ -6,7 +6,7 @@ use rowlock_model::Dialect;
 
 use super::process::{check_statement, result_slot, unknown_name};
 use super::reader::{Reader, Table};
-use super::{Body, Event, EventTest, Process, Program, Property, Query, Test, When};
+use super::{Body, Event, EventTest, Process, Program, Property, Test, When};
 use crate::binding::{bind, find_bindings};
 use crate::expr::{self, Attribute, Kind, Name, Path};
 use crate::source::{Problem, Text};
@@ -200,7 +200,7 @@ fn compile(
     database: Dialect,
     groups: &mut Groups,
     problems: &mut Vec<Problem>,
-) -> Option<Option<Query>> {
+) -> Option<Option<Text>> {
     let begin = [Some(&texts.event), texts.per.as_ref()];
     let begin = References::collect(&begin, texts.query.as_ref(), database, problems)?;
     let end = References::collect(&[texts.until.as_ref()], None, database, problems)?;
@@ -216,12 +216,7 @@ fn compile(
                 let mut resolve = |path: &Path<'_>| compiler.resolve(path).map(|(name, _)| name);
                 bind(text, database, &mut resolve, problems)
             });
-            query = query.or_else(|| {
-                bound.as_ref().map(|bound| Query {
-                    text: bound.text.clone(),
-                    sql: bound.sql.clone(),
-                })
-            });
+            query = query.or_else(|| texts.query.clone());
             group.events.extend(condition.map(|condition| Event {
                 property,
                 ends: false,

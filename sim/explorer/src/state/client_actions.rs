@@ -144,7 +144,7 @@ impl GlobalState {
         matches!(pending.action, Action::Receive { .. }).then_some(request)
     }
 
-    /// Returns whether a connection waits for a notification, and has got one or an error.
+    /// Returns whether a connection waits for a notification, and has received one or an error.
     fn can_wake(&mut self, conn: usize) -> bool {
         let session = self.server_id(conn);
         self.notification_wait(conn).is_some()
