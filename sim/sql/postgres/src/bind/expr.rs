@@ -382,6 +382,10 @@ impl Binder<'_> {
         {
             let symbol = if symbol == "!=" { "<>" } else { symbol };
             let (left, right) = (self.expr(left)?, self.expr(right)?);
+            // The server would choose the case-sensitive operator of `text`.
+            if !schema.is_empty() && (left.ty == Type::Citext || right.ty == Type::Citext) {
+                return unsupported("an operator of pg_catalog on a citext value", at);
+            }
             return self.operator(symbol, left, right, at);
         }
         let Some(symbol) = symbol(op) else {
