@@ -183,6 +183,15 @@ fn a_path_that_cannot_be_written_fails_before_the_search() {
 }
 
 #[test]
+fn a_scenario_is_not_overwritten() {
+    let directory = workspace(&[("a.toml", CLAIM), ("b.toml", CLAIM)]);
+    let mut check = command(directory.path(), "check --html a.toml b.toml");
+    assert_eq!(check.output().unwrap().status.code(), Some(2));
+    let text = fs::read_to_string(directory.path().join("a.toml")).unwrap();
+    assert_eq!(text, CLAIM);
+}
+
+#[test]
 fn an_interrupted_check_writes_the_results_that_it_has() {
     // The setup command of the second file presses Ctrl-C.
     let interrupts = "

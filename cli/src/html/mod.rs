@@ -70,8 +70,11 @@ impl HtmlReport {
         output: &Output,
         command: impl FnOnce() -> Result<Exit, Failure>,
     ) -> Result<Exit, Failure> {
-        // This replaces the report of an earlier run, and detects a wrong path before a long search.
-        self.draft().map_or(Ok(()), |draft| draft.save())?;
+        if let Some(draft) = self.draft() {
+            draft.refuse_input_file()?;
+            // This replaces an earlier report, and detects a wrong path before a long search.
+            draft.save()?;
+        }
         let result = command();
         let Some(mut draft) = self.draft() else {
             return result;
@@ -222,6 +225,17 @@ impl HtmlReport {
 }
 
 impl Draft {
+    /// Rejects a path such as the first of `--html *.toml`, where the file name was forgotten.
+    fn refuse_input_file(&self) -> Result<(), Failure> {
+        match self.path.extension().and_then(|text| text.to_str()) {
+            Some("toml" | "spec" | "schedule" | "sql") => Err(Failure::Usage(format!(
+                "--html {}: expected the name of the report, such as report.html",
+                self.path.display()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     fn save(&self) -> Result<(), Failure> {
         write_html_report(&self.path, self.report.clone())
             .map_err(|error| Failure::Io(format!("{}: {error}", self.path.display())))
