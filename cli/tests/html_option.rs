@@ -206,6 +206,6 @@ process = [{ name = 'idle', command = ['true'] }]
         ("c.toml", CLAIM),
     ]);
     let page = page(&directory, "check .", 3);
-    assert_contains(&page, &["one row", "interrupted"]);
+    assert_contains(&page, &["one row", "cases were not checked"]);
     assert!(!page.contains("a job runs once"));
 }

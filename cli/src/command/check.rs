@@ -91,9 +91,9 @@ pub(crate) fn check_scenarios(
     report.elapsed = config.timings.then(|| start.elapsed());
     if report.unchecked > 0 {
         let (left, all) = (report.unchecked, cases.len());
-        output.error_line(&format!(
-            "interrupted: {left} of {all} cases were not checked"
-        ));
+        let message = format!("interrupted: {left} of {all} cases were not checked");
+        output.error_line(&message);
+        config.html.add_failure(&Failure::Environment(message));
     }
     let exit = exit_status(&report);
     reporter.finish(&report, exit)?;

@@ -8,7 +8,7 @@ use rowlock::internals::scenarios::replay::{
     Conclusion, ReplayError, ReplaySource, check_forced, find_matching_branch, replay,
     replay_with_any_plans,
 };
-use rowlock::report::{Columns, json};
+use rowlock::report::{Columns, Diagnostic, json};
 
 use crate::args::Format;
 use crate::command::unforced::Fallback;
@@ -42,11 +42,16 @@ fn replay_all(config: &config::Replay, output: &Output) -> Result<Exit, Failure>
     let mut fallback = Fallback::new("replay", config, columns, output);
     for item in &items {
         if interrupt::is_requested() {
-            output.error_line("interrupted: the remaining schedules were not replayed");
+            let message = "interrupted: the remaining schedules were not replayed".to_owned();
+            output.error_line(&message);
+            config.html.add_failure(&Failure::Environment(message));
             exit = exit.combine(Exit::Inconclusive);
             break;
         }
         let Some((harness, _)) = harnesses.get_or_open(item)? else {
+            let message = format!("{}: not replayed: it requires {}", item.name, item.version);
+            let problem = Diagnostic::file(&*item.case.file, message);
+            config.html.add_error(&item.case, &problem);
             exit = exit.combine(Exit::Inconclusive);
             continue;
         };

@@ -30,7 +30,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(crate) struct HtmlReport(Option<Arc<Mutex<Draft>>>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Draft {
     path: PathBuf,
     /// Whether standard output is read by people, so that it can name the file.
@@ -73,7 +73,7 @@ impl HtmlReport {
         if let Some(draft) = self.draft() {
             draft.refuse_input_file()?;
             // This replaces an earlier report, and detects a wrong path before a long search.
-            draft.save()?;
+            draft.save_unfinished()?;
         }
         let result = command();
         let Some(mut draft) = self.draft() else {
@@ -81,7 +81,9 @@ impl HtmlReport {
         };
         let exit = match result {
             Ok(exit) => exit,
-            Err(Failure::BrokenPipe) => return draft.save().and(Err(Failure::BrokenPipe)),
+            Err(Failure::BrokenPipe) => {
+                return draft.save_unfinished().and(Err(Failure::BrokenPipe));
+            }
             Err(failure) => {
                 output.report_failure(&failure);
                 draft.add_failure(&failure);
@@ -107,7 +109,7 @@ impl HtmlReport {
         let start = Instant::now();
         if start >= draft.next_save {
             // The final write reports any error.
-            let _ = draft.save();
+            let _ = draft.save_unfinished();
             draft.next_save = Instant::now() + SAVE_INTERVAL.max(start.elapsed() * 20);
         }
     }
@@ -239,6 +241,14 @@ impl Draft {
     fn save(&self) -> Result<(), Failure> {
         write_html_report(&self.path, self.report.clone())
             .map_err(|error| Failure::Io(format!("{}: {error}", self.path.display())))
+    }
+
+    /// Saves the results so far with an error, so that they are not mistaken for all results.
+    fn save_unfinished(&self) -> Result<(), Failure> {
+        let message = "the command has not finished, so this report is incomplete";
+        let mut copy = self.clone();
+        copy.add_failure(&Failure::Environment(message.to_owned()));
+        copy.save()
     }
 
     /// Returns the entry of a case. The results of one case arrive together, so it is the last entry
