@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 
 use anstream::{AutoStream, ColorChoice};
+use rowlock::internals::reports::check::github;
 use rowlock::internals::reports::style::paint;
 use rowlock::report::{Palette, RenderOptions};
 
@@ -61,7 +62,9 @@ impl Output {
             Failure::BrokenPipe => {}
             Failure::Files(problems) => {
                 for problem in problems {
-                    self.error_line(&problem.render(self.color_errors, self.render_options.width));
+                    // A diagnostic can quote a program, and GitHub reads commands from both streams.
+                    let text = problem.render(self.color_errors, self.render_options.width);
+                    self.error_line(&github::disarm(&text));
                 }
             }
             other => {
