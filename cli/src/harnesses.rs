@@ -8,7 +8,7 @@ use rowlock::internals::scenarios::harness::{Harness, HarnessError};
 use rowlock::internals::sim::harness::SimHarness;
 use rowlock::live::{LiveHarness, Target as LiveTarget};
 use rowlock::servers::{MySql, Pooler};
-use rowlock::{DbError, ServerVersion};
+use rowlock::{BoxedEngine, DbError, ServerVersion};
 
 use crate::config::{self, Target};
 use crate::exit::Failure;
@@ -21,6 +21,15 @@ pub(crate) fn simulated_mysql(version: ServerVersion) -> MySql {
     match version {
         ServerVersion::MariaDb(version) => rowlock::mariadb_version(version),
         _ => rowlock::mysql(),
+    }
+}
+
+/// Returns an empty simulated database of `version`.
+pub(crate) fn simulator(version: ServerVersion) -> BoxedEngine {
+    match version {
+        ServerVersion::Postgres(version) => Box::new(rowlock::postgres_version(version)),
+        ServerVersion::MySql | ServerVersion::MariaDb(_) => Box::new(simulated_mysql(version)),
+        ServerVersion::Sqlite => Box::new(rowlock::sqlite()),
     }
 }
 

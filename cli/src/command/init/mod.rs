@@ -14,10 +14,11 @@ use rowlock::internals::engine;
 use rowlock::internals::scenarios::scenario::json_schema;
 use rowlock::internals::scenarios::setup::Setup;
 use rowlock::run::{Scenario, Source};
-use rowlock::{BoxedEngine, DatabaseName, ErrorClass, Isolation, ServerVersion};
+use rowlock::{DatabaseName, ErrorClass, Isolation};
 
 use crate::config::default_versions;
 use crate::exit::{Exit, Failure};
+use crate::harnesses::simulator;
 use crate::input;
 use crate::output::Output;
 
@@ -136,15 +137,6 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         "    rowlock check {file} --confirm --html report.html"
     ))?;
     Ok(Exit::Passed)
-}
-
-fn simulator(version: ServerVersion) -> BoxedEngine {
-    match version {
-        ServerVersion::Postgres(version) => Box::new(rowlock::postgres_version(version)),
-        ServerVersion::MySql => Box::new(rowlock::mysql()),
-        ServerVersion::MariaDb(version) => Box::new(rowlock::mariadb_version(version)),
-        ServerVersion::Sqlite => Box::new(rowlock::sqlite()),
-    }
 }
 
 fn refuse_existing(path: &Path) -> Result<(), Failure> {

@@ -10,11 +10,11 @@ use clap::ValueEnum;
 use rowlock::internals::engine::setup;
 use rowlock::internals::scenarios::scenario::default_isolation;
 use rowlock::report::Diagnostic;
-use rowlock::{BoxedEngine, DatabaseName, DbError, Dialect, ErrorClass, Isolation, ServerVersion};
+use rowlock::{DatabaseName, DbError, Dialect, ErrorClass, Isolation, ServerVersion};
 
 use crate::config::default_versions;
 use crate::exit::{Exit, Failure};
-use crate::harnesses::simulated_mysql;
+use crate::harnesses::simulator;
 use crate::input;
 use crate::output::Output;
 
@@ -129,13 +129,5 @@ fn parse_isolation(level: Option<&str>, dialect: Dialect) -> Result<Isolation, F
             Err(usage("SQLite's only level is serializable".to_owned()))
         }
         level => level.map_err(|error| usage(error.to_string())),
-    }
-}
-
-fn simulator(version: ServerVersion) -> BoxedEngine {
-    match version {
-        ServerVersion::Postgres(version) => Box::new(rowlock::postgres_version(version)),
-        ServerVersion::MySql | ServerVersion::MariaDb(_) => Box::new(simulated_mysql(version)),
-        ServerVersion::Sqlite => Box::new(rowlock::sqlite()),
     }
 }
