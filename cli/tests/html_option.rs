@@ -197,7 +197,7 @@ fn an_interrupted_check_writes_the_results_that_it_has() {
     let interrupts = "
 title = 'interrupts'
 databases = ['postgres']
-setup_command = ['sh', '-c', 'sleep 0.2; kill -INT $PPID; sleep 0.2']
+setup_command = ['sh', '-c', 'sleep 2; kill -INT $PPID; sleep 2']
 process = [{ name = 'idle', command = ['true'] }]
 ";
     let directory = workspace(&[

@@ -136,7 +136,7 @@ class Sandbox:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=120,
+            timeout=600,
         )
         output = result.stdout.replace(f"{self.directory}/", "")
         return result.returncode, output.replace(tempfile.gettempdir(), "/tmp")

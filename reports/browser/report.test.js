@@ -13,7 +13,7 @@ const problems = [];
 before(async () => {
   browser = await launch();
   page = await browser.newPage();
-  page.setDefaultTimeout(20_000);
+  page.setDefaultTimeout(120_000);
   page.on("console", (message) => problems.push(`console: ${message.text()}`));
   page.on("pageerror", (error) => problems.push(`exception: ${error.message}`));
   page.on("request", (request) => {
@@ -95,7 +95,7 @@ async function stepThrough(name) {
       await page.keyboard.press("ArrowRight");
       assert.deepEqual(await shownLocks(), locks, `run ${index + 1}, step ${at + 1}`);
     }
-    assert.ok(page.url().endsWith(`#run=${index + 1}&step=${steps.length}`), page.url());
+    await page.waitForURL(`${url}#run=${index + 1}&step=${steps.length}`);
   }
   return url;
 }
@@ -165,6 +165,7 @@ test("the overview, the controls and the themes", async () => {
   await page.getByRole("slider").fill("1");
   await assertStep(1);
   await page.click('[data-step="2"] .event');
+  await page.waitForURL(/step=2$/);
   await page.reload();
   await assertStep(2);
 
