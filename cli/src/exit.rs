@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use rowlock::report::Diagnostic;
 
-/// The exit status of a command. The numeric codes are documented in `rowlock --help` and in the
-/// README.
+/// The exit status of a command. The numeric codes are documented in `rowlock --help` and in
+/// `docs/ci.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exit {
     /// Every expectation was met and every replay was confirmed.
