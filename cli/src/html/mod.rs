@@ -129,10 +129,13 @@ impl HtmlReport {
         self.update(|draft| {
             let entry = draft.entry(&result.case);
             let exploration = result.exploration.as_ref();
+            let is_conclusive = exploration
+                .is_some_and(|e| matches!(e.verdict, Verdict::Holds | Verdict::Violated(_)));
             entry.status = entry.status.min(match result.as_expected {
                 true if result.expected == Verdict::Holds.to_string() => Status::Pass,
                 true => Status::ExpectedFailure,
-                false => Status::Fail,
+                false if is_conclusive => Status::Fail,
+                false => Status::Inconclusive,
             });
             entry.verdict.clone_from(&result.found);
             entry.expected = Some(result.expected.clone());

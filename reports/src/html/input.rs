@@ -51,6 +51,8 @@ pub enum Status {
     Error,
     /// The verdict is not the expected one.
     Fail,
+    /// There is no result, for example because the search reached a limit.
+    Inconclusive,
     /// The case does not hold, as the file expects.
     ExpectedFailure,
     /// The case holds, or the replay matched.

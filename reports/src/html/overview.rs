@@ -5,9 +5,10 @@ use maud::{Markup, html};
 use super::{Case, Report, Status, run};
 use crate::layout::pluralize;
 
-const STATUSES: [(Status, &str, &str, &str); 4] = [
+const STATUSES: [(Status, &str, &str, &str); 5] = [
     (Status::Error, "ERROR", "bad", "could not be checked"),
     (Status::Fail, "FAIL", "bad", "failed"),
+    (Status::Inconclusive, "INCONCLUSIVE", "warn", "inconclusive"),
     (
         Status::ExpectedFailure,
         "XFAIL",
@@ -25,7 +26,11 @@ pub(super) fn render(report: &Report) -> Markup {
         next_run += case.runs.len();
     }
     let mut files: Vec<_> = cases.chunk_by(|a, b| a.0.file == b.0.file).collect();
-    files.sort_by_key(|cases| !cases.iter().any(|(case, _)| case.status <= Status::Fail));
+    files.sort_by_key(|cases| {
+        !cases
+            .iter()
+            .any(|(case, _)| case.status <= Status::Inconclusive)
+    });
     html! {
         section #cases {
             h1 tabindex="-1" { (pluralize(cases.len() as u64, "case")) }
@@ -64,7 +69,7 @@ fn entry(case: &Case, first_run: usize) -> Markup {
             div.verdict {
                 b { (case.verdict) }
                 @if let Some(expected) = &case.expected {
-                    @if case.status <= Status::Fail { " (expected: " (expected) ")" }
+                    @if case.status <= Status::Inconclusive { " (expected: " (expected) ")" }
                 }
                 @if let Some(error) = &case.error { pre { (error) } }
                 @if let Some(counts) = case.counts.as_ref().filter(|c| c.statements > 0) {

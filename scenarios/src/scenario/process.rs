@@ -359,6 +359,10 @@ impl Scope {
                 "`cancel` requires a step with `sql` or `batch`",
             );
         }
+        if !sends && action.is_some() && table.has("retry_statement") {
+            let message = "`retry_statement` requires a step with `sql` or `batch`";
+            reader.problem(table.key_span("retry_statement"), message);
+        }
         let (retry_statement, attempts) = statement_retries(&mut table, reader);
         let for_each = self.for_each(index, &mut table, reader);
         let first = table.boolean(reader, "first").unwrap_or(false);

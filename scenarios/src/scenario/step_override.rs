@@ -116,6 +116,10 @@ impl<'i> Override<'i> {
             // The target may be a default name such as `step2`, which must remain implicit.
             keys.remove("name");
         }
+        if keys.is_empty() && matches!(&kind, Kind::Change { unset } if unset.is_empty()) {
+            let message = "this step changes nothing; add the keys that differ in the variant";
+            reader.problem(target.span.clone(), message);
+        }
         Some(Override {
             process,
             target,

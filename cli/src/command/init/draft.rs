@@ -348,11 +348,14 @@ fn parse_step(text: &str, earlier: &[Step], tokens: &impl Fn(&str) -> Vec<String
         }
     };
     let mut conditions = Vec::new();
-    for window in tokens(&step.sql).windows(4) {
+    let words = tokens(&step.sql);
+    for (at, window) in words.windows(4).enumerate() {
+        // A list such as `:step.id[]` may be empty.
+        let is_list = words.get(at + 4).is_some_and(|next| next.starts_with('['));
         let is_column = !["rows", "affected", "error", "class", "ran"].contains(&&*window[3]);
         let condition = format!("{}.rows > 0", window[1]);
         let is_binding = window[0] == ":" && is_taken(&window[1]) && window[2] == ".";
-        if is_binding && is_column && !conditions.contains(&condition) {
+        if is_binding && is_column && !is_list && !conditions.contains(&condition) {
             conditions.push(condition);
         }
     }

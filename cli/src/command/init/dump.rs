@@ -107,6 +107,12 @@ fn password(url: &Url) -> Option<String> {
 }
 
 fn pg_dump(url: &Url) -> Result<String, Failure> {
+    // libpq has no environment variable for it, and other users can read a command line.
+    if parameter(url, "sslpassword").is_some() {
+        let message = "`sslpassword` cannot be passed on safely; run `pg_dump --schema-only` \
+                       yourself and give its output to `rowlock init`";
+        return Err(Failure::Usage(message.to_owned()));
+    }
     let kept: Vec<String> = parameters(url)
         .filter(|(key, _)| *key != "password" && !CLIENT_PARAMETERS.contains(key))
         .map(|(key, value)| format!("{key}={value}"))
