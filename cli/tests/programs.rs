@@ -174,7 +174,7 @@ fn a_hanging_program_is_incomplete_and_leaves_no_child() {
 fn the_time_limit_stops_a_setup_command() {
     let options = ["--setup-command", "sleep 600 & wait", "--max-time", "1s"];
     let stopped = run(directory().path(), &options, "true");
-    assert_reports(&stopped, 2, &["the setup command", "was stopped"]);
+    assert_reports(&stopped, 3, &["the setup command", "was stopped"]);
 }
 
 #[test]

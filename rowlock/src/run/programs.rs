@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_explorer::OnProgress;
-use rowlock_model::verdict::Verdict;
+use rowlock_model::scope::Scope;
+use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Body, CommandLine, Launch, Process};
@@ -110,7 +111,11 @@ fn run_setup_command(
     db.set_loading(true);
     let served = serve_command(db, &mut command, || limits.must_stop());
     let served = served.map_err(|error| match error {
-        ServeError::Stopped => invalid("was stopped by the time limit or an interrupt".to_owned()),
+        ServeError::Stopped => {
+            let reason = format!("the setup command `{line}` was stopped before it had finished");
+            let exploration = Exploration::new(Verdict::Incomplete(reason), Scope::default());
+            Box::new(CaseOutcome::Done(exploration, Vec::new()))
+        }
         error => not_run(&error),
     })?;
     db.set_loading(false);

@@ -185,7 +185,8 @@ fn nothing_depends_on_one_machine_or_registry() {
 #[test]
 fn every_module_file_is_part_of_a_crate() {
     let mut problems = Vec::new();
-    for file in with_extension("rs") {
+    let sources = with_extension("rs");
+    for file in &sources {
         let inside = file.components().any(|c| c.as_os_str() == "src");
         let name = file.file_stem().unwrap().to_string_lossy().into_owned();
         if !inside || ["lib", "main", "mod"].contains(&name.as_str()) {
@@ -204,10 +205,8 @@ fn every_module_file_is_part_of_a_crate() {
             .filter(|p| root().join(p).exists())
             .any(|p| read(p).lines().any(|l| declares(l, &name)));
         let path = format!("#[path = \"{name}.rs\"]");
-        let siblings = with_extension("rs")
-            .into_iter()
-            .filter(|f| f.parent() == Some(directory));
-        let declared = declared || siblings.into_iter().any(|f| read(&f).contains(&path));
+        let mut siblings = sources.iter().filter(|f| f.parent() == Some(directory));
+        let declared = declared || siblings.any(|f| read(f).contains(&path));
         if !declared {
             problems.push(format!(
                 "{}: no `mod {name}` declares this file",

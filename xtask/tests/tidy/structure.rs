@@ -136,8 +136,13 @@ fn retired_terms_are_not_used() {
         if exempt.contains(&file.as_path()) {
             continue;
         }
-        for (number, line) in (1..).zip(read(&file).lines()) {
-            for (old, new) in RETIRED.iter().filter(|(old, _)| contains_word(line, old)) {
+        let text = read(&file);
+        let present: Vec<_> = RETIRED
+            .iter()
+            .filter(|(old, _)| text.contains(old))
+            .collect();
+        for (number, line) in (1..).zip(text.lines()) {
+            for (old, new) in present.iter().filter(|(old, _)| contains_word(line, old)) {
                 problems.push(format!(
                     "{}:{number}: for {old}, write {new}",
                     file.display()
