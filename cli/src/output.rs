@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 
 use anstream::{AutoStream, ColorChoice};
+use rowlock::claims::guard::Secrets;
 use rowlock::internals::reports::check::github;
 use rowlock::internals::reports::style::paint;
 use rowlock::report::{Palette, RenderOptions};
@@ -80,6 +81,11 @@ impl Output {
 
     /// Writes a line to standard error. Write errors are ignored, because they cannot be reported.
     pub(crate) fn error_line(&self, text: &str) {
+        // A message repeats a URL that was given in place of a file name.
+        let text = match text.contains("://") {
+            true => Secrets::none().mask(text),
+            false => text.to_owned(),
+        };
         let _ = writeln!(io::stderr().lock(), "{text}");
     }
 }

@@ -308,6 +308,29 @@ fn init_turns_a_dump_and_two_queries_into_a_counterexample() {
 }
 
 #[test]
+fn init_generates_a_row_that_satisfies_a_check_constraint() {
+    let schema = "CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL CHECK (n > 0));";
+    let directory = project(&[("schema.sql", schema)]);
+    rowlock(
+        &directory,
+        &["init", "schema.sql", "--step", "UPDATE t SET n = n + 1"],
+        0,
+    );
+    assert_contains(&read(&directory, "scenario.toml"), "VALUES (1, 1)");
+}
+
+#[test]
+fn an_archive_or_a_url_in_place_of_a_file_is_explained() {
+    let directory = project(&[("app.dump", "PGDMP\u{1}")]);
+    assert_contains(&rowlock(&directory, &["init", "app.dump"], 2), "pg_restore");
+    let url = "postgres://app:s3cret@127.0.0.1:1/app";
+    for arguments in [&["check", url][..], &["locks", "--setup", url, "SELECT 1"]] {
+        let text = rowlock(&directory, arguments, 2);
+        assert!(!text.contains("s3cret"), "{text}");
+    }
+}
+
+#[test]
 fn init_writes_nothing_for_invalid_input() {
     let directory = project(&[
         ("good.sql", "CREATE TABLE t (n int)"),

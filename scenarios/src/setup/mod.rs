@@ -61,7 +61,12 @@ pub fn read(path: &Path) -> Result<Vec<Source>, LoadError> {
         false => vec![path.to_owned()],
     };
     let read_file = |file: &PathBuf| {
-        let text = fs::read_to_string(file).map_err(|error| LoadError::new(file, error))?;
+        let bytes = fs::read(file).map_err(|error| LoadError::new(file, error))?;
+        if bytes.starts_with(b"PGDMP") {
+            let message = "this is an archive of pg_dump; convert it to SQL with `pg_restore -f`";
+            return Err(LoadError::new(file, message));
+        }
+        let text = String::from_utf8(bytes).map_err(|error| LoadError::new(file, error))?;
         let text = migrations::up_section(text.trim_start_matches('\u{feff}'));
         Ok(Source::new(file.display().to_string(), text))
     };

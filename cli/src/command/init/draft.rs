@@ -113,7 +113,7 @@ impl Draft {
             }
             if !rows.add_for(table, &users.cloned().collect::<Vec<_>>()) {
                 let note = format!(
-                    "Could not generate a row for {}. Add one to `setup`.",
+                    "Could not generate a row for {}. Add one to `setup`, or pass it with --rows.",
                     table.sql
                 );
                 self.notes.push(note);

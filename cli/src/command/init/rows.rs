@@ -41,6 +41,7 @@ impl Rows {
     pub(super) fn add_for(&mut self, table: &Table, statements: &[Vec<String>]) -> bool {
         let columns = catalog::columns(&mut self.db, table);
         let (mut common, mut keys) = (Values::new(), Values::new());
+        let mut preferred = Values::new();
         for column in &columns {
             let mut compared = statements
                 .iter()
@@ -57,17 +58,22 @@ impl Rows {
                     .iter()
                     .any(|tokens| mentions(tokens, &column.name))
             {
-                common.push(pair(&sample(column, 1, self.db.dialect())));
+                preferred.push(pair(&sample(column, 1, self.db.dialect())));
             }
         }
         keys.sort();
         keys.dedup();
+        // A check constraint may reject the preferred values.
+        let insert = |rows: &mut Rows, required: Values| {
+            rows.insert(table, &[&required[..], &preferred[..]].concat(), 0)
+                || rows.insert(table, &required, 0)
+        };
         if keys.is_empty() {
-            return self.has_row(table, &Values::new()) || self.insert(table, &common, 0);
+            return self.has_row(table, &Values::new()) || insert(self, common);
         }
         for key in keys {
             if !self.has_row(table, &vec![key.clone()]) {
-                self.insert(table, &[&common[..], &[key]].concat(), 0);
+                insert(self, [&common[..], &[key]].concat());
             }
         }
         self.has_row(table, &Values::new())
