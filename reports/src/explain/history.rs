@@ -21,6 +21,8 @@ pub(super) struct Write<'a> {
     pub commit_step: usize,
     pub actor: &'a str,
     pub table: &'a TableState,
+    /// The versions in the table before the step.
+    before: &'a [RowVersion],
     row: u64,
     old: Option<&'a RowVersion>,
     new: Option<&'a RowVersion>,
@@ -134,6 +136,7 @@ pub(super) fn writes<'a>(run: &'a Run, trace: &'a Trace) -> Vec<Write<'a>> {
                         commit_step: step + delay,
                         actor,
                         table,
+                        before,
                         row,
                         old,
                         new,
@@ -191,7 +194,13 @@ impl Write<'_> {
             _ if earlier.is_some_and(|earlier| self.is_same_row(earlier)) => "the same row".into(),
             Some((value, column)) => {
                 let key = code(&format!("{column} = {}", text(value)));
-                phrase!["the ", table.clone(), " row with ", key]
+                // The first column need not be unique.
+                let mut others = self.before.iter().filter(|v| v.row != self.row);
+                if others.any(|v| v.values.first() == Some(value)) {
+                    phrase!["a row of ", table.clone(), " with ", key]
+                } else {
+                    phrase!["the ", table.clone(), " row with ", key]
+                }
             }
             None => phrase!["a row of ", table.clone()],
         };

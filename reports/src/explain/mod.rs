@@ -11,7 +11,7 @@ use rowlock_model::inspection::{DependencyKind, Trace};
 use rowlock_model::schedule::{Loss, SessionId};
 
 use crate::frame::{EventKind, Frame, Tone};
-use crate::html::Run;
+use crate::html::{Finding, Run};
 use crate::layout::duration;
 use history::{Read, Write};
 use sentence::{code, list, phrase, session};
@@ -38,7 +38,11 @@ pub fn explain(run: &Run) -> Vec<Phrase> {
         sentences.truncate(2);
         sentences.push(faults);
     }
-    if sentences.len() < 2 {
+    if sentences.len() < 3
+        && let Some(consequence) = consequence(finding)
+    {
+        sentences.push(consequence);
+    } else if sentences.len() < 2 {
         let when = match run.steps.len() {
             0 => "before the first step".into(),
             last => phrase!["after ", Piece::Step(last)],
@@ -53,6 +57,16 @@ pub fn explain(run: &Run) -> Vec<Phrase> {
         ]);
     }
     sentences
+}
+
+/// States what the query of a violated invariant returned, if the finding records its rows.
+fn consequence(finding: &Finding) -> Option<Phrase> {
+    let (count, rest) = finding.detail.split_once(' ')?;
+    let has_rows =
+        count.parse::<usize>().is_ok() && (rest.starts_with("row:") || rest.starts_with("rows:"));
+    let query = phrase!["The query of the invariant ", code(&finding.property)];
+    (finding.sql.is_some() && has_rows)
+        .then(|| phrase![query, " then returned ", code(&finding.detail), "."])
 }
 
 /// Returns the events of a run with the numbers of their steps.
@@ -151,16 +165,17 @@ fn stale_read(run: &Run, writes: &[Write<'_>]) -> Option<Vec<Phrase>> {
         phrase![", but ", writer, " ", change, " in ", written, late]
     };
     let (actor, change) = (session(own.actor), own.describe(Some(other)));
+    // The result belongs to the query: its rows can come from another table or from an aggregate.
     Some(vec![
         phrase![
             "In ",
             when,
             ", ",
             reader,
-            " read ",
-            table,
-            " and got ",
+            " got ",
             result,
+            " from a query that mentions ",
+            table,
             between,
             "."
         ],

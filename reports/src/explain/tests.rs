@@ -132,10 +132,41 @@ fn a_write_between_a_read_and_a_write() {
             account(&[(3, 110, Live)]),
         ],
         expect![[r#"
-            In step 1, A read `account` and got `1 row (100)`, but in step 2, B set `balance = 120` in the `account` row with `id = 1`.
+            In step 1, A got `1 row (100)` from a query that mentions `account`, but in step 2, B set `balance = 120` in the `account` row with `id = 1`.
             Then, in step 3, A set `balance = 110` in the same row.
         "#]],
     );
+}
+
+#[test]
+fn a_result_is_not_attributed_to_the_table_of_a_subquery() {
+    let query = "SELECT id FROM item WHERE price < (SELECT balance FROM account)";
+    let initial = account(&[(1, 100, Live)]);
+    let run = Run {
+        steps: vec![
+            sql("A", query, "1 row (7)"),
+            sql("B", WRITE, "1 affected"),
+            sql("A", WRITE, "1 affected"),
+        ],
+        trace: Some(trace(vec![
+            initial.clone(),
+            initial,
+            account(&[(2, 120, Live)]),
+            account(&[(3, 110, Live)]),
+        ])),
+        violation: Some(Finding {
+            property: "p".into(),
+            detail: "1 row: (110)".into(),
+            sql: Some("SELECT balance FROM account WHERE balance = 110".into()),
+        }),
+        ..Run::default()
+    };
+    expect![[r#"
+        In step 1, A got `1 row (7)` from a query that mentions `account`, but in step 2, B set `balance = 120` in the `account` row with `id = 1`.
+        Then, in step 3, A set `balance = 110` in the same row.
+        The query of the invariant `p` then returned `1 row: (110)`.
+    "#]]
+    .assert_eq(&lines(&explain(&run)));
 }
 
 #[test]
