@@ -16,6 +16,7 @@ use super::execute::{
 use super::server_ids::IdMap;
 use super::session_table::{InFlight, Response, SessionConfig, SessionTable};
 use super::signals::{Signals, is_notification_wait, local_action};
+use super::timestamps::TimestampMap;
 use super::{FinalQuery, Replay, ReplayError, ReplaySource, Step, StepVerdict};
 use crate::harness::Harness;
 use crate::scenario::default_isolation;
@@ -58,6 +59,7 @@ pub(super) fn run_file(
         had_unobserved_wait: false,
         signals: Signals::default(),
         ids: IdMap::new(&file.server_ids),
+        timestamps: TimestampMap::default(),
     };
     let mut steps = Vec::new();
     run.session_table.harness.trace_state();
@@ -131,6 +133,8 @@ struct FileRun<'a, 'b> {
     signals: Signals,
     /// Maps the server-assigned IDs in the file to those of this server.
     ids: IdMap,
+    /// Maps the timestamps that each process read to those of this server.
+    timestamps: TimestampMap,
 }
 
 impl FileRun<'_, '_> {
@@ -262,7 +266,10 @@ impl FileRun<'_, '_> {
             return Ok(Operation::Nothing);
         }
         let sent_now = match &event.statement {
-            Some(statement) => Some(to_in_flight(event, &self.translate_ids(statement, number)?)),
+            Some(statement) => Some(to_in_flight(
+                event,
+                &self.translate(event, statement, number)?,
+            )),
             None => None,
         };
         Ok(match (event.choice.uninterrupted(), sent_now) {
@@ -313,17 +320,24 @@ impl FileRun<'_, '_> {
         })
     }
 
-    /// Returns the statement with the file's server-assigned IDs replaced by those of this server.
-    fn translate_ids(
+    /// Returns the statement with the file's server-assigned IDs and timestamps replaced by those
+    /// of this server.
+    fn translate(
         &self,
+        event: &Event,
         statement: &Statement,
         number: usize,
     ) -> Result<Statement, ReplayError> {
-        let args = statement.args.iter().map(|arg| self.ids.translate(arg));
+        let args = statement.args.iter().map(|arg| {
+            let arg = self.ids.translate(arg).map_err(|unknown| {
+                format!("cannot map {unknown} to this server: no earlier result contained it")
+            })?;
+            self.timestamps.translate(event, &arg)
+        });
         let args: Result<Vec<_>, String> = args.collect();
-        let args = args.map_err(|unknown| ReplayError::Schedule {
+        let args = args.map_err(|message| ReplayError::Schedule {
             number: number + 1,
-            message: format!("cannot map {unknown} to this server: no earlier result contained it"),
+            message,
         })?;
         Ok(Statement {
             args,
@@ -337,7 +351,11 @@ impl FileRun<'_, '_> {
         };
         let lost = matches!(event.choice, Choice::LoseConnection(..));
         let actual = done.own_outcome.clone().unwrap_or_else(ok);
-        if lost || outcomes_match(expected, &actual, &mut self.ids) {
+        if lost {
+            return StepVerdict::Same;
+        }
+        if outcomes_match(expected, &actual, &mut self.ids) {
+            self.timestamps.record(event, &actual);
             return StepVerdict::Same;
         }
         let (expected_text, mut actual_text) =

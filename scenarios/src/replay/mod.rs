@@ -16,6 +16,7 @@ mod plans;
 mod server_ids;
 mod session_table;
 mod signals;
+mod timestamps;
 mod trace;
 mod unforced;
 mod uuid;

@@ -1,0 +1,86 @@
+//! Maps the timestamps that a process read, and later sends back, to those of another server.
+//!
+//! Unlike IDs, timestamps do not form a bijection: two readings of the simulated clock can be equal
+//! where those of a real clock differ. Each process therefore has its own mapping. A stored
+//! constant is the same on both servers, so it maps to itself.
+
+use std::sync::Arc;
+
+use rowlock_model::schedule::Event;
+use rowlock_model::{Outcome, Value};
+
+/// The timestamps that the results of a replay have contained so far.
+#[derive(Debug, Default)]
+pub(super) struct TimestampMap(Vec<Reading>);
+
+/// A timestamp in a result, as the schedule records it and as the server returned it.
+#[derive(Debug)]
+struct Reading {
+    process: String,
+    step: Option<Arc<str>>,
+    expected: Value,
+    actual: Value,
+}
+
+/// Returns the label of the event's process, whose sessions share the values that they read.
+fn process_of(event: &Event) -> &str {
+    let actor: &str = &event.actor;
+    actor.rsplit_once('/').map_or(actor, |(base, _)| base)
+}
+
+impl TimestampMap {
+    /// Records the timestamps in `actual`, an outcome that matches that of `event`.
+    pub(super) fn record(&mut self, event: &Event, actual: &Outcome) {
+        let (Some(Outcome::Done(expected)), Outcome::Done(actual)) = (&event.outcome, actual)
+        else {
+            return;
+        };
+        let process = process_of(event);
+        let mut readings = Vec::new();
+        for (expected, actual) in expected.rows.iter().zip(actual.rows.iter()) {
+            for (expected, actual) in expected.iter().zip(actual.iter()) {
+                if matches!(expected, Value::Timestamp(_) | Value::TimestampTz(_)) {
+                    readings.push(Reading {
+                        process: process.to_owned(),
+                        step: event.step.clone(),
+                        expected: expected.clone(),
+                        actual: actual.clone(),
+                    });
+                }
+            }
+        }
+        // A binding refers to the latest result of a step that runs again, as in a retry.
+        self.0.retain(|old| {
+            old.process != process
+                || old.step != event.step
+                || readings.iter().all(|new| new.expected != old.expected)
+        });
+        self.0.extend(readings);
+    }
+
+    /// Maps an argument of `event` to the timestamp that the server returned in its place. A value
+    /// that the process has not read is unchanged.
+    ///
+    /// # Errors
+    /// Fails if the value stands for several timestamps. A schedule does not record which of them
+    /// is bound, and a wrong guess could confirm a violation that the scenario cannot produce.
+    pub(super) fn translate(&self, event: &Event, value: &Value) -> Result<Value, String> {
+        if let Value::Array(items) = value {
+            let items = items.iter().map(|item| self.translate(event, item));
+            let items: Result<Vec<Value>, String> = items.collect();
+            return Ok(Value::Array(items?.into()));
+        }
+        let process = process_of(event);
+        let readings = self.0.iter();
+        let mut readings = readings.filter(|r| r.process == process && r.expected == *value);
+        let Some(first) = readings.next() else {
+            return Ok(value.clone());
+        };
+        if readings.any(|other| other.actual != first.actual) {
+            return Err(format!(
+                "cannot map {value} to this server: {process} read several timestamps in its place"
+            ));
+        }
+        Ok(first.actual.clone())
+    }
+}
