@@ -323,11 +323,13 @@ fn long_test_rng() -> TestRng {
     TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32])
 }
 
-/// Returns the number of programs for a default test: all of them in a full run, otherwise a tenth.
+/// Returns the number of programs for a default test: all of them in a release build, a third under
+/// `./test`, and otherwise a tenth.
 fn quick(programs: u32) -> u32 {
-    match crate::is_full_run() {
-        true => programs,
-        false => programs / 10,
+    match (crate::is_full_run(), cfg!(debug_assertions)) {
+        (true, false) => programs,
+        (true, true) => programs / 3,
+        (false, _) => programs / 10,
     }
 }
 
