@@ -366,6 +366,11 @@ impl<'a> SessionTable<'a> {
     pub(super) fn expire(&mut self, member: usize) -> Result<Vec<Response>, ReplayError> {
         const POLL_INTERVAL: Duration = Duration::from_millis(100);
         const MAX_POLLS: usize = 20;
+        const IDLE_GRACE: Duration = Duration::from_millis(500);
+        // An idle session gets no response, so nothing shows when a live server has ended it.
+        if !self.is_busy(member) && self.harness.free().is_some() {
+            self.harness.advance(IDLE_GRACE)?;
+        }
         let mut responses = self.settle(Some(member))?;
         for _ in 0..MAX_POLLS {
             if !self.is_busy(member) {
