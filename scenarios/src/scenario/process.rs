@@ -359,8 +359,9 @@ impl Scope {
                 "`cancel` requires a step with `sql` or `batch`",
             );
         }
-        if !sends && action.is_some() && table.has("retry_statement") {
-            let message = "`retry_statement` requires a step with `sql` or `batch`";
+        let receives = matches!(&action, Some(StepAction::Client(client)) if client.uses_session());
+        if !sends && !receives && action.is_some() && table.has("retry_statement") {
+            let message = "`retry_statement` requires a step that uses a session, and so can fail";
             reader.problem(table.key_span("retry_statement"), message);
         }
         let (retry_statement, attempts) = statement_retries(&mut table, reader);
