@@ -5,6 +5,7 @@
 //!   and footprints.
 //! * [`clock`] tracks whether a statement depends on absolute time.
 //! * [`uncommitted`] tracks whether a statement observes uncommitted state.
+//! * [`interrupt`] stops a statement at a time or memory limit, and [`stack`] bounds its nesting.
 //! * [`preemption`] decides where a statement pauses.
 //! * [`trace`] records the rows that statements read and write.
 //! * [`inspection`] helps to describe a server's rows and locks for reports.
@@ -22,6 +23,7 @@ pub mod clock;
 pub mod database;
 pub mod hash;
 pub mod inspection;
+pub mod interrupt;
 pub mod json;
 pub mod like;
 pub mod pooler;
@@ -31,6 +33,7 @@ pub mod server_ids;
 pub mod setting;
 pub mod setup;
 pub mod splitmix;
+pub mod stack;
 pub mod stamp;
 pub mod trace;
 pub mod uncommitted;

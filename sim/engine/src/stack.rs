@@ -1,0 +1,42 @@
+//! Keeps recursion over nested input from overflowing the stack.
+//!
+//! A server rejects input that is nested beyond a fixed depth, so that the result is the same in
+//! every build and on every thread. Below that depth, [`grow`] makes sure that the stack suffices.
+
+use std::cell::Cell;
+
+/// The stack space that [`grow`] guarantees to its closure, in bytes.
+const RED_ZONE: usize = 512 << 10;
+
+/// The size of each additional stack segment, in bytes.
+const SEGMENT: usize = 16 << 20;
+
+thread_local! {
+    static DEPTH: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Runs `body`, on a new stack segment if the current one is nearly exhausted.
+#[inline]
+pub fn grow<T>(body: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(RED_ZONE, SEGMENT, body)
+}
+
+/// Runs `body` one level deeper, like [`grow`]. Returns `None` instead if `max_depth` calls of
+/// this function are already in progress on this thread.
+#[inline]
+pub fn nested<T>(max_depth: u32, body: impl FnOnce() -> T) -> Option<T> {
+    /// Restores the depth, also if `body` panics.
+    struct Level(u32);
+    impl Drop for Level {
+        fn drop(&mut self) {
+            DEPTH.set(self.0);
+        }
+    }
+
+    let level = Level(DEPTH.get());
+    if level.0 >= max_depth {
+        return None;
+    }
+    DEPTH.set(level.0 + 1);
+    Some(grow(body))
+}
