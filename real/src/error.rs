@@ -13,8 +13,8 @@ pub enum UrlError {
     Malformed,
     /// The URL requires TLS.
     #[error(
-        "the connection URL requires TLS, which is not supported; use a local server or a \
-         tunnel"
+        "the connection URL requires TLS, but Rowlock must read the server's protocol messages to \
+         control its sessions; connect through a Unix socket or an SSH tunnel, with TLS disabled"
     )]
     Tls,
 }

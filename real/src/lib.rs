@@ -11,13 +11,11 @@
 //! The harnesses only use databases that this crate created or that are marked as disposable (see
 //! [`Target`]). No error message contains a password.
 
-mod arguments;
 mod busy;
 mod directory;
 mod error;
 mod harness;
 mod host;
-mod iso;
 mod mysql;
 mod postgres;
 pub mod proxy;

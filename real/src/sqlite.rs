@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::TryStreamExt;
+use rowlock_codec::command::{command_tag, has_command};
 use rowlock_model::sql_text;
 use rowlock_model::{
     BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, TransactionStatus, Value,
@@ -22,7 +23,7 @@ use sqlx::{
 use crate::busy::{BusyHandler, Wake};
 use crate::error;
 use crate::session::{DriverConnection, session_closed_error};
-use crate::statement::{TransactionTracker, command_tag, has_command};
+use crate::statement::TransactionTracker;
 
 /// The bounds on the first busy timeout that tests whether a statement calls the busy handler.
 const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
@@ -335,7 +336,7 @@ fn is_busy(sql: &str, result: &Result<QueryResult, DbError>) -> bool {
 
 fn bind(arguments: &mut SqliteArguments, value: &Value) -> Result<(), DbError> {
     let unsupported = "SQLite has neither intervals nor arrays";
-    crate::arguments::add(arguments, value, "20", unsupported)
+    rowlock_codec::arguments::add(arguments, value, "20", unsupported)
 }
 
 /// Decodes a row according to the storage class of each value.

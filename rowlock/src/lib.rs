@@ -302,7 +302,7 @@ pub mod claims {
         RowLockBatch, RowLockOptions, Settlement, Table, TimestampType, Token, TokenRule, Version,
         advisory_round, check_server, lease_round, row_lock_round,
     };
-    pub use rowlock_claims::{guard, retry};
+    pub use rowlock_claims::{guard, query, retry, transaction};
 }
 
 /// Sessions on real servers, for production code and for replaying counterexamples.

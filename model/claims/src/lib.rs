@@ -6,6 +6,9 @@
 //!
 //! * [`claim`] dequeues and acknowledges jobs with row locks, leases or advisory locks.
 //! * [`guard`] runs a series of writes under an advisory-lock mutex.
+//! * [`query`] binds arguments and reads rows as Rust types.
+//! * [`transaction`] has a guard that rolls back when it is dropped.
+//! * `sqlx` runs all of this on a sqlx pool. It needs the feature `postgres`, `mysql` or `sqlite`.
 //! * [`retry`] retries a transaction after a serialization failure or deadlock.
 //! * [`sync`] has the synchronization primitives that tasks of one process share.
 
@@ -13,5 +16,11 @@ pub mod claim;
 #[cfg(all(test, not(loom)))]
 pub(crate) mod fake;
 pub mod guard;
+pub mod query;
 pub mod retry;
+#[cfg(any(feature = "postgres", feature = "mysql", feature = "sqlite"))]
+pub mod sqlx;
 pub mod sync;
+pub mod transaction;
+
+pub use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, Session, Task, Value};

@@ -1,11 +1,11 @@
 //! Decodes MySQL values from the text protocol and from the binary protocol of prepared statements.
 
+use rowlock_codec::iso;
 use rowlock_model::Value;
 use rowlock_model::value::civil;
 use rust_decimal::Decimal;
 
 use super::packet::{ColumnDefinition, Reader};
-use crate::iso;
 
 /// The wire format of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use rowlock_codec::command::command_tag;
 use rowlock_model::sql_text;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, TransactionStatus, Value,
@@ -21,7 +22,6 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Executor};
 use crate::directory::private_directory;
 use crate::error::{self, UrlError};
 use crate::session::{DriverConnection, debug_target, with_connect_timeout};
-use crate::statement::command_tag;
 use crate::tap::{Endpoint, Tap};
 use decode::Format;
 use packet::{Handshake, Packet, Splitter};
@@ -269,7 +269,7 @@ fn last_error(packets: &[Packet]) -> Option<DbError> {
 
 fn bind(arguments: &mut MySqlArguments, value: &Value) -> Result<(), DbError> {
     let unsupported = "MySQL does not support interval or array arguments";
-    crate::arguments::add(arguments, value, "1210", unsupported)
+    rowlock_codec::arguments::add(arguments, value, "1210", unsupported)
 }
 
 impl DriverConnection for MySqlConn {

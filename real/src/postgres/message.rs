@@ -125,7 +125,7 @@ impl<'a> Reader<'a> {
 /// A column of a `RowDescription`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FieldDescription {
-    pub(super) name: String,
+    pub(crate) name: String,
     pub(crate) oid: u32,
 }
 
@@ -335,7 +335,10 @@ pub(crate) fn batch(
             COMMAND_COMPLETE => {
                 let (tag, affected) = command_tag(body);
                 batch.replies.push(QueryResult {
-                    columns: columns.drain(..).map(|c| types.column(c)).collect(),
+                    columns: columns
+                        .drain(..)
+                        .map(|c| types.column(&c.name, c.oid))
+                        .collect(),
                     rows: std::mem::take(&mut rows).into(),
                     affected,
                     tag,

@@ -1,17 +1,15 @@
 //! Live sessions on PostgreSQL. Requests are sent through sqlx, and results are decoded from the
 //! recorded protocol messages.
 
-pub(crate) mod decode;
-pub(crate) mod encode;
 pub(crate) mod message;
 mod prepared;
-pub(crate) mod types;
 
 use std::collections::VecDeque;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use rowlock_codec::postgres::{decode, encode, types};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::sql_text;
 use rowlock_model::{BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Value};

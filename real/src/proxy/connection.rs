@@ -292,7 +292,11 @@ impl Connection {
                 self.listens |= &*tag == "LISTEN";
                 let types = TypeNames::default();
                 running.result.replies.push(QueryResult {
-                    columns: request.columns.drain(..).map(|c| types.column(c)).collect(),
+                    columns: request
+                        .columns
+                        .drain(..)
+                        .map(|c| types.column(&c.name, c.oid))
+                        .collect(),
                     rows: std::mem::take(&mut running.rows).into(),
                     affected,
                     tag,

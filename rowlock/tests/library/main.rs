@@ -4,6 +4,7 @@
 mod clients;
 mod effects;
 mod language;
+mod production;
 mod traces;
 
 use std::ops::ControlFlow;

@@ -9,10 +9,11 @@ use crate::{files, read, report, root, with_extension};
 /// prefix. ARCHITECTURE.md describes the layers.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("model", ""),
-    ("claims", "model"),
+    ("codec", "model"),
+    ("claims", "model codec"),
     ("lnd", "model claims"),
     ("scenarios", "model"),
-    ("testing", "model scenarios"),
+    ("testing", "model claims scenarios"),
     ("engine", "model"),
     ("sql-postgres", "model engine"),
     ("sql-mysql-sqlite", "model engine"),
@@ -26,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     ("program", ""),
     ("wire", "model engine sql-postgres explorer program"),
-    ("real", "model scenarios program"),
+    ("real", "model codec scenarios program"),
     ("reports", "model scenarios"),
     (
         "rowlock",
@@ -90,6 +91,21 @@ fn crates_depend_only_on_lower_layers() {
         }
     }
     report(&problems);
+}
+
+/// A service links the claim library, but nothing that only tests need. Together with
+/// `crates_depend_only_on_lower_layers`, this covers optional dependencies too.
+#[test]
+fn the_claim_library_does_not_pull_in_the_checker() {
+    let mut reached = BTreeSet::new();
+    let mut pending = vec!["claims"];
+    while let Some(name) = pending.pop() {
+        if reached.insert(name) {
+            let entry = ALLOWED_DEPENDENCIES.iter().find(|(n, _)| *n == name);
+            pending.extend(entry.unwrap().1.split_whitespace());
+        }
+    }
+    assert_eq!(reached, BTreeSet::from(["claims", "codec", "model"]));
 }
 
 /// A package contains only its `src` directory, its README and the licenses.

@@ -29,6 +29,8 @@ struct Inner<H: Host> {
     host: H,
     permits: Semaphore,
     idle: Lock<Vec<H::Session>>,
+    /// Takes clean connections instead of `idle`, if the host has a pool of its own.
+    recycle: Option<fn(H::Session)>,
 }
 
 impl<H: Host> std::fmt::Debug for Inner<H> {
@@ -40,11 +42,17 @@ impl<H: Host> std::fmt::Debug for Inner<H> {
 impl<H: Host> Pool<H> {
     /// Creates a pool of at most `max` connections (at least one), opened on demand through `host`.
     pub fn new(host: H, max: usize) -> Pool<H> {
+        Pool::with_recycling(host, max, None)
+    }
+
+    /// Like [`new`](Self::new), but passes connections that are put back to `recycle`, if given.
+    pub(crate) fn with_recycling(host: H, max: usize, recycle: Option<fn(H::Session)>) -> Pool<H> {
         Pool {
             inner: Arc::new(Inner {
                 host,
                 permits: Semaphore::new(max.max(1)),
                 idle: Lock::default(),
+                recycle,
             }),
         }
     }
@@ -129,7 +137,10 @@ impl<H: Host> Pooled<H> {
         if let Some(session) = self.session.take()
             && !self.tainted
         {
-            self.pool.idle.with(|idle| idle.push(session));
+            match self.pool.recycle {
+                Some(recycle) => recycle(session),
+                None => self.pool.idle.with(|idle| idle.push(session)),
+            }
         }
     }
 }

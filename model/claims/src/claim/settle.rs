@@ -9,6 +9,7 @@ use rowlock_model::{Column, DbError, ErrorClass, Host, QueryResult, Row, Session
 use super::error::{ClaimError, Phase};
 use super::sql::{Params, Statement};
 use super::table::Table;
+use crate::query::{Decode, FromRow, RowRef};
 use crate::retry::Begin;
 
 /// The disposition of a claimed row.
@@ -75,12 +76,32 @@ impl Job {
         self.row.get(index)
     }
 
+    /// Returns the id, or a payload, priority or due-time column, as a Rust type.
+    ///
+    /// # Errors
+    /// Fails if there is no such column or its value is not a `T`.
+    pub fn try_get<T: Decode>(&self, column: &str) -> Result<T, DbError> {
+        RowRef::new(&self.columns, &self.row).try_get(column)
+    }
+
+    /// Returns the row as a Rust type.
+    ///
+    /// # Errors
+    /// Fails if a column is missing or has the wrong type.
+    pub fn decode<T: FromRow>(&self) -> Result<T, DbError> {
+        T::from_row(RowRef::new(&self.columns, &self.row))
+    }
+
     /// Builds one job per row of a query result, preserving the order.
     pub(super) fn from_result(
         result: &QueryResult,
         table: &Table,
         fence: Option<&Arc<str>>,
     ) -> Result<Vec<Job>, ClaimError> {
+        // sqlx reports no columns for an empty result.
+        if result.rows.is_empty() {
+            return Ok(Vec::new());
+        }
         let index = |name: &str| result.columns.iter().position(|c| &*c.name == name);
         let missing =
             |name: &str| ClaimError::InvalidData(format!("column `{name}` is missing").into());

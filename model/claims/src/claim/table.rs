@@ -83,6 +83,7 @@ pub struct Table {
     pub(super) schema: Option<Arc<str>>,
     pub(super) name: Arc<str>,
     pub(super) id: Arc<str>,
+    pub(super) has_uuid_id: bool,
     pub(super) group: Option<Arc<str>>,
     pub(super) priority: Option<Arc<str>>,
     pub(super) retry_after: Option<Arc<str>>,
@@ -149,6 +150,7 @@ impl Table {
             schema: None,
             name: name.into(),
             id: id.into(),
+            has_uuid_id: false,
             group: None,
             priority: None,
             retry_after: None,
@@ -167,6 +169,14 @@ impl Table {
     #[must_use]
     pub fn schema(mut self, schema: impl Into<Arc<str>>) -> Table {
         self.schema = Some(schema.into());
+        self
+    }
+
+    /// Declares that the id column has PostgreSQL's type `uuid`, so that statements cast the id.
+    /// This has no effect on the other databases, which store a UUID as text or bytes.
+    #[must_use]
+    pub fn uuid_id(mut self) -> Table {
+        self.has_uuid_id = true;
         self
     }
 

@@ -14,6 +14,7 @@ mod session_traits;
 mod soak;
 mod specs;
 mod sqlite;
+mod sqlx_backend;
 mod values;
 mod worker;
 
@@ -94,6 +95,8 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
                 _ => needs(trial, dialect, found),
             });
         }
+        let tests = sqlx_backend::trials(dialect).into_iter();
+        trials.extend(tests.map(|trial| needs(trial, dialect, found)));
     }
     for soak in soak::all() {
         let (dialect, name) = (

@@ -60,13 +60,19 @@ impl Future for RequestFuture {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<HostResponse> {
         if let Some(request) = self.request.take() {
-            self.id = Some(mailbox::with_current(|mailbox| {
-                mailbox.submit(request, cx.waker().clone())
-            }));
+            self.id = mailbox::with(|mailbox| mailbox.submit(request, cx.waker().clone()));
+            // A destructor of a discarded process may poll once to send a last statement, which
+            // never runs. Any other use outside a process panics at the second poll.
+            if self.id.is_none() {
+                cx.waker().wake_by_ref();
+            }
             return Poll::Pending;
         }
-        let id = self.id.expect("a finished request is not polled again");
-        match mailbox::with_current(|mailbox| mailbox.take_response(id, cx.waker())) {
+        let response = mailbox::with_current(|mailbox| {
+            let id = self.id.expect("a finished request is not polled again");
+            mailbox.take_response(id, cx.waker())
+        });
+        match response {
             Some(response) => {
                 self.id = None;
                 Poll::Ready(response)

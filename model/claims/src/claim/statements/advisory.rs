@@ -161,7 +161,8 @@ impl SqlBuilder<'_> {
         w.raw(" WHERE ")
             .ident(&self.table.id)
             .raw(" = ")
-            .arg(Arg::Id);
+            .arg(Arg::Id)
+            .raw(self.id_cast());
         if !self.mutated(Mutation::TakeWithoutCheck) {
             self.claimable(w, " AND ");
         }
@@ -195,7 +196,8 @@ impl SqlBuilder<'_> {
         read.raw(" WHERE ")
             .ident(&self.table.id)
             .raw(" = ")
-            .arg(Arg::Id);
+            .arg(Arg::Id)
+            .raw(self.id_cast());
         TakeStatements {
             increment: Some(count.finish()),
             read: read.finish(),

@@ -66,6 +66,14 @@ impl<'t> SqlBuilder<'t> {
         self.options.mutation == Some(mutation)
     }
 
+    /// Returns the text that follows the placeholder of an id. A UUID is sent as text.
+    pub(super) fn id_cast(&self) -> &'static str {
+        match self.table.has_uuid_id && self.dialect == Dialect::Postgres {
+            true => "::uuid",
+            false => "",
+        }
+    }
+
     pub(super) fn table_name(&self, w: &mut SqlWriter) {
         if let Some(schema) = &self.table.schema {
             w.ident(schema).raw(".");
@@ -235,7 +243,8 @@ impl<'t> SqlBuilder<'t> {
         w.raw(" WHERE ")
             .ident(&self.table.id)
             .raw(" = ")
-            .arg(Arg::Id);
+            .arg(Arg::Id)
+            .raw(self.id_cast());
         let Some(locked_until) = &self.table.locked_until else {
             return;
         };

@@ -15,10 +15,11 @@ use super::decode::{EPOCH_DAYS, EPOCH_MICROS};
 use super::types::array_type;
 
 /// Wraps a value for use as an sqlx argument.
-pub(super) struct Argument<'a>(pub(super) &'a Value);
+#[derive(Debug)]
+pub struct Argument<'a>(pub &'a Value);
 
 /// Returns the type OID of an argument, or 0 to let the server infer it.
-pub(crate) fn oid(value: &Value) -> u32 {
+pub fn oid(value: &Value) -> u32 {
     match value {
         Value::Null => 0,
         Value::Bool(_) => 16,
@@ -63,7 +64,7 @@ impl Encode<'_, Postgres> for Argument<'_> {
 }
 
 /// Appends the binary form of a value. Returns `false` for null, which has none.
-pub(crate) fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, BoxDynError> {
+pub fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, BoxDynError> {
     match value {
         Value::Null => return Ok(false),
         Value::Bool(b) => out.push(u8::from(*b)),

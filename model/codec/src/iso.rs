@@ -4,7 +4,7 @@ use rowlock_model::value::civil;
 
 /// Parses a date such as `2026-11-30` into days since 1970-01-01. Accepts PostgreSQL's `BC` suffix
 /// and years of more than four digits.
-pub(crate) fn date(text: &str) -> Option<i32> {
+pub fn date(text: &str) -> Option<i32> {
     match text {
         "infinity" => return Some(i32::MAX),
         "-infinity" => return Some(i32::MIN),
@@ -28,7 +28,7 @@ pub(crate) fn date(text: &str) -> Option<i32> {
 
 /// Parses a time such as `12:30:00.25` into microseconds. Hours may exceed 23, as they do in
 /// intervals.
-pub(crate) fn time(text: &str) -> Option<i64> {
+pub fn time(text: &str) -> Option<i64> {
     let mut parts = text.splitn(3, ':');
     let hours: i64 = parts.next()?.parse().ok()?;
     let minutes: i64 = parts.next()?.parse().ok()?;
@@ -40,7 +40,7 @@ pub(crate) fn time(text: &str) -> Option<i64> {
 }
 
 /// Parses a time with an optional sign into microseconds.
-pub(crate) fn signed_time(text: &str) -> Option<i64> {
+pub fn signed_time(text: &str) -> Option<i64> {
     let micros = time(text.trim_start_matches(['+', '-']))?;
     Some(if text.starts_with('-') {
         -micros
@@ -50,7 +50,7 @@ pub(crate) fn signed_time(text: &str) -> Option<i64> {
 }
 
 /// Parses a timestamp such as `2026-11-30 12:30:00` into microseconds since 1970-01-01.
-pub(crate) fn timestamp(text: &str) -> Option<i64> {
+pub fn timestamp(text: &str) -> Option<i64> {
     match text {
         "infinity" => return Some(i64::MAX),
         "-infinity" => return Some(i64::MIN),
@@ -69,7 +69,7 @@ pub(crate) fn timestamp(text: &str) -> Option<i64> {
 
 /// Parses a timestamp with a UTC offset, such as `2026-11-30 12:30:00+00`, `...+05:30` or
 /// `...-00:25:21`.
-pub(crate) fn timestamp_with_zone(text: &str) -> Option<i64> {
+pub fn timestamp_with_zone(text: &str) -> Option<i64> {
     if text.ends_with("infinity") {
         return timestamp(text);
     }

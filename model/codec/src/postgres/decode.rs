@@ -15,8 +15,10 @@ use crate::iso;
 
 /// The wire format of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub enum Format {
+    /// The form that the type's output function prints.
     Text,
+    /// The form that the type's send function writes.
     Binary,
 }
 
@@ -26,7 +28,7 @@ pub(super) const EPOCH_MICROS: i64 = 946_684_800_000_000;
 pub(super) const EPOCH_DAYS: i32 = 10_957;
 
 /// Decodes a non-null value. Unrecognized forms are returned as text or bytes.
-pub(crate) fn value(oid: u32, format: Format, bytes: &[u8], types: &TypeNames) -> Value {
+pub fn value(oid: u32, format: Format, bytes: &[u8], types: &TypeNames) -> Value {
     match format {
         Format::Text => {
             let text = String::from_utf8_lossy(bytes);

@@ -5,8 +5,6 @@ use std::sync::{Arc, Mutex};
 
 use rowlock_model::Column;
 
-use super::message::FieldDescription;
-
 /// The built-in types from `pg_type.dat`, whose OIDs are stable.
 const BUILT_IN: &[(u32, &str)] = &[
     (16, "bool"),
@@ -107,19 +105,19 @@ pub(super) fn array_type(oid: u32) -> Option<u32> {
 
 /// A user-defined type.
 #[derive(Clone, Debug)]
-pub(super) struct UserType {
+pub struct UserType {
     /// `pg_type.typname`.
-    pub(super) name: Arc<str>,
+    pub name: Arc<str>,
     /// Whether the type is an enum, whose wire form is its label in both formats.
-    pub(super) is_enum: bool,
+    pub is_enum: bool,
     /// The element type, if the type is an array.
-    pub(super) element: Option<u32>,
+    pub element: Option<u32>,
 }
 
 /// The names of built-in types and of the user-defined types looked up so far. Shared by all
 /// sessions of a database.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct TypeNames {
+pub struct TypeNames {
     user_type: Arc<Mutex<BTreeMap<u32, UserType>>>,
 }
 
@@ -140,7 +138,7 @@ impl TypeNames {
     }
 
     /// Returns the user-defined type with this OID, if it is known.
-    pub(super) fn user_type(&self, oid: u32) -> Option<UserType> {
+    pub fn user_type(&self, oid: u32) -> Option<UserType> {
         self.user_type
             .lock()
             .expect("the mutex should not be poisoned")
@@ -149,25 +147,25 @@ impl TypeNames {
     }
 
     /// Returns whether the type must be looked up on the server.
-    pub(super) fn is_unknown(&self, oid: u32) -> bool {
+    pub fn is_unknown(&self, oid: u32) -> bool {
         self.name(oid).is_none()
     }
 
     /// Records a user-defined type.
-    pub(super) fn insert(&self, oid: u32, user_type: UserType) {
+    pub fn insert(&self, oid: u32, user_type: UserType) {
         self.user_type
             .lock()
             .expect("the mutex should not be poisoned")
             .insert(oid, user_type);
     }
 
-    /// Converts a field description into a result column.
-    pub(crate) fn column(&self, field: FieldDescription) -> Column {
+    /// Returns the result column with this name and type.
+    pub fn column(&self, name: &str, oid: u32) -> Column {
         Column {
-            name: field.name.into(),
+            name: name.into(),
             type_name: self
-                .name(field.oid)
-                .unwrap_or_else(|| format!("oid {}", field.oid).into()),
+                .name(oid)
+                .unwrap_or_else(|| format!("oid {oid}").into()),
         }
     }
 }

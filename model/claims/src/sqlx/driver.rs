@@ -1,0 +1,177 @@
+//! The code that runs a request on any sqlx driver.
+
+use std::sync::Arc;
+
+use futures_util::TryStreamExt;
+use futures_util::stream::BoxStream;
+use rowlock_codec::command::{command_tag, has_command};
+use rowlock_model::{
+    BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, Value, sql_text,
+};
+use sqlx::error::{BoxDynError, DatabaseError};
+use sqlx::{Column as _, Database, Either, Row as _, TypeInfo, ValueRef};
+
+use super::state::SessionState;
+
+/// A sqlx database that the library supports: `Postgres`, `MySql` or `Sqlite`. This trait is sealed.
+pub trait Driver: sealed::Driver {}
+
+impl<DB: sealed::Driver> Driver for DB {}
+
+pub(super) mod sealed {
+    use super::*;
+
+    /// The rows of each statement, followed by its summary.
+    pub(in crate::sqlx) type Response<'c, DB> =
+        BoxStream<'c, sqlx::Result<Either<<DB as Database>::QueryResult, <DB as Database>::Row>>>;
+
+    pub trait Driver: Database {
+        const DIALECT: Dialect;
+
+        /// Sends a prepared statement, or plain text if `args` is `None`.
+        fn send<'c>(
+            connection: &'c mut Self::Connection,
+            sql: &str,
+            args: Option<&[Value]>,
+        ) -> Result<Response<'c, Self>, DbError>;
+
+        fn rows_affected(summary: &Self::QueryResult) -> u64;
+
+        /// Decodes a value that is not null.
+        fn decode(value: Self::ValueRef<'_>) -> Result<Value, BoxDynError>;
+
+        fn value(row: &Self::Row, index: usize) -> sqlx::Result<Self::ValueRef<'_>>;
+
+        fn server_error(error: &dyn DatabaseError) -> DbError;
+    }
+}
+
+/// Converts a driver error. Any failure that may have left the protocol in an unknown state counts
+/// as a lost connection.
+pub(super) fn convert_error<DB: Driver>(error: sqlx::Error) -> DbError {
+    match error {
+        sqlx::Error::Database(error) => DB::server_error(&*error),
+        // The message may quote the URL, with its password.
+        sqlx::Error::Configuration(_) => {
+            DbError::new(ErrorClass::Other, "08001", "invalid connection options")
+        }
+        // Retrying cannot help if the number of arguments is wrong.
+        sqlx::Error::Protocol(message) if message.contains("parameters were provided") => {
+            DbError::new(ErrorClass::Invalid, "07001", message)
+        }
+        other => DbError::connection_lost(other.to_string()),
+    }
+}
+
+/// Implements [`Session::execute`](rowlock_model::Session::execute).
+pub(super) async fn execute<DB: Driver>(
+    connection: &mut DB::Connection,
+    state: &mut SessionState,
+    sql: &str,
+    args: &[Value],
+) -> Result<QueryResult, DbError> {
+    if statements(sql, state.dialect).len() > 1 {
+        let message = "cannot execute multiple statements; use `batch_execute`";
+        return Err(DbError::new(ErrorClass::Invalid, "42601", message));
+    }
+    let args = (!args.is_empty()).then_some(args);
+    let mut batch = run::<DB>(connection, state, sql, args).await?;
+    match batch.error {
+        Some(error) => Err(error),
+        None => {
+            let last = batch.replies.pop().unwrap_or_default();
+            Ok(last.merge_preceding(batch.replies))
+        }
+    }
+}
+
+fn statements(sql: &str, dialect: Dialect) -> Vec<&str> {
+    let mut statements = sql_text::statements_verbatim(sql, dialect);
+    statements.retain(|statement| has_command(statement, dialect));
+    statements
+}
+
+/// Sends one request, reads the whole response and updates `state`. An error from the server is
+/// part of the result, unless it ends the session.
+pub(super) async fn run<DB: Driver>(
+    connection: &mut DB::Connection,
+    state: &mut SessionState,
+    sql: &str,
+    args: Option<&[Value]>,
+) -> Result<BatchResult, DbError> {
+    if state.is_broken {
+        return Err(DbError::connection_lost("the connection was lost"));
+    }
+    let statements = statements(sql, state.dialect);
+    let mut response = DB::send(connection, sql, args)?;
+    for statement in &statements {
+        state.record_sent(statement);
+    }
+    let mut batch = BatchResult::default();
+    let mut rows = Vec::new();
+    loop {
+        match response.try_next().await {
+            Ok(None) => break,
+            Ok(Some(Either::Right(row))) => rows.push(row),
+            Ok(Some(Either::Left(summary))) => {
+                // A `CALL` has several results.
+                let statement = statements.get(batch.replies.len()).or(statements.last());
+                let statement = statement.copied().unwrap_or_default();
+                let mut tag = command_tag(statement, state.dialect);
+                if state.record_success(statement) {
+                    tag = "ROLLBACK".into();
+                }
+                // SQLite reports the count of the most recent write, even for a later statement.
+                let is_write = matches!(&*tag, "INSERT" | "UPDATE" | "DELETE" | "REPLACE");
+                let has_count = is_write || state.dialect != Dialect::Sqlite;
+                let columns = rows.first().map(columns::<DB>).unwrap_or_default();
+                let decoded: Result<_, _> = rows.drain(..).map(|row| values::<DB>(&row)).collect();
+                batch.replies.push(QueryResult {
+                    columns,
+                    // Keep reading after a failure, so that `state` sees every statement.
+                    rows: decoded.unwrap_or_else(|cause| {
+                        let message = format!("cannot decode a row: {cause}");
+                        batch.error = Some(DbError::new(ErrorClass::Invalid, "22000", message));
+                        Arc::default()
+                    }),
+                    affected: if has_count {
+                        DB::rows_affected(&summary)
+                    } else {
+                        0
+                    },
+                    tag,
+                    notices: Arc::default(),
+                });
+            }
+            Err(error) => {
+                let from_server = matches!(error, sqlx::Error::Database(_));
+                let error = convert_error::<DB>(error);
+                state.record_error(&error);
+                if !from_server || error.class == ErrorClass::ConnectionLost {
+                    state.is_broken = true;
+                    return Err(error);
+                }
+                batch.error = Some(error);
+                break;
+            }
+        }
+    }
+    batch.status = state.transaction;
+    Ok(batch)
+}
+
+fn columns<DB: Driver>(row: &DB::Row) -> Arc<[Column]> {
+    let column = |column: &DB::Column| Column {
+        name: column.name().into(),
+        type_name: column.type_info().name().to_lowercase().into(),
+    };
+    row.columns().iter().map(column).collect()
+}
+
+fn values<DB: Driver>(row: &DB::Row) -> Result<Row, BoxDynError> {
+    let value = |index| match DB::value(row, index)? {
+        value if value.is_null() => Ok(Value::Null),
+        value => DB::decode(value),
+    };
+    (0..row.len()).map(value).collect()
+}

@@ -1,0 +1,139 @@
+//! Follows the state of a connection, which sqlx does not expose, from the statements sent on it.
+//!
+//! When in doubt, the connection counts as dirty, which only costs a new connection.
+
+use rowlock_codec::command::{leading_tokens, tokens};
+use rowlock_model::{DbError, Dialect, TransactionStatus};
+
+/// The functions that acquire a lock for the rest of the session.
+const SESSION_LOCKS: [&str; 5] = [
+    "get_lock",
+    "pg_advisory_lock",
+    "pg_advisory_lock_shared",
+    "pg_try_advisory_lock",
+    "pg_try_advisory_lock_shared",
+];
+
+/// What the statements so far have done to a connection.
+#[derive(Debug)]
+pub(super) struct SessionState {
+    pub(super) dialect: Dialect,
+    /// Stays open until a statement ends it, even if the server has rolled back on its own.
+    pub(super) transaction: TransactionStatus,
+    /// Whether the connection accepts no more statements.
+    pub(super) is_broken: bool,
+    pub(super) may_hold_locks: bool,
+    /// Whether a statement may have changed a setting, or created something that lasts as long as
+    /// the session.
+    is_altered: bool,
+}
+
+impl SessionState {
+    pub(super) fn new(dialect: Dialect, transaction: TransactionStatus) -> SessionState {
+        SessionState {
+            dialect,
+            transaction,
+            is_broken: false,
+            may_hold_locks: false,
+            is_altered: false,
+        }
+    }
+
+    /// Returns whether the connection is as it was found, apart from advisory locks.
+    pub(super) fn is_clean(&self) -> bool {
+        self.transaction == TransactionStatus::Idle && !self.is_broken && !self.is_altered
+    }
+
+    /// Records the effects that a statement may have even if it fails.
+    pub(super) fn record_sent(&mut self, sql: &str) {
+        let words = leading_tokens(sql, self.dialect, 2);
+        let word = |index: usize| words.get(index).map_or("", String::as_str);
+        let is_harmless = match word(0) {
+            "SELECT" | "INSERT" | "UPDATE" | "DELETE" | "REPLACE" | "MERGE" | "WITH" | "VALUES"
+            | "(" | "SHOW" | "NOTIFY" | "BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK"
+            | "ABORT" | "SAVEPOINT" | "RELEASE" => true,
+            // MySQL's `SET LOCAL` is a synonym for `SET SESSION`.
+            "SET" if word(1) == "LOCAL" => self.dialect == Dialect::Postgres,
+            "SET" => matches!(word(1), "TRANSACTION" | "CONSTRAINTS"),
+            _ => false,
+        };
+        self.is_altered |= !is_harmless;
+        for token in tokens(sql, self.dialect) {
+            let is = |name: &str| token.eq_ignore_ascii_case(name);
+            self.may_hold_locks |= SESSION_LOCKS.into_iter().any(is);
+            self.is_altered |= is("set_config") || is("pg_settings");
+        }
+    }
+
+    /// Records a statement that succeeded. Returns whether it ended a failed transaction, which
+    /// PostgreSQL rolls back even on `COMMIT`.
+    pub(super) fn record_success(&mut self, sql: &str) -> bool {
+        use TransactionStatus::{Failed, Idle, InTransaction};
+        let words = leading_tokens(sql, self.dialect, 5);
+        let has = |word: &str| words.iter().any(|w| w == word);
+        let verb = words.first().map_or("", String::as_str);
+        let ends = matches!(verb, "COMMIT" | "END" | "ROLLBACK" | "ABORT") && !has("TO");
+        let had_failed = self.transaction == Failed;
+        self.transaction = match verb {
+            _ if ends && has("CHAIN") && !has("NO") => InTransaction,
+            _ if ends => Idle,
+            "BEGIN" | "START" | "SAVEPOINT" | "ROLLBACK" => InTransaction,
+            // On MySQL, this waits for the next transaction.
+            "SET" if has("TRANSACTION") && self.dialect != Dialect::Postgres => InTransaction,
+            _ => self.transaction,
+        };
+        ends && had_failed
+    }
+
+    /// Records a statement that failed.
+    pub(super) fn record_error(&mut self, error: &DbError) {
+        if self.dialect != Dialect::Postgres {
+            return;
+        }
+        if self.transaction != TransactionStatus::Idle {
+            self.transaction = TransactionStatus::Failed;
+        }
+        // A cached statement is stale, and would fail again for the connection's next user.
+        self.is_altered |= matches!(&*error.code, "0A000" | "26000");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_clean_after(dialect: Dialect, script: &str) -> bool {
+        let mut state = SessionState::new(dialect, TransactionStatus::Idle);
+        for sql in script.split(';') {
+            state.record_sent(sql);
+            state.record_success(sql);
+        }
+        state.is_clean()
+    }
+
+    #[test]
+    fn only_finished_transactions_leave_a_connection_clean() {
+        use Dialect::{MySql, Postgres, Sqlite};
+        for (dialect, script, is_clean) in [
+            (Postgres, "BEGIN; SET LOCAL a = 1; SELECT 1; COMMIT", true),
+            (Postgres, "BEGIN; SAVEPOINT a; ROLLBACK TO a", false),
+            (Postgres, "BEGIN; COMMIT AND CHAIN", false),
+            (Postgres, "BEGIN; COMMIT WORK AND NO CHAIN", true),
+            (Postgres, "SELECT 'set_config'", true),
+            (
+                Postgres,
+                "SELECT pg_catalog.set_config($1, $2, false)",
+                false,
+            ),
+            (Postgres, "/* a */ listen jobs", false),
+            (MySql, "SET LOCAL sql_mode = ''", false),
+            (MySql, "SET TRANSACTION READ ONLY", false),
+            (MySql, "SET TRANSACTION READ ONLY; BEGIN; ROLLBACK", true),
+            (MySql, "LOCK TABLES job WRITE", false),
+            (Sqlite, "SAVEPOINT a", false),
+            (Sqlite, "PRAGMA foreign_keys = off", false),
+        ] {
+            assert_eq!(is_clean_after(dialect, script), is_clean, "{script}");
+        }
+    }
+}

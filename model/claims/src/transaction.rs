@@ -1,0 +1,160 @@
+//! A transaction that rolls back unless it is committed.
+
+use std::pin::pin;
+use std::task::{Context, Waker};
+
+use rowlock_codec::command::{controls_transaction, is_rollback_to_savepoint};
+use rowlock_model::{
+    BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value,
+};
+
+use crate::retry::Begin;
+
+/// An open transaction on any [`Session`]. It is a `Session` itself, and rolls back if it is dropped
+/// without [`commit`](Self::commit): on an early return, a panic or a cancellation.
+///
+/// On every database, the transaction fails as a whole, as it does on PostgreSQL. After a statement
+/// has failed or its future has been dropped, nothing can be committed, and only `ROLLBACK TO` a
+/// savepoint is accepted. Otherwise MySQL would autocommit the statements that follow a deadlock.
+/// Transactions do not nest: statements that begin or end one are rejected.
+///
+/// ```
+/// use rowlock_claims::query::query;
+/// use rowlock_claims::transaction::Transaction;
+/// use rowlock_claims::{DbError, Session};
+///
+/// async fn transfer(session: &mut impl Session, amount: i64) -> Result<(), DbError> {
+///     let mut tx = Transaction::begin(session).await?;
+///     let change = "UPDATE account SET balance = balance + $1 WHERE id = $2";
+///     query(change).bind(-amount).bind(1).execute(&mut tx).await?;
+///     query(change).bind(amount).bind(2).execute(&mut tx).await?;
+///     tx.commit().await
+/// }
+/// ```
+#[derive(Debug)]
+#[must_use = "the transaction is rolled back when it is dropped"]
+pub struct Transaction<'s, S: Session> {
+    session: &'s mut S,
+    is_open: bool,
+    /// Whether a statement has failed, or has been sent and its result not seen.
+    has_failed: bool,
+}
+
+impl<'s, S: Session> Transaction<'s, S> {
+    /// Begins a transaction at the session's default isolation level. The session must not be in a
+    /// transaction. On SQLite, this takes the write lock (`BEGIN IMMEDIATE`).
+    ///
+    /// # Errors
+    /// Returns the error from the database.
+    pub async fn begin(session: &'s mut S) -> Result<Self, DbError> {
+        Self::start(session, None).await
+    }
+
+    /// Like [`begin`](Self::begin), at the given isolation level. SQLite is always serializable.
+    ///
+    /// # Errors
+    /// Returns the error from the database.
+    pub async fn begin_with(session: &'s mut S, isolation: Isolation) -> Result<Self, DbError> {
+        Self::start(session, Some(isolation)).await
+    }
+
+    async fn start(session: &'s mut S, isolation: Option<Isolation>) -> Result<Self, DbError> {
+        let begin = Begin::new(session.dialect(), isolation);
+        // The guard exists first, because `BEGIN` takes effect even if this future is dropped.
+        let transaction = Transaction {
+            session,
+            is_open: true,
+            has_failed: false,
+        };
+        begin.send(transaction.session).await?;
+        Ok(transaction)
+    }
+
+    /// Commits the transaction.
+    ///
+    /// # Errors
+    /// After an error of class [`ErrorClass::ConnectionLost`], the outcome is unknown. After any
+    /// other, the transaction is rolled back. The class is [`ErrorClass::TransactionAborted`] if an
+    /// earlier statement failed.
+    pub async fn commit(mut self) -> Result<(), DbError> {
+        if self.has_failed {
+            return Err(aborted());
+        }
+        let result = self.session.execute("COMMIT", &[]).await?;
+        self.is_open = false;
+        match &*result.tag {
+            "ROLLBACK" => Err(aborted()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Rolls back and waits for the result, which dropping the transaction does not.
+    ///
+    /// # Errors
+    /// Returns the error from the database. Nothing is committed in any case.
+    pub async fn rollback(mut self) -> Result<(), DbError> {
+        self.is_open = false;
+        self.session.execute("ROLLBACK", &[]).await.map(drop)
+    }
+
+    /// Rejects `sql` if the transaction has failed. Otherwise marks it as failed until the caller
+    /// has seen the statement succeed.
+    fn admit(&mut self, sql: &str) -> Result<(), DbError> {
+        reject_transaction_control(sql, self.dialect())?;
+        if self.has_failed && !is_rollback_to_savepoint(sql, self.dialect()) {
+            return Err(aborted());
+        }
+        self.has_failed = true;
+        Ok(())
+    }
+}
+
+/// Rejects SQL that would begin or end a transaction behind the back of its owner.
+pub(crate) fn reject_transaction_control(sql: &str, dialect: Dialect) -> Result<(), DbError> {
+    if controls_transaction(sql, dialect) {
+        let message = "only the owner of a transaction may end it; use a savepoint instead";
+        return Err(DbError::new(ErrorClass::Invalid, "25000", message));
+    }
+    Ok(())
+}
+
+fn aborted() -> DbError {
+    let message = "an earlier statement of the transaction failed or was canceled";
+    DbError::new(ErrorClass::TransactionAborted, "25P02", message)
+}
+
+impl<S: Session> Session for Transaction<'_, S> {
+    fn dialect(&self) -> Dialect {
+        self.session.dialect()
+    }
+
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        self.admit(sql)?;
+        let result = self.session.execute(sql, args).await?;
+        self.has_failed = false;
+        Ok(result)
+    }
+
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        self.admit(sql)?;
+        let batch = self.session.batch_execute(sql).await?;
+        self.has_failed = batch.error.is_some();
+        Ok(batch)
+    }
+
+    /// Rolls back. The underlying session stays open.
+    async fn close(self) -> Result<(), DbError> {
+        self.rollback().await
+    }
+}
+
+impl<S: Session> Drop for Transaction<'_, S> {
+    fn drop(&mut self) {
+        if self.is_open {
+            // A session queues a statement when its future is first polled, and runs it even if the
+            // future is then dropped.
+            let rollback = pin!(self.session.execute("ROLLBACK", &[]));
+            let _ = rollback.poll(&mut Context::from_waker(Waker::noop()));
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Tests the production sessions of `rowlock-claims` on a sqlx pool.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use libtest_mimic::Trial;
+use rowlock_claims::claim::{
+    Advisory, AdvisoryOptions, ClaimError, Lease, LeaseOptions, RowLock, RowLockOptions,
+    Settlement, Table, advisory_round, row_lock_round,
+};
+use rowlock_claims::query::query;
+use rowlock_claims::sqlx::{Driver, SqlxHost, SqlxSession, TransactionSession};
+use rowlock_model::{Dialect, ErrorClass, Host, Session, Value};
+use rowlock_real::server::Flavor;
+use rowlock_testing::portable;
+use sqlx::mysql::MySqlConnectOptions;
+use sqlx::pool::PoolOptions;
+use sqlx::postgres::PgConnectOptions;
+use sqlx::sqlite::SqliteConnectOptions;
+use sqlx::{Connection, MySql, Postgres, Sqlite};
+
+use super::{TestResult, block_on, mariadb, shared_server};
+
+const TESTS: [&str; 5] = [
+    "portable_checks",
+    "ack_in_a_transaction",
+    "clean_connections_only",
+    "cancellation",
+    "lock_strategies",
+];
+
+pub(super) fn trials(dialect: Dialect) -> Vec<Trial> {
+    let applies = |test: &&str| match *test {
+        "clean_connections_only" | "lock_strategies" => dialect != Dialect::Sqlite,
+        _ => true,
+    };
+    let trial = |test| {
+        let name = format!("live::{}::sqlx_{test}", dialect.name());
+        Trial::test(name, move || block_on(on_new_database(dialect, test)))
+    };
+    TESTS.into_iter().filter(applies).map(trial).collect()
+}
+
+async fn on_new_database(dialect: Dialect, test: &str) -> TestResult {
+    let name = format!("sqlx_{test}");
+    match dialect {
+        Dialect::Postgres => {
+            let create = format!("CREATE SCHEMA {name}");
+            super::run(&mut super::session().await, &create).await;
+            let options = PgConnectOptions::new_without_pgpass()
+                .socket(shared_server().directory())
+                .port(5432)
+                .username("postgres")
+                .options([("search_path", name)]);
+            run::<Postgres>(options, dialect, test).await
+        }
+        Dialect::MySql | Dialect::MariaDb => {
+            let flavor = match dialect {
+                Dialect::MySql => Flavor::MySql,
+                _ => Flavor::MariaDb,
+            };
+            mariadb::recreate_database(flavor, &name).await;
+            let options = MySqlConnectOptions::new().socket(mariadb::socket(flavor));
+            run::<MySql>(options.database(&name), dialect, test).await
+        }
+        Dialect::Sqlite => {
+            let directory = tempfile::tempdir()?;
+            let options = SqliteConnectOptions::new().filename(directory.path().join("db"));
+            run::<Sqlite>(options.create_if_missing(true), dialect, test).await
+        }
+    }
+}
+
+async fn run<DB: Driver>(
+    options: <DB::Connection as Connection>::Options,
+    dialect: Dialect,
+    test: &str,
+) -> TestResult {
+    // With one connection, the next user gets whatever the previous one returned.
+    let pool = PoolOptions::<DB>::new().max_connections(1);
+    let pool = pool.connect_with(options).await?;
+    let host = SqlxHost::new("test", pool.clone()).await?;
+    assert_eq!(host.dialect(), dialect);
+    let mut session = host.connect().await?;
+    let created = session.batch_execute(&portable::schema(dialect)).await?;
+    assert_eq!(created.error, None);
+    drop(session);
+    match test {
+        "portable_checks" => {
+            portable::transactions(&mut host.connect().await?).await?;
+            portable::typed_rows(host.claim_pool()).await?;
+        }
+        // Spawned, to show that the futures are `Send`.
+        "ack_in_a_transaction" => tokio::spawn(ack_in(host, pool.clone())).await??,
+        "clean_connections_only" => clean_connections_only(&host).await?,
+        "cancellation" => cancellation(&host).await?,
+        _ => lock_strategies(&host).await?,
+    }
+    // This would hang if the library had kept a connection.
+    tokio::time::timeout(Duration::from_secs(60), pool.close()).await?;
+    Ok(())
+}
+
+/// Runs a statement on the pool's connection, and returns its first value.
+async fn scalar<DB: Driver>(host: &SqlxHost<DB>, sql: &str) -> Option<Value> {
+    let mut session = host.connect().await.expect("a connection");
+    let result = session.execute(sql, &[]).await.expect(sql);
+    session.release();
+    result.scalar().cloned()
+}
+
+const COUNT: &str = "SELECT count(*) FROM entry";
+const NEW_JOB: &str = "INSERT INTO typed (id) VALUES ('00000000-0000-4000-8000-000000000001')";
+
+async fn ack_in<DB: Driver>(host: SqlxHost<DB>, pool: sqlx::Pool<DB>) -> TestResult {
+    scalar(&host, NEW_JOB).await;
+    let table = Table::new("typed", "id").uuid_id().attempt("attempt");
+    let (table, options) = (table.locked_until("lease"), LeaseOptions::default());
+    let queue = Lease::open(host.claim_pool(), host.dialect(), table, options)?;
+    let stale = queue.claim(1).await?.remove(0);
+    scalar(&host, "UPDATE typed SET lease = NULL").await;
+    let current = queue.claim(1).await?.remove(0);
+
+    for (mut delivery, is_current) in [(stale, false), (current, true)] {
+        let mut tx = pool.begin().await?;
+        let mut session = TransactionSession::new(&mut tx, host.dialect());
+        session.execute("INSERT INTO entry VALUES (1)", &[]).await?;
+        assert!(session.execute("COMMIT", &[]).await.is_err());
+        match delivery.ack_in(&mut tx).await {
+            Ok(()) => tx.commit().await?,
+            Err(error) => {
+                assert_eq!(error, ClaimError::LeaseLost);
+                drop(tx);
+            }
+        }
+        let jobs = scalar(&host, "SELECT count(*) FROM typed").await;
+        assert_eq!(jobs, Some(Value::Int((!is_current).into())));
+        let entries = scalar(&host, COUNT).await;
+        assert_eq!(entries, Some(Value::Int(is_current.into())));
+    }
+    Ok(())
+}
+
+async fn clean_connections_only<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
+    let [id, set, lock, unlock] = match host.dialect() {
+        Dialect::Postgres => [
+            "SELECT pg_backend_pid()",
+            "SELECT set_config('lock_timeout', '1s', false)",
+            "SELECT pg_advisory_lock(7001)",
+            "SELECT pg_advisory_unlock(7001)",
+        ],
+        _ => [
+            "SELECT CONNECTION_ID()",
+            "SET innodb_lock_wait_timeout = 1",
+            "SELECT GET_LOCK('sqlx', 0)",
+            "SELECT RELEASE_LOCK('sqlx') IS NOT NULL",
+        ],
+    };
+    for (script, is_reused) in [
+        ("BEGIN; INSERT INTO entry VALUES (1); COMMIT", true),
+        ("INSERT INTO entry VALUES (1)", true),
+        ("BEGIN; INSERT INTO entry VALUES (2)", false),
+        ("BEGIN; INSERT INTO entry VALUES (1); COMMIT", false),
+        (set, false),
+        (lock, true),
+    ] {
+        let before = scalar(host, id).await;
+        let mut session = host.connect().await?;
+        session.batch_execute(script).await?;
+        session.release();
+        assert_eq!(scalar(host, id).await == before, is_reused, "{script}");
+    }
+    let (was_held,): (bool,) = query(unlock).fetch_one(&mut host.connect().await?).await?;
+    assert!(!was_held);
+
+    for end in [drop, SqlxSession::release] {
+        let before = scalar(host, id).await;
+        let mut session = host.connect().await?;
+        let slow = match host.dialect() {
+            Dialect::Postgres => "SELECT pg_sleep(5)",
+            _ => "SELECT SLEEP(5)",
+        };
+        let abandoned = host.timeout(Duration::from_millis(20), session.execute(slow, &[]));
+        assert!(abandoned.await.is_err());
+        end(session);
+        assert_ne!(scalar(host, id).await, before);
+    }
+    Ok(())
+}
+
+async fn cancellation<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
+    // Statements whose futures are dropped still run, in order.
+    let mut session = host.connect().await?;
+    for sql in ["INSERT INTO entry VALUES (1)", "UPDATE entry SET id = 2"] {
+        session.execute(sql, &[]).now_or_never();
+    }
+    let stored = session.execute("SELECT id FROM entry", &[]).await?;
+    assert_eq!(stored.scalar(), Some(&Value::Int(2)));
+
+    // An error that nobody saw still decides what `COMMIT` does on PostgreSQL.
+    session.execute("BEGIN", &[]).await?;
+    let duplicate = "INSERT INTO entry VALUES (2)";
+    session.execute(duplicate, &[]).now_or_never();
+    let tag = session.execute("COMMIT", &[]).await?.tag;
+    assert_eq!(&*tag == "ROLLBACK", host.dialect() == Dialect::Postgres);
+    let error = session.execute(duplicate, &[]).await.unwrap_err();
+    assert_eq!(error.class, ErrorClass::Unique);
+    Ok(session.close().await?)
+}
+
+async fn lock_strategies<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
+    let table = Table::new("typed", "id").uuid_id().attempt("attempt");
+    let (pool, dialect) = (host.claim_pool(), host.dialect());
+    let options = RowLockOptions::default();
+    let by_row = RowLock::open(pool.clone(), dialect, table.clone(), options)?;
+    let table = table.advisory_lock("sqlx-{id}");
+    let by_key = Advisory::open(pool, dialect, table, AdvisoryOptions::default())?;
+    scalar(host, NEW_JOB).await;
+    for settled in [1, 0] {
+        let round = row_lock_round(&by_row, 1, &Settlement::Ack).await?;
+        assert_eq!(round.settled, settled);
+    }
+    scalar(host, NEW_JOB).await;
+    for settled in [1, 0] {
+        let round = advisory_round(&by_key, 1, &Settlement::Ack).await?;
+        assert_eq!(round.settled, settled);
+    }
+    Ok(())
+}
