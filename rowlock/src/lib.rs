@@ -202,8 +202,9 @@
 //!
 //! # Running in production
 //!
-//! With the `live` feature, the same `Session` code runs on a real connection, and no simulator
-//! needs to be compiled:
+//! A service depends on `rowlock-claims`, whose `SqlxHost` runs the same `Session` code on a sqlx
+//! pool, with TLS and without a simulator. For tests against a local server, the `live` feature has
+//! sessions that also report notices and the columns of empty results:
 //!
 //! ```no_run
 //! # #[cfg(feature = "live")]
